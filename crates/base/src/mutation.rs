@@ -38,6 +38,33 @@ pub enum Mutation {
     /// A guard of elections is missing. The tests of `quorate_log` find these: most take more nodes
     /// and terms than the simulator's runs have.
     Unguarded(ElectionGuard),
+    /// The copies of an eventual space do something wrong.
+    Copies(CopyBug),
+}
+
+/// A deliberate bug of eventual spaces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum CopyBug {
+    /// A batch is merged before what its author had seen of other copies.
+    IgnoreCausalOrder,
+    /// A batch that comes twice is merged twice.
+    MergeTwice,
+    /// One copy is not waited for when changes settle.
+    SettleWithoutOne,
+    /// What copies said before others came or went counts when changes settle.
+    SettleInOldEpoch,
+    /// A batch leaves before the journal has synced it.
+    SendBeforeSync,
+    /// A flush leaves out the batches that other copies lack.
+    FlushWithoutBacklog,
+    /// Expired keys are removed by the clock of one copy.
+    ExpireAlone,
+    /// Keys go to another shard before every copy has stopped serving them.
+    SealAlone,
+    /// Connections go on at another copy that lacks what they have seen.
+    ForgetSessions,
+    /// A retired copy goes with what only it has.
+    DropRetired,
 }
 
 /// What keeps elections by the rule of Paxos safe; `quorate_log` says why.

@@ -11,7 +11,7 @@ const WRITES: usize = 400_000;
 
 fn copy(me: u16) -> Harness {
     let mut harness = Harness::new(1);
-    harness.db.shard(0).become_copy(me, &[1 - me]);
+    harness.db.shard(0).become_copy(me);
     harness
 }
 
@@ -49,6 +49,8 @@ fn main() {
         }
         let strong = start.elapsed();
         let (mut one, mut other) = (copy(0), copy(1));
+        one.change(0, |keyspace| keyspace.follow_roster(1, &[0, 1]));
+        merge(&mut other, &std::mem::take(&mut one.batches[0]));
         let (mut own, mut merging, mut settling) = (Duration::ZERO, Duration::ZERO, Duration::ZERO);
         for n in 0..WRITES {
             let start = Instant::now();
@@ -63,9 +65,9 @@ fn main() {
                 let known = std::mem::take(&mut other.batches[0]);
                 merge(&mut one, &known);
                 let start = Instant::now();
-                one.db.shard(0).settle_copies();
+                one.db.shard(0).settle_copies(usize::MAX);
                 settling += start.elapsed();
-                other.db.shard(0).settle_copies();
+                other.db.shard(0).settle_copies(usize::MAX);
             }
         }
         let times = [strong, own, merging, settling].map(mean);

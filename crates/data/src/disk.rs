@@ -10,7 +10,7 @@
 //! 0x80                                         the requests executed (`requests.rs`)
 //! 0x81                                         transactions over several shards (`distributed_txn.rs`)
 //! 0x82                                         how handovers stand (`ownership.rs`)
-//! 0x83                                         what copies of an eventual space know (`eventual.rs`)
+//! 0x83 to 0x86                                 what copies of an eventual space know (`eventual.rs`)
 //! 0x90                                         what the node keeps here (`kept.rs`)
 //! ```
 //!
@@ -43,6 +43,13 @@ pub(crate) const OWNERSHIP_KEY: &[u8] = &[0x82];
 
 /// Where the table keeps what a copy of an eventual space knows of the others.
 pub(crate) const EVENTUAL_KEY: &[u8] = &[0x83];
+
+/// What the keys of its batches for the others begin with, and those of its histories.
+pub(crate) const BACKLOG_PREFIX: &[u8] = &[0x84];
+pub(crate) const HISTORY_PREFIX: &[u8] = &[0x85];
+
+/// Where the table keeps its conflicts.
+pub(crate) const CONFLICTS_KEY: &[u8] = &[0x86];
 
 /// Where the table has what the node keeps with a shard.
 pub(crate) const KEPT_KEY: &[u8] = &[0x90];
@@ -210,7 +217,7 @@ impl Cutting {
 impl Keyspace {
     /// About how many bytes the next flush would write.
     pub fn dirty_bytes(&self) -> usize {
-        self.dirty_bytes
+        self.dirty_bytes + self.eventual().map_or(0, |eventual| eventual.backlog().unstored_bytes())
     }
 
     /// How much of the log the table contains.
@@ -269,7 +276,7 @@ impl Keyspace {
             ops.push(TableOp::Put(OWNERSHIP_KEY.to_vec(), self.ownership.encode()));
         }
         ops.extend(self.flush_kept(clear));
-        ops.extend(self.flush_eventual());
+        self.flush_eventual(clear, &mut ops);
         self.cutting = Some(Cutting {
             places,
             next: 0,
@@ -336,6 +343,7 @@ impl Keyspace {
             }
         }
         self.durable = mark;
+        self.note_backlog_flushed();
     }
 
     /// Forgets every entry that equals its record; what remains is dirty. The shard is served

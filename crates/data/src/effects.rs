@@ -27,6 +27,9 @@
 //! 19 EVENT     name │ key                      what whoever leads tells when it makes this true
 //! 20 ADDED     amount │ before                 the SET or PUT that follows is a sum
 //! 21 KEEPS                                     the SET that follows leaves the expiry as it is
+//! 22 ROSTER    epoch varint │ count varint │ count × copy varint   the copies of the shard
+//! 23 ASK                                       every copy is to say what it has
+//! 24 ADOPTED   dot                             what follows is what a former copy did
 //! 32 KEEP    bytes                             what the node keeps here, see `kept.rs`
 //! ```
 //!
@@ -34,7 +37,7 @@
 //! `distributed_txn.rs`. The effects of a part are operations, which SETTLED replays: a SET and a DELETE
 //! among them say nothing of what they replace, since that may have been written anew.
 //!
-//! What 20 and 21 say only copies of an eventual space have to know: batches elsewhere are without them.
+//! What 20 to 24 say only copies of an eventual space have to know: batches elsewhere are without them.
 //! Those of such a space have format 2 and begin with more, see `eventual/batch.rs`.
 //!
 //! Byte strings carry a varint length. *dead* is the generation of a replaced or deleted
@@ -46,7 +49,7 @@ use crate::commands::stored::{is_aux, is_element};
 use crate::distributed_txn::{self, TransactionId};
 use crate::entry::{Entry, Kind};
 use crate::events::Event;
-use crate::eventual::{Amount, CopyId};
+use crate::eventual::{Amount, BATCH_FORMAT, CopyId};
 use crate::keyspace::{Expiry, Keyspace, version};
 use crate::place::place_hash;
 use crate::requests::{Outcome, RequestId, put_outcome, read_outcome};
@@ -88,10 +91,13 @@ pub(crate) const TENURE: u8 = 18;
 const EVENT: u8 = 19;
 pub(crate) const ADDED: u8 = 20;
 pub(crate) const KEEPS: u8 = 21;
+pub(crate) const ROSTER: u8 = 22;
+pub(crate) const ASK: u8 = 23;
+pub(crate) const ADOPTED: u8 = 24;
 pub(crate) const KEEP: u8 = 32;
 
 pub(crate) const FLAG_RAW: u8 = 1;
-const FLAG_BECAUSE_EXPIRED: u8 = 1;
+pub(crate) const FLAG_BECAUSE_EXPIRED: u8 = 1;
 pub(crate) const FLAG_EXPIRES: u8 = 2;
 pub(crate) const FLAG_CREATED: u8 = 4;
 pub(crate) const FLAG_DEAD: u8 = 8;
@@ -303,6 +309,17 @@ impl Recorder {
         if self.copy.is_some() {
             self.start(KEEPS);
         }
+    }
+
+    pub(crate) fn roster(&mut self, epoch: u64, copies: &[CopyId]) {
+        let Some(out) = self.start(ROSTER) else { return };
+        put_varint(out, epoch);
+        put_varint(out, copies.len() as u64);
+        copies.iter().for_each(|copy| put_varint(out, u64::from(*copy)));
+    }
+
+    pub(crate) fn ask(&mut self) {
+        self.start(ASK);
     }
 
     pub(crate) fn patch(&mut self, key: &[u8], offset: usize, data: &[u8]) {
@@ -559,7 +576,7 @@ impl Keyspace {
         if payload.is_empty() {
             return Ok(());
         }
-        if self.eventual.is_some() {
+        if payload[0] == BATCH_FORMAT {
             return self.merge_batch(index, payload);
         }
         let mut reader = Reader::new(payload);

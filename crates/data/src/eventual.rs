@@ -1,7 +1,5 @@
 //! Eventual spaces: every copy of a shard takes reads and writes, also while it is cut off, and all
-//! come to hold the same.
-//!
-//! No space can be made eventual yet. This is the part that merges; it knows neither nodes nor links.
+//! come to hold the same. This is the part that merges; it knows neither nodes nor links.
 //!
 //! A copy executes commands as any shard does and records their effects. Its log entry is also the
 //! *batch* that it sends to the others, once it is committed. They merge it ([`Keyspace::replay`]) and log
@@ -13,6 +11,11 @@
 //! | `batch.rs`, `amount.rs` | what is sent, and how it is read |
 //! | `cell.rs`, `history.rs` | what is remembered of a value, and of all values of a key |
 //! | `merge.rs` | how an operation of another copy changes the keyspace |
+//! | `roster.rs` | which copies there are, and what all of them have |
+//! | `backlog.rs` | batches that some copy may lack |
+//! | `adopt.rs` | what a copy wrote that is none any more |
+//! | `conflicts.rs` | values that have lost |
+//! | `digest.rs` | whether two copies hold the same |
 //!
 //! # Why copies converge
 //!
@@ -37,11 +40,14 @@
 //! every other space. A stable write that does not show is dropped: whoever replaces the one that shows has
 //! seen this one, too, and replaces both.
 //!
+//! Copies learn what others have applied from their batches alone. One that has nothing to write makes a
+//! batch without operations, a *statement*.
+//!
 //! There are no tombstones, but for one case: one copy deleted a key while another said when it expires. A
 //! third, which knows of neither, may still add to the key, and then it expires. So what was said is
 //! remembered until the deletion is stable.
 //!
-//! All this is part of the shard's state, and written with each flush.
+//! All this is part of the shard's state. A flush writes what has changed of it.
 //!
 //! # What effects do not say
 //!
@@ -50,6 +56,7 @@
 //! | command | effect | recorded besides |
 //! |---|---|---|
 //! | INCR, HINCRBYFLOAT, ZINCRBY, … | the sum | what was added |
+//! | PFADD, PFMERGE | the string | the registers that were raised, instead |
 //! | SADD, ZADD of what is there | none | the element again, so that it wins over a removal |
 //! | SET KEEPTTL, INCR, APPEND, … | the expiry as it is | that it is left alone |
 //! | RPUSH, LINSERT, … | a position | which copy gave it, within the position |
@@ -60,64 +67,87 @@
 //! # Keys that expire
 //!
 //! Each copy hides a key when its own clock says so. But another may just have extended its life. So only
-//! the copy with the lowest number removes expired keys, by an ordinary batch, and only once every copy has
-//! said that its clock is past that time.
-//!
-//! # What it does not do yet
-//!
-//! - The copies of a shard are fixed: none joins or leaves, and the shard does not split.
-//! - A clock far ahead takes the hybrid clocks of all copies with it.
-//! - What is remembered is written whole with each flush, however much it is after a long absence, and
-//!   nothing limits it.
+//! the [speaker](Keyspace::is_speaker) removes expired keys, by an ordinary batch, and only once every copy
+//! has said that its clock is past that time.
 //!
 //! ```text
-//! table record   format u8 = 1 │ count │ count × ( copy │ context │ time u64, ms ), this copy first
-//!                │ count │ count × ( key │ place u64 │ history )
+//! table key          value
+//! 0x83               format u8 = 1 │ context │ depth │ roster
+//! 0x84 │ index u64   a batch of the backlog
+//! 0x85 │ place u64   ( key │ history ) …
+//! 0x86               the conflicts
 //! ```
+//!
+//! None of it says which copy has written the table: another one may begin with it.
 
+mod adopt;
 mod amount;
+mod backlog;
 mod batch;
 mod cell;
+mod conflicts;
+mod digest;
 mod dot;
 mod history;
 mod merge;
+mod roster;
 
 pub(crate) use amount::Amount;
-pub use dot::{COPY_ID_MAX, Context, CopyId, Dot};
+pub use backlog::{Backlog, Lack, Stretch};
+pub(crate) use batch::FORMAT as BATCH_FORMAT;
+pub use conflicts::{Conflict, Conflicts};
+pub use digest::{Comparison, Digests};
+pub use dot::{CLOCK_AHEAD_MS_MAX, COPY_ID_MAX, Context, CopyId, Dot};
+pub use roster::Roster;
 
-use crate::disk::EVENTUAL_KEY;
+use crate::disk::{CONFLICTS_KEY, EVENTUAL_KEY};
 use crate::effects::{Hindrance, ReplayError};
 use crate::entry::Entry;
 use crate::keyspace::Keyspace;
 use crate::place::place_hash;
 use crate::table::{TableError, TableOp};
-use batch::{Batch, Operation};
+use batch::{Batch, Header, Operation};
 use history::Histories;
 use quorate_base::codec::{Reader, put_varint};
+use quorate_base::mutation::{CopyBug, Mutation, active};
 use quorate_base::{Index, Millis};
 
 const RECORD_FORMAT: u8 = 1;
 
+/// Expired keys that only the table has are looked for with clocks that are at most so old.
+const CLOCKS_MS_MAX: Millis = 60_000;
+
 /// Who merges batches.
-const A_COPY: &str = "only shards of eventual spaces get batches of other copies";
+const A_COPY: &str = "only shards of eventual spaces have copies";
 
 /// What a copy of a shard knows of the others, and of changes that not all of them have seen.
-#[derive(Debug)]
-pub(crate) struct Eventual {
-    me: CopyId,
-    /// All copies, this one first.
-    copies: Vec<KnownCopy>,
+#[derive(Debug, Default)]
+pub struct Eventual {
+    /// None where a log is only replayed, as for a restore.
+    me: Option<CopyId>,
+    /// What this copy has applied.
+    seen: Context,
+    /// The greatest [`Header::depth`] among that.
+    depth: u64,
+    roster: Roster,
     histories: Histories,
+    backlog: Backlog,
+    conflicts: Conflicts,
+    duty: Duty,
+    /// The last batch by which this copy has asked for statements.
+    asked: Option<Dot>,
 }
 
-/// What is known of a copy from its last batch.
-#[derive(Debug)]
-struct KnownCopy {
-    id: CopyId,
-    /// What it had applied, that batch included.
-    seen: Context,
-    /// What its clock showed.
-    now: Millis,
+/// Whether others wait to hear what a copy has applied.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Duty {
+    /// They have heard it.
+    #[default]
+    None,
+    /// To settle.
+    Soon,
+    /// To go on with something.
+    Now,
 }
 
 /// Whether a batch can be merged.
@@ -129,66 +159,95 @@ pub enum Arrival {
     Early,
     /// It was merged before.
     Known,
-    /// It is of a copy that this one has never heard of.
-    Foreign,
+    /// Its author has forgotten batches of its own, as a copy does that is started with old files.
+    Forked(CopyId),
 }
 
 impl Eventual {
-    fn new(me: CopyId, others: &[CopyId]) -> Self {
-        let ids = std::iter::once(&me).chain(others);
-        let copies = ids.map(|id| KnownCopy { id: *id, seen: Context::default(), now: 0 });
-        Self { me, copies: copies.collect(), histories: Histories::default() }
+    /// What this copy has applied.
+    pub fn seen(&self) -> &Context {
+        &self.seen
     }
 
-    /// What this copy has applied.
-    fn seen(&self) -> &Context {
-        &self.copies[0].seen
+    /// The copies, as far as the batches here tell.
+    pub fn roster(&self) -> &Roster {
+        &self.roster
+    }
+
+    /// The batches that some copy may lack.
+    pub fn backlog(&self) -> &Backlog {
+        &self.backlog
+    }
+
+    /// The values that have lost here.
+    pub fn conflicts(&self) -> &Conflicts {
+        &self.conflicts
+    }
+
+    /// Whether it is to [make a statement](Keyspace::acknowledge).
+    pub fn duty(&self) -> Duty {
+        self.duty
+    }
+
+    /// The number of keys with changes that some copy may not have.
+    pub fn unsettled_keys(&self) -> usize {
+        self.histories.len()
+    }
+
+    /// Whether every copy is known to have the batch that was logged here at `index`.
+    pub fn is_stable(&self, index: Index) -> bool {
+        self.backlog.dot_at(index).is_none_or(|dot| self.stable().has(dot))
     }
 
     fn arrival(&self, batch: &Batch<'_>) -> Arrival {
-        if self.copies.iter().all(|copy| copy.id != batch.dot.copy) {
-            Arrival::Foreign
-        } else if self.seen().has(batch.dot) {
+        let author = batch.dot.copy;
+        if self.seen.has(batch.dot) {
             Arrival::Known
-        } else if self.seen().covers(batch.context()) {
+        } else if batch.context().time_of(author) < self.seen.time_of(author) {
+            Arrival::Forked(author)
+        } else if self.seen.covers(batch.context())
+            || active(Mutation::Copies(CopyBug::IgnoreCausalOrder))
+                && batch.context().time_of(author) == self.seen.time_of(author)
+        {
             Arrival::Next
         } else {
             Arrival::Early
         }
     }
 
-    /// Notes that a batch was applied, and what it tells of its author.
-    fn applied(&mut self, batch: &Batch<'_>) {
-        self.copies[0].seen.add(batch.dot);
-        let author = self.copies.iter_mut().find(|copy| copy.id == batch.dot.copy);
-        let author = author.expect("only batches of known copies are applied");
-        author.seen.clone_from(batch.context());
-        author.seen.add(batch.dot);
-        author.now = author.now.max(batch.now);
+    /// Notes that the batch at `index` was applied, and what it tells of its author.
+    fn applied(&mut self, index: Index, batch: &Batch<'_>) {
+        self.seen.add(batch.dot);
+        self.depth = self.depth.max(batch.depth);
+        let (mut epoch, mut duty, mut changes) = (batch.epoch, Duty::None, 0);
+        let shared = batch.rewritten(|operation| {
+            match operation {
+                Operation::Local(_) => return false,
+                Operation::Roster { epoch: new, copies } => {
+                    self.roster.follow(*new, copies);
+                    (epoch, duty) = (epoch.max(*new), Duty::Now);
+                }
+                Operation::Ask | Operation::Ownership(_) => duty = Duty::Now,
+                Operation::Adopted(dot) => self.seen.add(*dot),
+                _ => (changes, duty) = (changes + 1, duty.max(Duty::Soon)),
+            }
+            true
+        });
+        self.roster.hear(batch, epoch);
+        self.duty = if Some(batch.dot.copy) == self.me { Duty::None } else { self.duty.max(duty) };
+        self.backlog.push(index, batch, changes, shared);
     }
 
     /// What every copy is known to have applied.
     fn stable(&self) -> Context {
-        let mut stable = self.seen().clone();
-        self.copies.iter().for_each(|copy| stable.intersect(&copy.seen));
-        stable
-    }
-
-    /// Keys that expire by then may be removed here.
-    fn removable_until(&self) -> Millis {
-        let is_first = self.copies.iter().all(|copy| self.me <= copy.id);
-        if is_first { self.copies.iter().map(|copy| copy.now).min().unwrap_or(0) } else { 0 }
+        self.roster.stable(self.me, &self.seen)
     }
 
     fn encode(&self) -> Vec<u8> {
         let mut out = vec![RECORD_FORMAT];
-        put_varint(&mut out, self.copies.len() as u64);
-        for copy in &self.copies {
-            put_varint(&mut out, u64::from(copy.id));
-            copy.seen.encode(&mut out);
-            out.extend_from_slice(&copy.now.to_le_bytes());
-        }
-        self.histories.encode(&mut out);
+        self.seen.encode(&mut out);
+        put_varint(&mut out, self.depth);
+        self.roster.encode(&mut out);
         out
     }
 
@@ -197,30 +256,32 @@ impl Eventual {
         if reader.u8()? != RECORD_FORMAT {
             return None;
         }
-        let mut copies = Vec::new();
-        for _ in 0..reader.varint()? {
-            let id = CopyId::try_from(reader.varint()?).ok()?;
-            copies.push(KnownCopy { id, seen: Context::decode(&mut reader)?, now: reader.u64()? });
-        }
-        let (me, histories) = (copies.first()?.id, Histories::decode(&mut reader)?);
-        reader.is_empty().then_some(Self { me, copies, histories })
+        let (seen, depth) = (Context::decode(&mut reader)?, reader.varint()?);
+        let roster = Roster::decode(&mut reader)?;
+        reader.is_empty().then_some(Self { seen, depth, roster, ..Self::default() })
     }
 }
 
 impl Keyspace {
-    /// Makes this copy number `me` of a shard that is empty so far and has these other copies. They are
-    /// all that there will ever be.
-    pub fn become_copy(&mut self, me: CopyId, others: &[CopyId]) {
-        assert!(self.keys_held() == 0, "shard {} has keys and no copies", self.shard());
-        assert!(me <= COPY_ID_MAX && !others.contains(&me), "{me} and {others:?} are no copies");
-        self.eventual = Some(Box::new(Eventual::new(me, others)));
+    /// What it knows of other copies, if it is one.
+    #[inline]
+    pub fn eventual(&self) -> Option<&Eventual> {
+        self.eventual.as_deref()
+    }
+
+    /// Makes it copy number `me` of its shard, with all that it has. Call it before anything is replayed.
+    pub fn become_copy(&mut self, me: CopyId) {
+        assert!(me <= COPY_ID_MAX, "{me} is no number of a copy");
+        let eventual = self.eventual.get_or_insert_default();
+        // What it had said last may never have left.
+        (eventual.me, eventual.duty) = (Some(me), Duty::Soon);
         self.begin_for_copies(self.now());
     }
 
     /// Whether a batch of another copy can be merged now.
     pub fn arrival(&self, payload: &[u8]) -> Result<Arrival, ReplayError> {
         let batch = Batch::parse(payload).map_err(ReplayError::Malformed)?;
-        Ok(self.eventual.as_ref().expect(A_COPY).arrival(&batch))
+        Ok(self.eventual().expect(A_COPY).arrival(&batch))
     }
 
     /// Has the batch tell the other copies what this one has applied, even if nothing has changed.
@@ -230,28 +291,59 @@ impl Keyspace {
         }
     }
 
-    /// Forgets how values came about that every copy has.
-    pub fn settle_copies(&mut self) {
-        if let Some(eventual) = &mut self.eventual {
-            let stable = eventual.stable();
-            eventual.histories.settle(&stable);
-        }
+    /// Has the batch ask all other copies for a statement.
+    pub fn ask_copies(&mut self) {
+        self.recorder.ask();
     }
 
-    /// The number of keys with changes that some copy may not have.
-    pub fn unsettled_keys(&self) -> usize {
-        self.eventual.as_ref().map_or(0, |eventual| eventual.histories.len())
+    /// Whether something waits for statements that would not come by themselves, and that were not asked
+    /// for yet. It is `now` by this copy's clock.
+    pub fn needs_statements(&self, now: Millis) -> bool {
+        let Some(eventual) = self.eventual() else { return false };
+        if eventual.asked.is_some_and(|asked| !eventual.stable().has(asked)) {
+            return false;
+        }
+        let lacks_clocks = || {
+            let told = eventual.roster.clocks(eventual.me);
+            let is_due = self.first_expiry().is_some_and(|at| told < at && at <= now);
+            is_due || !self.resident && told.saturating_add(CLOCKS_MS_MAX) < now
+        };
+        eventual.histories.len() > 0
+            || eventual.backlog.changes() > 0
+            || self.is_speaker() && lacks_clocks()
+    }
+
+    /// Has the batch say that these are the copies from this epoch on.
+    pub fn follow_roster(&mut self, epoch: u64, copies: &[CopyId]) {
+        self.recorder.roster(epoch, copies);
+    }
+
+    /// Whether this copy does what one does for all: it removes expired keys, hands keys over, and adopts
+    /// what former copies wrote. It has all that any speaker before it did; `roster.rs` says why.
+    pub fn is_speaker(&self) -> bool {
+        self.eventual().is_some_and(|eventual| eventual.roster.is_speaker(eventual.me))
+    }
+
+    /// Forgets about `limit` changes that every copy has. True if there are more.
+    pub fn settle_copies(&mut self, limit: usize) -> bool {
+        assert!(self.batch().is_empty(), "shard {} settles what it has not noted", self.shard);
+        let Some(eventual) = &mut self.eventual else { return false };
+        let stable = eventual.stable();
+        eventual.backlog.trim(&stable, limit) | eventual.histories.settle(&stable, limit)
     }
 
     /// Merges the batch in the log entry at `index`.
     pub(crate) fn merge_batch(&mut self, index: Index, payload: &[u8]) -> Result<(), ReplayError> {
         let batch = Batch::parse(payload).map_err(ReplayError::Malformed)?;
-        let mut eventual = self.eventual.take().expect(A_COPY);
+        let mut eventual = self.eventual.take().unwrap_or_default();
         let result = match eventual.arrival(&batch) {
             Arrival::Next => self.merge_next(index, &mut eventual, &batch),
+            Arrival::Known if active(Mutation::Copies(CopyBug::MergeTwice)) => {
+                self.merge_next(index, &mut eventual, &batch)
+            }
             Arrival::Early => Err(ReplayError::Unfit(0, "follows what is not here")),
             Arrival::Known => Err(ReplayError::Unfit(0, "was merged before")),
-            Arrival::Foreign => Err(ReplayError::Unfit(0, "is of a copy that is not known")),
+            Arrival::Forked(_) => Err(ReplayError::Unfit(0, "leaves out what its author did")),
         };
         self.eventual = Some(eventual);
         self.begin_for_copies(self.now());
@@ -265,7 +357,7 @@ impl Keyspace {
         batch: &Batch<'_>,
     ) -> Result<(), ReplayError> {
         // What the clocks of others show says nothing here.
-        let now = if batch.dot.copy == eventual.me { batch.now } else { self.now() };
+        let now = if Some(batch.dot.copy) == eventual.me { batch.now } else { self.now() };
         self.recorder.begin(index, now);
         let (silent, keeps) = (self.recorder.silence(true), self.keep_expired(true));
         let result = self.merge(eventual, batch);
@@ -275,34 +367,42 @@ impl Keyspace {
             Hindrance::Unfit(what) => ReplayError::Unfit(0, what),
             Hindrance::Table(error) => ReplayError::Table(error),
         })?;
-        eventual.applied(batch);
+        eventual.applied(index, batch);
         Ok(())
     }
 
     /// Before changes are recorded.
     pub(crate) fn begin_for_copies(&mut self, now: Millis) {
-        if let Some(eventual) = &self.eventual {
-            let seen = eventual.seen();
-            let dot = Dot::next(eventual.me, now, seen.latest());
-            self.recorder
-                .record_for_copies(eventual.me, |out| Batch::put_header(out, dot, now, seen));
-        }
+        let Some(eventual) = &self.eventual else { return };
+        let Some(me) = eventual.me else { return };
+        let dot = Dot::next(me, now, &eventual.seen);
+        let header = Header { dot, now, depth: eventual.depth + 1, epoch: eventual.roster.epoch() };
+        self.recorder.record_for_copies(me, |out| header.encode(&eventual.seen, out));
     }
 
-    /// Remembers what was recorded.
-    pub(crate) fn note_for_copies(&mut self, payload: &[u8]) {
-        let Some(eventual) = self.eventual.as_mut().filter(|_| !payload.is_empty()) else { return };
-        let batch = Batch::own(payload);
+    /// Remembers what was recorded. Returns what is to be logged of it.
+    #[inline]
+    pub(crate) fn note_for_copies(&mut self, payload: Vec<u8>) -> Vec<u8> {
+        let Some(eventual) = self.eventual.as_mut().filter(|_| !payload.is_empty()) else {
+            return payload;
+        };
+        let batch = Batch::own(&payload);
+        let mut has_surplus = false;
         for operation in batch.operations() {
+            has_surplus |= operation.raised().is_some();
             if let Some(key) = operation.key() {
                 let place = place_hash(self.index.seed(), key);
                 let note = |history: &mut _| history::History::note(history, &operation, &batch);
                 eventual.histories.change(place, key, batch.dot, note);
             } else if matches!(operation, Operation::Clear) {
                 eventual.histories = Histories::default();
+            } else if matches!(operation, Operation::Ask) {
+                eventual.asked = Some(batch.dot);
             }
         }
-        eventual.applied(&batch);
+        eventual.applied(self.recorder.index(), &batch);
+        let lean = has_surplus.then(|| batch.rewritten(|_| true));
+        lean.unwrap_or(payload)
     }
 
     /// Tells other copies that the string which is set next is a sum.
@@ -319,29 +419,57 @@ impl Keyspace {
         Ok(())
     }
 
-    /// Keys that expire by then may be removed.
-    pub(crate) fn removable_until(&self) -> Millis {
-        match &self.eventual {
-            Some(eventual) => eventual.removable_until(),
-            None => self.now(),
+    /// Keys that expire by then may be removed, once this copy's own clock has come as far.
+    pub(crate) fn agreed_time(&self) -> Millis {
+        match self.eventual() {
+            None => Millis::MAX,
+            Some(_) if !self.is_speaker() => 0,
+            Some(_) if active(Mutation::Copies(CopyBug::ExpireAlone)) => Millis::MAX,
+            Some(eventual) => eventual.roster.clocks(eventual.me),
         }
     }
+
+    /// Keys that expire by then may be removed.
+    pub(crate) fn removable_until(&self) -> Millis {
+        self.agreed_time().min(self.now())
+    }
+
+    // --- the table ---------------------------------------------------------------------------
 
     /// Reads from the table what this copy knows, if it is one.
     pub(crate) fn load_eventual(&mut self) -> Result<(), TableError> {
-        if let Some(record) = self.table.get(EVENTUAL_KEY)? {
-            let eventual = Eventual::decode(&record);
-            let eventual = eventual.ok_or_else(|| self.fail("the record of other copies"))?;
-            self.eventual = Some(Box::new(eventual));
-            self.begin_for_copies(self.now());
+        let Some(mut eventual) = self.stored_eventual()? else { return Ok(()) };
+        eventual.histories = self.load_histories()?;
+        eventual.backlog = self.load_backlog()?;
+        if let Some(record) = self.table.get(CONFLICTS_KEY)? {
+            let conflicts = Conflicts::decode(&record);
+            eventual.conflicts = conflicts.ok_or_else(|| self.fail("the record of conflicts"))?;
         }
+        self.eventual = Some(Box::new(eventual));
         Ok(())
     }
 
-    /// What a flush writes of it.
-    pub(crate) fn flush_eventual(&self) -> Option<TableOp> {
-        let eventual = self.eventual.as_ref()?;
-        Some(TableOp::Put(EVENTUAL_KEY.to_vec(), eventual.encode()))
+    /// Whether a new copy may begin with the table as it is: all wait for it that hear more from here.
+    pub fn table_knows_copy(&self, copy: CopyId) -> Result<bool, TableError> {
+        Ok(self.stored_eventual()?.is_some_and(|stored| stored.roster.has(copy)))
+    }
+
+    fn stored_eventual(&self) -> Result<Option<Eventual>, TableError> {
+        let decode = |record: Vec<u8>| {
+            Eventual::decode(&record).ok_or_else(|| self.fail("the record of other copies"))
+        };
+        self.table.get(EVENTUAL_KEY)?.map(decode).transpose()
+    }
+
+    /// What a flush writes of it; everything if it begins with dropping what the table has.
+    pub(crate) fn flush_eventual(&mut self, clear: bool, ops: &mut Vec<TableOp>) {
+        let Some(eventual) = &mut self.eventual else { return };
+        ops.push(TableOp::Put(EVENTUAL_KEY.to_vec(), eventual.encode()));
+        eventual.histories.flush(clear, ops);
+        eventual.backlog.flush(clear, &self.table, ops);
+        if let Some(record) = eventual.conflicts.record(clear) {
+            ops.push(TableOp::Put(CONFLICTS_KEY.to_vec(), record));
+        }
     }
 }
 

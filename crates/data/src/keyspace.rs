@@ -320,8 +320,7 @@ impl Keyspace {
     /// Takes the batch to propose it.
     pub fn take_batch(&mut self) -> Vec<u8> {
         let batch = self.recorder.take();
-        self.note_for_copies(&batch);
-        batch
+        self.note_for_copies(batch)
     }
 
     /// Reads from the table which requests were executed, which transactions over several shards
@@ -989,9 +988,12 @@ impl Keyspace {
     /// When the next key expires that is in memory, or that somebody waits for. A copy of an eventual
     /// space tells of it only once it may remove the key, which depends on what others say.
     pub fn next_expiry(&self) -> Option<Millis> {
+        self.first_expiry().filter(|at| *at <= self.agreed_time())
+    }
+
+    pub(crate) fn first_expiry(&self) -> Option<Millis> {
         let in_memory = self.expiries.first().map(|&(at, _)| at);
-        let next = in_memory.into_iter().chain(self.interest.next_unloaded()).min();
-        next.filter(|at| self.eventual.is_none() || *at <= self.removable_until())
+        in_memory.into_iter().chain(self.interest.next_unloaded()).min()
     }
 
     // --- shared by the primitives ------------------------------------------------------------

@@ -349,6 +349,16 @@ pub fn continued_keys(items: &[u8]) -> Vec<Vec<u8>> {
     keys
 }
 
+/// The first stream among `items`: no eventual space can take it.
+pub fn first_stream(items: &[u8]) -> Option<&[u8]> {
+    let mut reader = Reader::new(items);
+    std::iter::from_fn(|| item(&mut reader)).find_map(|(key, item)| match item {
+        Item::Whole(Value::Coll { kind: Kind::Stream, .. }, _)
+        | Item::Part(ValuePart { kind: Kind::Stream, .. }) => Some(key),
+        _ => None,
+    })
+}
+
 enum Item<'a> {
     Absent,
     Whole(Value, Option<Millis>),

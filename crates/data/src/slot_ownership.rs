@@ -125,6 +125,11 @@ impl SlotOwnership {
         self.shares.iter().all(settled)
     }
 
+    /// Whether nobody serves some of its keys at the moment.
+    pub fn is_sealed(&self) -> bool {
+        self.shares.iter().any(|share| matches!(share.role, Role::Sealed(_)))
+    }
+
     /// This shard's side of a handover.
     pub fn share(&self, id: u64) -> Option<&Share> {
         self.shares.iter().find(|share| share.id == id)

@@ -25,13 +25,14 @@ pub enum Merging {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Merged {
     usually: Option<Merging>,
-    /// Whether these arguments need agreement.
+    /// Whether these arguments need agreement, and whether they are refused.
     excludes: fn(&[&[u8]]) -> bool,
+    refuses: fn(&[&[u8]]) -> bool,
 }
 
 impl Merged {
     pub(super) const fn new(usually: Option<Merging>) -> Self {
-        Self { usually, excludes: |_| false }
+        Self { usually, excludes: |_| false, refuses: |_| false }
     }
 }
 
@@ -43,7 +44,9 @@ pub(crate) fn has_option(args: &[&[u8]], from: usize, option: &str) -> bool {
 impl<R> Spec<R> {
     /// What copies do with it; `None` if that is not said.
     pub fn merging(&self, args: &[&[u8]]) -> Option<Merging> {
-        if (self.merged.excludes)(args) {
+        if (self.merged.refuses)(args) {
+            return Some(Merging::Refused);
+        } else if (self.merged.excludes)(args) {
             return Some(Merging::NeedsAgreement);
         }
         self.merged.usually
@@ -78,6 +81,12 @@ impl<R> Spec<R> {
     /// See [`Merging::Refused`].
     pub const fn cannot_merge(self) -> Self {
         self.merged(Merging::Refused)
+    }
+
+    /// The same, but only with these arguments.
+    pub const fn cannot_merge_if(mut self, refuses: fn(&[&[u8]]) -> bool) -> Self {
+        self.merged.refuses = refuses;
+        self
     }
 
     const fn merged(mut self, merging: Merging) -> Self {

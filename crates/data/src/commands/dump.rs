@@ -174,6 +174,7 @@ pub fn read_libraries(payload: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
 const RESTORE: Spec = Spec::grow("restore", -4, Keys::FIRST, restore)
     .merges_whole()
     .needs_agreement_if(|args| !has_option(args, 4, "replace"))
+    .cannot_merge_if(restores_stream)
     .uses(KeyUse::REPLACE)
     .categories(&["dangerous"])
     .doc(
@@ -184,12 +185,28 @@ const RESTORE: Spec = Spec::grow("restore", -4, Keys::FIRST, restore)
 const RESTORE_ASKING: Spec = Spec::grow("restore-asking", -4, Keys::FIRST, restore)
     .merges_whole()
     .needs_agreement_if(|args| !has_option(args, 4, "replace"))
+    .cannot_merge_if(restores_stream)
     .uses(KeyUse::REPLACE)
     .categories(&["dangerous"])
     .doc(
         "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
         "Does what RESTORE does, for MIGRATE of Redis Cluster.",
     );
+
+fn restores_stream(args: &[&[u8]]) -> bool {
+    use kind::{
+        STREAM_LISTPACKS, STREAM_LISTPACKS_2, STREAM_LISTPACKS_3, STREAM_LISTPACKS_4,
+        STREAM_LISTPACKS_5,
+    };
+    let streams = [
+        STREAM_LISTPACKS,
+        STREAM_LISTPACKS_2,
+        STREAM_LISTPACKS_3,
+        STREAM_LISTPACKS_4,
+        STREAM_LISTPACKS_5,
+    ];
+    args.get(3).and_then(|payload| payload.first()).is_some_and(|kind| streams.contains(kind))
+}
 
 fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     const BUSY: Error = Error::text("BUSYKEY Target key name already exists.");

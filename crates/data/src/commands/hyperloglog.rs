@@ -6,11 +6,14 @@
 use crate::command::{Ctx, KeyUse, Keys, Spec, flag};
 use crate::error::Error;
 use crate::events::Classes;
+use crate::eventual::Amount;
 use crate::keyspace::Expiry;
 use registers::{CACHE, HEADER_BYTES, Registers};
 use smallvec::SmallVec;
+use united::Raised;
 
 mod registers;
+pub(crate) mod united;
 
 /// The family's commands.
 pub(crate) const COMMANDS: &[Spec] = &[PFADD, PFCOUNT, PFMERGE];
@@ -25,13 +28,19 @@ fn hyperloglog<'a>(ctx: &'a mut Ctx<'_>, key: &[u8]) -> Result<Option<&'a [u8]>,
 }
 
 const PFADD: Spec = Spec::grow("pfadd", -2, Keys::FIRST, pfadd)
-    .merges_whole()
+    .merges()
     .fast()
     .uses(KeyUse::INSERT)
     .doc("key [element]...", "Adds elements to a HyperLogLog.");
 
 fn pfadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (key, elements) = (args[1], &args[2..]);
+    if ctx.db.is_merged(key) {
+        let raised = Raised::new(elements.iter().map(|element| registers::observe(element)));
+        let changed = unite(ctx, key, raised)?;
+        ctx.reply.int(i64::from(changed));
+        return Ok(());
+    }
     let sparse_bytes_max = ctx.settings.hll_sparse_max_bytes;
     let (mut value, created) = match hyperloglog(ctx, key)? {
         Some(value) if registers::is_dense(value) => return add_dense(ctx, key, elements),
@@ -50,6 +59,21 @@ fn pfadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     }
     ctx.reply.int(i64::from(changed));
     Ok(())
+}
+
+/// Raises registers in an eventual space; true if any was lower. Those that were not are told as well:
+/// another copy may delete the key meanwhile.
+fn unite(ctx: &mut Ctx<'_>, key: &[u8], raised: Raised) -> Result<bool, Error> {
+    let (before, empty) = (hyperloglog(ctx, key)?, registers::empty());
+    let add = |raised: &Raised| raised.add_to(before.unwrap_or(&empty)).ok_or(registers::CORRUPTED);
+    let value = add(&raised)?;
+    let changed = before.is_none() || value != add(&Raised::new(std::iter::empty()))?;
+    ctx.db.note_sum(key, || Amount::Registers(raised))?;
+    ctx.db.set_string(key, &value, Expiry::Keep, true)?;
+    if changed {
+        ctx.db.notify(Classes::STRING, PFADD.name, key);
+    }
+    Ok(changed)
 }
 
 /// Patches the few bytes that change of the 12 KiB of a dense HyperLogLog.
@@ -123,7 +147,7 @@ fn count_one(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<(), Error> {
 }
 
 const PFMERGE: Spec = Spec::grow("pfmerge", -2, Keys::EVERY, pfmerge)
-    .merges_whole()
+    .merges()
     .uses_two(KeyUse::MERGE, KeyUse::READ)
     .doc("destination [source]...", "Merges HyperLogLogs.");
 
@@ -136,6 +160,11 @@ fn pfmerge(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
             any_dense |= registers::is_dense(value);
             union.merge(value)?;
         }
+    }
+    if ctx.db.is_merged(target) {
+        unite(ctx, target, Raised::new(union.nonzero()))?;
+        ctx.reply.ok();
+        return Ok(());
     }
     let mut merged = match hyperloglog(ctx, target)? {
         Some(value) => value.to_vec(),

@@ -1,10 +1,10 @@
-//! What commands add to values: INCRBY, HINCRBYFLOAT, ZINCRBY and their like.
+//! What commands add to values: INCRBY, HINCRBYFLOAT, ZINCRBY, PFADD and their like.
 //!
 //! ```text
-//! amount  0 │ i64     1 │ text     2 │ f64 bits
+//! amount  0 │ i64     1 │ text     2 │ f64 bits     3 │ bytes: ( register u16 │ count u8 ) …
 //! ```
 
-use crate::commands::{decimal, score_of};
+use crate::commands::{decimal, score_of, united};
 use crate::entry::Kind;
 use crate::long_double::LongDouble;
 use crate::parse;
@@ -20,6 +20,8 @@ pub(crate) enum Amount {
     Decimal(Val),
     /// To the score of a member.
     Score(f64),
+    /// To a HyperLogLog: registers, and what they are to have at least.
+    Registers(united::Raised),
 }
 
 impl Amount {
@@ -37,6 +39,10 @@ impl Amount {
                 out.push(2);
                 out.extend_from_slice(&by.to_le_bytes());
             }
+            Self::Registers(by) => {
+                out.push(3);
+                put_bytes(out, by.as_bytes());
+            }
         }
     }
 
@@ -45,13 +51,18 @@ impl Amount {
             0 => Self::Integer(reader.u64()?.cast_signed()),
             1 => Self::Decimal(Val::from_slice(reader.bytes()?)),
             2 => Self::Score(f64::from_bits(reader.u64()?)),
+            3 => Self::Registers(united::Raised::from_bytes(reader.bytes()?)?),
             _ => return None,
         })
     }
 
     /// Whether it can be added to what a key of this type has.
     pub(super) fn fits(&self, kind: Kind) -> bool {
-        matches!(self, Self::Score(_)) == (kind == Kind::Zset)
+        match self {
+            Self::Integer(_) | Self::Decimal(_) => kind != Kind::Zset,
+            Self::Score(_) => kind == Kind::Zset,
+            Self::Registers(_) => kind == Kind::String,
+        }
     }
 
     /// What it is added to where nothing was written.
@@ -59,6 +70,7 @@ impl Amount {
         match self {
             Self::Integer(_) | Self::Decimal(_) => Val::from_slice(b"0"),
             Self::Score(_) => Val::from_slice(&0f64.to_le_bytes()),
+            Self::Registers(_) => Val::from_vec(united::empty()),
         }
     }
 
@@ -78,6 +90,7 @@ impl Amount {
                 let sum = score_of(value) + by;
                 (!sum.is_nan()).then(|| Val::from_slice(&sum.to_le_bytes()))
             }
+            Self::Registers(by) => by.add_to(value).map(Val::from_vec),
         };
         sum.unwrap_or_else(|| Val::from_slice(value))
     }

@@ -1,7 +1,7 @@
 //! Reading a batch as other copies do: what was done, and what its author had seen.
 //!
 //! ```text
-//! format u8 = 2 │ time u64, ms │ dot │ context │ operations …
+//! format u8 = 2 │ time u64, ms │ dot │ depth varint │ epoch varint │ context │ operations …
 //! dot      copy varint │ hybrid time u64
 //! context  count varint │ count × dot           the last batch that the author had of each copy
 //! ```
@@ -11,7 +11,7 @@
 //! and a RENAME is a DELETE and the whole value under the other name.
 
 use super::amount::Amount;
-use super::dot::{Context, Dot};
+use super::dot::{Context, CopyId, Dot};
 use crate::commands::merged::is_derived;
 use crate::commands::stored::is_element;
 use crate::effects::{self as op, has_flag};
@@ -19,31 +19,57 @@ use crate::entry::Kind;
 use crate::requests::read_outcome;
 use crate::sorted::Val;
 use quorate_base::Millis;
-use quorate_base::codec::Reader;
+use quorate_base::codec::{Reader, put_bytes, put_varint};
 
 /// Batches of other spaces have 1.
-const FORMAT: u8 = 2;
+pub(crate) const FORMAT: u8 = 2;
+
+/// Greater depths are refused, so that there is always a next one.
+const DEPTH_MAX: u64 = 1 << 63;
+
+/// What a batch says of itself.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Header {
+    pub(super) dot: Dot,
+    /// The time that its commands saw.
+    pub(super) now: Millis,
+    /// More than that of all batches that its author had applied: a Lamport clock. Dots would not do
+    /// for that, as they do not follow a clock that is far ahead.
+    pub(super) depth: u64,
+    /// Of the copies that its author knew of.
+    pub(super) epoch: u64,
+}
+
+impl Header {
+    /// Appends what a batch begins with whose author has applied `context`.
+    pub(super) fn encode(self, context: &Context, out: &mut Vec<u8>) {
+        out.push(FORMAT);
+        out.extend_from_slice(&self.now.to_le_bytes());
+        self.dot.encode(out);
+        put_varint(out, self.depth);
+        put_varint(out, self.epoch);
+        context.encode(out);
+    }
+}
 
 /// One log entry of a copy, and what it sends to the others.
 #[derive(Clone, Debug)]
 pub(super) struct Batch<'a> {
-    pub(super) dot: Dot,
-    /// The time that its commands saw.
-    pub(super) now: Millis,
+    header: Header,
     /// What its author had applied.
     context: Context,
     operations: &'a [u8],
 }
 
-impl<'a> Batch<'a> {
-    /// Appends what a batch begins with.
-    pub(super) fn put_header(out: &mut Vec<u8>, dot: Dot, now: Millis, context: &Context) {
-        out.push(FORMAT);
-        out.extend_from_slice(&now.to_le_bytes());
-        dot.encode(out);
-        context.encode(out);
-    }
+impl std::ops::Deref for Batch<'_> {
+    type Target = Header;
 
+    fn deref(&self) -> &Header {
+        &self.header
+    }
+}
+
+impl<'a> Batch<'a> {
     /// Reads a batch that a copy made; else the offset at which it stops making sense.
     pub(super) fn parse(payload: &'a [u8]) -> Result<Self, usize> {
         let mut reader = Reader::new(payload);
@@ -55,7 +81,7 @@ impl<'a> Batch<'a> {
         Ok(batch)
     }
 
-    /// The same for one that this copy has just made.
+    /// The same for one that this copy has made, or has read before.
     pub(super) fn own(payload: &'a [u8]) -> Self {
         Self::read(&mut Reader::new(payload)).expect("a batch begins with its header")
     }
@@ -65,11 +91,12 @@ impl<'a> Batch<'a> {
             return None;
         }
         let (now, dot) = (reader.u64()?, Dot::decode(reader)?);
+        let depth = reader.varint().filter(|depth| *depth <= DEPTH_MAX)?;
+        let header = Header { dot, now, depth, epoch: reader.varint()? };
         let context = Context::decode(reader)?;
         // An author has all of its own.
         (context.time_of(dot.copy) < dot.time).then(|| Self {
-            dot,
-            now,
+            header,
             context,
             operations: reader.rest(),
         })
@@ -87,11 +114,38 @@ impl<'a> Batch<'a> {
     }
 
     pub(super) fn operations(&self) -> impl Iterator<Item = Operation<'a>> + use<'a> {
+        self.operations_with_bytes().map(|(operation, _)| operation)
+    }
+
+    pub(super) fn operations_with_bytes(
+        &self,
+    ) -> impl Iterator<Item = (Operation<'a>, &'a [u8])> + use<'a> {
         let mut reader = Reader::new(self.operations);
         std::iter::from_fn(move || {
-            let rest = !reader.is_empty();
-            rest.then(|| read_operation(&mut reader).expect("the batch was parsed before"))
+            let all = Some(reader.rest()).filter(|all| !all.is_empty())?;
+            let operation = read_operation(&mut reader).expect("the batch was parsed before");
+            Some((operation, &all[..all.len() - reader.rest().len()]))
         })
+    }
+
+    /// The same batch with the operations that `keeps` says so of, and without what only its author
+    /// needs of HyperLogLogs: their whole strings.
+    pub(super) fn rewritten(&self, mut keeps: impl FnMut(&Operation<'a>) -> bool) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.header.encode(&self.context, &mut out);
+        for (operation, bytes) in self.operations_with_bytes().filter(|(it, _)| keeps(it)) {
+            let Some((key, by, created)) = operation.raised() else {
+                out.extend_from_slice(bytes);
+                continue;
+            };
+            out.push(op::ADDED);
+            by.encode(&mut out);
+            put_bytes(&mut out, b"");
+            out.extend([op::KEEPS, op::SET, if created { op::FLAG_CREATED } else { 0 }]);
+            put_bytes(&mut out, key);
+            put_bytes(&mut out, b"");
+        }
+        out
     }
 }
 
@@ -113,7 +167,7 @@ pub(super) enum Operation<'a> {
     /// It expires then, or never.
     Expire { key: &'a [u8], at: Option<Millis> },
     /// It is gone.
-    Delete { key: &'a [u8] },
+    Delete { key: &'a [u8], because_expired: bool },
     /// Its elements changed.
     Open {
         key: &'a [u8],
@@ -125,6 +179,14 @@ pub(super) enum Operation<'a> {
     },
     /// Every key is gone.
     Clear,
+    /// These are the copies from this epoch on.
+    Roster { epoch: u64, copies: Vec<CopyId> },
+    /// Every copy is to make a statement.
+    Ask,
+    /// The operations that follow are those of this batch of a former copy.
+    Adopted(Dot),
+    /// How handovers stand, as an effect: the speaker says that for all.
+    Ownership(&'a [u8]),
     /// It is about the log of its author only.
     Local(&'a [u8]),
 }
@@ -135,9 +197,26 @@ impl<'a> Operation<'a> {
         match self {
             Self::Set { key, .. }
             | Self::Expire { key, .. }
-            | Self::Delete { key }
+            | Self::Delete { key, .. }
             | Self::Open { key, .. } => Some(key),
-            Self::Clear | Self::Local(_) => None,
+            _ => None,
+        }
+    }
+
+    pub(super) fn changes_keys(&self) -> bool {
+        self.key().is_some() || matches!(self, Self::Clear)
+    }
+
+    /// If it raises registers of a HyperLogLog: the key, which ones, and whether the key is new.
+    pub(super) fn raised(&self) -> Option<(&'a [u8], &Amount, bool)> {
+        match self {
+            Self::Set {
+                key,
+                sum: Some(Sum { by: by @ Amount::Registers(_), .. }),
+                created,
+                ..
+            } => Some((key, by, *created)),
+            _ => None,
         }
     }
 
@@ -149,7 +228,7 @@ impl<'a> Operation<'a> {
             }
             Self::Open { is_other_key, .. } => is_other_key,
             Self::Expire { .. } | Self::Delete { .. } | Self::Clear => true,
-            Self::Local(_) => false,
+            _ => false,
         }
     }
 }
@@ -259,7 +338,8 @@ fn read_operation<'a>(reader: &mut Reader<'a>) -> Option<Operation<'a>> {
         op::DELETE => {
             let flags = reader.u8()?;
             pass_dead(reader, flags)?;
-            Operation::Delete { key: reader.bytes()? }
+            let because_expired = has_flag(flags, op::FLAG_BECAUSE_EXPIRED);
+            Operation::Delete { key: reader.bytes()?, because_expired }
         }
         op::EXPIRE => {
             let (key, at) = (reader.bytes()?, reader.u64()?);
@@ -267,7 +347,18 @@ fn read_operation<'a>(reader: &mut Reader<'a>) -> Option<Operation<'a>> {
         }
         op::OPEN => read_collection(reader)?,
         op::CLEAR => Operation::Clear,
-        op::SESSION | op::DONE | op::TENURE | op::KEEP => {
+        op::ROSTER => {
+            let (epoch, count) = (reader.varint()?, reader.varint()?);
+            let copies = (0..count).map(|_| reader.varint()?.try_into().ok());
+            Operation::Roster { epoch, copies: copies.collect::<Option<_>>()? }
+        }
+        op::ASK => Operation::Ask,
+        op::ADOPTED => Operation::Adopted(Dot::decode(reader)?),
+        op::TENURE => {
+            reader.bytes()?;
+            Operation::Ownership(&all[..all.len() - reader.rest().len()])
+        }
+        op::SESSION | op::DONE | op::KEEP => {
             pass_local(code, reader)?;
             Operation::Local(&all[..all.len() - reader.rest().len()])
         }

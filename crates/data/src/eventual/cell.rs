@@ -6,6 +6,7 @@
 use super::amount::Amount;
 use super::batch::{Batch, Sum};
 use super::dot::{Context, Dot};
+use crate::commands::united::Raised;
 use crate::parse;
 use crate::sorted::Val;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
@@ -28,10 +29,25 @@ pub(super) enum Cell {
 pub(super) struct Held {
     /// In order of their dots. Without any, increments begin at 0.
     writes: SmallVec<[(Dot, Val); 1]>,
-    /// In order of their dots: sums of decimal numbers depend on it.
-    increments: SmallVec<[(Dot, Amount); 1]>,
+    /// In an order that is the same everywhere and follows cause and effect: sums of decimal numbers
+    /// depend on it.
+    increments: SmallVec<[Increment; 1]>,
     /// There may be others than integers among them.
     has_decimals: bool,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+struct Increment {
+    /// Of its batch.
+    depth: u64,
+    dot: Dot,
+    by: Amount,
+}
+
+impl Increment {
+    fn add_to(&self, sum: Option<Val>) -> Val {
+        self.by.add_to(&sum.unwrap_or_else(|| self.by.zero()))
+    }
 }
 
 impl Held {
@@ -41,17 +57,19 @@ impl Held {
 
     fn dots(&self) -> impl Iterator<Item = Dot> {
         let writes = self.writes.iter().map(|(dot, _)| *dot);
-        writes.chain(self.increments.iter().map(|(dot, _)| *dot))
+        writes.chain(self.increments.iter().map(|increment| increment.dot))
     }
 }
 
 /// What is to be seen of a value after a change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Shows {
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Shows<'a> {
     /// What was written now.
     Written,
     /// What was to be seen before, if that is an integer, and this.
     More(i64),
+    /// What was to be seen before, if that is a HyperLogLog, with these registers raised.
+    Raised(&'a Raised),
     /// What the cell says.
     Other,
 }
@@ -72,7 +90,7 @@ impl Cell {
             }
             Self::Held(held) => {
                 held.writes.retain(|(dot, _)| !saw(*dot));
-                held.increments.retain(|(dot, _)| !saw(*dot));
+                held.increments.retain(|increment| !saw(increment.dot));
                 if held.writes.is_empty() && held.increments.is_empty() {
                     *self = Self::Plain;
                 }
@@ -90,15 +108,15 @@ impl Cell {
 
     /// Notes what was put here: a value, or with `sum` something that was added. `shown` tells what the
     /// keyspace had before.
-    pub(super) fn put(
+    pub(super) fn put<'a>(
         &mut self,
         batch: &Batch<'_>,
         value: &[u8],
-        sum: Option<&Sum<'_>>,
+        sum: Option<&'a Sum<'_>>,
         shown: impl FnOnce() -> Option<Val>,
-    ) -> Shows {
+    ) -> Shows<'a> {
         match sum {
-            Some(sum) => self.add(batch.dot, &sum.by, shown),
+            Some(sum) => self.add(batch, &sum.by, shown),
             None => {
                 self.forget(|dot| batch.saw(dot));
                 self.write(batch.dot, value, shown)
@@ -106,7 +124,12 @@ impl Cell {
         }
     }
 
-    fn write(&mut self, dot: Dot, value: &[u8], shown: impl FnOnce() -> Option<Val>) -> Shows {
+    fn write(
+        &mut self,
+        dot: Dot,
+        value: &[u8],
+        shown: impl FnOnce() -> Option<Val>,
+    ) -> Shows<'static> {
         self.hold(shown);
         let Self::Held(held) = self else {
             *self = Self::Shown(dot);
@@ -117,49 +140,74 @@ impl Cell {
         Shows::Other
     }
 
-    fn add(&mut self, dot: Dot, by: &Amount, shown: impl FnOnce() -> Option<Val>) -> Shows {
+    fn add<'a>(
+        &mut self,
+        batch: &Batch<'_>,
+        by: &'a Amount,
+        shown: impl FnOnce() -> Option<Val>,
+    ) -> Shows<'a> {
+        let (depth, dot) = (batch.depth, batch.dot);
         if self.is_plain() {
             *self = Self::Held(Held::new(shown().map(|value| (Dot::STABLE, value))));
         } else {
             self.hold(shown);
         }
         let Self::Held(held) = self else { unreachable!("it was just held") };
-        let at = held.increments.partition_point(|(other, _)| *other <= dot);
+        let at = held.increments.partition_point(|other| (other.depth, other.dot) <= (depth, dot));
         let last = at.checked_sub(1).map(|last| &mut held.increments[last]);
         match (last, by) {
             // Many commands of one batch take no more than one.
-            (Some((same, Amount::Integer(sum))), Amount::Integer(by)) if *same == dot => {
+            (Some(Increment { dot: same, by: Amount::Integer(sum), .. }), Amount::Integer(by))
+                if *same == dot =>
+            {
                 *sum = sum.wrapping_add(*by);
             }
-            _ => held.increments.insert(at, (dot, by.clone())),
+            _ => held.increments.insert(at, Increment { depth, dot, by: by.clone() }),
         }
+        held.has_decimals |= !matches!(by, Amount::Integer(_));
         match by {
             Amount::Integer(by) if !held.has_decimals => Shows::More(*by),
-            _ => {
-                held.has_decimals = true;
-                Shows::Other
-            }
+            Amount::Registers(by) => Shows::Raised(by),
+            _ => Shows::Other,
         }
     }
 
     /// What is to be seen after a change, unless it is what was written. `shown` tells what was to be
     /// seen before.
-    pub(super) fn seen(&self, shows: Shows, shown: impl FnOnce() -> Option<Val>) -> Option<Val> {
+    pub(super) fn seen(
+        &self,
+        shows: Shows<'_>,
+        shown: impl FnOnce() -> Option<Val>,
+    ) -> Option<Val> {
         match shows {
             Shows::Written => None,
             Shows::More(by) => {
                 let before = shown().filter(|before| parse::integer(before).is_some());
                 before.map(|before| Amount::Integer(by).add_to(&before)).or_else(|| self.value())
             }
+            Shows::Raised(by) => {
+                let raised = shown().and_then(|before| by.add_to(&before));
+                raised.map(Val::from_vec).or_else(|| self.value())
+            }
             Shows::Other => self.value(),
         }
+    }
+
+    /// Once the write with this dot was noted: the value that has lost by that, if that is another one
+    /// than shows, with its dot and that of the winner.
+    pub(super) fn loser(&self, written: Dot) -> Option<(&[u8], [Dot; 2])> {
+        let Self::Held(held) = self else { return None };
+        let ((winner, shown), others) = held.writes.split_last()?;
+        let mut others = others.iter().rev();
+        let (loser, lost) = others.find(|(dot, _)| *winner == written || *dot == written)?;
+        (lost != shown).then_some((&lost[..], [*loser, *winner]))
     }
 
     /// What is held, with all that was added; `None` where the keyspace has it.
     pub(super) fn value(&self) -> Option<Val> {
         let Self::Held(held) = self else { return None };
         let written = held.writes.last().map(|(_, value)| value.clone());
-        held.increments.iter().fold(written, |sum, (_, by)| Some(by.add_to(&sum_or_zero(sum, by))))
+        held.increments.iter().fold(written, |sum, increment| Some(increment.add_to(sum)))
     }
 
     pub(super) fn dots(&self) -> impl Iterator<Item = Dot> {
@@ -192,14 +240,14 @@ impl Cell {
             }
             return;
         }
-        // What is added from now on has later dots: sums begin the same everywhere.
-        let count = held.increments.iter().take_while(|(dot, _)| stable.has(*dot)).count();
+        // What is added from now on comes after these: sums begin the same everywhere.
+        let count = held.increments.iter().take_while(|it| stable.has(it.dot)).count();
         if count == held.increments.len() {
             *self = Self::Plain;
         } else if count > 0 {
             let written = held.writes.pop().map(|(_, value)| value);
             let settled = held.increments.drain(..count);
-            let sum = settled.fold(written, |sum, (_, by)| Some(by.add_to(&sum_or_zero(sum, &by))));
+            let sum = settled.fold(written, |sum, increment| Some(increment.add_to(sum)));
             held.writes.extend(sum.map(|sum| (Dot::STABLE, sum)));
         }
     }
@@ -219,7 +267,8 @@ impl Cell {
                     put_bytes(out, value);
                 }
                 put_varint(out, held.increments.len() as u64);
-                for (dot, by) in &held.increments {
+                for Increment { depth, dot, by } in &held.increments {
+                    put_varint(out, *depth);
                     dot.encode(out);
                     by.encode(out);
                 }
@@ -238,17 +287,14 @@ impl Cell {
                     held.writes.push((dot, Val::from_slice(reader.bytes()?)));
                 }
                 for _ in 0..reader.varint()? {
-                    let (dot, by) = (Dot::decode(reader)?, Amount::decode(reader)?);
+                    let (depth, dot) = (reader.varint()?, Dot::decode(reader)?);
+                    let by = Amount::decode(reader)?;
                     held.has_decimals |= !matches!(by, Amount::Integer(_));
-                    held.increments.push((dot, by));
+                    held.increments.push(Increment { depth, dot, by });
                 }
                 Self::Held(Box::new(held))
             }
             _ => return None,
         })
     }
-}
-
-fn sum_or_zero(sum: Option<Val>, by: &Amount) -> Val {
-    sum.unwrap_or_else(|| by.zero())
 }

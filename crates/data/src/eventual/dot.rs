@@ -16,8 +16,12 @@ const TIME_MAX: u64 = 1 << 63;
 /// The bits of a hybrid time that count what happened within a millisecond.
 const COUNT_BITS: u32 = 16;
 
-/// The name of a batch. Dots of batches that know of each other are in the order of cause and
-/// effect; all others have an order that is the same everywhere.
+/// How far the clock of another copy may be ahead.
+/// At the bound: this copy's dots do not follow it, and the node warns of it.
+pub const CLOCK_AHEAD_MS_MAX: Millis = 10_000;
+
+/// The name of a batch. Their order is the same everywhere, and decides between batches that do not
+/// know of each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Dot {
     /// A hybrid logical clock (Kulkarni et al., 2014): 48 bits of milliseconds, 16 bits of count.
@@ -30,9 +34,16 @@ impl Dot {
     /// In place of all dots that every copy has seen.
     pub(super) const STABLE: Self = Self { time: 0, copy: 0 };
 
-    /// The next dot of a copy whose clock shows `now` and that has seen no later time than `last`.
-    pub(super) fn next(copy: CopyId, now: Millis, last: u64) -> Self {
+    /// The next dot of a copy whose clock shows `now` and that has applied `seen`.
+    pub(super) fn next(copy: CopyId, now: Millis, seen: &Context) -> Self {
+        let counts = |last: &&Self| last.copy == copy || last.ms() <= now + CLOCK_AHEAD_MS_MAX;
+        let last = seen.0.iter().filter(counts).map(|last| last.time).max().unwrap_or(0);
         Self { time: (now << COUNT_BITS).max(last + 1), copy }
+    }
+
+    /// About when it was made, in milliseconds since 1970.
+    pub fn ms(self) -> Millis {
+        self.time >> COUNT_BITS
     }
 
     pub(super) fn encode(self, out: &mut Vec<u8>) {
@@ -68,9 +79,9 @@ impl Context {
         other.0.iter().all(|last| self.has(*last))
     }
 
-    /// The latest time in it.
-    pub(super) fn latest(&self) -> u64 {
-        self.0.iter().map(|last| last.time).max().unwrap_or(0)
+    /// Has all that `other` has from now on.
+    pub fn join(&mut self, other: &Self) {
+        other.0.iter().for_each(|last| self.add(*last));
     }
 
     /// Has this batch, and those that its author made before.
@@ -86,12 +97,14 @@ impl Context {
         self.0.iter_mut().for_each(|last| last.time = last.time.min(other.time_of(last.copy)));
     }
 
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+    /// Appends it as bytes.
+    pub fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.0.len() as u64);
         self.0.iter().for_each(|last| last.encode(out));
     }
 
-    pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
+    /// Reads what [`Context::encode`] wrote.
+    pub fn decode(reader: &mut Reader<'_>) -> Option<Self> {
         let mut context = Self::default();
         for _ in 0..reader.varint()? {
             context.add(Dot::decode(reader)?);

@@ -3,9 +3,12 @@
 use super::batch::{Batch, Change, Operation, Sum};
 use super::cell::Cell;
 use super::dot::{Context, Dot};
+use crate::disk::HISTORY_PREFIX;
 use crate::entry::Kind;
 use crate::index::bucket_hash;
+use crate::keyspace::Keyspace;
 use crate::sorted::Sub;
+use crate::table::{TableError, TableOp};
 use hashbrown::HashTable;
 use quorate_base::Millis;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
@@ -14,6 +17,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// In place of the time at which a key expires that never does: the longest life wins.
 const NEVER: Millis = Millis::MAX;
+
+/// Room for more histories than these is given back once all have settled, as after a long absence.
+const KEPT_ROOM: usize = 1 << 16;
 
 /// What is remembered of one key.
 #[derive(Debug, Default, PartialEq)]
@@ -89,7 +95,7 @@ impl History {
             }
             Operation::Set { .. } => self.forget_values(Some(Kind::String), batch),
             Operation::Open { kind, .. } => self.forget_values(Some(kind), batch),
-            Operation::Expire { .. } | Operation::Local(_) => {}
+            _ => {}
         }
         if operation.ends_lifetime() {
             self.lifetime.forget(batch);
@@ -248,6 +254,8 @@ pub(super) struct Histories {
     keys: HashTable<KeyHistory>,
     /// Which places changed, in the order in which this copy learnt of it.
     changed: VecDeque<(Dot, u64)>,
+    /// Places of which the table has histories that are gone.
+    removed: Vec<u64>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -255,6 +263,9 @@ struct KeyHistory {
     place: u64,
     key: Box<[u8]>,
     history: History,
+    /// The table has a history of the key, and whether that is another one.
+    is_stored: bool,
+    is_dirty: bool,
 }
 
 impl Histories {
@@ -272,13 +283,14 @@ impl Histories {
         let mut entry = match self.keys.entry(bucket_hash(place), is_it, rehash) {
             Entry::Occupied(entry) => entry,
             Entry::Vacant(entry) => {
-                let history = History::default();
-                entry.insert(KeyHistory { place, key: key.into(), history })
+                let (key, history) = (key.into(), History::default());
+                entry.insert(KeyHistory { place, key, history, is_stored: false, is_dirty: true })
             }
         };
         let result = f(&mut entry.get_mut().history);
+        entry.get_mut().is_dirty = true;
         if entry.get().history.is_empty() {
-            entry.remove();
+            self.removed.extend(entry.remove().0.is_stored.then_some(place));
         } else if self.changed.back() != Some(&(dot, place)) {
             self.changed.push_back((dot, place));
         }
@@ -295,8 +307,10 @@ impl Histories {
     }
 
     /// Forgets what no operation to come can tell apart, as every copy has seen `stable`.
-    pub(super) fn settle(&mut self, stable: &Context) {
-        let count = self.changed.iter().take_while(|(dot, _)| stable.has(*dot)).count();
+    /// Looks at up to `limit` changes; true if there may be more.
+    pub(super) fn settle(&mut self, stable: &Context, limit: usize) -> bool {
+        let settled = self.changed.iter().take(limit).take_while(|(dot, _)| stable.has(*dot));
+        let (count, before) = (settled.count(), self.changed.len());
         let mut places: Vec<_> = self.changed.drain(..count).map(|(dot, at)| (at, dot)).collect();
         places.sort_unstable();
         places.dedup_by_key(|(place, _)| *place);
@@ -305,37 +319,70 @@ impl Histories {
             let mut waits = false;
             for known in self.keys.iter_hash_mut(hash).filter(|known| known.place == place) {
                 known.history.settle(stable);
+                known.is_dirty = true;
                 waits |= known.history.lifetime.gone.is_some();
             }
             let is_over = |known: &KeyHistory| known.place == place && known.history.is_empty();
             while let Ok(known) = self.keys.find_entry(hash, is_over) {
-                known.remove();
+                self.removed.extend(known.remove().0.is_stored.then_some(place));
             }
             if waits {
                 self.changed.push_back((dot, place));
             }
         }
+        if self.keys.is_empty() && self.keys.capacity() > KEPT_ROOM {
+            (self.keys, self.changed) = Default::default();
+        }
+        count == limit && self.changed.len() < before
     }
 
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.keys.len() as u64);
-        for known in &self.keys {
-            put_bytes(out, &known.key);
-            out.extend_from_slice(&known.place.to_le_bytes());
-            known.history.encode(out);
+    /// What a flush writes of them.
+    pub(super) fn flush(&mut self, clear: bool, ops: &mut Vec<TableOp>) {
+        let mut places = std::mem::take(&mut self.removed);
+        for known in self.keys.iter_mut().filter(|known| known.is_dirty || clear) {
+            (known.is_stored, known.is_dirty) = (true, false);
+            places.push(known.place);
+        }
+        places.sort_unstable();
+        places.dedup();
+        for place in places {
+            let mut record = Vec::new();
+            for known in self.keys.iter_hash(bucket_hash(place)).filter(|it| it.place == place) {
+                put_bytes(&mut record, &known.key);
+                known.history.encode(&mut record);
+            }
+            let key = [HISTORY_PREFIX, &place.to_be_bytes()].concat();
+            ops.push(if record.is_empty() {
+                TableOp::Delete(key)
+            } else {
+                TableOp::Put(key, record)
+            });
         }
     }
 
-    pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
-        let mut histories = Self::default();
-        for _ in 0..reader.varint()? {
-            let (key, place) = (reader.bytes()?.into(), reader.u64()?);
-            let known = KeyHistory { place, key, history: History::decode(reader)? };
-            histories.changed.extend(known.history.dots().map(|dot| (dot, place)));
+    /// Takes in what the table has under `key`.
+    fn decode(&mut self, key: &[u8], record: &[u8]) -> Option<()> {
+        let place = u64::from_be_bytes(key[HISTORY_PREFIX.len()..].try_into().ok()?);
+        let mut reader = Reader::new(record);
+        while !reader.is_empty() {
+            let (key, history) = (reader.bytes()?.into(), History::decode(&mut reader)?);
+            self.changed.extend(history.dots().map(|dot| (dot, place)));
+            let known = KeyHistory { place, key, history, is_stored: true, is_dirty: false };
             let rehash = |known: &KeyHistory| bucket_hash(known.place);
-            histories.keys.insert_unique(bucket_hash(place), known, rehash);
+            self.keys.insert_unique(bucket_hash(place), known, rehash);
         }
+        Some(())
+    }
+}
+
+impl Keyspace {
+    pub(super) fn load_histories(&self) -> Result<Histories, TableError> {
+        let (mut histories, mut is_sound) = (Histories::default(), true);
+        self.table.scan(HISTORY_PREFIX, Some(&[HISTORY_PREFIX[0] + 1]), &mut |key, record| {
+            is_sound = record.is_none_or(|record| histories.decode(key, record).is_some());
+            is_sound
+        })?;
         histories.changed.make_contiguous().sort_unstable();
-        Some(histories)
+        if is_sound { Ok(histories) } else { Err(self.fail("what is remembered for other copies")) }
     }
 }

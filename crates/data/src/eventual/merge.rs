@@ -2,7 +2,8 @@
 
 use super::Eventual;
 use super::batch::{Batch, Change, Changes, Operation, Sum};
-use super::dot::Context;
+use super::conflicts::{Conflict, Conflicts};
+use super::dot::{Context, Dot};
 use super::history::{Histories, History};
 use crate::commands::merged;
 use crate::effects::Hindrance;
@@ -20,18 +21,28 @@ impl Keyspace {
         eventual: &mut Eventual,
         batch: &Batch<'_>,
     ) -> Result<(), Hindrance> {
-        let mut applied = eventual.seen().clone();
+        let Eventual { me, seen, histories, conflicts, .. } = eventual;
+        let (mut applied, mut adopted) = (seen.clone(), None);
         applied.add(batch.dot);
         for operation in batch.operations() {
             match &operation {
-                Operation::Clear => self.merge_clear(&mut eventual.histories, batch, &applied)?,
-                Operation::Local(_) if batch.dot.copy != eventual.me => {}
-                Operation::Local(effect) => self.replay_effect(effect)?,
+                Operation::Clear => self.merge_clear(histories, conflicts, batch, &applied)?,
+                Operation::Roster { .. } | Operation::Ask => {}
+                Operation::Adopted(dot) => adopted = Some(*dot),
+                Operation::Local(_) if Some(batch.dot.copy) != *me => {}
+                Operation::Local(effect) | Operation::Ownership(effect) => {
+                    self.replay_effect(effect)?;
+                }
                 _ => {
                     let key = operation.key().expect("all others have a key");
                     let place = place_hash(self.index.seed(), key);
-                    eventual.histories.change(place, key, batch.dot, |history| {
-                        let mut merging = Merging { keyspace: self, place, key, history, batch };
+                    self.load(place, key)?;
+                    histories.change(place, key, batch.dot, |history| {
+                        let mut merging =
+                            Merging { keyspace: self, place, key, history, conflicts, batch };
+                        if let Some(old) = adopted {
+                            merging.note_replaced(&operation, old);
+                        }
                         merging.merge(&operation, &applied)
                     })?;
                 }
@@ -44,6 +55,7 @@ impl Keyspace {
     fn merge_clear(
         &mut self,
         histories: &mut Histories,
+        conflicts: &mut Conflicts,
         batch: &Batch<'_>,
         applied: &Context,
     ) -> Result<(), TableError> {
@@ -52,16 +64,19 @@ impl Keyspace {
             let place = place_hash(self.index.seed(), &key);
             self.load(place, &key)?;
             history.begin(&Operation::Clear, batch);
-            Merging { keyspace: self, place, key: &key, history: &mut history, batch }.hold();
+            Merging { keyspace: self, place, key: &key, history: &mut history, conflicts, batch }
+                .hold();
             if !history.is_empty() {
                 left.push((place, key, history));
             }
         }
-        self.clear();
+        // Also without keys: the table may have histories.
+        self.place_clear();
         for (place, key, found) in left {
             histories.change(place, &key, batch.dot, |history| {
                 *history = found;
-                let mut merging = Merging { keyspace: self, place, key: &key, history, batch };
+                let mut merging =
+                    Merging { keyspace: self, place, key: &key, history, conflicts, batch };
                 merging.show()?;
                 merging.show_lifetime(merging.history.lifetime.until().flatten(), applied);
                 Ok::<(), TableError>(())
@@ -77,12 +92,12 @@ struct Merging<'a> {
     place: u64,
     key: &'a [u8],
     history: &'a mut History,
+    conflicts: &'a mut Conflicts,
     batch: &'a Batch<'a>,
 }
 
 impl Merging<'_> {
     fn merge(&mut self, operation: &Operation<'_>, applied: &Context) -> Result<(), TableError> {
-        self.keyspace.load(self.place, self.key)?;
         self.history.begin(operation, self.batch);
         let before = self.entry().and_then(Entry::expiry);
         let before = before.filter(|_| !operation.ends_lifetime());
@@ -119,6 +134,9 @@ impl Merging<'_> {
         let shown = || value_in(self.keyspace, self.place, self.key, Kind::String, b"");
         let other = self.history.change(Kind::String, b"", |cell| {
             let shows = cell.put(self.batch, value, sum, shown);
+            if let Some((lost, dots)) = cell.loser(self.batch.dot).filter(|_| sum.is_none()) {
+                self.conflicts.note(Conflict::new(self.key, Kind::String, (b"", lost), dots));
+            }
             cell.seen(shows, shown)
         });
         let (value, raw) = other.as_deref().map_or((value, raw), |other| (other, false));
@@ -144,6 +162,10 @@ impl Merging<'_> {
                 Change::Put { val, sum, .. } => {
                     let other = self.history.change(kind, sub, |cell| {
                         let shows = cell.put(self.batch, val, sum.as_ref(), shown);
+                        let loser = cell.loser(self.batch.dot).filter(|_| sum.is_none());
+                        if let Some((lost, dots)) = loser {
+                            self.conflicts.note(Conflict::new(self.key, kind, (sub, lost), dots));
+                        }
                         cell.seen(shows, shown)
                     });
                     (other, Some(*val))
@@ -205,6 +227,7 @@ impl Merging<'_> {
     /// Writes the key anew from what is remembered and held: all else was replaced. The type that was
     /// written last shows.
     fn show(&mut self) -> Result<(), TableError> {
+        self.note_hidden_type();
         let (keyspace, place, key) = (&mut *self.keyspace, self.place, self.key);
         let newest = self.history.values().max_by_key(|(_, _, cell)| cell.dots().max());
         let Some((kind, _, cell)) = newest else {
@@ -220,6 +243,43 @@ impl Merging<'_> {
             merged::place(&mut coll, sub, cell.value().as_deref());
         }
         Ok(())
+    }
+
+    /// Notes the conflict if the key has values of another type than shows.
+    fn note_hidden_type(&mut self) {
+        let newest = |but: Option<Kind>| {
+            let values = self.history.values().filter(|(kind, ..)| Some(*kind) != but);
+            let dated = values.filter_map(|(kind, _, cell)| Some((cell.dots().max()?, kind, cell)));
+            dated.max_by_key(|(dot, ..)| *dot)
+        };
+        let Some((winner, shown, _)) = newest(None) else { return };
+        let Some((loser, kind, cell)) = newest(Some(shown)) else { return };
+        let value = cell.value().filter(|_| kind == Kind::String).unwrap_or_default();
+        self.conflicts.note(Conflict::new(self.key, kind, (b"", &value), [loser, winner]));
+    }
+
+    /// Notes what an operation of the adopted batch `old` is about to replace: it may not have seen that.
+    fn note_replaced(&mut self, operation: &Operation<'_>, old: Dot) {
+        let Some(entry) = self.keyspace.peek(self.place, self.key) else { return };
+        let mut note = |lost: (&[u8], &[u8])| {
+            self.conflicts.note(Conflict::new(self.key, entry.kind(), lost, [Dot::STABLE, old]));
+        };
+        let whole = (&b""[..], entry.value().unwrap_or_default());
+        match (operation, entry.coll()) {
+            (Operation::Set { sum: Some(_), .. }, None) => {}
+            (Operation::Set { value, .. }, None) if *value == whole.1 => {}
+            (Operation::Open { kind, changes, .. }, Some(coll)) if coll.kind() == *kind => {
+                for change in changes.merged(*kind) {
+                    let Some(there) = coll.get(change.sub()) else { continue };
+                    match change {
+                        Change::Put { val, ref sum, .. } if sum.is_some() || val == there => {}
+                        _ => note((change.sub(), there)),
+                    }
+                }
+            }
+            (Operation::Expire { .. } | Operation::Delete { because_expired: true, .. }, _) => {}
+            _ => note(whole),
+        }
     }
 
     /// Has the key expire when it is to, if there is one.

@@ -4,6 +4,7 @@
 
 mod commands;
 mod copies;
+mod members;
 mod model;
 mod rules;
 
@@ -97,7 +98,6 @@ fn concurrently(before: &str, lines: [&str; 2]) -> [Copy; 2] {
 fn strings_that_change_in_part_are_taken_whole() {
     for (lines, look, reply) in [
         (["SETBIT k 1 1", "SETBIT k 2 1"], "BITCOUNT k", ":1|"),
-        (["PFADD k a b", "PFADD k c"], "PFCOUNT k", ":1|"),
         (["APPEND k 1", "APPEND k 2"], "GET k", "$1|2|"),
     ] {
         for copy in &mut concurrently("DEL k", lines) {
@@ -171,8 +171,10 @@ fn batches_are_merged_once_and_after_what_their_authors_had_seen() {
     assert!(keyspace.replay(1, &second).is_err());
     assert!(copies[2].receive(&first) && copies[2].receive(&second));
     copies[2].harness.check("GET k", "$1|2|");
-    let foreign = Copy::new(3, 4).acknowledge();
-    assert_eq!(copies[0].harness.db.shard(0).arrival(&foreign), Ok(Arrival::Foreign));
+    // As if the first copy were started with old files.
+    let mut forgetful = Copy::new(0, 3);
+    forgetful.harness.now += 5;
+    assert_eq!(copies[1].keyspace().arrival(&forgetful.acknowledge()), Ok(Arrival::Forked(0)));
 }
 
 #[test]

@@ -17,7 +17,7 @@ use crate::error::Error;
 use smallvec::SmallVec;
 use std::ops::Range;
 
-const REGISTERS: usize = 1 << REGISTER_BITS;
+pub(super) const REGISTERS: usize = 1 << REGISTER_BITS;
 /// Bits of the hash that choose the register.
 const REGISTER_BITS: u32 = 14;
 /// The other bits of the hash; a register holds at most one more.
@@ -41,10 +41,10 @@ const ZERO_RUN_MAX: usize = 64;
 /// How many runs are looked at to join neighbours after a change.
 const JOIN_STEPS: usize = 5;
 
-const CORRUPTED: Error = Error::text("INVALIDOBJ Corrupted HLL object detected");
+pub(super) const CORRUPTED: Error = Error::text("INVALIDOBJ Corrupted HLL object detected");
 
 /// An empty one, sparse.
-pub(super) fn empty() -> Vec<u8> {
+pub(crate) fn empty() -> Vec<u8> {
     let mut value = vec![0; HEADER_BYTES];
     value[..MAGIC.len()].copy_from_slice(MAGIC);
     value[ENCODING] = SPARSE;
@@ -199,8 +199,28 @@ fn push_run(out: &mut impl Extend<u8>, value: u8, len: usize) {
     }
 }
 
+/// Gives a sparse string these registers, which ascend, and no others, each as a run of its own. False,
+/// and nothing has changed, if that form cannot hold them.
+pub(super) fn make_sparse(value: &mut Vec<u8>, registers: &[(usize, u8)]) -> bool {
+    if registers.iter().any(|(_, count)| *count > SPARSE_VALUE_MAX) {
+        return false;
+    }
+    value.truncate(HEADER_BYTES);
+    let mut next = 0;
+    for &(register, count) in registers {
+        push_run(value, 0, register - next);
+        push_run(value, count, 1);
+        next = register + 1;
+    }
+    push_run(value, 0, REGISTERS - next);
+    true
+}
+
 /// Visits the sparse runs that are not 0.
-fn for_each_run(value: &[u8], mut visit: impl FnMut(Range<usize>, u8)) -> Result<(), Error> {
+pub(super) fn for_each_run(
+    value: &[u8],
+    mut visit: impl FnMut(Range<usize>, u8),
+) -> Result<(), Error> {
     let (mut at, mut first) = (HEADER_BYTES, 0);
     while let Some(run) = Run::read(value, at) {
         let end = first + run.len;

@@ -1,7 +1,7 @@
 //! Copies of a shard, each a real keyspace behind the real commands: they execute, send each other
 //! batches with delays, flush, crash, settle, and after every step show what the model says.
 
-use super::super::{Arrival, Batch, Context, CopyId, Dot, Eventual};
+use super::super::{Arrival, Batch, Comparison, Context, CopyId, Dot, Eventual};
 use super::commands::{Mix, intents, random};
 use super::model::{Done, Intent, Part, View, Views, view, views};
 use crate::entry::Kind;
@@ -31,7 +31,7 @@ pub(super) enum Bug {
 pub(super) struct Copy {
     pub(super) harness: Harness,
     me: CopyId,
-    others: Vec<CopyId>,
+    count: u64,
     /// Its log: its own batches and those of others. The first is at index 1.
     log: Vec<Vec<u8>>,
 }
@@ -40,16 +40,24 @@ impl Copy {
     pub(super) fn new(me: CopyId, count: u64) -> Self {
         let mut harness = Harness::new(1);
         harness.now = 1000;
-        let others: Vec<CopyId> = (0..count as CopyId).filter(|id| *id != me).collect();
-        harness.db.shard(0).become_copy(me, &others);
-        Self { harness, me, others, log: Vec::new() }
+        let mut copy = Self { harness, me, count, log: Vec::new() };
+        copy.begin();
+        copy
     }
 
-    fn keyspace(&mut self) -> &mut Keyspace {
+    /// All copies know each other from the beginning.
+    fn begin(&mut self) {
+        let (me, copies) = (self.me, Vec::from_iter(0..self.count as CopyId));
+        self.keyspace().become_copy(me);
+        self.eventual().roster.follow(1, &copies);
+        self.keyspace().begin_for_copies(0);
+    }
+
+    pub(super) fn keyspace(&mut self) -> &mut Keyspace {
         self.harness.db.shard(0)
     }
 
-    fn eventual(&mut self) -> &mut Eventual {
+    pub(super) fn eventual(&mut self) -> &mut Eventual {
         self.keyspace().eventual.as_mut().expect("it is a copy")
     }
 
@@ -72,7 +80,7 @@ impl Copy {
         self.take_batch().expect("that is a batch of its own")
     }
 
-    fn take_batch(&mut self) -> Option<Vec<u8>> {
+    pub(super) fn take_batch(&mut self) -> Option<Vec<u8>> {
         let batch = std::mem::take(&mut self.harness.batches[0]);
         self.log.push(batch.clone());
         (!batch.is_empty()).then_some(batch)
@@ -106,7 +114,7 @@ impl Copy {
     }
 
     /// Writes all changes to the table, and forgets what is in memory.
-    fn flush(&mut self) {
+    pub(super) fn flush(&mut self) {
         let applied = self.harness.index - 1;
         let flush = self.keyspace().cut(applied, 1);
         self.harness.tables[0].apply(&flush);
@@ -115,15 +123,12 @@ impl Copy {
     }
 
     /// Starts again with what its table and log have.
-    fn crash(&mut self) {
+    pub(super) fn crash(&mut self) {
         self.harness.db = open(&self.harness.tables);
-        let (me, others) = (self.me, self.others.clone());
         let log = std::mem::take(&mut self.log);
+        self.keyspace().load_requests().expect("the table can be read");
+        self.begin();
         let keyspace = self.keyspace();
-        keyspace.load_requests().expect("the table can be read");
-        if keyspace.eventual.is_none() {
-            keyspace.become_copy(me, &others);
-        }
         let applied = keyspace.durable().applied as usize;
         for (at, batch) in log.iter().enumerate().skip(applied) {
             keyspace.replay(at as u64 + 1, batch).expect("a batch can be merged again");
@@ -206,6 +211,10 @@ pub(super) fn run(seed: u64, mix: Mix, bug: Bug, traces: bool) -> Outcome {
         traces,
         outcome: Outcome::default(),
     };
+    // Some clocks are so far ahead that the others do not follow them.
+    if seed % 5 == 4 {
+        world.copies[1].harness.now += 3_600_000;
+    }
     for _ in 0..steps {
         world.step();
     }
@@ -247,6 +256,15 @@ impl World {
             _ => self.settle(me),
         }
         self.check(me, "on the way");
+        self.compare(me);
+    }
+
+    /// Whatever two copies have applied, a comparison finds nothing.
+    fn compare(&mut self, me: usize) {
+        let digests = self.copies[0].keyspace().digests(0, 0, 100).expect("the table can be read");
+        if self.copies[me].keyspace().compare(&digests) == Ok(Comparison::Different) {
+            self.fail(&format!("copy {me} differs from copy 0 by its digests"));
+        }
     }
 
     /// One command, or a transaction of several, or a script that is taken back.
@@ -315,9 +333,15 @@ impl World {
             }
             for (key, part, intent) in intents {
                 let number = self.done.len();
-                self.done.push(Done { dot, number, context: context.clone(), key, part, intent });
+                let (depth, context) = (self.depth_of(dot), context.clone());
+                self.done.push(Done { dot, depth, number, context, key, part, intent });
             }
         }
+    }
+
+    /// Of the last batch of its author.
+    fn depth_of(&self, dot: Dot) -> u64 {
+        Batch::own(self.sent[usize::from(dot.copy)].last().expect("it was sent")).depth
     }
 
     fn send(&mut self, me: usize, batch: Vec<u8>) -> Dot {
@@ -356,9 +380,9 @@ impl World {
             let of_copy = |(dot, _): &&(Dot, Millis)| dot.copy == id as CopyId && context.has(*dot);
             self.clocks.iter().filter(of_copy).map(|(_, now)| *now).max().unwrap_or(0)
         };
-        let passed = (0..self.sent.len()).map(known).min().unwrap_or(0);
+        let passed = (1..self.sent.len()).map(known).fold(now, Millis::min);
         if self.bug == Bug::ExpiresEarly {
-            copy.eventual().copies.iter_mut().for_each(|copy| copy.now = now);
+            copy.eventual().roster.copies.iter_mut().for_each(|copy| copy.now = now);
         }
         let views = copy.views();
         let due = views.iter().filter(|(_, view)| view.expiry.is_some_and(|at| at <= passed));
@@ -371,7 +395,8 @@ impl World {
             for key in due {
                 let (number, context, key) = (self.done.len(), context.clone(), key.clone());
                 let (part, intent) = (Part::All, Intent::Remove);
-                self.done.push(Done { dot, number, context, key, part, intent });
+                let depth = self.depth_of(dot);
+                self.done.push(Done { dot, depth, number, context, key, part, intent });
             }
         }
     }
@@ -380,16 +405,16 @@ impl World {
         if self.bug == Bug::HearsEarly {
             let from = self.prng.below(self.copies.len() as u64) as usize;
             let seen = self.copies[from].eventual().seen().clone();
-            let copies = &mut self.copies[me].eventual().copies;
+            let copies = &mut self.copies[me].eventual().roster.copies;
             let known = copies.iter_mut().find(|copy| copy.id == from as CopyId);
             known.expect("it knows all").seen = seen;
         }
         let eventual = self.copies[me].eventual();
         if self.bug == Bug::SettlesWithoutOne {
             let seen = eventual.seen().clone();
-            eventual.copies.last_mut().expect("there are others").seen = seen;
+            eventual.roster.copies.last_mut().expect("there are others").seen = seen;
         }
-        self.copies[me].keyspace().settle_copies();
+        self.copies[me].keyspace().settle_copies(usize::MAX);
         self.trace(|| format!("{me} settles"));
     }
 
@@ -411,9 +436,13 @@ impl World {
         let mut lists: Vec<Lists> = Vec::new();
         for me in 0..count {
             self.check(me, AT_REST);
-            let left = self.copies[me].keyspace().unsettled_keys();
+            let left = self.copies[me].eventual().unsettled_keys();
             if left > 0 {
                 self.fail(&format!("copy {me} remembers {left} keys at rest"));
+            }
+            let kept = self.copies[me].eventual().backlog().changes();
+            if kept > 0 {
+                self.fail(&format!("copy {me} keeps {kept} changes for others at rest"));
             }
             let entries = dump(self.copies[me].keyspace()).entries.into_iter();
             let of_copy = entries.filter(|entry| entry.kind == Kind::List);

@@ -37,6 +37,8 @@ pub(super) enum Intent {
 #[derive(Clone, Debug)]
 pub(super) struct Done {
     pub(super) dot: Dot,
+    /// Decimal numbers are added in the order of this.
+    pub(super) depth: u64,
     /// Its place among all, and so within its batch.
     pub(super) number: usize,
     /// What its author had applied before the batch.
@@ -121,6 +123,7 @@ fn value(kind: Kind, mut changes: Vec<&Done>) -> Vec<u8> {
         Intent::Put(value) => Some(value.clone()),
         _ => None,
     });
+    changes.sort_by_key(|it| (it.depth, it.dot, it.number));
     let zero = if kind == Kind::Zset { vec![0; 8] } else { b"0".to_vec() };
     changes.iter().fold(written.unwrap_or(zero), |sum, it| match &it.intent {
         Intent::Add(by) => match integer(&sum) {

@@ -10,6 +10,7 @@ const BEGIN: &str = "<!-- rules:begin -->\n";
 const END: &str = "<!-- rules:end -->";
 
 const LATER: &str = "the later string stays";
+const UNITED: &str = "the elements of both count";
 const SUM: &str = "everything that is added counts";
 const EACH: &str = "field by field; a field that is written wins over its removal";
 const MEMBERS: &str = "member by member; one that is added wins over its removal";
@@ -34,8 +35,9 @@ pub(super) const EXAMPLES: &[Example] = &[
     (LATER, "", "SETBIT k 1 1", "SETBIT k 2 1", "BITCOUNT k"),
     (LATER, "", "BITFIELD k SET u8 0 1", "BITFIELD k SET u8 8 3", "BITCOUNT k"),
     (LATER, "SET a x", "BITOP AND k a a", "SET k b", "GET k"),
-    (LATER, "", "PFADD k 1 2", "PFADD k 3", "PFCOUNT k"),
-    (LATER, "PFADD a 1 2", "PFMERGE k a", "PFADD k 3", "PFCOUNT k"),
+    (UNITED, "", "PFADD k 1 2", "PFADD k 3", "PFCOUNT k"),
+    (UNITED, "PFADD a 1 2", "PFMERGE k a", "PFADD k 3", "PFCOUNT k"),
+    (UNSEEN, "PFADD k 1 2 3", "PFADD k 3", "DEL k", "PFCOUNT k"),
     (SUM, "SET k 10", "INCR k", "INCR k", "GET k"),
     (SUM, "SET k 10", "DECR k", "SET k 20", "GET k"),
     (SUM, "SET k 10", "INCRBY k 2", "DEL k", "GET k"),
@@ -154,7 +156,7 @@ fn table() -> String {
         table,
         "\n**Need agreement:** {}; SET, ZADD and GEOADD with NX; COPY and RESTORE without REPLACE. Two \
          clients could each be told that only they had succeeded, or get the same element.\n\n\
-         **Not possible:** {}. They need one order of all changes, or another space.",
+         **Not possible:** {}; RESTORE of a stream. They need one order of all changes, or another space.",
         list(Merging::NeedsAgreement),
         list(Merging::Refused)
     )

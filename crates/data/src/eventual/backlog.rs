@@ -1,0 +1,232 @@
+//! The batches that some copy may lack, whoever made them, in the order of this copy's log. That is a
+//! causal order, so any copy can bring any other up to date.
+//!
+//! A batch stays until it is stable. Each flush moves those to the table that have come since the last one;
+//! memory then keeps some 60 bytes of each.
+
+use super::A_COPY;
+use super::batch::Batch;
+use super::dot::{Context, CopyId, Dot};
+use crate::checked::CheckedTable;
+use crate::disk::BACKLOG_PREFIX;
+use crate::keyspace::Keyspace;
+use crate::table::{TableError, TableOp};
+use quorate_base::mutation::{CopyBug, Mutation, active};
+use quorate_base::{Index, Millis};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct Backlog {
+    batches: VecDeque<Kept>,
+    /// What they have together.
+    bytes: u64,
+    changes: u64,
+    /// Those up to here are in the table, or on their way there; and the bytes of the others.
+    stored: Index,
+    unstored_bytes: usize,
+    /// Those that have gone and that the table still has.
+    removed: Vec<Index>,
+    /// All that have gone since the copy started.
+    pub(super) trimmed: Context,
+}
+
+#[derive(Debug)]
+struct Kept {
+    index: Index,
+    dot: Dot,
+    /// What its author's clock showed.
+    now: Millis,
+    /// Its operations on keys.
+    changes: u32,
+    bytes: u32,
+    /// None once the table has it.
+    payload: Option<Arc<Vec<u8>>>,
+}
+
+/// What a copy lacks of a backlog.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Lack {
+    /// Operations on keys.
+    pub changes: u64,
+    /// The bytes of their batches.
+    pub bytes: u64,
+    /// When the first one was made, by its author's clock.
+    pub since: Option<Millis>,
+}
+
+/// Some batches of a backlog.
+#[derive(Debug, Default)]
+pub struct Stretch {
+    /// In causal order.
+    pub batches: Vec<Arc<Vec<u8>>>,
+    /// Up to this index there are no others that were asked for.
+    pub upto: Index,
+}
+
+impl Backlog {
+    /// The bytes of all batches.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// The operations on keys in them.
+    pub fn changes(&self) -> u64 {
+        self.changes
+    }
+
+    /// What a copy lacks that has `seen`.
+    pub fn lack(&self, seen: &Context) -> Lack {
+        let mut lack = Lack::default();
+        for kept in self.batches.iter().filter(|kept| kept.changes > 0 && !seen.has(kept.dot)) {
+            lack.changes += u64::from(kept.changes);
+            lack.bytes += u64::from(kept.bytes);
+            lack.since.get_or_insert(kept.now);
+        }
+        lack
+    }
+
+    /// Whether a copy that has `seen` has all changes that copy `me` has logged up to `index`.
+    pub fn is_covered(&self, me: CopyId, index: Index, seen: &Context) -> bool {
+        let last = self.batches.range(..self.position_after(index)).rev();
+        // Who has a batch has all that its author had.
+        let mut decisive = last.filter(|kept| kept.dot.copy == me || kept.changes > 0);
+        let first = decisive.find(|kept| kept.dot.copy == me || !seen.has(kept.dot));
+        first.is_none_or(|kept| seen.has(kept.dot))
+    }
+
+    pub(crate) fn unstored_bytes(&self) -> usize {
+        self.unstored_bytes
+    }
+
+    pub(super) fn dot_at(&self, index: Index) -> Option<Dot> {
+        let at = self.batches.binary_search_by_key(&index, |kept| kept.index).ok()?;
+        Some(self.batches[at].dot)
+    }
+
+    fn position_after(&self, index: Index) -> usize {
+        self.batches.partition_point(|kept| kept.index <= index)
+    }
+
+    /// Adds a batch with so many operations on keys, as others get it.
+    pub(super) fn push(&mut self, index: Index, batch: &Batch<'_>, changes: u32, shared: Vec<u8>) {
+        self.unstored_bytes += shared.len();
+        let bytes = u32::try_from(shared.len()).expect("a batch is shorter than a frame");
+        let payload = Some(Arc::new(shared));
+        self.add(Kept { index, dot: batch.dot, now: batch.now, changes, bytes, payload });
+    }
+
+    fn add(&mut self, kept: Kept) {
+        self.bytes += u64::from(kept.bytes);
+        self.changes += u64::from(kept.changes);
+        self.batches.push_back(kept);
+    }
+
+    /// Drops up to `limit` batches that are stable. True if there may be more.
+    pub(super) fn trim(&mut self, stable: &Context, limit: usize) -> bool {
+        for _ in 0..limit {
+            let Some(kept) = self.batches.pop_front_if(|kept| stable.has(kept.dot)) else {
+                return false;
+            };
+            self.trimmed.add(kept.dot);
+            self.bytes -= u64::from(kept.bytes);
+            self.changes -= u64::from(kept.changes);
+            if kept.index <= self.stored {
+                self.removed.push(kept.index);
+            } else {
+                self.unstored_bytes -= kept.bytes as usize;
+            }
+        }
+        true
+    }
+
+    /// What a flush writes of it.
+    pub(super) fn flush(&mut self, clear: bool, table: &CheckedTable, ops: &mut Vec<TableOp>) {
+        let removed = self.removed.drain(..).filter(|_| !clear);
+        ops.extend(removed.map(|index| TableOp::Delete(key_of(index))));
+        let first = if clear { 0 } else { self.position_after(self.stored) };
+        if active(Mutation::Copies(CopyBug::FlushWithoutBacklog)) {
+            return;
+        }
+        for kept in self.batches.range(first..) {
+            // Whoever serves the shard hears of a table that cannot be read, and gives the copy up.
+            if let Ok(payload) = kept.read(table) {
+                ops.push(TableOp::Put(key_of(kept.index), Arc::unwrap_or_clone(payload)));
+            }
+        }
+        self.stored = self.batches.back().map_or(self.stored, |last| last.index);
+        self.unstored_bytes = 0;
+    }
+
+    /// The table has what the last flush wrote.
+    pub(super) fn flushed(&mut self) {
+        let stored = self.position_after(self.stored);
+        let held = self.batches.range_mut(..stored).rev().map_while(|kept| kept.payload.take());
+        held.for_each(drop);
+    }
+}
+
+impl Kept {
+    fn read(&self, table: &CheckedTable) -> Result<Arc<Vec<u8>>, TableError> {
+        if let Some(payload) = &self.payload {
+            return Ok(Arc::clone(payload));
+        }
+        let missing = || TableError(format!("batch {} for other copies is missing", self.index));
+        table.get(&key_of(self.index))?.map(Arc::new).ok_or_else(|| table.fail(missing()))
+    }
+}
+
+fn key_of(index: Index) -> Vec<u8> {
+    [BACKLOG_PREFIX, &index.to_be_bytes()].concat()
+}
+
+impl Keyspace {
+    /// The batches behind index `after`, and up to `upto`, that are `wanted`: as many as have `bytes_max`,
+    /// and one more. `wanted` is told the dot of each, and whether it changes keys.
+    pub fn backlog_between(
+        &self,
+        (after, upto): (Index, Index),
+        bytes_max: usize,
+        wanted: impl Fn(Dot, bool) -> bool,
+    ) -> Result<Stretch, TableError> {
+        let backlog = self.eventual().expect(A_COPY).backlog();
+        let rest = backlog.batches.range(backlog.position_after(after)..);
+        let (mut batches, mut bytes) = (Vec::new(), 0);
+        for kept in rest.take_while(|kept| kept.index <= upto) {
+            if !wanted(kept.dot, kept.changes > 0) {
+                continue;
+            } else if bytes >= bytes_max {
+                return Ok(Stretch { batches, upto: kept.index - 1 });
+            }
+            bytes += kept.bytes as usize;
+            batches.push(kept.read(&self.table)?);
+        }
+        Ok(Stretch { batches, upto: upto.max(after) })
+    }
+
+    pub(super) fn load_backlog(&self) -> Result<Backlog, TableError> {
+        let (mut backlog, mut is_sound) = (Backlog::default(), true);
+        self.table.scan(BACKLOG_PREFIX, Some(&[BACKLOG_PREFIX[0] + 1]), &mut |key, value| {
+            let Some(value) = value else { return true };
+            let index = key[BACKLOG_PREFIX.len()..].try_into().map(Index::from_be_bytes);
+            let (Ok(index), Ok(batch)) = (index, Batch::parse(value)) else {
+                is_sound = false;
+                return false;
+            };
+            let changes = batch.operations().filter(|it| it.changes_keys()).count() as u32;
+            let (dot, now, bytes) = (batch.dot, batch.now, value.len() as u32);
+            backlog.add(Kept { index, dot, now, changes, bytes, payload: None });
+            backlog.stored = index;
+            true
+        })?;
+        if is_sound { Ok(backlog) } else { Err(self.fail("a batch for other copies")) }
+    }
+
+    /// A flush is complete.
+    pub(crate) fn note_backlog_flushed(&mut self) {
+        if let Some(eventual) = &mut self.eventual {
+            eventual.backlog.flushed();
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Whether two copies hold the same, found out while both are written to.
+//!
+//! One copy tells a hash of each key in a range of places, and what it had applied then. Another one that has
+//! applied as much has the same keys with the same values, but for those that the batches change which it has
+//! besides. These batches are in its backlog, since the first copy lacked them.
+//!
+//! A hash has type, expiry and value, and nothing that depends on how a value came about. Of a big collection
+//! it has the length and some elements, other ones in each round.
+//!
+//! ```text
+//! digests   context │ round │ from │ until │ ( place u64 │ hash u64 ) …
+//! ```
+
+use super::A_COPY;
+use super::batch::{Batch, Operation};
+use super::dot::Context;
+use crate::entry::Entry;
+use crate::keys::group_start;
+use crate::keyspace::Keyspace;
+use crate::place::{PLACES, place_hash};
+use crate::table::TableError;
+use quorate_base::Index;
+use quorate_base::codec::{Reader, put_varint};
+use quorate_base::hash::hash64;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Elements of one collection that count in a hash.
+/// At the bound: the next round has the next ones.
+const DIGEST_ELEMENTS_MAX: usize = 512;
+
+/// Bytes of batches that one copy may have more than the other for a comparison.
+/// At the bound: these keys are compared in the next round.
+const APART_BYTES_MAX: usize = 1 << 20;
+
+/// In place of the hash of a value that would take long to load.
+const UNKNOWN: u64 = 0;
+
+/// What a copy had in a range of places.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Digests {
+    /// What it had applied.
+    context: Context,
+    /// How often it has gone through all keys before.
+    round: u64,
+    from: u64,
+    /// The place behind the range.
+    pub until: u64,
+    hashes: BTreeMap<u64, u64>,
+}
+
+/// What a copy makes of the digests of another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Comparison {
+    /// It has to apply more first.
+    Later,
+    /// It has applied too much since.
+    Missed,
+    /// It holds the same.
+    Same,
+    /// It does not.
+    Different,
+}
+
+impl Digests {
+    /// Whether no keys follow these.
+    pub fn is_last(&self) -> bool {
+        self.until == PLACES
+    }
+
+    /// Appends them as bytes.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        self.context.encode(out);
+        [self.round, self.from, self.until].into_iter().for_each(|number| put_varint(out, number));
+        for (place, hash) in &self.hashes {
+            out.extend_from_slice(&place.to_le_bytes());
+            out.extend_from_slice(&hash.to_le_bytes());
+        }
+    }
+
+    /// Reads what [`Digests::encode`] wrote, up to the end.
+    pub fn decode(reader: &mut Reader<'_>) -> Option<Self> {
+        let (context, round) = (Context::decode(reader)?, reader.varint()?);
+        let (from, until) = (reader.varint()?, reader.varint()?);
+        let mut hashes = BTreeMap::new();
+        while !reader.is_empty() {
+            hashes.insert(reader.u64()?, reader.u64()?);
+        }
+        (from < until && until <= PLACES).then_some(Self { context, round, from, until, hashes })
+    }
+}
+
+impl Keyspace {
+    /// The digests of about `limit` keys from the place `from` on. Nothing is recorded at the moment.
+    pub fn digests(&mut self, round: u64, from: u64, limit: usize) -> Result<Digests, TableError> {
+        let mut keys = Vec::new();
+        let keeps = self.keep_expired(true);
+        let walked = self.walk_hidden(from, limit, &mut |key, _| keys.push(key.to_vec()));
+        self.keep_expired(keeps);
+        let until = walked?.1.map_or(PLACES, group_start);
+        let mut hashes = BTreeMap::new();
+        for key in keys {
+            let place = place_hash(self.index.seed(), &key);
+            let is_near = self.want(&key, 2 * DIGEST_ELEMENTS_MAX)?;
+            let entry = self.index.get(place, &key).filter(|_| is_near);
+            let hash = entry.map_or(UNKNOWN, |entry| hash_of(entry, round));
+            // Two keys with one place are too rare to be worth comparing.
+            hashes.entry(place).and_modify(|hash| *hash = UNKNOWN).or_insert(hash);
+        }
+        let context = self.eventual().expect(A_COPY).seen.clone();
+        Ok(Digests { context, round, from, until, hashes })
+    }
+
+    /// Compares what is here with what another copy had. Nothing is recorded at the moment.
+    pub fn compare(&mut self, other: &Digests) -> Result<Comparison, TableError> {
+        if !self.eventual().expect(A_COPY).seen.covers(&other.context) {
+            return Ok(Comparison::Later);
+        }
+        let Some(changed) = self.changed_since(&other.context)? else {
+            return Ok(Comparison::Missed);
+        };
+        // With more keys than these, one of them is missing there.
+        let own = self.digests(other.round, other.from, other.hashes.len() + changed.len() + 1)?;
+        let places = own.hashes.keys().chain(other.hashes.keys());
+        let both = places.filter(|place| **place < own.until.min(other.until));
+        let differs = both.filter(|place| !changed.contains(place)).any(|place| {
+            let hashes = [own.hashes.get(place), other.hashes.get(place)];
+            hashes[0] != hashes[1] && !hashes.contains(&Some(&UNKNOWN))
+        });
+        Ok(if differs { Comparison::Different } else { Comparison::Same })
+    }
+
+    /// The places of the keys that batches have changed which `context` lacks; none if that is not known, or
+    /// much.
+    fn changed_since(&self, context: &Context) -> Result<Option<BTreeSet<u64>>, TableError> {
+        if !context.covers(&self.eventual().expect(A_COPY).backlog.trimmed) {
+            return Ok(None);
+        }
+        let is_more = |dot, changes| changes && !context.has(dot);
+        let more = self.backlog_between((0, Index::MAX), APART_BYTES_MAX, is_more)?;
+        let mut places = BTreeSet::new();
+        for operation in more.batches.iter().flat_map(|batch| Batch::own(batch).operations()) {
+            if matches!(operation, Operation::Clear) {
+                return Ok(None);
+            }
+            places.extend(operation.key().map(|key| place_hash(self.index.seed(), key)));
+        }
+        Ok((more.upto == Index::MAX).then_some(places))
+    }
+}
+
+fn hash_of(entry: &Entry, round: u64) -> u64 {
+    let head = hash64(entry.kind() as u64, &entry.expiry().unwrap_or(0).to_le_bytes());
+    let Some(coll) = entry.coll() else { return hash64(head, entry.value().unwrap_or_default()) };
+    let parts = coll.len().div_ceil(DIGEST_ELEMENTS_MAX).max(1) as u64;
+    let first = (round % parts) as usize * DIGEST_ELEMENTS_MAX;
+    let some = coll.elements().iter_from_rank(first).take(DIGEST_ELEMENTS_MAX);
+    some.fold(head ^ coll.len() as u64, |hash, (sub, val)| hash64(hash64(hash, sub), val))
+}

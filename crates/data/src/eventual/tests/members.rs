@@ -1,0 +1,163 @@
+//! Copies that are away, come and go; what is kept for them, and what is told of conflicts.
+
+use super::super::{Comparison, Context, Dot};
+use super::copies::Copy;
+use super::{concurrently, exchange};
+use quorate_base::Index;
+
+fn write(copy: &mut Copy, line: &str) -> Vec<u8> {
+    copy.execute(&[line], false).expect("something changed")
+}
+
+fn follow(copy: &mut Copy, epoch: u64, copies: &[u16]) -> Vec<u8> {
+    copy.harness.change(0, |keyspace| keyspace.follow_roster(epoch, copies));
+    copy.take_batch().expect("that is a batch of its own")
+}
+
+/// `to` gets all that `from` keeps for it.
+fn catch_up(from: &mut Copy, to: &mut Copy) {
+    let seen = to.eventual().seen().clone();
+    let lacks = |dot, _| !seen.has(dot);
+    let all = from.keyspace().backlog_between((0, Index::MAX), usize::MAX, lacks).unwrap();
+    all.batches.iter().for_each(|batch| assert!(to.receive(batch)));
+}
+
+fn adopt(speaker: &mut Copy, batch: &[u8]) -> Option<Vec<u8>> {
+    let (index, now) = (speaker.harness.index, speaker.harness.now);
+    let own = speaker.keyspace().adopt_batch(index, now, batch).unwrap()?;
+    speaker.harness.index += 1;
+    Some(own)
+}
+
+/// Key, field and value of each conflict, the newest first.
+fn conflicts(copy: &mut Copy) -> Vec<String> {
+    let text = |it: &super::super::Conflict| [&it.key[..], &it.field, &it.value].join(&b' ');
+    copy.eventual().conflicts().last().map(|it| String::from_utf8(text(it)).unwrap()).collect()
+}
+
+#[test]
+fn what_another_copy_lacks_outlives_flushes_crashes_and_flushall() {
+    let [mut a, mut b] = [0, 1].map(|me| Copy::new(me, 2));
+    write(&mut b, "SET stays 1");
+    for line in ["INCR n", "FLUSHALL", "SET k v", "DEL k", "INCRBY n 5"] {
+        write(&mut a, line);
+        a.flush();
+        a.crash();
+    }
+    assert_eq!(a.eventual().backlog().lack(&Context::default()).changes, 5);
+    catch_up(&mut a, &mut b);
+    catch_up(&mut b, &mut a);
+    assert_eq!(a.views(), b.views());
+    a.harness.check("MGET n stays k", "*3|$1|5|$1|1|$-1|");
+    assert!(a.receive(&b.acknowledge()) && b.receive(&a.acknowledge()));
+    assert!(!a.keyspace().settle_copies(100));
+    a.flush();
+    a.crash();
+    assert_eq!((a.eventual().backlog().changes(), a.eventual().unsettled_keys()), (0, 0));
+}
+
+#[test]
+fn nothing_settles_while_batches_of_a_former_copy_may_be_on_their_way() {
+    let [mut a, mut b, mut gone] = [0, 1, 2].map(|me| Copy::new(me, 3));
+    let added = write(&mut a, "SADD k x");
+    assert!(b.receive(&added) && a.receive(&b.acknowledge()));
+    // It has not seen x, and only b hears of it before it is retired.
+    write(&mut gone, "SADD k y");
+    write(&mut gone, "DEL k");
+    catch_up(&mut gone, &mut b);
+    follow(&mut a, 2, &[0, 1]);
+    a.keyspace().settle_copies(100);
+    assert!(a.eventual().unsettled_keys() == 1 && !a.keyspace().is_speaker());
+    catch_up(&mut a, &mut b);
+    b.acknowledge();
+    catch_up(&mut b, &mut a);
+    a.harness.check("SMEMBERS k", "*1|$1|x|");
+    assert!(a.keyspace().is_speaker() && !b.keyspace().is_speaker());
+}
+
+#[test]
+fn what_only_a_former_copy_has_is_written_anew_once() {
+    let [mut a, mut b, mut gone] = [0, 1, 2].map(|me| Copy::new(me, 3));
+    let lines = ["INCRBY n 2", "SET k old", "FLUSHALL", "SADD s x", "PFADD h x"];
+    let late = lines.map(|line| write(&mut gone, line));
+    follow(&mut a, 2, &[0, 1]);
+    a.execute(&["INCRBY n 5", "SET k new", "SADD s y", "PFADD h y"], false);
+    catch_up(&mut a, &mut b);
+    let own: Vec<Vec<u8>> = late.iter().filter_map(|batch| adopt(&mut a, batch)).collect();
+    assert!(own.len() == late.len() && late.iter().all(|batch| adopt(&mut a, batch).is_none()));
+    // The speaker is retired before anybody hears of that. The next one gets both.
+    follow(&mut b, 3, &[1]);
+    late[..2].iter().chain(&own).chain(&late).for_each(|batch| drop(adopt(&mut b, batch)));
+    for copy in [&mut a, &mut b] {
+        copy.harness.check("MGET n k", "*2|$1|7|$3|old|");
+        copy.harness.check("SCARD s", ":2|");
+        copy.harness.check("PFCOUNT h", ":2|");
+        assert_eq!(conflicts(copy), ["k  new"]);
+    }
+}
+
+#[test]
+fn both_copies_tell_what_has_lost() {
+    for (lines, lost) in [
+        (["SET k a", "SET k b"], &["k  a"][..]),
+        (["HSET k f a g c", "HSET k f b g c"], &["k f a"]),
+        (["ZADD k 1.5 m", "ZADD k 2 m"], &["k m 1.5"]),
+        (["SET k a", "SADD k x"], &["k  a"]),
+        (["SET k a", "SET k a"], &[]),
+        (["INCR k", "INCR k"], &[]),
+        (["SADD k x", "SADD k x"], &[]),
+    ] {
+        for mut copy in concurrently("DEL k", lines) {
+            assert_eq!(conflicts(&mut copy), lost, "{lines:?}");
+            copy.flush();
+            copy.crash();
+            assert_eq!(conflicts(&mut copy), lost, "{lines:?}");
+            let copies =
+                copy.eventual().conflicts().last().map(|it| (it.loser.copy, it.winner.copy));
+            assert!({ copies }.all(|copies| copies == (0, 1)));
+        }
+    }
+}
+
+#[test]
+fn a_key_that_is_written_again_and_again_takes_one_place_among_the_conflicts() {
+    let [mut a, mut b] = [0, 1].map(|me| Copy::new(me, 2));
+    b.harness.now += 5;
+    write(&mut b, "SET k wins");
+    (0..100).for_each(|count| drop(write(&mut a, &format!("SET k {count}"))));
+    catch_up(&mut a, &mut b);
+    assert_eq!(conflicts(&mut b), ["k  99"]);
+}
+
+#[test]
+fn a_clock_far_ahead_is_not_followed() {
+    let [mut a, mut b] = [0, 1].map(|me| Copy::new(me, 2));
+    b.harness.now += 3_600_000;
+    assert!(a.receive(&write(&mut b, "SET k ahead")));
+    assert!(b.receive(&write(&mut a, "SET k later")));
+    b.harness.check("GET k", "$5|later|");
+    assert_eq!(Dot { time: a.eventual().seen().time_of(0), copy: 0 }.ms(), a.harness.now);
+}
+
+#[test]
+fn a_comparison_finds_what_differs_and_passes_over_what_was_written_since() {
+    let compare = |a: &mut Copy, b: &mut Copy, round| {
+        let digests = a.keyspace().digests(round, 0, 100).unwrap();
+        b.keyspace().compare(&digests).unwrap()
+    };
+    let mut copies = [0, 1].map(|me| Copy::new(me, 2));
+    let members: Vec<String> = (1_000..2_000).map(|member| member.to_string()).collect();
+    let batch = copies[0].execute(&["SET k v", &format!("SADD s {}", members.join(" "))], false);
+    let [a, b] = &mut copies;
+    assert_eq!(compare(a, b, 0), Comparison::Later);
+    exchange(&mut copies, [batch, None]);
+    let [a, b] = &mut copies;
+    write(b, "SET k other");
+    assert_eq!(compare(a, b, 0), Comparison::Same);
+    // A change of which no batch tells.
+    catch_up(b, a);
+    b.execute(&["SREM s 1999", "SADD s 1998x"], false);
+    b.eventual().backlog = Default::default();
+    assert_eq!(compare(a, b, 0), Comparison::Same, "this round has the first members");
+    assert_eq!(compare(a, b, 1), Comparison::Different);
+}
