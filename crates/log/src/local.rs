@@ -1,0 +1,411 @@
+//! The log of one copy of an eventual shard, which agrees with nobody: an entry is committed once it is on
+//! this node's disk. What copies tell each other is no affair of their logs.
+//!
+//! A copy that is to begin with the table of another one is *lost* until it has that table; its entries then
+//! follow the table's mark. All have the copy's number for a term, so nobody takes the log of one copy for
+//! that of another.
+//!
+//! ```text
+//! state   format u8 = 16 │ lost u8 │ copy varint │ life u64
+//! ```
+
+use crate::raft::RETAINED_BYTES_MAX;
+use crate::{
+    Body, Committed, ElectionRule, Entry, Follower, Log, Members, NotLeader, Outputs, Proof,
+    Record, RestoreError, Restored,
+};
+use quorate_base::codec::{Reader, put_varint};
+use quorate_base::ids::NodeId;
+use quorate_base::rare::Reached;
+use quorate_base::{Index, Millis, ShardId, Term, Time};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// No state of another engine begins with it.
+const STATE_FORMAT: u8 = 16;
+
+/// Which copy of a shard a log is of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CopyName {
+    /// Its number, which no other copy of the shard ever has.
+    pub id: u16,
+    /// Random: a node that has lost a copy and begins it again does not pass for the first one.
+    pub life: u64,
+}
+
+impl CopyName {
+    /// The copy of a node that stands alone.
+    pub const FIRST: Self = Self::founder(1);
+
+    /// In place of a copy of which something was lost.
+    pub const NONE: Self = Self::founder(0);
+
+    /// A copy that begins a shard: the meta group sees to it that there is only one.
+    pub const fn founder(id: u16) -> Self {
+        Self { id, life: 0 }
+    }
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct LocalLog {
+    shard: ShardId,
+    name: CopyName,
+    lost: bool,
+    /// The journal has another state.
+    state_changed: bool,
+    /// The entries in memory follow this index.
+    base: Index,
+    entries: VecDeque<Arc<Vec<u8>>>,
+    bytes: usize,
+    /// How far entries were handed to the journal, are durable, and are with the node.
+    written: Index,
+    commit: Index,
+    delivered: Index,
+    /// The journal's writes under way, each with its last index.
+    writes: VecDeque<(u64, Index)>,
+    last_seq: u64,
+    /// An archiver has everything up to here.
+    archived: Option<Index>,
+    retained_bytes_max: usize,
+    reads: Vec<u64>,
+    reached: Reached,
+}
+
+impl LocalLog {
+    /// Whether such a log has written this state.
+    pub fn has_written(state: &[u8]) -> bool {
+        state.first() == Some(&STATE_FORMAT)
+    }
+
+    /// The log as `restored` left it; that of the copy `name` if there is no state yet. One that is to
+    /// begin with the table of another copy is `restored` as lost, without a state.
+    pub fn open(shard: ShardId, name: CopyName, restored: Restored) -> Result<Self, RestoreError> {
+        let Restored { state, entries, applied, lost, .. } = restored;
+        let stored =
+            state.map(|state| decode_state(&state).ok_or(RestoreError::State)).transpose()?;
+        let (name, lost) = match stored {
+            // Others may have batches of it that it has forgotten.
+            Some(_) if lost => (CopyName::NONE, true),
+            Some(stored) => stored,
+            None => (name, lost),
+        };
+        let mut log = Self {
+            shard,
+            name,
+            lost,
+            state_changed: stored != Some((name, lost)),
+            base: applied,
+            entries: VecDeque::new(),
+            bytes: 0,
+            written: applied,
+            commit: applied,
+            delivered: applied,
+            writes: VecDeque::new(),
+            last_seq: 0,
+            archived: None,
+            retained_bytes_max: RETAINED_BYTES_MAX,
+            reads: Vec::new(),
+            reached: Reached::default(),
+        };
+        for entry in entries.into_iter().filter(|entry| !lost && entry.index > applied) {
+            if entry.index != log.next_index() {
+                return Err(RestoreError::Gap { expected: log.next_index(), found: entry.index });
+            }
+            log.push(entry.payload);
+        }
+        (log.written, log.commit) = (log.last_index(), log.last_index());
+        Ok(log)
+    }
+
+    fn push(&mut self, payload: Arc<Vec<u8>>) {
+        self.bytes += payload.len();
+        self.entries.push_back(payload);
+    }
+
+    /// The entries in memory behind `after`.
+    fn entries_after(&self, after: Index) -> impl Iterator<Item = Entry> {
+        let (term, after) = (self.term(), after.max(self.base));
+        let payloads = self.entries.range((after - self.base) as usize..).cloned();
+        (after + 1..).zip(payloads).map(move |(index, payload)| Entry { term, index, payload })
+    }
+
+    fn state(&self) -> Vec<u8> {
+        let mut out = vec![STATE_FORMAT, u8::from(self.lost)];
+        put_varint(&mut out, u64::from(self.name.id));
+        out.extend_from_slice(&self.name.life.to_le_bytes());
+        out
+    }
+}
+
+fn decode_state(state: &[u8]) -> Option<(CopyName, bool)> {
+    let mut reader = Reader::new(state.strip_prefix(&[STATE_FORMAT])?);
+    let (lost, id) = (reader.u8()? != 0, reader.varint()?.try_into().ok()?);
+    let name = CopyName { id, life: reader.u64()? };
+    reader.is_empty().then_some((name, lost))
+}
+
+impl Log for LocalLog {
+    fn copy(&self) -> Option<CopyName> {
+        Some(self.name)
+    }
+
+    fn accepts(&self) -> bool {
+        !self.lost
+    }
+
+    fn next_index(&self) -> Index {
+        self.last_index() + 1
+    }
+
+    fn propose(&mut self, payload: Vec<u8>) -> Result<Index, NotLeader> {
+        if self.lost {
+            return Err(NotLeader { leader: None });
+        }
+        self.push(Arc::new(payload));
+        self.delivered = self.last_index();
+        Ok(self.delivered)
+    }
+
+    fn propose_in_pieces(&mut self, payload: Vec<u8>, _: usize) -> Result<Index, NotLeader> {
+        self.propose(payload)
+    }
+
+    fn read(&mut self, _: Time, _: Proof, id: u64) {
+        self.reads.push(id);
+    }
+
+    fn forget_reads(&mut self) {
+        self.reads.clear();
+    }
+
+    fn persisted(&mut self, seq: u64) {
+        while let Some((_, last)) = self.writes.pop_front_if(|(write, _)| *write <= seq) {
+            self.commit = self.commit.max(last);
+        }
+    }
+
+    fn compact(&mut self, upto: Index) {
+        while self.base < upto.min(self.commit).min(self.delivered)
+            && (self.archived.is_none_or(|has| self.base < has)
+                || self.bytes > self.retained_bytes_max)
+        {
+            self.bytes -= self.entries.pop_front().map_or(0, |payload| payload.len());
+            self.base += 1;
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn journal_from(&self) -> Index {
+        self.base + 1
+    }
+
+    fn retain(&mut self, bytes_max: usize) {
+        self.retained_bytes_max = bytes_max;
+    }
+
+    fn keep_for_archive(&mut self, after: Option<Index>) {
+        self.archived = after;
+    }
+
+    fn committed_after(&self, after: Index, term: Term, bytes_max: usize) -> Committed {
+        if after > self.last_index() || term != 0 && term != self.term() {
+            return Committed::Other;
+        } else if after < self.base {
+            return Committed::Gone;
+        }
+        let mut bytes = 0;
+        let fits = |entry: &Entry| {
+            let before = bytes;
+            bytes += entry.payload.len();
+            before < bytes_max && entry.index <= self.commit
+        };
+        Committed::Here(self.entries_after(after).take_while(fits).collect())
+    }
+
+    fn write_again(&mut self, index: Index) {
+        self.written = self.written.min(index);
+    }
+
+    fn replay_after(&mut self, index: Index) {
+        assert!(index >= self.base, "{index} is compacted (up to {})", self.base);
+        self.delivered = self.delivered.min(index);
+    }
+
+    fn begin_install(&mut self) {
+        assert!(self.lost, "a copy gets the table of another one only when it begins");
+    }
+
+    fn install(&mut self, applied: Index, _: Term) {
+        (self.lost, self.state_changed) = (false, true);
+        (self.base, self.written, self.commit, self.delivered) =
+            (applied, applied, applied, applied);
+    }
+
+    fn is_lost(&self) -> bool {
+        self.lost
+    }
+
+    fn term(&self) -> Term {
+        Term::from(self.name.id)
+    }
+
+    fn commit(&self) -> Index {
+        self.commit
+    }
+
+    fn last_index(&self) -> Index {
+        self.base + self.entries.len() as Index
+    }
+
+    fn term_at(&self, index: Index) -> Option<Term> {
+        (index <= self.last_index()).then(|| self.term())
+    }
+
+    fn reached(&self) -> &Reached {
+        &self.reached
+    }
+
+    fn take(&mut self, out: &mut Outputs) {
+        let (shard, before) = (self.shard, out.persist.len());
+        if std::mem::take(&mut self.state_changed) {
+            out.persist.push(Record { shard, body: Body::State(self.state()) });
+        }
+        let new = self.entries_after(self.written).map(Body::Entry);
+        out.persist.extend(new.map(|body| Record { shard, body }));
+        if out.persist.len() > before {
+            self.last_seq += 1;
+            // What is committed while it is lost, it does not have.
+            self.written = self.last_index();
+            self.writes.push_back((self.last_seq, if self.lost { 0 } else { self.written }));
+        }
+        let commit = self.commit;
+        let unknown = self.entries_after(self.delivered).take_while(|entry| entry.index <= commit);
+        out.committed.extend(unknown);
+        self.delivered = self.delivered.max(commit);
+        out.readable.append(&mut self.reads);
+        (out.seq, out.commit) = (self.last_seq, commit);
+    }
+
+    // It has no peers, no leader and no use for time.
+
+    fn long_entry(&self) -> Option<Index> {
+        None
+    }
+
+    fn wait_for(&mut self, _: NodeId, _: Millis) {}
+
+    fn step(&mut self, _: Time, _: NodeId, _: &[u8]) {}
+
+    fn link_reset(&mut self, _: NodeId) {}
+
+    fn peer_gone(&mut self, _: Time, _: NodeId) {}
+
+    fn tick(&mut self, _: Time) {}
+
+    fn next_deadline(&self) -> Option<Millis> {
+        None
+    }
+
+    fn applied(&mut self, _: Index) {}
+
+    fn set_election_rule(&mut self, _: ElectionRule) {}
+
+    fn members(&self) -> Members {
+        Members::default()
+    }
+
+    fn members_index(&self) -> Index {
+        0
+    }
+
+    fn reconfigure(&mut self, _: &Members) -> Result<Option<Index>, NotLeader> {
+        Err(NotLeader { leader: None })
+    }
+
+    fn stand_alone(&mut self) -> Option<Index> {
+        None
+    }
+
+    fn successor(&self) -> Option<NodeId> {
+        None
+    }
+
+    fn campaign(&mut self) {}
+
+    fn transfer(&mut self, _: NodeId) {}
+
+    fn leader(&self) -> Option<NodeId> {
+        None
+    }
+
+    fn is_leader(&self) -> bool {
+        false
+    }
+
+    fn followers(&self) -> Vec<Follower> {
+        Vec::new()
+    }
+
+    fn rejected_messages(&self) -> u64 {
+        0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NAME: CopyName = CopyName { id: 7, life: 9 };
+
+    /// Writes what the log has for the journal.
+    fn write(log: &mut LocalLog, journal: &mut Restored) -> Outputs {
+        let mut out = Outputs::default();
+        log.take(&mut out);
+        for record in &out.persist {
+            match &record.body {
+                Body::State(state) => journal.state = Some(state.clone()),
+                Body::Entry(entry) => journal.entries.push(entry.clone()),
+            }
+        }
+        out
+    }
+
+    #[test]
+    fn what_is_durable_is_committed_and_comes_back() {
+        let mut journal = Restored::default();
+        let mut log = LocalLog::open(0, NAME, journal.clone()).unwrap();
+        assert_eq!([log.propose(vec![1]), log.propose(vec![2])], [Ok(1), Ok(2)]);
+        let out = write(&mut log, &mut journal);
+        assert_eq!((out.commit, log.committed_after(0, 0, 9)), (0, Committed::Here(Vec::new())));
+        log.persisted(out.seq);
+        let out = write(&mut log, &mut journal);
+        assert!(out.commit == 2 && out.committed.is_empty() && out.persist.is_empty());
+        assert_eq!(log.committed_after(1, 6, 9), Committed::Other, "that is another copy's");
+        log.compact(1);
+        assert_eq!(log.committed_after(0, 7, 9), Committed::Gone);
+
+        journal.applied = 1;
+        let mut log = LocalLog::open(0, CopyName::FIRST, journal.clone()).unwrap();
+        assert_eq!(write(&mut log, &mut journal).committed, journal.entries[1..]);
+        assert_eq!((log.copy(), log.next_index()), (Some(NAME), 3));
+    }
+
+    #[test]
+    fn a_new_copy_goes_on_behind_its_table_and_a_damaged_one_is_nobody() {
+        let mut journal = Restored::default();
+        let mut log = LocalLog::open(0, NAME, Restored { lost: true, ..journal.clone() }).unwrap();
+        write(&mut log, &mut journal);
+        let mut log = LocalLog::open(0, CopyName::FIRST, journal.clone()).unwrap();
+        assert!(log.copy() == Some(NAME) && log.propose(vec![1]).is_err());
+        log.install(40, 3);
+        assert_eq!(log.propose(vec![1]), Ok(41));
+        write(&mut log, &mut journal);
+        assert!(LocalLog::open(0, NAME, journal.clone()).is_err(), "its table is gone");
+        let log = LocalLog::open(0, NAME, Restored { lost: true, ..journal }).unwrap();
+        assert!(log.is_lost() && log.copy() == Some(CopyName::NONE));
+    }
+}
