@@ -33,10 +33,11 @@
 //! # What it must not know
 //!
 //! How moves are carried out, what is in a shard, how nodes are reached, and how the state is
-//! gathered. `eventual` and `byzantine` spaces have other rules for quorums than the majority that
-//! is assumed here.
+//! gathered. All this is about shards that go by majorities: [`plan_copies`] is for those of eventual
+//! spaces.
 
 mod balance;
+mod copies;
 mod explain;
 mod hindrance;
 mod limits;
@@ -50,6 +51,7 @@ mod state;
 pub mod testing;
 mod text;
 
+pub use copies::{CopyPlan, CopySet, CopyStep, plan_copies};
 pub use explain::{Explanation, Next, Placed, Problem};
 pub use hindrance::{Hindrance, Refusal, ZoneRefusal};
 pub use limits::{Limits, MOVING_SHARDS_MIN};

@@ -1,0 +1,361 @@
+//! Where the copies of eventual shards live. They need no quorum, so the rules are few:
+//!
+//! | order | a shard has | step |
+//! |---:|---|---|
+//! | 1 | no copy at all: their nodes were forgotten | it is founded anew |
+//! | 2 | a new copy on a node that is gone, drained or in the wrong region | that is given up |
+//! | 3 | too few copies that may stay | one is added |
+//! | 4 | enough of them, and one that may not | that leaves |
+//! | 5 | too many | the worst leaves |
+//! | 6 | a copy for which there is a better node | one is added there, and rule 5 follows |
+//!
+//! A node is better if fewer copies of the shard are in its region, then in its zone, then if it has fewer
+//! copies of all shards, by weight. Rule 6 moves one copy of all at a time, and each move lessens one of
+//! these without raising those before it: so planning comes to rest.
+//!
+//! A copy whose node is gone is never removed here: it may have writes that nobody else has. After
+//! [`Limits::repair_after_ms`] another one is added beside it.
+
+use crate::limits::Limits;
+use crate::moves::{Cause, Stuck};
+use crate::state::{Health, Node, Space, State};
+use quorate_base::ShardId;
+use quorate_base::ids::NodeId;
+use std::collections::BTreeMap;
+
+/// A copy of fewer bytes costs next to nothing: nodes take any number at once.
+const SMALL_BYTES: u64 = 1 << 20;
+
+/// The copies of one shard.
+#[derive(Clone, Debug, Default)]
+pub struct CopySet {
+    /// Whose.
+    pub shard: ShardId,
+    /// Its place in [`State::spaces`].
+    pub space: usize,
+    /// What a copy takes.
+    pub bytes: u64,
+    /// The nodes of those that serve.
+    pub serving: Vec<NodeId>,
+    /// Of those that are still getting the data.
+    pub joining: Vec<NodeId>,
+    /// Of those that leave or were retired. They get no other one meanwhile.
+    pub leaving: Vec<NodeId>,
+    /// It hands keys over or gets some, which begins anew with other copies.
+    pub is_busy: bool,
+}
+
+/// What is to happen to the copies of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopyStep {
+    /// This node begins the shard anew, empty.
+    Found(NodeId),
+    /// This node gets a copy.
+    Add(NodeId),
+    /// The copy of this node leaves.
+    Remove(NodeId),
+}
+
+/// What to do now.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CopyPlan {
+    /// At most one for each shard.
+    pub steps: Vec<(ShardId, CopyStep)>,
+    /// Copies that have to leave their nodes, and for which there is no other place.
+    pub stuck: Vec<Stuck>,
+}
+
+/// Plans for these shards; [`State::shards`] are not looked at.
+pub fn plan_copies(state: &State, sets: &[CopySet], limits: &Limits) -> CopyPlan {
+    let mut planner = Planner { state, limits, counts: BTreeMap::new(), plan: CopyPlan::default() };
+    for set in sets {
+        set.serving.iter().for_each(|node| planner.count(*node).copies += 1);
+        set.joining.iter().for_each(|node| planner.note_added(set, *node));
+    }
+    for set in sets {
+        if let Some(step) = planner.mend(set) {
+            planner.plan.steps.push((set.shard, step));
+        }
+    }
+    let is_changing = |set: &CopySet| !set.joining.is_empty();
+    if planner.plan.steps.is_empty() && !sets.iter().any(is_changing) {
+        let better = sets.iter().find_map(|set| Some((set.shard, planner.improve(set)?)));
+        planner.plan.steps.extend(better);
+    }
+    planner.plan
+}
+
+struct Planner<'a> {
+    state: &'a State,
+    limits: &'a Limits,
+    counts: BTreeMap<NodeId, Count>,
+    plan: CopyPlan,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Count {
+    copies: u64,
+    /// Those of them that are being copied, and are not small.
+    coming: u32,
+    coming_bytes: u64,
+}
+
+/// How bad a node is for a copy: others of the shard in its region, in its zone, and its share of all copies.
+type Crowding = (usize, usize, u64);
+
+impl<'a> Planner<'a> {
+    fn mend(&mut self, set: &CopySet) -> Option<CopyStep> {
+        let space = &self.state.spaces[set.space];
+        if set.serving.is_empty() {
+            let is_over = set.joining.is_empty() && set.leaving.is_empty();
+            return self.best(set, &[]).filter(|_| is_over).map(|node| CopyStep::Found(node.id));
+        }
+        let is_hopeless =
+            |node: &&Node| node.health != Health::Alive || self.cause(space, node).is_some();
+        if let Some(node) = self.nodes(&set.joining).find(is_hopeless) {
+            return Some(CopyStep::Remove(node.id));
+        }
+        let (staying, going): (Vec<&Node>, Vec<&Node>) =
+            self.nodes(&set.serving).partition(|node| self.cause(space, node).is_none());
+        let wanted = usize::from(space.replicas);
+        if staying.len() + set.joining.len() < wanted {
+            let others: Vec<&Node> =
+                staying.iter().copied().chain(self.nodes(&set.joining)).collect();
+            let Some(node) = self.best(set, &others) else {
+                going.iter().for_each(|node| self.note_stuck(set, node));
+                return None;
+            };
+            if self.count(node.id).coming >= self.limits.copies_per_node_max {
+                return None;
+            }
+            self.note_added(set, node.id);
+            return Some(CopyStep::Add(node.id));
+        }
+        // Those that stay have the data before another one goes, and can take what only that one has.
+        if !set.joining.is_empty() || staying.iter().all(|node| node.health != Health::Alive) {
+            return None;
+        }
+        let unwanted = going.iter().find(|node| node.health == Health::Alive).copied();
+        let are_here = staying.iter().all(|node| node.health == Health::Alive);
+        let surplus = || self.worst(&staying).filter(|_| are_here && staying.len() > wanted);
+        let node = unwanted.or_else(|| surplus().map(|(_, node)| node))?;
+        self.count(node.id).copies -= 1;
+        Some(CopyStep::Remove(node.id))
+    }
+
+    fn improve(&self, set: &CopySet) -> Option<CopyStep> {
+        let space = &self.state.spaces[set.space];
+        let mut nodes: Vec<&Node> = self.nodes(&set.serving).collect();
+        let is_well =
+            |node: &&Node| node.health == Health::Alive && self.cause(space, node).is_none();
+        if set.is_busy || !set.leaving.is_empty() || !nodes.iter().all(is_well) {
+            return None;
+        }
+        let best = self.best(set, &nodes)?;
+        nodes.push(best);
+        // As rule 5 will see it: the new one counts.
+        let crowding = |node: &Node| self.crowding(node, &nodes, u64::from(node.id == best.id));
+        let worst = nodes.iter().map(|node| crowding(node)).max()?;
+        (crowding(best) < worst).then_some(CopyStep::Add(best.id))
+    }
+
+    /// Why the copy on a node does not count among those that a shard wants.
+    fn cause(&self, space: &Space, node: &Node) -> Option<Cause> {
+        match node.health {
+            Health::Gone { since } if self.state.now >= since + self.limits.repair_after_ms => {
+                Some(Cause::Gone)
+            }
+            _ if !space.regions.is_empty() && !space.regions.contains(&node.region) => {
+                Some(Cause::Region)
+            }
+            _ => node.draining.then_some(Cause::Drain),
+        }
+    }
+
+    /// The best node for a further copy beside `others`.
+    fn best(&self, set: &CopySet, others: &[&Node]) -> Option<&'a Node> {
+        let roomy = self.candidates(set).filter(|node| self.has_room(set, node));
+        roomy.min_by_key(|node| self.crowding(node, others, 1))
+    }
+
+    fn worst(&self, nodes: &[&'a Node]) -> Option<(Crowding, &'a Node)> {
+        nodes.iter().map(|node| (self.crowding(node, nodes, 0), *node)).max_by_key(|(bad, _)| *bad)
+    }
+
+    fn candidates(&self, set: &CopySet) -> impl Iterator<Item = &'a Node> {
+        let space = &self.state.spaces[set.space];
+        self.state.nodes.iter().filter(move |node| {
+            let has_one =
+                [&set.serving, &set.joining, &set.leaving].iter().any(|it| it.contains(&node.id));
+            !has_one
+                && node.weight > 0
+                && node.health == Health::Alive
+                && self.cause(space, node).is_none()
+        })
+    }
+
+    fn has_room(&self, set: &CopySet, node: &Node) -> bool {
+        let all = node.used_bytes.saturating_add(node.available_bytes);
+        let reserve = (all as f64 * self.limits.disk_reserve_share) as u64;
+        let coming = self.counts.get(&node.id).map_or(0, |count| count.coming_bytes);
+        node.available_bytes >= reserve + coming + set.bytes
+    }
+
+    /// Of a node among `all`, if it had `more` copies.
+    fn crowding(&self, node: &Node, all: &[&Node], more: u64) -> Crowding {
+        let region =
+            || all.iter().filter(|other| other.id != node.id && other.region == node.region);
+        // What has no zone fails alone.
+        let zone = region().filter(|other| !node.zone.is_empty() && other.zone == node.zone);
+        let copies = self.counts.get(&node.id).map_or(0, |count| count.copies) + more;
+        (region().count(), zone.count(), (copies << 32) / u64::from(node.weight.max(1)))
+    }
+
+    fn nodes(&self, ids: &[NodeId]) -> impl Iterator<Item = &'a Node> {
+        self.state.nodes.iter().filter(|node| ids.contains(&node.id))
+    }
+
+    fn count(&mut self, node: NodeId) -> &mut Count {
+        self.counts.entry(node).or_default()
+    }
+
+    fn note_added(&mut self, set: &CopySet, node: NodeId) {
+        let count = self.count(node);
+        count.copies += 1;
+        count.coming += u32::from(set.bytes >= SMALL_BYTES);
+        count.coming_bytes += set.bytes;
+    }
+
+    fn note_stuck(&mut self, set: &CopySet, node: &Node) {
+        let space = &self.state.spaces[set.space];
+        let Some(cause) = self.cause(space, node) else { return };
+        let is_it = |stuck: &&mut Stuck| (stuck.node, stuck.space) == (node.id, space.id);
+        if let Some(stuck) = self.plan.stuck.iter_mut().find(is_it) {
+            stuck.replicas += 1;
+            return;
+        }
+        let lacks_room = self.candidates(set).next().is_some();
+        self.plan.stuck.push(Stuck {
+            node: node.id,
+            space: space.id,
+            replicas: 1,
+            cause,
+            lacks_room,
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::LeaderPreference;
+    use quorate_base::Prng;
+
+    fn state(regions: &[&str], replicas: u8) -> State {
+        let node = |(id, region): (NodeId, &&str)| Node {
+            id,
+            name: format!("n{id}").into(),
+            region: (*region).into(),
+            zone: "".into(),
+            health: Health::Alive,
+            draining: false,
+            resigned: false,
+            weight: 100,
+            used_bytes: 0,
+            available_bytes: 1 << 40,
+        };
+        let (name, leader) = ("carts".into(), LeaderPreference::Anywhere);
+        let space = Space { id: 1, name, replicas, regions: Vec::new(), leader, shards_min: 1 };
+        let nodes = (1..).zip(regions).map(node).collect();
+        State { now: 1 << 30, nodes, spaces: vec![space], shards: Vec::new() }
+    }
+
+    fn founded(count: ShardId) -> Vec<CopySet> {
+        (0..count).map(|shard| CopySet { shard, serving: vec![1], ..CopySet::default() }).collect()
+    }
+
+    /// Carries plans out until there is nothing more to do.
+    fn rest(state: &State, sets: &mut [CopySet]) -> CopyPlan {
+        for _ in 0..1_000 {
+            let plan = plan_copies(state, sets, &Limits::default());
+            if plan.steps.is_empty() && sets.iter().all(|set| set.joining.is_empty()) {
+                return plan;
+            }
+            sets.iter_mut().for_each(|set| set.serving.append(&mut set.joining));
+            for (shard, step) in plan.steps {
+                let set = &mut sets[shard as usize];
+                match step {
+                    CopyStep::Found(node) | CopyStep::Add(node) => set.joining.push(node),
+                    CopyStep::Remove(node) => set.serving.retain(|other| *other != node),
+                }
+                assert!(!set.serving.is_empty(), "shard {shard} has lost its last copy");
+            }
+        }
+        panic!("planning does not come to rest: {state:?} {sets:?}");
+    }
+
+    #[test]
+    fn each_region_gets_a_copy_and_its_nodes_share_them() {
+        let (state, mut sets) = (state(&["eu", "eu", "us", "us", "ap"], 3), founded(8));
+        rest(&state, &mut sets);
+        let held = |node| sets.iter().filter(|set| set.serving.contains(&node)).count();
+        assert_eq!([1, 2, 3, 4, 5].map(held), [4, 4, 4, 4, 8]);
+    }
+
+    #[test]
+    fn a_copy_that_is_gone_gets_company_and_stays() {
+        let (mut state, mut sets) = (state(&["eu", "us", "us"], 2), founded(1));
+        rest(&state, &mut sets);
+        state.nodes[0].health = Health::Gone { since: state.now - 1 };
+        rest(&state, &mut sets);
+        assert_eq!(sets[0].serving, [1, 2]);
+        state.nodes[0].health = Health::Gone { since: 0 };
+        rest(&state, &mut sets);
+        assert_eq!(sets[0].serving, [1, 2, 3]);
+        state.nodes[0].health = Health::Alive;
+        rest(&state, &mut sets);
+        assert!(sets[0].serving.len() == 2 && sets[0].serving.contains(&1));
+    }
+
+    #[test]
+    fn a_copy_stays_on_a_drained_node_while_there_is_no_other() {
+        let (mut state, mut sets) = (state(&["eu", "us"], 2), founded(3));
+        rest(&state, &mut sets);
+        state.nodes[1].draining = true;
+        let stuck =
+            Stuck { node: 2, space: 1, replicas: 3, cause: Cause::Drain, lacks_room: false };
+        assert_eq!(rest(&state, &mut sets).stuck, [stuck]);
+        state.spaces[0].replicas = 1;
+        rest(&state, &mut sets);
+        assert!(sets.iter().all(|set| set.serving == [1]));
+    }
+
+    #[test]
+    fn planning_comes_to_rest_with_as_many_copies_as_can_be() {
+        for seed in 0..300 {
+            let mut prng = Prng::new(seed);
+            let regions = (0..2 + prng.below(7)).map(|_| ["a", "b", "c"][prng.below(3) as usize]);
+            let regions: Vec<&str> = regions.collect();
+            let mut state = state(&regions, 1 + prng.below(4) as u8);
+            let mut sets = founded(1 + prng.below(9) as ShardId);
+            for _ in 0..4 {
+                for node in &mut state.nodes {
+                    node.weight = [50, 100, 100, 300][prng.below(4) as usize];
+                    node.zone = ["", "x", "y"][prng.below(3) as usize].into();
+                    node.draining = prng.below(5) == 0;
+                }
+                let plan = rest(&state, &mut sets);
+                let usable = state.nodes.iter().filter(|node| !node.draining).count();
+                let wanted = usize::from(state.spaces[0].replicas);
+                for set in sets.iter().filter(|_| usable >= wanted) {
+                    let is_kept = |node: &NodeId| !state.nodes[*node as usize - 1].draining;
+                    assert!(
+                        set.serving.len() == wanted && set.serving.iter().all(is_kept),
+                        "{seed}"
+                    );
+                    assert_eq!(plan.stuck, [], "{seed}");
+                }
+            }
+        }
+    }
+}
