@@ -194,6 +194,7 @@ pub fn first_map(
             first: shards.shards().next().expect("a space has shards"),
             shards: shards.count(),
             kind: space.kind,
+            allows_unsafe: space.allows_unsafe,
             elections: elections::at_level(space.elections, own.level),
             durability: space.durability,
             size: if own.level >= SIZES_LEVEL { space.size } else { SizeLimit::default() },
@@ -219,6 +220,7 @@ pub fn first_map(
         shard_load_max: SHARD_LOAD_MAX,
         ..ClusterMap::default()
     }
+    .with_first_copies(FOUNDER)
 }
 
 impl<W> MembershipDriver<W> {

@@ -24,8 +24,9 @@ use quorate_base::{Index, Prng, ShardId};
 use quorate_data::Keyspace;
 use quorate_data::table::Mark;
 use quorate_log::{
-    Body, ElectionRule, Engine, Log, Opening, Outputs, Record, RestoreError, Restored,
+    Body, ElectionRule, Engine, LocalLog, Log, Opening, Outputs, Record, RestoreError, Restored,
 };
+use quorate_node::cluster::ClusterMap;
 use quorate_node::{Config, ShardStart, home};
 use quorate_storage::journal::{Disk, Journal, JournalError, Recovered, RecoveredShard};
 use quorate_storage::store::StoreError;
@@ -73,8 +74,9 @@ pub struct Opened {
 }
 
 /// What tells a new journal that `node` has the only replica of a shard, whose log has come as far as its
-/// table: that it votes alone, whoever did before.
+/// table: that it votes alone, whoever did before, or which copy it is by the cluster's `map`.
 pub fn only_replica(
+    map: &ClusterMap,
     shard: ShardId,
     node: NodeId,
     mark: Mark,
@@ -86,7 +88,10 @@ pub fn only_replica(
     let restored =
         Restored { applied: mark.applied, applied_term: mark.term, ..Restored::default() };
     let mut outputs = Outputs::default();
-    let log = opening.open(restored);
+    let log = match map.copies.get(&shard).and_then(|copies| copies.at(node)) {
+        Some(copy) => LocalLog::open(shard, copy.name, restored).map(|log| Box::new(log) as _),
+        None => opening.open(restored),
+    };
     log.map_err(|source| StartError::Restore { shard, source })?.take(&mut outputs);
     Ok(outputs.persist)
 }

@@ -45,6 +45,7 @@ fn main() {
         long_bytes: LONG_BYTES,
         retained_bytes: RETAINED_BYTES_MAX,
         load_pairs: LOAD_PAIRS,
+        backlog_bytes: quorate_node::config::BACKLOG_BYTES,
         about: About::default(),
     };
     let starts = (0..SHARDS).map(|shard| ShardStart {

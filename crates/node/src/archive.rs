@@ -114,6 +114,11 @@ impl Archived {
         &mut self.archivers[at]
     }
 
+    /// Whether an archiver has got something of the log here.
+    fn is_followed_by(&self, id: u64) -> bool {
+        self.archivers.iter().any(|one| one.id == id && one.after != Index::MAX)
+    }
+
     /// What the log has to keep.
     fn needed_after(&self) -> Option<Index> {
         self.archivers.iter().map(|one| one.after).min()

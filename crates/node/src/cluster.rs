@@ -5,7 +5,8 @@
 //! (`change.rs`), one entry each, and sends the map that came of it to every node. Nodes keep the
 //! newest they have heard of, in memory and on disk, so nothing waits for the meta group but
 //! changes of the cluster itself. Where the replicas of a shard are is not in here: that is
-//! committed by each shard, and told by its leader.
+//! committed by each shard, and told by its leader. Only the copies of eventual shards are
+//! (`copies.rs`).
 //!
 //! ```text
 //! map      format u8 = 1 │ field …
@@ -15,6 +16,7 @@
 
 pub mod change;
 mod codec;
+pub mod copies;
 pub(crate) mod definitions;
 pub mod elections;
 mod kind;
@@ -27,6 +29,7 @@ mod tests;
 pub use change::{Candidate, Change};
 
 use crate::config::{Durability, SizeLimit};
+use copies::Copies;
 pub use kind::SpaceKind;
 use quorate_base::hash::hash64;
 use quorate_base::ids::NodeId;
@@ -102,6 +105,9 @@ pub(crate) const SOURCE_LEVEL: u32 = 12;
 /// The level from which on scripts that leave their node say which database has which number there.
 pub(crate) const NUMBERS_LEVEL: u32 = 12;
 
+/// The level from which on there are eventual spaces.
+pub const EVENTUAL_LEVEL: u32 = 12;
+
 /// A new cluster splits shards with more bytes than this.
 pub const SHARD_BYTES_MAX: u64 = 512 << 20;
 
@@ -145,6 +151,8 @@ pub struct ClusterMap {
     pub last_handover: u64,
     /// The shards that are to be founded, and by whom.
     pub founders: BTreeMap<ShardId, NodeId>,
+    /// The eventual shards that are in use, and their copies.
+    pub copies: BTreeMap<ShardId, Copies>,
     /// A shard with more bytes is split; 0: none is for its size. So it is in clusters that were
     /// made before [`SHARD_BYTES_MAX`].
     pub shard_bytes_max: u64,
@@ -210,6 +218,8 @@ pub struct Space {
     pub preparing: bool,
     /// What it promises while nodes cannot reach each other.
     pub kind: SpaceKind,
+    /// It is eventual, and executes commands all the same that need agreement.
+    pub allows_unsafe: bool,
     /// How its shards elect their leaders.
     pub elections: ElectionRule,
     /// Whether a write is on disk before its reply.
@@ -252,7 +262,8 @@ impl ClusterMap {
             let kind = space.map_or(SpaceKind::Strong, |space| space.kind);
             let elections = space.map_or(ElectionRule::Raft, |space| space.elections);
             let size = space.map_or(SizeLimit::default(), |space| space.size);
-            crate::config::Space { name, kind, elections, durability, size }
+            let allows_unsafe = space.is_some_and(|space| space.allows_unsafe);
+            crate::config::Space { name, kind, allows_unsafe, elections, durability, size }
         };
         (0..=last).map(settings).collect()
     }
@@ -284,8 +295,25 @@ impl ClusterMap {
         self.version += 1;
         self.last_node = node;
         self.nodes = BTreeMap::from([(node, own)]);
-        self.founders.values_mut().for_each(|founder| *founder = node);
+        self.give_shards_to(node);
         self.tokens.clear();
+        self
+    }
+
+    /// This node has all shards, and founds those that are still to be founded.
+    fn give_shards_to(&mut self, node: NodeId) {
+        self.founders.values_mut().for_each(|founder| *founder = node);
+        let founded = self.copies.values_mut().filter(|copies| !copies.all.is_empty());
+        founded.for_each(|copies| copies.begin_at(node));
+    }
+
+    /// Lists the copies of the first node of a cluster, which has had its eventual spaces alone.
+    #[must_use]
+    pub fn with_first_copies(mut self, node: NodeId) -> Self {
+        for space in self.spaces.iter().filter(|space| space.kind == SpaceKind::Eventual) {
+            self.copies
+                .extend(space.places().shards().map(|shard| (shard, Copies::of_first(node))));
+        }
         self
     }
 

@@ -49,6 +49,8 @@ pub struct Config {
     pub retained_bytes: usize,
     /// How many pairs of a table are loaded into memory in one go; see [`LOAD_PAIRS`].
     pub load_pairs: usize,
+    /// What a copy of an eventual shard keeps for others; see [`BACKLOG_BYTES`].
+    pub backlog_bytes: u64,
     /// What INFO and HELLO say of the node.
     pub about: About,
 }
@@ -72,6 +74,8 @@ pub struct Space {
     pub name: String,
     /// What it promises while nodes cannot reach each other.
     pub kind: SpaceKind,
+    /// It is eventual, and executes commands all the same that need agreement.
+    pub allows_unsafe: bool,
     /// How its shards elect their leaders.
     pub elections: ElectionRule,
     /// Whether a write is on disk before its reply.
@@ -174,3 +178,8 @@ pub const LONG_BYTES: usize = 256 << 10;
 /// Pairs of a table that are loaded in one go, unless a simulation wants fewer.
 /// At the bound: clients first, then the rest.
 pub const LOAD_PAIRS: usize = 2_000;
+
+/// Bytes of batches that a copy of an eventual shard keeps for others, unless a simulation wants fewer.
+/// At the bound: those that lack the oldest are retired. Where that cannot be decided, the copy refuses
+/// writes at twice as much.
+pub const BACKLOG_BYTES: u64 = 256 << 20;

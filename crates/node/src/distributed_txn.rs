@@ -59,6 +59,7 @@ pub(crate) mod copies;
 pub(crate) mod driver;
 pub(crate) mod lines;
 pub(crate) mod locks;
+mod one_by_one;
 pub(crate) mod participant;
 pub(crate) mod picking;
 pub(crate) mod recovery;

@@ -20,6 +20,7 @@ mod cluster;
 pub(crate) mod config;
 pub(crate) mod connection;
 mod docs;
+mod eventual;
 mod exchange;
 pub(crate) mod info;
 mod latency;

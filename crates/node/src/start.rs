@@ -21,7 +21,7 @@ use crate::cluster::{SpaceKind, elections};
 use crate::config::{Config, Durability};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
-use quorate_log::{ElectionRule, Log, Opening, RestoreError, Restored};
+use quorate_log::{CopyName, ElectionRule, Engine, LocalLog, Log, Opening, RestoreError, Restored};
 
 /// The id of a node that stands alone.
 const ALONE: NodeId = 1;
@@ -46,17 +46,39 @@ impl Config {
         restored: Restored,
         seed: u64,
     ) -> Result<Box<dyn Log>, RestoreError> {
+        let mut log = if self.is_copy(shard, &restored) {
+            let name = if restored.lost { CopyName::NONE } else { CopyName::FIRST };
+            Box::new(LocalLog::open(shard, name, restored)?)
+        } else {
+            self.open_agreed_log(shard, restored, seed)?
+        };
+        log.retain(self.retained_bytes);
+        Ok(log)
+    }
+
+    /// Whether a replica is a copy of an eventual shard. The map does not say that of one that is over.
+    fn is_copy(&self, shard: ShardId, restored: &Restored) -> bool {
+        let map = self.cluster.as_ref().and_then(|cluster| cluster.map.as_ref());
+        match &restored.state {
+            Some(state) => LocalLog::has_written(state),
+            None if map.is_some_and(|map| map.copies.contains_key(&shard)) => true,
+            None => self.kind_of(shard) == SpaceKind::Eventual,
+        }
+    }
+
+    fn open_agreed_log(
+        &self,
+        shard: ShardId,
+        restored: Restored,
+        seed: u64,
+    ) -> Result<Box<dyn Log>, RestoreError> {
         let (node, voters, may_join) = match &self.cluster {
             None => (ALONE, &[ALONE][..], false),
             Some(cluster) if self.is_founding() => (cluster.node, &[cluster.node][..], false),
             Some(cluster) => (cluster.node, &cluster.nodes[..], cluster.map.is_some()),
         };
-        let engine = self.kind_of(shard).engine();
-        let elections = self.elections_of(shard);
-        let opening = Opening { engine, elections, shard, node, voters, may_join, seed };
-        let mut log = opening.open(restored)?;
-        log.retain(self.retained_bytes);
-        Ok(log)
+        let (engine, elections) = (Engine::Raft, self.elections_of(shard));
+        Opening { engine, elections, shard, node, voters, may_join, seed }.open(restored)
     }
 
     /// The kind of a shard's space; the meta group is as a strong one.

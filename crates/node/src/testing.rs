@@ -151,6 +151,7 @@ impl Node {
             long_bytes: 64 << 10,
             retained_bytes: RETAINED_BYTES_MAX,
             load_pairs: 30,
+            backlog_bytes: crate::config::BACKLOG_BYTES,
             about: About {
                 version: "0.1.0".into(),
                 pid: 1,
@@ -622,6 +623,8 @@ mod databases;
 mod distributed_txn;
 #[cfg(test)]
 mod events;
+#[cfg(test)]
+mod eventual;
 #[cfg(test)]
 mod eviction;
 #[cfg(test)]

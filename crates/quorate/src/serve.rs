@@ -704,6 +704,7 @@ fn node_config(
         long_bytes: LONG_BYTES,
         retained_bytes: RETAINED_BYTES_MAX,
         load_pairs: LOAD_PAIRS,
+        backlog_bytes: quorate_node::config::BACKLOG_BYTES,
         about: About {
             version: env!("CARGO_PKG_VERSION").into(),
             pid: std::process::id(),

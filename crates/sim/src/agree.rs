@@ -227,6 +227,7 @@ mod tests {
         let mark = Mark { applied: 7, term: 3, keys: 0 };
         let snapshot = Flush { shard: 0, ops: Vec::new(), mark, clear: true, durable: true };
         let view = ReplicaView {
+            copy: None,
             shard: 0,
             leader: None,
             leads: false,

@@ -248,6 +248,7 @@ impl Shape {
             piece_bytes: self.knobs.piece_bytes,
             retained_bytes: self.knobs.retained_bytes,
             load_pairs: self.knobs.load_pairs,
+            backlog_bytes: quorate_node::config::BACKLOG_BYTES,
             long_bytes: self.knobs.long_bytes,
             about: About {
                 version: "0.0.0".into(),

@@ -24,7 +24,9 @@ fn circumstances(mutation: Mutation) -> (Vec<Kind>, Option<&'static str>, u64) {
         Mutation::SealLocked => (vec![Kind::Crash], Some("spans"), 13),
         Mutation::DenySent => (vec![Kind::Crash, Kind::Partition], Some("counters"), 0),
         Mutation::KeepMoment => (vec![Kind::Network, Kind::Partition], Some("backups"), 3),
-        Mutation::Unguarded(_) => unreachable!("the tests of crates/log find these"),
+        Mutation::Unguarded(_) | Mutation::Copies(_) => {
+            unreachable!("the tests of crates/log find these")
+        }
     }
 }
 

@@ -145,6 +145,11 @@ impl Worker {
     ) -> LogAnswer {
         let (now, commit) = (self.turn.now.mono, self.shards.commits[shard as usize]);
         let slot = &mut self.shards[shard];
+        // Indexes say nothing of which copy's log they are of.
+        let is_of_any = after.is_some_and(|(_, term)| term == 0) && slot.log.copy().is_some();
+        if is_of_any && !slot.archived.is_followed_by(archiver) {
+            return LogAnswer::Other;
+        }
         let (after, after_term) = after.unwrap_or((commit, 0));
         let entries = match slot.log.committed_after(after, after_term, LOG_BYTES_MAX) {
             Committed::Here(entries) => entries,
@@ -170,7 +175,11 @@ impl Worker {
         since: Index,
         from: &[u8],
     ) -> Result<TableAnswer, TableError> {
-        let now = self.turn.now.mono;
+        let (now, slot) = (self.turn.now.mono, &self.shards[shard]);
+        if slot.log.copy().is_some() && !slot.archived.is_followed_by(archiver) {
+            // It may have the log of another copy.
+            return Ok(TableAnswer::Later);
+        }
         if from.is_empty() {
             if self.shards.db.shard(shard).durable().applied < since {
                 self.shards[shard].archived.table_since = since;

@@ -71,6 +71,8 @@ pub(crate) struct Conn {
     pub(crate) watching: Vec<Vec<u8>>,
     /// What WAIT is about.
     pub(crate) written: Written,
+    /// What its session is about.
+    pub(crate) used_shards: crate::eventual::tokens::UsedShards,
     /// Workers that were sent commands of it.
     pub(crate) forwarded: Vec<WorkerId>,
     /// What it executed last; most clients repeat themselves.
@@ -201,6 +203,7 @@ impl Conn {
             watched: Vec::new(),
             watching: Vec::new(),
             written: Written::default(),
+            used_shards: Default::default(),
             forwarded: Vec::new(),
             last: None,
             last_sub: None,

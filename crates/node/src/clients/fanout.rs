@@ -194,6 +194,8 @@ impl Worker {
     pub(crate) fn on_part(&mut self, number: u64, shard: ShardId, reply: Vec<u8>) {
         if self.cluster.waits.has(number) {
             return self.on_copies(number, shard, &reply);
+        } else if self.cluster.tokens.has(number) {
+            return self.on_seen(number, shard, &reply);
         }
         let gathers = &mut self.cluster.gathers;
         let Some(gather) = gathers.running.get_mut(&number) else { return };

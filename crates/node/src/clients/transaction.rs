@@ -75,6 +75,9 @@ fn watch(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 fn watch_keys(worker: &mut Worker, conn: &mut Conn, keys: &[&[u8]]) {
+    if let Err(text) = worker.check_watched_spaces(keys) {
+        return conn.error(&text);
+    }
     if worker.in_cluster() {
         return worker.watch_replicated(conn, keys);
     }
@@ -120,6 +123,10 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         )
     } else if multi.aborted {
         Some("EXECABORT Transaction discarded because of previous errors.".to_owned())
+    } else if let Err(text) =
+        worker.check_queued_spaces(&multi.queued, conn.watched.iter().map(|it| it.key.clone()))
+    {
+        Some(text)
     } else {
         // In a cluster the leader of the shard sees to that.
         let commands = multi.queued.iter().map(|(command, args)| (*command, args.memory_bytes()));

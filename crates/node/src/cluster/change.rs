@@ -1,9 +1,10 @@
 //! What changes the cluster map, and what the leader of the meta group makes of it.
 
-use super::layout::{AlteredSpace, NewSize, NewSpace};
+use super::copies::CopyChange;
+use super::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
 use super::{
-    ClusterMap, DATABASES_LEVEL, ELECTIONS_LEVEL, Member, SIZES_LEVEL, TOGETHER_LEVEL, Token,
-    elections,
+    ClusterMap, DATABASES_LEVEL, ELECTIONS_LEVEL, EVENTUAL_LEVEL, Member, SIZES_LEVEL,
+    TOGETHER_LEVEL, Token, elections,
 };
 use crate::cluster::definitions;
 use crate::cluster::definitions::Definitions;
@@ -27,6 +28,9 @@ const OF_ELECTIONS: u8 = 42;
 
 /// In front of a change of a space that says how big it may become.
 const OF_SIZE: u8 = 43;
+
+/// In front of a change of a space that says something of its consistency.
+const OF_CONSISTENCY: u8 = 47;
 
 /// The answer to a change that comes before the first map.
 pub const BEING_FOUNDED: &str = "TRYAGAIN the cluster is being founded";
@@ -118,6 +122,15 @@ pub enum Change {
     Founded(ShardId, NodeId),
     /// The node that was to found a shard is gone: another one founds one in its place.
     FoundElsewhere(ShardId, NodeId),
+    /// An eventual shard gets or loses a copy.
+    Copies {
+        /// Which one.
+        shard: ShardId,
+        /// Of its copies as whoever wants this knows them.
+        epoch: u64,
+        /// What happens.
+        change: CopyChange,
+    },
     /// When shards are split because of their size; 0: never.
     SetShardBytes(u64),
     /// When they are split because of their load, in requests a second; 0: never.
@@ -146,7 +159,15 @@ impl Change {
             out.push(OF_SIZE);
             size.encode(out);
         }
+        if let Some(consistency) = self.consistency() {
+            out.push(OF_CONSISTENCY);
+            consistency.encode(out);
+        }
         match self {
+            Self::Copies { shard, epoch, change } => {
+                put_numbers(out, 48, [u64::from(*shard), *epoch]);
+                change.encode(out);
+            }
             Self::Found(map) => {
                 out.push(1);
                 put_bytes(out, &map.encode());
@@ -239,6 +260,11 @@ impl Change {
             size = NewSize::decode(reader)?;
             kind = reader.u8()?;
         }
+        let mut consistency = NewConsistency::default();
+        if kind == OF_CONSISTENCY {
+            consistency = NewConsistency::decode(reader)?;
+            kind = reader.u8()?;
+        }
         let mut change = match kind {
             1 => Self::Found(Box::new(ClusterMap::decode(reader.bytes()?)?)),
             2 => Self::Admit { hash: reader.bytes()?.to_vec(), candidate: member(reader)? },
@@ -269,12 +295,18 @@ impl Change {
             46 => Self::DatabaseReady(database(reader)?),
             41 => Self::BecomeCopy { id: reader.varint()?, name: text(reader)? },
             44 => Self::SizeDefault(NewSize::decode(reader)?),
+            48 => Self::Copies {
+                shard: id(reader)?,
+                epoch: reader.varint()?,
+                change: CopyChange::decode(reader)?,
+            },
             _ => return None,
         };
+        let said = (elections, size, consistency);
         match &mut change {
-            Self::AlterSpace(altered) => (altered.elections, altered.size) = (elections, size),
-            Self::CreateSpace(new) => (new.elections, new.size) = (elections, size),
-            _ if elections.is_some() || size != NewSize::default() => return None,
+            Self::AlterSpace(it) => (it.elections, it.size, it.consistency) = said,
+            Self::CreateSpace(it) => (it.elections, it.size, it.consistency) = said,
+            _ if said != Default::default() => return None,
             _ => {}
         }
         Some(change)
@@ -300,9 +332,21 @@ impl Change {
         (size != NewSize::default()).then_some(size)
     }
 
+    /// What it says of the consistency of a space.
+    fn consistency(&self) -> Option<NewConsistency> {
+        let consistency = match self {
+            Self::CreateSpace(new) => new.consistency,
+            Self::AlterSpace(altered) => altered.consistency,
+            _ => return None,
+        };
+        (consistency != NewConsistency::default()).then_some(consistency)
+    }
+
     /// The level of a cluster whose nodes all know what comes of it.
     pub(crate) fn level(&self) -> u32 {
         match self {
+            Self::Copies { .. } => EVENTUAL_LEVEL,
+            _ if self.consistency().is_some() => EVENTUAL_LEVEL,
             _ if self.size().is_some() => SIZES_LEVEL,
             _ if self.elections().is_some() => ELECTIONS_LEVEL,
             Self::CreateSpace(_)
@@ -385,6 +429,13 @@ impl Change {
                         member.name, member.name
                     ));
                 }
+                if let copies @ 1.. = map.copies_on(node) {
+                    return Err(format!(
+                        "ERR node '{}' is being emptied, and has copies of {copies} shards left; try \
+                         again when it has none",
+                        member.name
+                    ));
+                }
                 map.nodes.remove(&node);
             }
             Self::Functions(change) => {
@@ -402,6 +453,7 @@ impl Change {
                     return Err("ERR it is the only node".into());
                 }
                 map.nodes.remove(&node);
+                map.copies.values_mut().for_each(|copies| copies.forget(node));
                 map.forgotten += 1;
             }
             Self::KeepSecrets(bytes) => map.secrets.clone_from(bytes),
@@ -415,7 +467,11 @@ impl Change {
             Self::DropSpace(name) => return map.drop_space(name),
             Self::Split { shard, at, founder } => return map.split(*shard, *at, *founder),
             Self::Merge { left, right } => return map.merge(*left, *right),
-            Self::HandedOver(id) => map.handed_over(*id),
+            Self::HandedOver(id) => {
+                map.handed_over(*id);
+                map.forget_copies_of_ended();
+            }
+            Self::Copies { shard, epoch, change } => map.change_copies(*shard, *epoch, *change)?,
             Self::MayFound(shard, node) => return map.may_found(*shard, *node),
             Self::Founded(shard, node) => return map.founded(*shard, *node),
             Self::FoundElsewhere(shard, node) => return map.found_elsewhere(*shard, *node),

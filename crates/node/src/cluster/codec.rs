@@ -1,5 +1,6 @@
 //! The cluster map as bytes. See the module above for the layout.
 
+use super::copies::Copies;
 use super::{ClusterMap, Member, Space, SpaceKind, Token, elections};
 use crate::config::{Durability, SizeLimit};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
@@ -94,6 +95,12 @@ impl ClusterMap {
         if self.forgotten > 0 {
             put_number(&mut out, 20, self.forgotten);
         }
+        for (shard, copies) in &self.copies {
+            let mut bytes = Vec::new();
+            put_varint(&mut bytes, u64::from(*shard));
+            copies.encode(&mut bytes);
+            put(&mut out, 21, &bytes);
+        }
         if self.functions.0 > 0 {
             let mut bytes = Vec::new();
             put_varint(&mut bytes, self.functions.0);
@@ -144,6 +151,11 @@ impl ClusterMap {
                 18 => map.shard_bytes_max = number(bytes)?,
                 19 => map.shard_load_max = number(bytes)?,
                 20 => map.forgotten = number(bytes)?,
+                21 => {
+                    let mut reader = Reader::new(bytes);
+                    let shard = reader.varint()?.try_into().ok()?;
+                    map.copies.insert(shard, Copies::decode(&mut reader)?);
+                }
                 40 => {
                     let mut reader = Reader::new(bytes);
                     map.functions = (reader.varint()?, reader.rest().to_vec());
@@ -235,7 +247,7 @@ impl Space {
             put_number(out, 10, 1);
         }
         if self.kind != SpaceKind::default() {
-            put_number(out, 11, self.kind.number());
+            put_number(out, 11, self.kind.number().into());
         }
         if self.elections != ElectionRule::default() {
             put_number(out, 12, u64::from(elections::number_of(self.elections)));
@@ -247,6 +259,9 @@ impl Space {
         }
         if self.preparing {
             put_number(out, 14, 1);
+        }
+        if self.allows_unsafe {
+            put_number(out, 15, 1);
         }
         put_others(out, &self.other);
     }
@@ -278,6 +293,7 @@ impl Space {
                     space.size = SizeLimit { eviction, bytes: reader.varint()? };
                 }
                 14 => space.preparing = number::<u64>(bytes)? != 0,
+                15 => space.allows_unsafe = number::<u64>(bytes)? != 0,
                 _ => space.other.push((field, bytes.to_vec())),
             }
         }

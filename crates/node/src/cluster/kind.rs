@@ -1,7 +1,4 @@
-//! The kind of a space: what it promises while nodes cannot reach each other, and what follows from
-//! that for how its shards agree and where its commands may execute.
-
-use quorate_log::Engine;
+//! The kind of a space: what it promises while nodes cannot reach each other.
 
 /// See the module.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -10,32 +7,33 @@ pub enum SpaceKind {
     /// minority serves neither writes nor reads.
     #[default]
     Strong,
+    /// Each copy of a shard serves by itself, and they merge what they did.
+    Eventual,
 }
 
 impl SpaceKind {
-    /// What agrees on the entries of its shards.
-    pub fn engine(self) -> Engine {
+    const ALL: [Self; 2] = [Self::Strong, Self::Eventual];
+
+    /// As the setting `consistency` calls it.
+    pub fn name(self) -> &'static str {
         match self {
-            Self::Strong => Engine::Raft,
+            Self::Strong => "strong",
+            Self::Eventual => "eventual",
         }
     }
 
-    /// Whether its commands execute at one replica of a shard only, the one that leads.
-    pub fn needs_leader(self) -> bool {
-        match self {
-            Self::Strong => true,
-        }
+    /// The kind of this name, in any case.
+    pub fn named(name: &[u8]) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| name.eq_ignore_ascii_case(kind.name().as_bytes()))
     }
 
     /// Its number in the cluster map.
-    pub(super) fn number(self) -> u64 {
-        match self {
-            Self::Strong => 0,
-        }
+    pub(super) fn number(self) -> u8 {
+        self as u8
     }
 
     /// `None` for one of a later release.
-    pub(super) fn from_number(number: u64) -> Option<Self> {
-        (number == 0).then_some(Self::Strong)
+    pub(super) fn from_number(number: u8) -> Option<Self> {
+        Self::ALL.get(usize::from(number)).copied()
     }
 }

@@ -16,7 +16,8 @@
 //!
 //! No shard takes part in two of these things at a time: what would need that is refused.
 
-use super::{ClusterMap, Space};
+use super::copies::Copies;
+use super::{ClusterMap, Space, SpaceKind};
 use crate::config::{Durability, SizeLimit};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
@@ -65,6 +66,8 @@ pub struct NewSpace {
     pub regions: Vec<String>,
     /// With how many shards it begins.
     pub shards: u32,
+    /// What it promises while nodes cannot reach each other.
+    pub consistency: NewConsistency,
 }
 
 /// What changes about a space; the rest stays.
@@ -82,6 +85,47 @@ pub struct AlteredSpace {
     pub size: NewSize,
     /// Regions that its data may be in; an empty list allows all.
     pub regions: Option<Vec<String>>,
+    /// Its kind stays what it is.
+    pub consistency: NewConsistency,
+}
+
+/// What is said of the consistency of a space.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NewConsistency {
+    /// Its kind; none: as the space around it.
+    pub kind: Option<SpaceKind>,
+    /// Whether an eventual one executes commands that need agreement.
+    pub allows_unsafe: Option<bool>,
+}
+
+impl NewConsistency {
+    /// Refuses what a space of this kind has no use for.
+    fn check(self, kind: SpaceKind, elections: Option<ElectionRule>) -> Result<(), String> {
+        match kind {
+            SpaceKind::Strong if self.allows_unsafe.is_some() => {
+                Err("ERR UNSAFE-COMMANDS is for eventual spaces: in a strong one all are safe"
+                    .into())
+            }
+            SpaceKind::Eventual if elections.is_some() => {
+                Err("ERR CONSENSUS is for strong spaces: an eventual one has no leaders".into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// `kind + 1, or 0 for none │ the same of whether it allows`
+    pub(super) fn encode(self, out: &mut Vec<u8>) {
+        out.push(self.kind.map_or(0, |kind| kind.number() + 1));
+        out.push(self.allows_unsafe.map_or(0, |allows| u8::from(allows) + 1));
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
+        let kind = match reader.u8()?.checked_sub(1) {
+            Some(number) => Some(SpaceKind::from_number(number)?),
+            None => None,
+        };
+        Some(Self { kind, allows_unsafe: reader.u8()?.checked_sub(1).map(|allows| allows != 0) })
+    }
 }
 
 /// What changes about how big a space may become; the rest stays.
@@ -236,11 +280,14 @@ impl ClusterMap {
         let regions =
             if new.regions.is_empty() { around.regions.clone() } else { new.regions.clone() };
         self.check_regions(&regions)?;
+        let kind = new.consistency.kind.unwrap_or(around.kind);
+        new.consistency.check(kind, new.elections)?;
         let space = Space {
             name: new.name.clone(),
             prefix: new.prefix.clone(),
             shards: new.shards,
-            kind: around.kind,
+            kind,
+            allows_unsafe: new.consistency.allows_unsafe.unwrap_or(false),
             elections: new.elections.unwrap_or(around.elections),
             durability: new.durability.unwrap_or(around.durability),
             size: new.size.of(&new.name, SizeLimit::default())?,
@@ -263,6 +310,9 @@ impl ClusterMap {
         let nodes: Vec<NodeId> = self.nodes_in(&space.regions).collect();
         for shard in first..first + space.shards {
             self.founders.insert(shard, nodes[shard as usize % nodes.len()]);
+            if space.kind == SpaceKind::Eventual {
+                self.copies.insert(shard, Copies::default());
+            }
         }
         self.spaces.push(Space { id, first, ..space });
         Ok(self.spaces.last().expect("it was just added"))
@@ -299,6 +349,19 @@ impl ClusterMap {
 
     pub(super) fn alter_space(&mut self, altered: &AlteredSpace) -> Result<i64, String> {
         let at = self.find_space(&altered.name)?;
+        let kind = self.spaces[at].kind;
+        if altered.consistency.kind.is_some_and(|wanted| wanted != kind) {
+            return Err(format!(
+                "ERR space '{0}' is {1} and stays so: its clients count on that. To change what its keys \
+                 promise, DROP it with KEEP and CREATE it anew",
+                altered.name,
+                kind.name()
+            ));
+        }
+        altered.consistency.check(kind, altered.elections)?;
+        if let Some(allows) = altered.consistency.allows_unsafe {
+            self.spaces[at].allows_unsafe = allows;
+        }
         self.spaces[at].size = altered.size.of(&altered.name, self.spaces[at].size)?;
         if let Some(replicas) = altered.replicas {
             check_replicas(replicas)?;
@@ -327,6 +390,14 @@ impl ClusterMap {
             bytes: size.bytes.unwrap_or(bytes),
             eviction: size.eviction.unwrap_or(eviction),
         };
+    }
+
+    /// The kind of a space, and that which its keys would be of without it.
+    pub(crate) fn kinds_at_drop(&self, name: &str) -> Option<(SpaceKind, SpaceKind)> {
+        let space = &self.spaces[self.find_space(name).ok()?];
+        let around =
+            (!space.prefix.is_empty()).then(|| &self.spaces[self.around(&space.prefix)])?;
+        Some((space.kind, around.kind))
     }
 
     pub(super) fn drop_space(&mut self, name: &str) -> Result<i64, String> {
@@ -365,6 +436,9 @@ impl ClusterMap {
         let new = self.next_shard();
         self.last_shard = new;
         self.founders.insert(new, founder);
+        if self.copies.contains_key(&shard) {
+            self.copies.insert(new, Copies::default());
+        }
         let mut ranges: Vec<(u16, ShardId)> = places.ranges().collect();
         ranges.push((at, new));
         ranges.sort_unstable();
@@ -418,10 +492,19 @@ impl ClusterMap {
         }
     }
 
-    /// Whether `node` may found a shard: nobody has, and it is to.
+    /// The copies of shards that are over are not listed any more.
+    pub(super) fn forget_copies_of_ended(&mut self) {
+        if !self.copies.is_empty() {
+            let in_use = self.shards_in_use();
+            self.copies.retain(|shard, _| in_use.contains(shard));
+        }
+    }
+
+    /// Whether `node` may found a shard: nobody has, and it is to. Answers with the number of its copy if
+    /// the shard is an eventual one, else with 0.
     pub(super) fn may_found(&self, shard: ShardId, node: NodeId) -> Result<i64, String> {
         if self.founders.get(&shard) == Some(&node) {
-            return Ok(0);
+            return self.copies.get(&shard).map_or(Ok(0), Copies::next_id).map(i64::from);
         }
         Err(format!("ERR shard {shard} is not to be founded by node {node}"))
     }
@@ -429,6 +512,9 @@ impl ClusterMap {
     pub(super) fn founded(&mut self, shard: ShardId, node: NodeId) -> Result<i64, String> {
         self.may_found(shard, node)?;
         self.founders.remove(&shard);
+        if let Some(copies) = self.copies.get_mut(&shard) {
+            copies.begin_at(node);
+        }
         Ok(0)
     }
 
@@ -441,6 +527,9 @@ impl ClusterMap {
         let new = self.next_shard();
         self.last_shard = new;
         self.founders.insert(new, node);
+        if self.copies.remove(&shard).is_some() {
+            self.copies.insert(new, Copies::default());
+        }
         for space in &mut self.spaces {
             let places = space.places();
             if places.has(shard) {
@@ -575,6 +664,7 @@ impl NewSpace {
             size: NewSize::default(),
             regions: texts(reader)?,
             shards: reader.varint()?.try_into().ok()?,
+            consistency: NewConsistency::default(),
         })
     }
 }
@@ -592,7 +682,6 @@ impl AlteredSpace {
         let (name, replicas) = (text(reader)?, replicas(reader)?);
         let (durability, is_some) = (durability(reader)?, reader.u8()? == 1);
         let regions = Some(texts(reader)?).filter(|_| is_some);
-        let size = NewSize::default();
-        Some(Self { name, replicas, durability, elections: None, size, regions })
+        Some(Self { name, replicas, durability, regions, ..Self::default() })
     }
 }

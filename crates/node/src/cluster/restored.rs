@@ -58,9 +58,7 @@ impl ClusterMap {
         self.nodes = [(self.last_node, own)].into();
         self.tokens.clear();
         self.secrets.clear();
-        for founder in self.founders.values_mut() {
-            *founder = self.last_node;
-        }
+        self.give_shards_to(self.last_node);
         self.last_node
     }
 

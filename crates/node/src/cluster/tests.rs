@@ -1,5 +1,5 @@
 use super::known::KnownMap;
-use super::layout::{AlteredSpace, NewSize, NewSpace};
+use super::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
 use super::*;
 use quorate_base::limits::SLOTS;
 use quorate_log::ElectionRule;
@@ -239,6 +239,7 @@ fn a_space_promises_something_else() {
         let regions = regions.map(|names| names.iter().map(|name| (*name).to_owned()).collect());
         let (name, durability) = ("carts".into(), Some(Durability::Sync));
         Change::AlterSpace(Box::new(AlteredSpace {
+            consistency: NewConsistency::default(),
             size: NewSize::default(),
             name,
             replicas,

@@ -5,6 +5,7 @@ use crate::clients::conn::{Conn, Parked};
 use crate::cluster::DISTRIBUTED_TXN_LEVEL;
 use crate::distributed_txn::copies::{Beside, Outcome};
 use crate::distributed_txn::lines::Lines;
+use crate::distributed_txn::one_by_one::OneByOne;
 use crate::executor::keys_of;
 use crate::gateway::{REQUEST_MS, is_same_client};
 use crate::protocol::ids::{ConnId, WorkerId, home};
@@ -16,6 +17,7 @@ use crate::protocol::replies;
 use crate::protocol::request::{Args, InternalRequest, Origin};
 use crate::worker::Worker;
 use crate::worker::command::Command;
+use crate::worker::eventual::ACROSS_SHARDS;
 use crate::worker::routing::CROSS_SLOT;
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::rare::RarePath;
@@ -96,6 +98,8 @@ pub(crate) enum Stage {
     },
     /// A transaction takes an element for it.
     Taking,
+    /// It is no transaction: some shard is an eventual one.
+    OneByOne(OneByOne),
     /// The coordinator's gateway opens a session to name requests in.
     Naming,
     Preparing(Preparing),
@@ -142,6 +146,8 @@ pub(crate) enum Next {
     Check,
     Name,
     Ask(ShardId),
+    /// Send the part of this shard again, key by key: they are in several by now.
+    Scatter(ShardId),
     Decide,
     Abort(AbortReason),
     Anew,
@@ -214,14 +220,10 @@ impl Transaction {
                 if !*same {
                     return self.look_again();
                 }
-                if let Some(outcome) = self.outcome.take() {
-                    let Some(again) = outcome.again else { return Next::Answer(outcome.reply) };
-                    self.begin_to_wait(again);
-                    return Next::Await;
-                }
-                let replies = seen.iter().map(|(shard, seen)| (*shard, replies_of(seen, true)));
-                Next::Answer(division.plan.compose(&replies.collect(), self.what.proto))
+                self.go_on_with_seen()
             }
+            Stage::OneByOne(_) if reply == [MOVED] => Next::Scatter(shard),
+            Stage::OneByOne(parts) => parts.on_answer(reply).map_or(Next::Wait, Next::Answer),
             Stage::Awaiting { .. } | Stage::Taking => Next::Wait,
             Stage::Naming => Next::Name,
             Stage::Preparing(preparing) => {
@@ -268,6 +270,18 @@ impl Transaction {
             // If nobody knows, the coordinator will tell those that have prepared it.
             Stage::Deciding { .. } => Next::Answer(reply),
         }
+    }
+
+    /// What was read still counts.
+    fn go_on_with_seen(&mut self) -> Next {
+        if let Some(outcome) = self.outcome.take() {
+            let Some(again) = outcome.again else { return Next::Answer(outcome.reply) };
+            self.begin_to_wait(again);
+            return Next::Await;
+        }
+        let Stage::Checking { seen, .. } = &self.stage else { return Next::Wait };
+        let replies = seen.iter().map(|(shard, seen)| (*shard, replies_of(seen, true)));
+        Next::Answer(self.what.division.plan.compose(&replies.collect(), self.what.proto))
     }
 
     /// What was read has changed meanwhile.
@@ -523,6 +537,10 @@ impl Worker {
                                 too long; the command was not executed";
                     Next::Answer(transaction.what.in_vain(text))
                 }
+                Next::Name | Next::Await if self.has_eventual_part(&transaction) => {
+                    self.send_one_by_one(number, &mut transaction)
+                }
+                Next::Scatter(shard) => self.scatter(number, &mut transaction, shard),
                 Next::Look => self.look_at_all(number, &mut transaction),
                 Next::Await => self.await_change(number, &mut transaction),
                 Next::Execute => self.execute_together(number, &mut transaction),
@@ -574,9 +592,48 @@ impl Worker {
     fn check_all(&mut self, number: u64, transaction: &mut Transaction) -> Next {
         let Stage::Looking { seen, .. } = &mut transaction.stage else { return Next::Wait };
         let seen = std::mem::take(seen);
-        transaction.stage = Stage::Checking { missing: seen.len(), seen, same: true };
-        for (&shard, part) in &transaction.what.division.parts {
+        // Eventual shards have no moment in common with others.
+        let parts = transaction.what.division.parts.iter();
+        let asked: Vec<_> = parts.filter(|(shard, _)| !self.is_eventual(**shard)).collect();
+        let missing = asked.len();
+        for (&shard, part) in asked {
             let body = Body::Watch(args_of(&self.keys_of_part(part)));
+            self.ask_participant(number, shard, transaction.what.proto, body);
+        }
+        transaction.stage = Stage::Checking { missing, seen, same: true };
+        if missing == 0 { transaction.go_on_with_seen() } else { Next::Wait }
+    }
+
+    fn has_eventual_part(&self, transaction: &Transaction) -> bool {
+        let mut shards = transaction.what.division.parts.keys();
+        self.has_eventual && shards.any(|shard| self.is_eventual(*shard))
+    }
+
+    /// Has each shard execute its part by itself, if the command allows that.
+    fn send_one_by_one(&mut self, number: u64, transaction: &mut Transaction) -> Next {
+        let division = &transaction.what.division;
+        if !division.writes && transaction.looks > 0 {
+            // Its strong keys keep changing, and cannot be locked together with the others.
+            return Next::Look;
+        }
+        let Some((stage, parts)) = OneByOne::of(division) else {
+            return Next::Answer(replies::error(ACROSS_SHARDS));
+        };
+        transaction.stage = Stage::OneByOne(stage);
+        for (shard, args) in parts {
+            self.ask_participant(number, shard, transaction.what.proto, Body::Command(args));
+        }
+        Next::Wait
+    }
+
+    fn scatter(&mut self, number: u64, transaction: &mut Transaction, shard: ShardId) -> Next {
+        let Stage::OneByOne(parts) = &mut transaction.stage else { return Next::Wait };
+        let args = transaction.what.division.parts[&shard].commands[0].slices();
+        let Some(Command::Data(spec)) = self.commands.get(args[0]) else { return Next::Wait };
+        let each = args[1..].chunks((args.len() - 1) / keys_of(spec, &args).len().max(1));
+        parts.missing += each.len() - 1;
+        for one in each {
+            let body = Body::Command(Args::new(&[&args[..1], one].concat()));
             self.ask_participant(number, shard, transaction.what.proto, body);
         }
         Next::Wait

@@ -22,6 +22,7 @@
 //! If it is gone for long the shard gets another id and another founder (`cluster/layout.rs`).
 
 use crate::cluster::Change;
+use crate::protocol::parts::number_of;
 use crate::protocol::peer::message::Body;
 use crate::protocol::request::InternalRequest;
 use crate::replication::replica::Phase;
@@ -29,6 +30,7 @@ use crate::worker::Worker;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
+use quorate_log::CopyName;
 
 /// Who has not founded a shard within this time, and is out of reach, is not waited for.
 const FOUNDER_GONE_MS: Millis = 5_000;
@@ -41,7 +43,7 @@ impl Worker {
         if dynamic.map.founders.get(&shard) != Some(&node) {
             return;
         }
-        if self.shards.speaks_for(shard) {
+        if self.shards.may_execute(shard) {
             return self.tell_meta(Change::Founded(shard, node));
         }
         let replica = self.shards.replica(shard);
@@ -57,9 +59,10 @@ impl Worker {
     pub(crate) fn on_may_found(&mut self, shard: ShardId, reply: &[u8]) {
         let replica = self.shards.replica(shard);
         replica.moves.asks = false;
-        if reply.starts_with(b":") && matches!(replica.phase, Phase::Absent) && !replica.dropping {
+        let is_free = matches!(replica.phase, Phase::Absent) && !replica.dropping;
+        if let Some(copy) = number_of(reply).and_then(|id| id.try_into().ok()).filter(|_| is_free) {
             self.turn.mark(RarePath::ShardFounded);
-            self.found_shard(shard);
+            self.found_shard(shard, (copy > 0).then_some(CopyName::founder(copy)));
         }
     }
 

@@ -135,6 +135,7 @@ impl Worker {
         let now = self.turn.now.mono;
         let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
         for shard in std::mem::take(&mut dynamic.hurried) {
+            self.tend_eventual(shard);
             self.tend_handovers(shard);
         }
         self.tend_ordered();
@@ -429,6 +430,9 @@ impl Worker {
         if (&old.spaces, &old.moving) != (&map.spaces, &map.moving) {
             self.follow_places(map);
         }
+        if old.copies != map.copies {
+            self.follow_copies();
+        }
         self.tend_databases();
         self.forget_whereabouts();
         if let Some(dynamic) = &mut self.cluster.dynamic {
@@ -458,6 +462,7 @@ impl Worker {
         self.config = Arc::new(config);
         self.upkeep.begin_anew();
         self.fill_absent(self.shards.len());
+        self.follow_copies();
         let early = self.cluster.dynamic.as_mut().map(|dynamic| std::mem::take(&mut dynamic.early));
         early.into_iter().flatten().for_each(|message| self.on_message(self.id, message));
         for client in self.clients.values_mut() {
@@ -562,6 +567,7 @@ impl Worker {
         }
         self.shards.db.set_map(places);
         self.fill_absent(self.shards.len());
+        self.follow_copies();
         for shard in self.shards.ids() {
             if self.shards.get(shard).is_none() || !self.hosts(shard) {
                 continue;
@@ -574,7 +580,7 @@ impl Worker {
             }
         }
         if let Some(meta) = self.meta_here() {
-            self.found_shard(meta);
+            self.found_shard(meta, None);
         }
         self.quiescing = None;
         self.end_pause();

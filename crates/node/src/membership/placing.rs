@@ -17,6 +17,9 @@
 //! another one is dropped, so that no step is done twice or out of turn. Nothing of this is
 //! durable: who takes over the meta group gets reports, and plans anew.
 
+mod copies;
+
+use crate::cluster::copies::Listed;
 use crate::cluster::known::KnownMap;
 use crate::cluster::{CUT_LEVEL, Change, ClusterMap, META_VOTERS};
 use crate::executor::{Done, keys_of};
@@ -147,7 +150,8 @@ impl Moving {
         });
     }
 
-    fn on_report(&mut self, mut report: Report, now: Millis) {
+    /// Without a leader, whoever reports has resigned from nothing.
+    fn on_report(&mut self, mut report: Report, has_leader: bool, now: Millis) {
         let shard = report.shard;
         let step = self.steps.get(&shard).map(|(order, _)| order);
         if let Some(known) = self.reports.get(&shard) {
@@ -156,7 +160,7 @@ impl Moving {
             }
             let from = known.leader;
             let was_asked = step.is_some_and(|order| order.asks_to_hand_over(from));
-            if from != report.leader && !was_asked && !self.gone.contains_key(&from) {
+            if has_leader && from != report.leader && !was_asked && !self.gone.contains_key(&from) {
                 self.resigned.entry(from).or_default().begin(now);
             }
             // What a new leader cannot tell is as before.
@@ -244,13 +248,14 @@ impl Worker {
         let now = self.turn.now.mono;
         let Some((meta, meta_home)) = self.meta_home() else { return };
         let Some(to) = self.cluster.dynamic.as_ref().and_then(|d| d.meta_leader) else { return };
+        let of_copies = self.copies_to_report(shard);
         let Some(slot) = self.shards.logs.get_mut(shard).filter(|_| shard != meta) else {
             return;
         };
         let commands = slot.commands;
         let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
         let reported = &mut replica.reported;
-        if !slot.log.is_leader() {
+        if !slot.log.is_leader() && of_copies.is_none() {
             replica.meter.restart(commands, now);
             return *reported = None;
         }
@@ -263,12 +268,16 @@ impl Worker {
             Some((all * u128::from(keys) / u128::from(held)).max(1) as u64)
         });
         let bytes = bytes.unwrap_or(0);
+        let (term, epoch, members) = match of_copies {
+            Some((epoch, members)) => (epoch, epoch, members),
+            None => (slot.log.term(), slot.log.members_index(), slot.log.members()),
+        };
         let mut report = Report {
             shard,
             leader: self.links.node,
-            term: slot.log.term(),
-            epoch: slot.log.members_index(),
-            members: slot.log.members(),
+            term,
+            epoch,
+            members,
             near,
             bytes,
             load,
@@ -294,6 +303,18 @@ impl Worker {
         } else {
             self.tell(meta_home, Message::Report(Box::new(report)));
         }
+    }
+
+    /// The epoch and the copies of an eventual shard, if the first one in reach is here: that one reports.
+    fn copies_to_report(&self, shard: ShardId) -> Option<(u64, Members)> {
+        let (copies, node) = (&self.eventual(shard)?.copies, self.links.node);
+        let in_reach = |other: &NodeId| *other == node || self.links.is_up(*other);
+        let (serving, joining): (Vec<_>, Vec<_>) =
+            copies.members().partition(|copy| copy.state.writes());
+        let nodes = |all: Vec<&Listed>| Vec::from_iter(all.iter().map(|copy| copy.node));
+        let (voters, learners) = (nodes(serving), nodes(joining));
+        let is_first = voters.iter().copied().find(in_reach) == Some(node) && self.hosts(shard);
+        is_first.then_some((copies.epoch, Members { voters, learners, outgoing: Vec::new() }))
     }
 
     /// Does a step, if nothing has changed since it was planned.
@@ -381,7 +402,8 @@ impl Worker {
         if let Some(dynamic) = &mut self.cluster.dynamic
             && dynamic.map.is_in_use(report.shard)
         {
-            dynamic.moving.on_report(report, self.turn.now.mono);
+            let has_leader = !dynamic.map.copies.contains_key(&report.shard);
+            dynamic.moving.on_report(report, has_leader, self.turn.now.mono);
         }
     }
 
@@ -433,6 +455,11 @@ impl Worker {
                 return;
             }
         };
+        let changes = moving.plan_copies(&map, &state, &limits(&map));
+        if let Some(order) = moving.resize_copies(&map, &limits(&map), (now, window)) {
+            self.send_order(order, now);
+        }
+        changes.into_iter().for_each(|change| self.tell_meta(change));
         for m in moves {
             if matches!(m.action, Action::Split { .. } | Action::Merge { .. }) {
                 self.turn.effects.push(Effect::Notice(m.to_string()));
@@ -582,6 +609,18 @@ impl Worker {
         }
     }
 
+    fn explain_copies(&self, shard: ShardId) -> String {
+        let mut text = format!(
+            "shard {shard} is eventual: each copy serves, and they are spread over regions and zones"
+        );
+        let Some(map) = self.cluster_map() else { return text };
+        for copy in map.copies.get(&shard).into_iter().flat_map(|copies| &copies.all) {
+            let name = map.nodes.get(&copy.node).map_or("?", |member| &member.name);
+            text += &format!("\n  copy {} on {name}: {}", copy.name.id, copy.state.name());
+        }
+        text
+    }
+
     /// The same for a client, at the leader of the meta group.
     pub(crate) fn explain(&mut self, meta: ShardId, shard: ShardId) -> Done {
         self.shards.touch(&mut self.turn, meta);
@@ -589,6 +628,7 @@ impl Worker {
         let mut reply = Reply::new(&mut done.reply, Proto::Resp2);
         match self.explain_shard(shard) {
             Ok(Some(explanation)) => reply.bulk(explanation.to_string().as_bytes()),
+            Ok(None) if self.is_eventual(shard) => reply.bulk(self.explain_copies(shard).as_bytes()),
             Ok(None) if Some(shard) == self.shards.db.map().meta() => reply.error(
                 b"ERR The meta group is not placed like other shards: it has up to five voters, \
                   on nodes that hold data, in as many zones as there are",
@@ -732,7 +772,10 @@ impl Moving {
             let instead_of = instead_of.filter(|old| report.members.voters.contains(old));
             replica(*node, Role::Learner { instead_of })
         });
-        if map.founders.contains_key(&shard) {
+        if map.copies.contains_key(&shard) {
+            // Its copies go by other rules.
+            return None;
+        } else if map.founders.contains_key(&shard) {
             // Its members stay as they are until everybody knows that there is one.
             return None;
         }

@@ -43,7 +43,8 @@ impl Worker {
             );
             Some((u64::from(shard), text))
         };
-        let in_use = self.shards.iter().filter(|slot| !map.is_over(slot.id));
+        let in_use =
+            self.shards.iter().filter(|slot| !map.is_over(slot.id) && !self.is_eventual(slot.id));
         in_use.filter_map(line).collect()
     }
 
@@ -64,6 +65,9 @@ impl Worker {
             return Err("the nodes of this cluster are fixed by --peers".into());
         };
         let map = Arc::clone(&dynamic.map);
+        if self.is_eventual(shard) {
+            return Err("it is of an eventual space, and goes on with any copy; if none is left, forget their nodes".into());
+        }
         let members: Vec<NodeId> = self.shards.replica(shard).whereabouts.all().collect();
         if !members.is_empty() && self.reaches_quorum(shard) {
             return Err(format!("a majority of the replicas of shard {shard} is in reach"));
@@ -105,7 +109,7 @@ impl Worker {
             return Err("a replica is about to begin or to go here; try again".into());
         }
         replica.whereabouts = Whereabouts::default();
-        self.found_shard(shard);
+        self.found_shard(shard, None);
         Ok(())
     }
 

@@ -35,6 +35,8 @@
 //! A request that came before the seal is in the record of requests and is answered from there. One
 //! that is sent on was not executed here, and will not be: whoever leads this shard has the seal.
 //!
+//! `worker/eventual/handover.rs` says how the same goes with eventual shards, which have no leaders.
+//!
 //! # Big values
 //!
 //! No piece has much more than [`PIECE_BYTES`], so that neither side works on one for long, and
@@ -62,6 +64,9 @@ const DROP_KEYS_MAX: usize = 500;
 /// What the meta group was told and has not told everybody is told again after so long.
 const TELL_MS: Millis = 2_000;
 
+/// How long after an attempt that eventual copies have refused the next one begins.
+const REST_MS: Millis = 500;
+
 /// How the shard that gets keys answers: the last two bits say what, the others how many keys.
 pub(crate) const AGAIN: u64 = 0;
 pub(crate) const TAKEN: u64 = 1;
@@ -86,8 +91,9 @@ pub(crate) struct Giving {
     asked: Millis,
     /// The other side has enough replicas.
     ready: bool,
-    /// The entry that seals it.
+    /// The entry that seals it, and when that was made.
     sealed: Option<Index>,
+    sealed_at: Millis,
 }
 
 /// What a shard's leader knows of handovers besides.
@@ -102,6 +108,8 @@ pub(crate) struct Moves {
     told: (u64, Millis),
     /// Where dropping what an earlier attempt left goes on: the attempt and the place.
     pub(crate) clearing: (u64, u64),
+    /// No attempt begins before: copies of an eventual shard have refused the last one.
+    rests_until: Millis,
     /// The answer whether this node may found the shard is under way.
     pub(crate) asks: bool,
 }

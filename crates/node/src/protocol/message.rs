@@ -62,6 +62,9 @@ pub enum Message {
     },
     /// The script or function with this hash uses keys that it does not name.
     Reaches(u64),
+    /// Clients that have used this eventual shard have seen more than the copy has that serves it from now
+    /// on.
+    SessionsLost(ShardId),
     /// The client will say nothing more: what of it waits for a leader does not any longer.
     Ended {
         /// Who.
@@ -225,6 +228,7 @@ impl Message {
             self,
             Self::Request(_)
                 | Self::Reaches(_)
+                | Self::SessionsLost(_)
                 | Self::Ended { .. }
                 | Self::Transaction(_)
                 | Self::InternalRequest(_)

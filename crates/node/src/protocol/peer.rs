@@ -14,6 +14,7 @@
 //! and promises to keep their order as long as a link lasts.
 
 pub(crate) mod answer;
+pub(crate) mod copies;
 pub(crate) mod delivery;
 pub(crate) mod message;
 pub(crate) mod placement;

@@ -41,6 +41,20 @@ pub enum ShardEventKind {
     MigrationBegun,
     /// The other shard serves them.
     MigrationDone,
+    /// This node reaches no copy of an eventual shard any more.
+    CopiesLost,
+    /// It does again.
+    CopyReached,
+    /// The copy of the peer lacks so much, or has forgotten so much, that it is not waited for.
+    CopyRetired,
+    /// What only the retired copy of the peer had is written anew.
+    WritesAdopted,
+    /// The copy of the peer, or this one, holds something else than the others.
+    CopyDiffers,
+    /// The peer's batches tell of a time that is far ahead.
+    ClockAhead,
+    /// Clients are closed: the copy in reach lacks what they have seen.
+    SessionsLost,
 }
 
 impl ShardEventKind {
@@ -59,6 +73,13 @@ impl ShardEventKind {
             Self::ReplicaRemoved => "replica_removed",
             Self::MigrationBegun => "migration_begun",
             Self::MigrationDone => "migration_done",
+            Self::CopiesLost => "copies_lost",
+            Self::CopyReached => "copy_reached",
+            Self::CopyRetired => "copy_retired",
+            Self::WritesAdopted => "writes_adopted",
+            Self::CopyDiffers => "copy_differs",
+            Self::ClockAhead => "clock_ahead",
+            Self::SessionsLost => "sessions_lost",
         }
     }
 
@@ -79,11 +100,24 @@ impl ShardEventKind {
             Self::ReplicaRemoved => "the replica on this node is removed",
             Self::MigrationBegun => "keys begin to move to another shard",
             Self::MigrationDone => "keys have moved to another shard",
+            Self::CopiesLost => "no copy is in reach: requests are refused",
+            Self::CopyReached => "a copy is in reach",
+            Self::CopyRetired => "the copy of another node is too far behind and is to be retired",
+            Self::WritesAdopted => "writes that only a retired copy had are made anew",
+            Self::CopyDiffers => "a copy holds something else than the others and is replaced",
+            Self::ClockAhead => "the clock of another node is far ahead: its writes win conflicts",
+            Self::SessionsLost => "clients are closed: the copy in reach lacks what they have seen",
         }
     }
 
-    /// Whether clients notice it.
+    /// Whether clients notice it, or an operator should.
     pub fn is_trouble(self) -> bool {
-        self == Self::MajorityLost
+        use ShardEventKind::{
+            ClockAhead, CopiesLost, CopyDiffers, CopyRetired, MajorityLost, SessionsLost,
+        };
+        matches!(
+            self,
+            MajorityLost | CopiesLost | CopyRetired | CopyDiffers | ClockAhead | SessionsLost
+        )
     }
 }

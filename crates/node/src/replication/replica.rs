@@ -11,6 +11,7 @@
 
 use crate::distributed_txn::locks::{Offer, Waiting};
 use crate::distributed_txn::recovery::Duties;
+use crate::eventual::EventualShard;
 use crate::gateway::Gateway;
 use crate::membership::hosting::Whereabouts;
 use crate::replication::held::Held;
@@ -21,7 +22,7 @@ use quorate_base::mutation::Mutation;
 use quorate_base::{Index, Millis, ShardId, mutation};
 use quorate_data::Keyspace;
 use quorate_data::effects::ReplayError;
-use quorate_log::Outputs;
+use quorate_log::{CopyName, Outputs};
 use std::collections::{BTreeMap, VecDeque};
 
 /// What a replica is about.
@@ -48,6 +49,8 @@ pub(crate) enum Phase {
         voters: Vec<NodeId>,
         /// It is the first replica of the shard.
         founds: bool,
+        /// Which copy it is, if the shard is an eventual one.
+        copy: Option<CopyName>,
     },
     /// It is the first replica of the shard, and the journal is being told: before that is durable
     /// nobody may count on it.
@@ -97,6 +100,8 @@ pub(crate) struct Replica {
     pub(crate) meter: crate::membership::sizing::Meter,
     /// The last long entry that gateways heard of.
     pub(crate) long_entry: LongEntry,
+    /// If the shard is an eventual one.
+    pub(crate) eventual: Option<Box<EventualShard>>,
 }
 
 /// What a [`Route`] was made of: it is made anew when this changes.
@@ -134,6 +139,7 @@ impl Replica {
             reported: None,
             meter: crate::membership::sizing::Meter::default(),
             long_entry: LongEntry::default(),
+            eventual: None,
         }
     }
 
@@ -160,6 +166,9 @@ impl Replica {
             keyspace.distrust_table();
         } else if !mutation::active(Mutation::ApplyTwice) {
             keyspace.load_requests().map_err(ReplayError::Table)?;
+        }
+        if let Some(name) = shard.log.copy().filter(|_| !shard.log.is_lost()) {
+            keyspace.become_copy(name.id);
         }
         shard.replay(keyspace, outputs)?;
         Ok(Self::new(shard.log.commit()))
@@ -193,4 +202,6 @@ pub struct ReplicaView {
     pub serving: bool,
     /// Who votes, as far as it knows.
     pub voters: Vec<NodeId>,
+    /// Its number, if it is a copy of an eventual shard.
+    pub copy: Option<u16>,
 }

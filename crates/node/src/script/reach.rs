@@ -86,7 +86,8 @@ impl Worker {
         let id = self.script_id(spec, args);
         let reach = self.scripts.reaches.0.get(&id).copied();
         let has_tag = |at: &usize| args.get(*at).is_some_and(|key| hash_tag(key).len() < key.len());
-        if reach == Some(Reach::Others) && !positions.iter().any(has_tag) {
+        let may_be_content = self.is_eventual(shard) || positions.iter().any(has_tag);
+        if reach == Some(Reach::Others) && !may_be_content {
             return self.execute_together_with(conn, args, BTreeSet::new());
         }
         let script = self.travelling_script(spec, args);

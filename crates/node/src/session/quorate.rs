@@ -24,10 +24,15 @@ const LATER: u32 = ANY | flag::NO_MULTI;
 const ADMIN: u32 = LATER | flag::ADMIN;
 
 const SUBS: &[SessionSpec] = &[
+    command("after", -3, LATER, super::eventual::after)
+        .categories(&["connection"])
+        .doc("token [timeout]", "Waits until this node serves all that another one had shown."),
     command("archive", -3, ADMIN, super::archive::archive)
         .doc("action [arg...]", "Hands tables and logs to an archiver, which makes backups."),
     command("cluster", -3, ADMIN, super::membership::cluster)
         .doc("action [arg...]", "Makes a cluster, and explains what it does."),
+    command("conflicts", 3, ADMIN, super::eventual::conflicts)
+        .doc("space", "Lists the last values of an eventual space that lost to others."),
     CROSSSLOT,
     HELP,
     command("node", 4, ADMIN, super::membership::node)
@@ -37,6 +42,9 @@ const SUBS: &[SessionSpec] = &[
         .doc("id", "Tells what became of a command that was answered UNKNOWN."),
     command("recover", -3, ADMIN, super::membership::recover)
         .doc("action [arg...]", "Goes on without copies that are lost."),
+    command("seen", 2, LATER, |worker, conn, _| worker.make_token(conn))
+        .categories(&["connection"])
+        .doc("", "Returns a token for what this connection has seen of eventual spaces."),
     command("shards", 2, ANY, |worker, conn, _| worker.ask(conn, &Question::Replicas))
         .doc("", "Describes each replica of this node in a line."),
     command("space", -3, ADMIN, super::spaces::space)
@@ -68,6 +76,10 @@ const HELP: SessionSpec = command("help", 2, ANY, show_help)
 fn show_help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     let lines = [
         (
+            "AFTER <token> [<milliseconds>]",
+            "Waits until this node serves what a token of SEEN says.",
+        ),
+        (
             "ARCHIVE ABOUT | MOMENT <time> | LOG ... | TABLE ...",
             "What quorate backup copies; its answers are for programs.",
         ),
@@ -82,6 +94,7 @@ fn show_help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
             "When a shard is split: with more data, or more requests a second.",
         ),
         ("CLUSTER TOKEN [EXPIRES <seconds>]", "What newcomers show with --token to be let in."),
+        ("CONFLICTS <space>", "The last values of an eventual space that lost to others."),
         (
             "CROSSSLOT REFUSE|ALLOW",
             "Whether this connection gets an error for keys in several slots, as in Redis Cluster.",
@@ -93,13 +106,14 @@ fn show_help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
             "RECOVER LIST|<shard> [ANEW]",
             "Has a shard go on without the majority that is lost; see quorate recover.",
         ),
+        ("SEEN", "A token for what this connection has read and written in eventual spaces."),
         ("SHARDS", "This node's replicas: shard, leader, term, commit index, state."),
         (
             "SPACE LIST | SHOW <name> | CREATE <name> PREFIX <prefix> [<option> <value> ...]",
             "Which spaces there are; gives the keys with a prefix one of their own.",
         ),
         (
-            "SPACE ALTER <name> <option> <value> ... | DROP <name> [KEEP|DELETE]",
+            "SPACE ALTER <name> <option> <value> ... | DROP <name> [KEEP [STRONG|EVENTUAL]|DELETE]",
             "Changes what a space promises; ends one.",
         ),
         ("STATUS", "What this node knows: itself, its peers, every shard, load, journal, memory."),
@@ -116,6 +130,7 @@ impl Worker {
                 _ if is_over => "over",
                 (true, _) => "catching-up",
                 (false, false) => "rebuilding",
+                (false, true) if replica.copy.is_some() => "copy",
                 (false, true) if replica.leads => "leader",
                 (false, true) => "follower",
             };

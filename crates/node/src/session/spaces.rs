@@ -2,8 +2,8 @@
 
 use crate::clients::conn::Conn;
 use crate::cluster::known::KnownMap;
-use crate::cluster::layout::{AlteredSpace, NewSize, NewSpace};
-use crate::cluster::{Change, elections};
+use crate::cluster::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
+use crate::cluster::{Change, SpaceKind, elections};
 use crate::config::Durability;
 use crate::session::config::memory;
 use crate::worker::Worker;
@@ -19,9 +19,11 @@ const SHARDS: u32 = 4;
 
 const USAGE: &str = "ERR QUORATE SPACE has LIST, SHOW name, CREATE name PREFIX prefix [REPLICAS n] \
                      [CONSENSUS raft|paxos] [DURABILITY sync|relaxed] [REGIONS name,…] [SHARDS n] \
-                     [MAXSIZE size] [EVICTION policy], \
+                     [MAXSIZE size] [EVICTION policy] [CONSISTENCY strong|eventual] \
+                     [UNSAFE-COMMANDS allow|refuse], \
                      ALTER name [REPLICAS n] [CONSENSUS raft|paxos] [DURABILITY sync|relaxed] \
-                     [REGIONS name,…|ANY] [MAXSIZE size] [EVICTION policy] and DROP name [KEEP|DELETE]";
+                     [REGIONS name,…|ANY] [MAXSIZE size] [EVICTION policy] \
+                     [UNSAFE-COMMANDS allow|refuse] and DROP name [KEEP [strong|eventual]|DELETE]";
 
 /// `QUORATE SPACE verb …`.
 pub(super) fn space(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -42,9 +44,7 @@ pub(super) fn space(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
                 Err(text) => conn.error(&text),
             }
         }
-        [name, how @ ..] if is_word(verb, "drop") && how.len() <= 1 => {
-            drop_space(worker, conn, name, how.first().copied());
-        }
+        [name, how @ ..] if is_word(verb, "drop") => drop_space(worker, conn, name, how),
         _ => conn.error(USAGE),
     }
 }
@@ -59,6 +59,7 @@ struct Options {
     regions: Option<Vec<String>>,
     shards: Option<u32>,
     size: NewSize,
+    consistency: NewConsistency,
 }
 
 fn options_of(words: &[&[u8]]) -> Result<Options, String> {
@@ -82,6 +83,15 @@ fn options_of(words: &[&[u8]]) -> Result<Options, String> {
         } else if is_word(word, "consensus") {
             options.elections =
                 Some(elections::named(value).ok_or("ERR CONSENSUS is raft or paxos")?);
+        } else if is_word(word, "consistency") {
+            let kind = SpaceKind::named(value).ok_or("ERR CONSISTENCY is strong or eventual")?;
+            options.consistency.kind = Some(kind);
+        } else if is_word(word, "unsafe-commands") {
+            options.consistency.allows_unsafe = Some(match value {
+                _ if is_word(value, "allow") => true,
+                _ if is_word(value, "refuse") => false,
+                _ => return Err("ERR UNSAFE-COMMANDS is allow or refuse".into()),
+            });
         } else if is_word(word, "maxsize") {
             let bytes = if is_word(value, "off") { Some(0) } else { memory(value) };
             let bytes = bytes.and_then(|bytes| u64::try_from(bytes).ok());
@@ -121,6 +131,7 @@ fn create(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
         size: options.size,
         regions: options.regions.unwrap_or_default(),
         shards: options.shards.unwrap_or(SHARDS),
+        consistency: options.consistency,
     };
     change(worker, conn, Change::CreateSpace(Box::new(new)));
 }
@@ -131,20 +142,33 @@ fn alter(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
             "ERR A space keeps its prefix, and its shards are split and merged by themselves",
         );
     }
-    let Options { replicas, durability, elections, regions, size, .. } = options;
+    let Options { replicas, durability, elections, regions, size, consistency, .. } = options;
     let name = name_of(name);
-    let altered = AlteredSpace { name, replicas, durability, elections, size, regions };
+    let altered =
+        AlteredSpace { name, replicas, durability, elections, size, regions, consistency };
     change(worker, conn, Change::AlterSpace(Box::new(altered)));
 }
 
-fn drop_space(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: Option<&[u8]>) {
-    let (keeps, deletes) = match how {
-        None => (false, false),
-        Some(word) if is_word(word, "keep") => (true, false),
-        Some(word) if is_word(word, "delete") => (false, true),
-        Some(_) => return conn.error(USAGE),
+fn drop_space(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) {
+    let (keeps, deletes, said) = match how {
+        [] => (false, false, None),
+        [word] if is_word(word, "keep") => (true, false, None),
+        [word, kind] if is_word(word, "keep") && SpaceKind::named(kind).is_some() => {
+            (true, false, SpaceKind::named(kind))
+        }
+        [word] if is_word(word, "delete") => (false, true, None),
+        _ => return conn.error(USAGE),
     };
     let name = name_of(name);
+    // Keys get another promise only if their user has said which.
+    let kinds = worker.cluster_map().and_then(|map| map.kinds_at_drop(&name)).filter(|_| keeps);
+    if let Some((now, then)) = kinds.filter(|(now, then)| said.unwrap_or(*now) != *then) {
+        let (now, then) = (now.name(), then.name());
+        return conn.error(&format!(
+            "ERR The keys of space '{name}' are {now}, and would be {then} in the space around it. If that is \
+             meant, say so: `quorate space drop {name} --keep --as {then}`, or DROP {name} KEEP {then}"
+        ));
+    }
     let found = worker.cluster_map().and_then(|map| {
         let space = map.spaces.iter().find(|space| space.name == name)?;
         let stays = space.prefix.is_empty() || database::of_prefix(&space.prefix).is_some();
@@ -201,7 +225,7 @@ fn describe(worker: &Worker, conn: &mut Conn, id: SpaceId, whole: bool) {
     let map = worker.cluster_map();
     let space = map.and_then(|map| map.spaces.iter().find(|space| space.id == id));
     let mut reply = conn.reply();
-    reply.map(10 + usize::from(whole));
+    reply.map(12 + usize::from(whole));
     let mut text = |name: &str, value: &[u8]| {
         reply.bulk(name.as_bytes());
         reply.bulk(value);
@@ -213,6 +237,9 @@ fn describe(worker: &Worker, conn: &mut Conn, id: SpaceId, whole: bool) {
     }
     text("durability", if settings.durability == Durability::Sync { b"sync" } else { b"relaxed" });
     text("consensus", elections::name_of(settings.elections).as_bytes());
+    text("consistency", settings.kind.name().as_bytes());
+    let refuses = settings.kind == SpaceKind::Eventual && !settings.allows_unsafe;
+    text("unsafe-commands", if refuses { b"refuse" } else { b"allow" });
     text("maxsize", settings.size.bytes.to_string().as_bytes());
     text("eviction", settings.size.eviction.name().as_bytes());
     text("regions", space.map_or(String::new(), |space| space.regions.join(",")).as_bytes());

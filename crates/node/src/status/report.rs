@@ -289,6 +289,8 @@ pub struct SpaceStatus {
     pub prefix: String,
     /// `sync` or `relaxed`.
     pub durability: String,
+    /// `strong` or `eventual`; older releases have only the first, and do not say it.
+    pub consistency: String,
     /// `raft` or `paxos`: how its shards elect their leaders.
     pub consensus: String,
     /// How many shards it has.
@@ -333,11 +335,13 @@ pub struct ShardStatus {
     pub flushed: Index,
     /// While this replica leads: how far the others are behind.
     pub lag: Vec<Lag>,
-    /// How many replicas vote.
+    /// How many replicas vote; of an eventual shard, how many copies serve.
     pub voters: usize,
     /// How many should, where nodes come and go: as many as the space asks for, if there are as many
-    /// nodes that may hold data, and an odd number.
+    /// nodes that may hold data, and in a strong space an odd number.
     pub voters_wanted: Option<usize>,
+    /// If it is a copy of an eventual shard.
+    pub copy: Option<CopyStatus>,
     /// Keys, expired ones included until they are removed.
     pub keys: u64,
     /// Bytes of memory it takes; a shard that is not resident has more on disk.
@@ -348,6 +352,54 @@ pub struct ShardStatus {
     pub commands: u64,
 }
 
+/// A copy of an eventual shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CopyStatus {
+    /// Its number among the copies of the shard.
+    pub id: u16,
+    /// `joining`, `serving`, `leaving` or `retired`.
+    pub state: String,
+    /// Keys with changes that some copy may not have.
+    pub unsettled_keys: u64,
+    /// The changes that it keeps for others.
+    pub backlog_changes: u64,
+    /// What they take.
+    pub backlog_bytes: u64,
+    /// Beyond this those are retired that lack them; at twice as much it refuses writes.
+    pub backlog_bytes_max: u64,
+    /// Values that it has seen lose to others.
+    pub conflicts: u64,
+    /// Comparisons of some keys with other copies since the node started.
+    pub comparisons: u64,
+    /// Those that found a difference.
+    pub differences: u64,
+    /// The other copies.
+    pub others: Vec<OtherCopyStatus>,
+}
+
+/// Another copy, as one copy sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct OtherCopyStatus {
+    /// Its number.
+    pub id: u16,
+    /// Its node.
+    pub node: NodeId,
+    /// `joining`, `serving`, `leaving` or `retired`.
+    pub state: String,
+    /// Changes go both ways directly.
+    pub linked: bool,
+    /// Changes that it is not known to have.
+    pub lag_changes: u64,
+    /// What they take.
+    pub lag_bytes: u64,
+    /// How old the first of them is.
+    pub lag_ms: Millis,
+    /// How far its clock is ahead, if that is far; else 0.
+    pub clock_ahead_ms: Millis,
+}
+
 /// What a node is to a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -356,8 +408,10 @@ pub enum Role {
     Alone,
     /// Its leader.
     Leader,
-    /// The holder of a copy.
+    /// The holder of a replica that follows the leader.
     Follower,
+    /// The holder of a copy of an eventual shard, which has no leader.
+    Copy,
     /// Something that only newer nodes know.
     #[default]
     #[serde(other)]
@@ -530,7 +584,7 @@ impl NodeStatus {
 
 impl Role {
     /// All that a node may be.
-    pub const ALL: [Self; 3] = [Self::Alone, Self::Leader, Self::Follower];
+    pub const ALL: [Self; 4] = [Self::Alone, Self::Leader, Self::Follower, Self::Copy];
 
     /// In a word.
     pub fn name(self) -> &'static str {
@@ -538,6 +592,7 @@ impl Role {
             Self::Alone => "alone",
             Self::Leader => "leader",
             Self::Follower => "follower",
+            Self::Copy => "copy",
             Self::Unknown => "unknown",
         }
     }

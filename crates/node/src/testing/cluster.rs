@@ -194,7 +194,7 @@ impl Cluster {
             repair_after_ms: 5_000,
             ..ClusterMap::default()
         };
-        node.convert(map);
+        node.convert(map.with_first_copies(1));
         let (cut, linked) = (BTreeSet::new(), BTreeSet::new());
         let mut cluster = Self { nodes: vec![node], up: vec![true], cut, linked };
         for _ in 0..100 {

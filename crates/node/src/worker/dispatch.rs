@@ -198,6 +198,13 @@ impl Worker {
         command: Command,
         args: &[&[u8]],
     ) -> ControlFlow<()> {
+        if self.has_eventual
+            && let Command::Data(spec) = command
+            && let Err(text) = self.check_spaces(spec, args)
+        {
+            self.refuse(conn, text.as_bytes());
+            return ControlFlow::Continue(());
+        }
         if conn.multi.is_some() && !command.is(flag::UNQUEUED) {
             if matches!(command, Command::Session(_)) {
                 match self.await_database(conn, command, args) {

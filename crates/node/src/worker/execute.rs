@@ -186,6 +186,10 @@ impl Worker {
         out: &mut Vec<u8>,
     ) -> Result<Option<Block>, Error> {
         let reads = call.spec.flags & flag::READONLY != 0;
+        if self.has_eventual && !reads {
+            self.check_copies(call.spec, call.args, call.shards)
+                .map_err(|text| Error::Text(text.into()))?;
+        }
         let before = if reads { self.look_ups(call.shards) } else { LookUps::default() };
         // Where a node looks for keys to copy them, nobody has missed one.
         let tells_misses = reads

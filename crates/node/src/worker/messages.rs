@@ -195,6 +195,7 @@ impl Worker {
             PeerMessage::Report(report) => self.on_report(*report),
             PeerMessage::Order(order) => self.on_order(order),
             PeerMessage::Claim { reaches } => self.on_claim(from, shard, &reaches),
+            PeerMessage::Copies(message) => self.on_copy_message(from, shard, message),
             PeerMessage::Busy if self.hosts(shard) => {
                 let now = self.turn.now.mono;
                 self.shards[shard].log.wait_for(from, now + BUSY_MS);

@@ -35,6 +35,9 @@ impl Worker {
     /// Whether another node may have what this one should have of a shard. What can be read of the
     /// only copy is better than nothing.
     pub(crate) fn has_peer(&self, shard: ShardId) -> bool {
+        if self.eventual(shard).is_some() {
+            return self.has_other_copy(shard);
+        }
         let log = &self.shards[shard].log;
         !log.is_leader() || log.successor().is_some()
     }

@@ -33,6 +33,7 @@ pub(crate) struct ClusterParts {
     pub(crate) gathers: crate::clients::fanout::Gathers,
     pub(crate) surveys: Surveys,
     pub(crate) waits: CopyWaits,
+    pub(crate) tokens: crate::eventual::tokens::TokenWaits,
     pub(crate) early_questions: EarlyQuestions,
     pub(crate) transactions: Transactions,
     /// What this worker is about to ask of shards.
@@ -75,6 +76,7 @@ impl Worker {
                 lost: slot.log.is_lost(),
                 serving: matches!(replica.phase, Phase::Serving),
                 voters: slot.log.members().voters,
+                copy: slot.log.copy().map(|name| name.id),
             })
         };
         self.shards.iter().filter_map(view).collect()
@@ -127,6 +129,7 @@ impl Worker {
             waits,
             surveys,
             copies,
+            self.cluster.tokens.deadline(),
             self.cluster.balance.next,
         ]
         .into_iter()
@@ -153,6 +156,7 @@ impl Worker {
         self.time_out_transactions();
         self.end_surveys();
         self.tick_waits();
+        self.tick_tokens();
         self.tick_tracking();
         self.answer_early_questions();
         self.tick_dynamic();
@@ -277,6 +281,7 @@ impl Worker {
     /// Takes what the log of `shard` has put out, and carries it out.
     pub(crate) fn drain(&mut self, shard: ShardId) {
         if !self.hosts(shard) {
+            self.go_on_switching(shard);
             return self.set_deadline(shard);
         }
         let mut out = std::mem::take(&mut self.cluster.outputs);
@@ -293,7 +298,10 @@ impl Worker {
         self.release_answers(shard);
         self.tend_transactions(shard);
         self.release_flush(shard);
-        if self.is_dynamic() {
+        if self.eventual(shard).is_some() {
+            self.look_at_copy(shard);
+            self.look_at_seal(shard);
+        } else if self.is_dynamic() {
             self.look_at_members(shard);
             self.look_at_map(shard);
             self.look_at_seal(shard);
@@ -321,6 +329,7 @@ impl Worker {
             }
         }
         self.shards.commits[shard as usize] = self.shards.commits[shard as usize].max(out.commit);
+        self.note_durable(shard);
         if out.lost_leadership {
             self.lose_leadership(shard);
             again = true;
@@ -363,7 +372,8 @@ impl Worker {
             slot.log.applied(told);
             again = true;
         }
-        if replica.sending.is_empty() {
+        // What follows the snapshot of a copy is in its backlog.
+        if replica.sending.is_empty() || replica.eventual.is_some() {
             slot.log.compact(durable.min(told));
         } else {
             self.compact_behind_snapshots(shard, durable.min(told));

@@ -54,6 +54,12 @@ impl Worker {
         if let Some(refusal) = self.refuse_unserved(&[shard]) {
             return self.turn.replies.push((origin, refusal));
         }
+        let body = match body {
+            Body::Deliver(delivery) if self.eventual(shard).is_some() => {
+                return self.deliver_to_copies(shard, origin, delivery);
+            }
+            body => body,
+        };
         let (flags, spec) = self.facts_of(&body);
         let (writes, blocks) = (flags & flag::WRITES != 0, flags & flag::BLOCKING != 0);
         let authority = self.exchange.authority().number;
@@ -88,9 +94,11 @@ impl Worker {
         }
     }
 
-    /// Who leads a shard, if requests can get there.
+    /// Who leads a shard, or which copy serves it, if requests can get there.
     fn leader_in_reach(&self, shard: ShardId) -> Option<Target> {
-        if self.shards.may_execute(shard) && !self.stopping {
+        if self.eventual(shard).is_some() {
+            return self.copy_in_reach(shard);
+        } else if self.shards.may_execute(shard) && !self.stopping {
             // What executes here needs a majority from here.
             return self.reaches_quorum(shard).then_some(Target::Here);
         }
@@ -101,6 +109,10 @@ impl Worker {
     /// Sends what can be sent.
     pub(crate) fn pump_requests(&mut self, shard: ShardId) {
         let leader = self.leader_in_reach(shard);
+        if leader.is_some() && self.eventual(shard).is_some_and(|it| it.nearest.is_switching()) {
+            // What is under way is answered there; the rest goes to another copy.
+            return;
+        }
         let Some(target) = self.shards.gateway(shard).aim(&mut self.turn, leader) else {
             return self.refuse_without_quorum(shard);
         };
@@ -145,7 +157,9 @@ impl Worker {
         let may_come =
             self.reaches_quorum(shard) || self.cluster.slowness.is_waking(self.turn.now.mono);
         if has_replica && !may_come {
-            self.shards.gateway(shard).refuse_unsent(&mut self.turn);
+            let is_eventual = self.eventual(shard).is_some();
+            let lacks = if is_eventual { "copy of this shard" } else { "majority" };
+            self.shards.gateway(shard).refuse_unsent(&mut self.turn, lacks);
         }
     }
 

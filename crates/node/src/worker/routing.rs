@@ -51,7 +51,9 @@ impl Worker {
             if !refers_to_keys(spec) {
                 return self.fan_out(conn, spec, args);
             }
-            conn.written.note(&self.shards_of_keys(args, &positions));
+            let shards = self.shards_of_keys(args, &positions);
+            conn.written.note(&shards);
+            self.note_used(conn, &shards);
             return match self.divide_command(spec, args) {
                 Ok(division) => self.transaction(conn, division),
                 Err(text) => conn.error(&text),
@@ -65,6 +67,7 @@ impl Worker {
         if self.are_others(&shards) && !may_name_others(conn, spec) {
             return conn.error(OTHERS);
         }
+        self.note_used(conn, &shards);
         if spec.flags & flag::WRITES != 0 {
             conn.written.note(&shards);
         }
@@ -244,6 +247,7 @@ impl Worker {
             return conn.error(OWN_KEYS);
         }
         conn.written.note(shards);
+        self.note_used(conn, shards);
         let selected = conn.selected;
         self.exec_at_leaders(conn, shards);
         let selects = conn.selected != selected;

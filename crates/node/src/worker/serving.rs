@@ -8,6 +8,7 @@ use crate::archive::ARCHIVE;
 use crate::clients::conn::Conn;
 use crate::clients::copies::COPIES;
 use crate::clients::job::{Job, Work};
+use crate::eventual::tokens::SEEN;
 use crate::executor::{Done, Mode, TRANSACTION_BYTES_MAX, TRANSACTION_TOO_LARGE, keys_of, owned};
 use crate::protocol::ids::JobId;
 use crate::protocol::peer::answer::{BUSY, TOKENS};
@@ -19,6 +20,7 @@ use crate::stats::calls::Caller;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::worker::dispatch::READ_ONLY;
+use crate::worker::eventual::CONFLICTS;
 use quorate_base::codec::put_varint;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::Mutation;
@@ -72,7 +74,9 @@ impl Worker {
             self.hold_answer(asked, 0, 0, refusal);
             return Ok(());
         }
-        if !self.shards.may_execute(shard) || self.stopping || self.lags_behind(&body) {
+        let is_copy = self.eventual(shard).is_some();
+        let executes = if is_copy { self.is_open(shard) } else { self.shards.may_execute(shard) };
+        if !executes || self.stopping || self.lags_behind(&body) {
             return Err(Refusal::NotLeader);
         }
         self.bound_turn();
@@ -89,6 +93,10 @@ impl Worker {
                 return Err(Refusal::NotLeader);
             }
             self.hold_answer(asked, 0, 0, replies::error(READ_ONLY));
+            return Ok(());
+        }
+        if is_copy && let Some(refusal) = self.refusal_of_copy(shard, &body) {
+            self.hold_answer(asked, 0, 0, replies::error(refusal));
             return Ok(());
         }
         if !self.is_ours(asked, proto, &body)? {
@@ -240,6 +248,10 @@ impl Worker {
         let args = kept.slices();
         if args[0] == COPIES {
             return self.tell_copies(asked, &args);
+        } else if args[0] == SEEN {
+            return self.tell_applied(asked);
+        } else if args[0] == CONFLICTS {
+            return self.tell_conflicts(asked, proto);
         }
         if args[0] == ARCHIVE {
             drop(args);
@@ -534,6 +546,7 @@ impl Worker {
             ReplyTo::Here(ticket) => self.answered(shard, ticket, reply),
             ReplyTo::Peer { node, link, ticket } => {
                 if self.links.session(node) == Some(link) {
+                    self.tell_seen(shard, node, link);
                     let fits = reply.len() < PARCEL_BYTES_MAX - ANSWER_BYTES;
                     let reply = if fits { reply } else { replies::error(TOO_LONG) };
                     let message = PeerMessage::Answer { ticket, reply };

@@ -1,6 +1,6 @@
 //! What a worker tells of itself (`status.rs`).
 
-use crate::cluster::Member;
+use crate::cluster::{Member, SpaceKind};
 use crate::protocol::ids::Time;
 use crate::replication::replica::Phase;
 use crate::shards::shard::Shard;
@@ -20,7 +20,7 @@ impl Worker {
             now,
             stats: self.stats_now(None),
             rates: self.recent.rates(now.mono, &self.stats),
-            shards: self.shards.iter().filter_map(|s| self.shard_status(s)).collect(),
+            shards: self.shards.iter().filter_map(|s| self.shard_status(s, now)).collect(),
             peers: self.links.status(self.started.wall),
             map_voters: self.map_voters(),
             placement: self.placement_status(),
@@ -65,10 +65,11 @@ impl Worker {
             member.weight > 0 && !member.draining && is_allowed
         };
         let most = map.nodes.values().filter(may_hold).count().min(usize::from(space.replicas));
-        Some(most.saturating_sub(usize::from(most.is_multiple_of(2))))
+        let needs_odd = space.kind == SpaceKind::Strong;
+        Some(most.saturating_sub(usize::from(needs_odd && most.is_multiple_of(2))))
     }
 
-    fn shard_status(&self, shard: &Shard) -> Option<ShardStatus> {
+    fn shard_status(&self, shard: &Shard, now: Time) -> Option<ShardStatus> {
         let here = shard.replica.as_ref().is_none_or(|replica| replica.is_here());
         if !here || self.shards.db.map().meta() == Some(shard.id) {
             return None;
@@ -83,6 +84,7 @@ impl Worker {
         let (first_slot, last_slot) = self.shards.db.map().slots(shard.id)?;
         let role = match &shard.replica {
             None => Role::Alone,
+            Some(_) if log.copy().is_some() => Role::Copy,
             Some(_) if log.is_leader() => Role::Leader,
             Some(_) => Role::Follower,
         };
@@ -118,8 +120,9 @@ impl Worker {
             applied: shard.replica.as_ref().map_or(last, |replica| replica.memory),
             flushed: keyspace.durable().applied,
             lag: log.followers().iter().map(lag).collect(),
-            voters: members.voters.len(),
+            voters: self.keepers(shard.id).len(),
             voters_wanted: self.voters_wanted(shard.id),
+            copy: self.copy_status(shard.id, now.wall),
             keys: keyspace.keys(),
             memory_bytes: keyspace.memory_bytes() as u64,
             resident: keyspace.resident(),

@@ -120,7 +120,8 @@ impl Restoring {
             for (&shard, &own) in marks {
                 let mark = if shard == meta { mark } else { own };
                 let seed = datadir::random().map_err(failed)?;
-                journal.append(&only_replica(shard, belongs.node, mark, seed)?, false)?;
+                journal
+                    .append(&only_replica(&belongs.map, shard, belongs.node, mark, seed)?, false)?;
             }
             belongs.write(&self.path).map_err(failed)?;
         } else {

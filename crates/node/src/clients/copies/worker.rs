@@ -116,12 +116,14 @@ impl Worker {
         }
     }
 
-    /// Tells how many followers of this shard, which is led here, have what it holds.
+    /// Tells how many followers of this shard, or other copies of it, have what it holds here.
     pub(crate) fn tell_copies(&mut self, asked: PendingRequest, args: &[&[u8]]) {
         let index = args.get(1).and_then(|index| integer(index)).unwrap_or(0) as Index;
-        let index = if index == 0 { self.shards.latest_index(asked.shard) } else { index };
-        let followers = self.shards[asked.shard].log.followers();
-        let nodes = followers.iter().filter(|follower| follower.matched >= index).count();
+        let (index, nodes) = self.count_copies(asked.shard, index).unwrap_or_else(|| {
+            let index = if index == 0 { self.shards.latest_index(asked.shard) } else { index };
+            let followers = self.shards[asked.shard].log.followers();
+            (index, followers.iter().filter(|follower| follower.matched >= index).count())
+        });
         let mut reply = Vec::new();
         let mut out = Reply::new(&mut reply, Proto::Resp2);
         out.array(2);

@@ -1,6 +1,6 @@
 //! The worker's side of `hosting.rs`.
 
-use crate::cluster::SpaceKind;
+use crate::cluster::copies::CopyState;
 use crate::config::Durability;
 use crate::membership::absent::NoLog;
 use crate::membership::hosting::names;
@@ -18,7 +18,10 @@ use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId, Term};
 use quorate_data::Keyspace;
 use quorate_data::table::{NoTable, Table};
-use quorate_log::{Body, ElectionRule, Members, Opening, Outputs, Record, Restored};
+use quorate_log::{
+    Body, CopyName, ElectionRule, Engine, LocalLog, Log, Members, Opening, Outputs, Record,
+    Restored,
+};
 
 impl Worker {
     /// Makes room for shards that this node has no replica of, yet or any more; of the first
@@ -87,9 +90,20 @@ impl Worker {
         (slot.log.is_leader() && members.outgoing.is_empty()).then_some(members.voters.len())
     }
 
-    /// Whether a majority of the replicas of a shard at home here is in reach.
+    /// The nodes that keep the keys of a shard which is here: its voters, or its copies that serve.
+    pub(crate) fn keepers(&self, shard: ShardId) -> Vec<NodeId> {
+        match self.eventual(shard) {
+            Some(eventual) => eventual.copies.nodes(CopyState::Serving).collect(),
+            None => self.shards[shard].log.members().voters,
+        }
+    }
+
+    /// Whether a majority of the replicas of a shard at home here is in reach, or any copy of an eventual
+    /// one.
     pub(crate) fn reaches_quorum(&self, shard: ShardId) -> bool {
-        if !self.is_dynamic() {
+        if let Some(eventual) = self.eventual(shard) {
+            return !eventual.nearest.is_lost;
+        } else if !self.is_dynamic() {
             return self.links.has_quorum();
         }
         let slot = self.shards.get(shard);
@@ -101,6 +115,10 @@ impl Worker {
     pub(crate) fn look_at_reach(&mut self, shard: ShardId) {
         let Some(slot) = self.shards.get(shard) else { return };
         let Some(replica) = slot.replica.as_ref() else { return };
+        if replica.eventual.is_some() {
+            self.follow_peers(shard);
+            return self.steer(shard, false);
+        }
         let here = |node: NodeId| node == self.links.node || self.links.is_up(node);
         let most = |nodes: &[NodeId]| {
             nodes.is_empty() || nodes.iter().filter(|node| here(**node)).count() * 2 > nodes.len()
@@ -201,7 +219,9 @@ impl Worker {
         self.go_on_leaving(shard);
         let Some(slot) = self.shards.get(shard) else { return };
         let Some(replica) = slot.replica.as_ref() else { return };
-        if slot.log.is_leader() {
+        if replica.eventual.is_some() {
+            return self.tend_eventual(shard);
+        } else if slot.log.is_leader() {
             return self.tell_new_members(shard);
         }
         let here = replica.is_here();
@@ -273,16 +293,16 @@ impl Worker {
             return self.turn.mark(RarePath::HostOutdated);
         }
         replica.whereabouts.index = index;
-        replica.phase = Phase::Opening { voters: members.voters, founds: false };
+        replica.phase = Phase::Opening { voters: members.voters, founds: false, copy: None };
         self.turn.mark(RarePath::ReplicaBegun);
         self.turn.tell(shard, ShardEventKind::ReplicaBegun, None);
         self.turn.effects.push(Effect::OpenTable { shard });
     }
 
-    /// Founds a shard whose only replica is here.
-    pub(crate) fn found_shard(&mut self, shard: ShardId) {
+    /// Founds a shard whose only replica is here; as this `copy` if it is an eventual one.
+    pub(crate) fn found_shard(&mut self, shard: ShardId, copy: Option<CopyName>) {
         let voters = vec![self.links.node];
-        self.shards.replica(shard).phase = Phase::Opening { voters, founds: true };
+        self.shards.replica(shard).phase = Phase::Opening { voters, founds: true, copy };
         self.turn.effects.push(Effect::OpenTable { shard });
     }
 
@@ -290,19 +310,25 @@ impl Worker {
     pub(crate) fn on_table_opened(&mut self, shard: ShardId, table: Box<dyn Table>) {
         let slot = self.shards.get(shard);
         let replica = slot.and_then(|slot| slot.replica.as_ref());
-        let Some(Phase::Opening { voters, founds }) = replica.map(|replica| &replica.phase) else {
+        let Some(Phase::Opening { voters, founds, copy }) = replica.map(|replica| &replica.phase)
+        else {
             return;
         };
-        let (voters, founds) = (voters.clone(), *founds);
+        let (voters, founds, copy) = (voters.clone(), *founds, *copy);
         let (node, seed) = (self.links.node, self.turn.prng.next_u64());
         let restored = Restored { lost: !founds, ..Restored::default() };
-        let (kind, durability) = self.promise_of(shard);
-        let engine = kind.engine();
+        let (engine, durability) = (Engine::Raft, self.promise_of(shard));
         let map = self.cluster_map();
         let elections = map.map_or(ElectionRule::Raft, |map| map.elections_of(shard));
         let opening =
             Opening { engine, elections, shard, node, voters: &voters, may_join: true, seed };
-        let log = opening.open(restored).expect("a log begins with nothing that could be wrong");
+        let log = match copy {
+            Some(name) => {
+                LocalLog::open(shard, name, restored).map(|log| Box::new(log) as Box<dyn Log>)
+            }
+            None => opening.open(restored),
+        };
+        let log = log.expect("a log begins with nothing that could be wrong");
         drop(self.shards.db.remove(shard));
         self.shards.db.insert(Box::new(Keyspace::new(shard, self.shards.db.map().seed(), table)));
         let slot = &mut self.shards[shard];
@@ -330,15 +356,16 @@ impl Worker {
         let replica = self.shards.replica(shard);
         if matches!(replica.phase, Phase::Founding) {
             replica.phase = Phase::Serving;
+            self.begin_own_copy(shard);
             self.pump_requests(shard);
         }
     }
 
     /// What the space of a shard promises, which may be younger than this worker's configuration.
-    fn promise_of(&self, shard: ShardId) -> (SpaceKind, Durability) {
+    fn promise_of(&self, shard: ShardId) -> Durability {
         let map = self.cluster_map();
         let space = map.and_then(|map| map.space_of(shard));
-        space.map_or_else(Default::default, |space| (space.kind, space.durability))
+        space.map_or_else(Default::default, |space| space.durability)
     }
 
     /// A leader says that this node is not a member of a shard, as of an index.
@@ -372,6 +399,7 @@ impl Worker {
         replica.held.forget();
         replica.sending.clear();
         self.drop_changes(shard);
+        self.end_own_copy(shard);
         self.drop_cut(shard);
         self.stop_serving(shard);
         self.go_on_leaving(shard);

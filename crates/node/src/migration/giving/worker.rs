@@ -4,7 +4,7 @@ use super::{AGAIN, OPENED, READY, TAKEN};
 use crate::clients::job::Work;
 use crate::cluster::{Change, PIECES_LEVEL};
 use crate::membership::members::LOOK_MS;
-use crate::migration::giving::{DROP_KEYS_MAX, Giving, ROUNDS_MAX, TELL_MS};
+use crate::migration::giving::{DROP_KEYS_MAX, Giving, REST_MS, ROUNDS_MAX, TELL_MS};
 use crate::protocol::ids::{WorkerId, home};
 use crate::protocol::message::{Message, Requested};
 use crate::protocol::peer::delivery::{Delivery, Piece};
@@ -69,10 +69,23 @@ impl Worker {
 
     /// Forgets what only a leader knows.
     pub(crate) fn stop_giving(&mut self, shard: ShardId) {
-        let moves = &mut self.shards.replica(shard).moves;
-        moves.parked.clear();
-        moves.giving = None;
+        self.shards.replica(shard).moves.parked.clear();
+        self.end_attempt(shard);
+    }
+
+    /// Gives up the attempt under way; what it has sealed stays so.
+    pub(crate) fn end_attempt(&mut self, shard: ShardId) {
+        self.shards.replica(shard).moves.giving = None;
         self.shards.db.shard(shard).interest().end_trail();
+    }
+
+    /// Serves the requests that have waited for sealed keys, or has them wait on.
+    pub(crate) fn serve_parked(&mut self, shard: ShardId) {
+        for (asked, proto, body) in std::mem::take(&mut self.shards.replica(shard).moves.parked) {
+            if self.serve(asked, proto, body).is_err() {
+                self.send_on(asked, shard);
+            }
+        }
     }
 
     /// Goes on with what a shard has to hand over, if this node leads it.
@@ -95,11 +108,15 @@ impl Worker {
             && self.shards.db.shard(shard).ownership().share(id).is_none()
         {
             // Another shard is to get the keys: nobody has founded the first.
-            self.shards.replica(shard).moves.giving = None;
-            self.shards.db.shard(shard).interest().end_trail();
+            self.end_attempt(shard);
         }
         if self.shards.replica(shard).moves.giving.is_none() {
             let Some(handover) = self.next_handover(shard) else { return };
+            let is_sealed = self.shards.db.shard(shard).ownership().is_sealed();
+            let rests = self.turn.now.mono < self.shards.replica(shard).moves.rests_until;
+            if rests || !is_sealed && !self.are_copies_ready(&handover) {
+                return;
+            }
             self.turn.mark(RarePath::HandoverBegun);
             self.turn.tell(shard, ShardEventKind::MigrationBegun, None);
             let attempt = self.turn.prng.next_u64() | 1;
@@ -114,6 +131,7 @@ impl Worker {
                 asked: 0,
                 ready: false,
                 sealed: None,
+                sealed_at: 0,
             };
             self.shards.replica(shard).moves.giving = Some(Box::new(giving));
         }
@@ -135,10 +153,14 @@ impl Worker {
 
     /// Sends the next piece, unless one is on its way.
     fn give(&mut self, shard: ShardId) {
-        let (commit, throttled) = (self.shards.commits[shard as usize], self.throttled);
-        let now = self.turn.now.mono;
+        let (now, throttled) = (self.turn.now.mono, self.throttled);
+        let Some(giving) = &self.shards.replica(shard).moves.giving else { return };
+        let (id, sealed, since) = (giving.handover.id, giving.sealed, giving.sealed_at);
+        if sealed.is_some_and(|index| !self.is_agreed(shard, index)) {
+            return self.lift_late_seal(shard, id, since);
+        }
         let Some(giving) = &mut self.shards.replica(shard).moves.giving else { return };
-        if giving.waits || giving.sealed.is_some_and(|index| index > commit) {
+        if giving.waits {
             return;
         }
         if throttled && giving.sealed.is_none() {
@@ -214,7 +236,8 @@ impl Worker {
         let locked = self.shards.db.shard(shard).is_locked_within(&(places.start..=places.end - 1));
         // What is prepared here must be settled here.
         let locked = locked && !active(Mutation::SealLocked);
-        let (sealed, seals) = (giving.sealed.is_some(), enough && giving.ready && !locked);
+        let may_seal = giving.ready && !locked && self.are_copies_ready(&giving.handover);
+        let (sealed, seals) = (giving.sealed.is_some(), enough && may_seal);
         let (attempt, now) = (giving.attempt, self.turn.now.mono);
         // While only replicas are missing there, it asks for them from time to time.
         let idle =
@@ -238,14 +261,18 @@ impl Worker {
         self.turn.mark(RarePath::HandoverSealed);
         let index = self.log_index(shard);
         let Some(giving) = &mut self.shards.replica(shard).moves.giving else { return };
-        giving.sealed = Some(index);
+        (giving.sealed, giving.sealed_at) = (Some(index), self.turn.now.mono);
         let (id, other) = (giving.handover.id, giving.handover.to);
         let part = giving.handover.part.clone();
         if let Some(trail) = self.shards.db.shard(shard).interest().trail() {
             trail.finish();
         }
         self.note_share(shard, Share { id, other, part, role: Role::Sealed(attempt), keys: 0 });
-        // Whoever waits for one of them waits there.
+        self.park_sealed_waiters(shard);
+    }
+
+    /// Whoever waits for a key that is sealed waits where it goes.
+    pub(crate) fn park_sealed_waiters(&mut self, shard: ShardId) {
         for id in self.jobs_asked(shard, |_| true) {
             let job = &self.jobs[&id];
             let (Origin::PendingRequest(asked), Work::Command { args, .. }) =
@@ -299,11 +326,11 @@ impl Worker {
     /// On how many nodes the keys of a shard are, as far as that is of use: of an even number one
     /// more survives nothing more, and a node that was forgotten has nothing.
     fn safety(&self, shard: ShardId) -> u64 {
-        let slot = &self.shards[shard];
         let map = self.cluster_map();
         let is_known = |node: &&NodeId| map.is_none_or(|map| map.nodes.contains_key(*node));
-        let voters = slot.log.members().voters.iter().filter(is_known).count() as u64;
-        voters - u64::from(voters > 0 && voters.is_multiple_of(2))
+        let voters = self.keepers(shard).iter().filter(is_known).count() as u64;
+        let needs_majority = self.eventual(shard).is_none();
+        voters - u64::from(needs_majority && voters > 0 && voters.is_multiple_of(2))
     }
 
     fn send_piece(&mut self, shard: ShardId, piece: Piece) {
@@ -339,9 +366,10 @@ impl Worker {
             // Another attempt has begun, or nobody knows what became of this piece.
             _ => {
                 self.turn.mark(RarePath::HandoverAgain);
-                let moves = &mut self.shards.replica(shard).moves;
-                moves.giving = None;
-                return self.shards.db.shard(shard).interest().end_trail();
+                if self.is_eventual(handover.to) {
+                    self.shards.replica(shard).moves.rests_until = self.turn.now.mono + REST_MS;
+                }
+                return self.end_attempt(shard);
             }
         }
         if !begun {
@@ -349,18 +377,14 @@ impl Worker {
             giving.begun = true;
             giving.from = Some(handover.part.places().start);
             let all_know = self.cluster_map().is_some_and(|map| map.level >= PIECES_LEVEL);
-            let piece_bytes = if all_know { self.config.piece_bytes } else { usize::MAX };
+            // Copies of an eventual shard would each log a whole string for every piece of it.
+            let takes_pieces = all_know && !self.is_eventual(handover.to);
+            let piece_bytes = if takes_pieces { self.config.piece_bytes } else { usize::MAX };
             self.shards.db.shard(shard).interest().begin_trail(piece_bytes);
             if self.shards.db.shard(shard).ownership().share(handover.id).is_some() {
                 self.turn.mark(RarePath::SealLifted);
                 self.change_ownership(shard, |ownership| ownership.remove(handover.id));
-                for (asked, proto, body) in
-                    std::mem::take(&mut self.shards.replica(shard).moves.parked)
-                {
-                    if self.serve(asked, proto, body).is_err() {
-                        self.send_on(asked, shard);
-                    }
-                }
+                self.serve_parked(shard);
             }
         }
         self.hurry(shard);
@@ -462,9 +486,9 @@ impl Worker {
 
     /// After the log of a shard was looked at: a seal may be committed.
     pub(crate) fn look_at_seal(&mut self, shard: ShardId) {
-        let commit = self.shards.commits[shard as usize];
         let giving = self.shards.replica(shard).moves.giving.as_ref();
-        if giving.is_some_and(|g| !g.waits && g.sealed.is_some_and(|index| index <= commit)) {
+        let sealed = giving.filter(|giving| !giving.waits).and_then(|giving| giving.sealed);
+        if sealed.is_some_and(|index| self.is_agreed(shard, index)) {
             self.hurry(shard);
         }
     }

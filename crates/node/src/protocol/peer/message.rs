@@ -31,6 +31,7 @@
 //! 37 MOMENT   time │ backed up │ verified: for every worker, see `archive.rs`
 //! 38 OWN      ( client │ key ) …: CHANGED, for others than these clients of the receiver
 //! 39 SOURCE    up u8 │ syncing u8 │ offset │ heard │ left out │ id: see `exchange.rs`
+//! 40 COPIES    see `copies.rs`
 //!
 //! body        1 COMMAND args │ 2 PART map │ args │ 3 EXEC count × ( key │ live u8 │ token ), count × args
 //!             │ 4 WATCH args │ 5 OPEN session u64 │ 6 OUTCOME session u64 │ number
@@ -54,6 +55,7 @@ use crate::protocol::exchange::SourceFacts;
 use crate::protocol::ids::{ConnId, WorkerId};
 use crate::protocol::message::{AskedSubscribers, Kind, Listening, Sizes, SubscriberCounts};
 use crate::protocol::moment::Moment;
+use crate::protocol::peer::copies::CopyMessage;
 use crate::protocol::peer::delivery::Delivery;
 use crate::protocol::peer::placement::{Order, Report};
 use crate::protocol::peer::{PARCEL_BYTES_MAX, placement};
@@ -198,6 +200,8 @@ pub(crate) enum PeerMessage {
     },
     /// An archiver has begun a moment.
     Moment(Moment),
+    /// About an eventual shard.
+    Copies(CopyMessage),
 }
 
 /// A request on its way to the leader of its shard.
@@ -432,6 +436,10 @@ impl PeerMessage {
                 out.push(22);
                 put_varint(&mut out, shard.map_or(0, |shard| u64::from(shard) + 1));
             }
+            Self::Copies(message) => {
+                out.push(40);
+                message.encode(&mut out);
+            }
             Self::GoesOn => out.push(23),
             Self::Busy => out.push(BUSY),
             Self::Subscribers { ticket, worker, asked } => {
@@ -516,6 +524,7 @@ impl PeerMessage {
             Self::Request(request) => request.body.content_bytes(),
             Self::Answer { reply: bytes, .. } | Self::Publish { payload: bytes, .. } => bytes.len(),
             Self::Chunk(chunk) => chunk.pairs.iter().map(|(key, val)| key.len() + val.len()).sum(),
+            Self::Copies(message) => message.content_bytes(),
             _ => 0,
         }
     }
@@ -619,6 +628,7 @@ impl PeerMessage {
                 Self::Taken { shard: shard.transpose().ok()? }
             }
             23 => Self::GoesOn,
+            40 => Self::Copies(CopyMessage::decode(&mut reader)?),
             BUSY => Self::Busy,
             MOMENT => Self::Moment(Moment {
                 time: reader.varint()?,

@@ -18,13 +18,17 @@ use quorate_base::{Index, ShardId, mutation};
 use quorate_data::Keyspace;
 use quorate_data::disk::REQUESTS_KEY;
 use quorate_data::table::{Flush, Mark, TableOp};
+use quorate_log::CopyName;
 use std::collections::VecDeque;
 
 impl Worker {
     /// A replica without state asks whoever leads.
     pub(crate) fn on_want(&mut self, shard: ShardId, peer: NodeId) {
-        let slot = &self.shards[shard];
-        if slot.log.is_leader() {
+        if self.eventual(shard).is_some() {
+            if self.has_table_for(shard, peer) {
+                self.begin_sending(shard, peer);
+            }
+        } else if self.shards[shard].log.is_leader() {
             self.turn.mark(RarePath::StateWanted);
             // It has lost what it got before.
             self.shards.replica(shard).sending.retain(|of, one| *of != peer || !one.is_installed());
@@ -38,7 +42,8 @@ impl Worker {
     pub(crate) fn begin_sending(&mut self, shard: ShardId, peer: NodeId) {
         // A new leader may depend on the follower to agree on anything.
         let slot = &self.shards[shard];
-        if !slot.log.is_leader() || !self.shards.is_serving(shard) {
+        let may_send = slot.log.is_leader() || slot.log.copy().is_some();
+        if !may_send || !self.shards.is_serving(shard) {
             return;
         }
         let now = self.turn.now.mono;
@@ -94,6 +99,16 @@ impl Worker {
         }
     }
 
+    /// Lets go of the tables that new copies have got, or do not go on with.
+    pub(crate) fn end_snapshots(&mut self, shard: ShardId) {
+        let (now, ahead) = (self.turn.now.mono, &self.ahead);
+        self.shards.replica(shard).sending.retain(|peer, one| {
+            let goes_on =
+                !one.tail.is_stalled(now) || ahead.is_waiting(shard, Reader::Snapshot(*peer));
+            goes_on && !one.is_installed()
+        });
+    }
+
     /// A follower has written a chunk.
     pub(crate) fn on_chunk_received(
         &mut self,
@@ -112,7 +127,10 @@ impl Worker {
     /// A leader sends a piece of its state.
     pub(crate) fn on_chunk(&mut self, from: NodeId, shard: ShardId, chunk: Chunk) {
         let slot = &mut self.shards[shard];
-        let old = chunk.mark.applied <= slot.log.commit() && !slot.log.is_lost();
+        let is_old = chunk.mark.applied <= slot.log.commit() && !slot.log.is_lost();
+        // A copy takes a table only when it begins.
+        let old =
+            is_old || slot.log.copy().is_some_and(|it| !slot.log.is_lost() || it == CopyName::NONE);
         if chunk.number == 0 {
             if old || slot.log.is_leader() {
                 return;
@@ -170,7 +188,8 @@ impl Worker {
         let Some(chunk) = install.chunks.pop_front() else { return };
         install.writing = Some((chunk.transfer, chunk.number, chunk.last));
         let mark = if chunk.last { chunk.mark } else { Mark::default() };
-        let forget = mutation::active(Mutation::ForgetRequests);
+        // Each copy of an eventual shard knows only the requests that it has executed itself.
+        let forget = slot.log.copy().is_some() || mutation::active(Mutation::ForgetRequests);
         let pairs = chunk.pairs.into_iter().filter(|(key, _)| !forget || key != REQUESTS_KEY);
         let ops = pairs.map(|(key, value)| TableOp::Put(key, value)).collect();
         let (clear, durable) = (chunk.number == 0, chunk.last);
@@ -210,7 +229,14 @@ impl Worker {
         let mut keyspace = Box::new(Keyspace::new(shard, self.shards.db.map().seed(), table));
         // A record that makes no sense came so from the leader, whose links are checked.
         let loaded = keyspace.load_requests();
+        let roster = keyspace.eventual().map(|merged| merged.roster());
+        let copy = self.shards[shard].log.copy();
+        let is_for_another = copy.is_some_and(|it| !roster.is_some_and(|roster| roster.has(it.id)));
         self.shards.db.insert(keyspace);
+        if is_for_another {
+            // An earlier copy of this node has asked for it: the others may not wait for this one.
+            return self.shards.replica(shard).phase = Phase::Serving;
+        }
         let slot = &mut self.shards[shard];
         slot.damage = Damage::default();
         slot.log.install(mark.applied, mark.term);
@@ -220,6 +246,8 @@ impl Worker {
         if let Err(error) = loaded {
             self.abandon_table(shard, &error.0);
         }
+        self.begin_own_copy(shard);
+        self.follow_peers(shard);
         self.drain(shard);
     }
 
@@ -284,6 +312,10 @@ impl Worker {
             return self.ask_for_state(shard);
         }
         let Phase::Damaged { told, ask_at } = &mut replica.phase else { return };
+        if slot.log.copy().is_some() {
+            // It is not repaired: it leaves, and another one begins.
+            return *ask_at = now + ASK_MS;
+        }
         let leads = slot.log.is_leader();
         if !leads && !std::mem::replace(told, true) {
             // At once: another damaged replica must not hand its leadership to this one.
@@ -306,6 +338,9 @@ impl Worker {
 
     /// Asks whoever leads; that one may sleep, so that this replica does not know who it is.
     fn ask_for_state(&mut self, shard: ShardId) {
+        if self.eventual(shard).is_some() {
+            return self.ask_copy_for_table(shard);
+        }
         for node in self.links.nodes.clone() {
             self.links.post(node, Address::Shard(shard), &PeerMessage::Want);
         }

@@ -1,0 +1,321 @@
+//! Which nodes have the copies of an eventual shard. The cluster map says that, as such a shard has no log
+//! of all copies that could.
+//!
+//! ```text
+//!            add             ready             leave              gone
+//!  nothing ───────▶ joining ───────▶ serving ─────────▶ leaving ────────▶ nothing
+//!                                       │ retire           │ retire  ▲
+//!                                       └──────────▶ retired ◀┘──────┘ gone
+//! ```
+//!
+//! Each change begins another *epoch*. No number of a copy is given twice. A retired copy is none any more:
+//! it is listed until its node has handed in what only it has, or is forgotten.
+
+use super::ClusterMap;
+use quorate_base::ShardId;
+use quorate_base::codec::{Reader, put_varint};
+use quorate_base::ids::NodeId;
+use quorate_data::eventual::{COPY_ID_MAX, CopyId};
+use quorate_log::CopyName;
+
+/// The copies of one shard; none before it is founded.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Copies {
+    /// Grows by one with each change.
+    pub epoch: u64,
+    /// The last number given to a copy.
+    pub last_id: CopyId,
+    /// Ascending by number, at most one a node.
+    pub all: Vec<Listed>,
+}
+
+/// A copy as the cluster map lists it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Listed {
+    /// Which one; its life is not known while it joins.
+    pub name: CopyName,
+    /// Where.
+    pub node: NodeId,
+    /// How far it has come.
+    pub state: CopyState,
+}
+
+/// See the module.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopyState {
+    /// It gets the data.
+    Joining,
+    /// It takes reads and writes.
+    Serving,
+    /// It goes once another one has all that it has.
+    Leaving,
+    /// The others do not wait for it any more.
+    Retired,
+}
+
+/// What happens to the copies of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopyChange {
+    /// None is left, and this node is to found the shard anew.
+    Found(NodeId),
+    /// This node is to get one.
+    Add(NodeId),
+    /// One that joins has the data.
+    Ready(CopyName),
+    /// One is to go.
+    Leave(CopyId),
+    /// The first one is not waited for any more, at the wish of the second.
+    Retire(CopyId, CopyId),
+    /// Its node does not have it, or has handed on all that it has.
+    Gone(CopyId),
+}
+
+impl CopyState {
+    const ALL: [Self; 4] = [Self::Joining, Self::Serving, Self::Leaving, Self::Retired];
+
+    /// In a word.
+    pub fn name(self) -> &'static str {
+        ["joining", "serving", "leaving", "retired"][self as usize]
+    }
+
+    /// Whether such a copy may make batches.
+    pub(crate) fn writes(self) -> bool {
+        matches!(self, Self::Serving | Self::Leaving)
+    }
+}
+
+impl Copies {
+    /// Those of a shard that only this node has, as before it was the first of a cluster.
+    pub fn of_first(node: NodeId) -> Self {
+        let mut copies = Self::default();
+        copies.begin_at(node);
+        copies
+    }
+
+    /// Those that are copies: all but the retired.
+    pub fn members(&self) -> impl Iterator<Item = &Listed> {
+        self.all.iter().filter(|copy| copy.state != CopyState::Retired)
+    }
+
+    /// The nodes of those in a state.
+    pub fn nodes(&self, state: CopyState) -> impl Iterator<Item = NodeId> {
+        self.all.iter().filter(move |copy| copy.state == state).map(|copy| copy.node)
+    }
+
+    /// The one with this number.
+    pub fn get(&self, id: CopyId) -> Option<&Listed> {
+        self.all.iter().find(|copy| copy.name.id == id)
+    }
+
+    /// The one of this node.
+    pub fn at(&self, node: NodeId) -> Option<&Listed> {
+        self.all.iter().find(|copy| copy.node == node)
+    }
+
+    /// Whether a retired one may still bring writes.
+    pub(crate) fn has_retired(&self) -> bool {
+        self.nodes(CopyState::Retired).next().is_some()
+    }
+
+    /// The number that the next copy gets.
+    pub(super) fn next_id(&self) -> Result<CopyId, String> {
+        let used_up = || format!("ERR a shard has at most {COPY_ID_MAX} copies in all its life");
+        self.last_id.checked_add(1).filter(|id| *id <= COPY_ID_MAX).ok_or_else(used_up)
+    }
+
+    /// From now on this node has the only one.
+    pub(super) fn begin_at(&mut self, node: NodeId) {
+        (self.epoch, self.last_id) = (self.epoch + 1, self.last_id.saturating_add(1));
+        let name = CopyName::founder(self.last_id);
+        self.all = vec![Listed { name, node, state: CopyState::Serving }];
+    }
+
+    /// A node is gone for good.
+    pub(super) fn forget(&mut self, node: NodeId) {
+        if self.at(node).is_some() {
+            self.all.retain(|copy| copy.node != node);
+            self.end_change();
+        }
+    }
+
+    fn change(&mut self, change: CopyChange) -> Result<(), String> {
+        let before = self.all.clone();
+        let state_of = |id| self.get(id).map(|copy| copy.state);
+        let is_last =
+            |id| !self.all.iter().any(|it| it.name.id != id && it.state == CopyState::Serving);
+        match change {
+            CopyChange::Add(node) if self.at(node).is_none() => {
+                self.last_id = self.next_id()?;
+                let name = CopyName { id: self.last_id, life: 0 };
+                self.all.push(Listed { name, node, state: CopyState::Joining });
+            }
+            CopyChange::Ready(name) if state_of(name.id) == Some(CopyState::Joining) => {
+                self.edit(name.id, |copy| (copy.name, copy.state) = (name, CopyState::Serving));
+            }
+            CopyChange::Leave(id) | CopyChange::Retire(id, _) | CopyChange::Gone(id)
+                if state_of(id) == Some(CopyState::Joining) =>
+            {
+                self.all.retain(|copy| copy.name.id != id);
+            }
+            CopyChange::Leave(id) if state_of(id) == Some(CopyState::Serving) && !is_last(id) => {
+                self.edit(id, |copy| copy.state = CopyState::Leaving);
+            }
+            CopyChange::Retire(id, by)
+                if id != by && state_of(by).is_some_and(CopyState::writes) =>
+            {
+                self.edit(id, |copy| copy.state = CopyState::Retired);
+            }
+            // What is left of the last one stays, until an operator gives it up with its node.
+            CopyChange::Gone(id)
+                if self.all.iter().any(|it| it.name.id != id && it.state != CopyState::Joining) =>
+            {
+                self.all.retain(|copy| copy.name.id != id);
+            }
+            _ => {}
+        }
+        if self.all != before {
+            self.end_change();
+        }
+        Ok(())
+    }
+
+    fn edit(&mut self, id: CopyId, change: impl FnMut(&mut Listed)) {
+        self.all.iter_mut().filter(|copy| copy.name.id == id).for_each(change);
+    }
+
+    /// Sees to it that one serves, if any has data.
+    fn end_change(&mut self) {
+        self.epoch += 1;
+        let states = [CopyState::Serving, CopyState::Leaving, CopyState::Retired];
+        let first = |state| self.all.iter().position(|copy| copy.state == state);
+        match states.into_iter().find_map(first) {
+            Some(at) => self.all[at].state = CopyState::Serving,
+            None => self.all.clear(),
+        }
+    }
+
+    /// `epoch │ last number │ ( number │ life u64 │ node │ state u8 ) …`
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.epoch);
+        put_varint(out, u64::from(self.last_id));
+        for copy in &self.all {
+            put_varint(out, u64::from(copy.name.id));
+            out.extend_from_slice(&copy.name.life.to_le_bytes());
+            put_varint(out, copy.node);
+            out.push(copy.state as u8);
+        }
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
+        let mut copies = Self { epoch: reader.varint()?, last_id: id(reader)?, all: Vec::new() };
+        while !reader.is_empty() {
+            let (name, node) =
+                (CopyName { id: id(reader)?, life: reader.u64()? }, reader.varint()?);
+            let state = *CopyState::ALL.get(usize::from(reader.u8()?))?;
+            copies.all.push(Listed { name, node, state });
+        }
+        Some(copies)
+    }
+}
+
+impl CopyChange {
+    /// `kind u8 │ two numbers`
+    pub(super) fn encode(self, out: &mut Vec<u8>) {
+        let (kind, first, second) = match self {
+            Self::Found(node) => (1, node, 0),
+            Self::Add(node) => (2, node, 0),
+            Self::Ready(name) => (3, name.id.into(), name.life),
+            Self::Leave(id) => (4, id.into(), 0),
+            Self::Retire(id, by) => (5, id.into(), by.into()),
+            Self::Gone(id) => (6, id.into(), 0),
+        };
+        out.push(kind);
+        put_varint(out, first);
+        put_varint(out, second);
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
+        let (kind, first, second) = (reader.u8()?, reader.varint()?, reader.varint()?);
+        let id = CopyId::try_from(first).ok();
+        Some(match kind {
+            1 => Self::Found(first),
+            2 => Self::Add(first),
+            3 => Self::Ready(CopyName { id: id?, life: second }),
+            4 => Self::Leave(id?),
+            5 => Self::Retire(id?, second.try_into().ok()?),
+            6 => Self::Gone(id?),
+            _ => return None,
+        })
+    }
+}
+
+fn id(reader: &mut Reader<'_>) -> Option<CopyId> {
+    reader.varint()?.try_into().ok()
+}
+
+impl ClusterMap {
+    /// Changes the copies of a shard, unless they are others than those of `epoch` by now. What does not
+    /// apply to them any more changes nothing.
+    pub(super) fn change_copies(
+        &mut self,
+        shard: ShardId,
+        epoch: u64,
+        change: CopyChange,
+    ) -> Result<(), String> {
+        let Some(copies) = self.copies.get_mut(&shard).filter(|it| it.epoch == epoch) else {
+            return Err(format!("TRYAGAIN shard {shard} has other copies by now"));
+        };
+        match change {
+            CopyChange::Found(node) | CopyChange::Add(node) if !self.nodes.contains_key(&node) => {}
+            CopyChange::Found(node) if copies.all.is_empty() => {
+                self.founders.entry(shard).or_insert(node);
+            }
+            _ if copies.all.is_empty() => {}
+            _ => copies.change(change)?,
+        }
+        Ok(())
+    }
+
+    /// How many copies a node has, or still has to hand in.
+    pub(crate) fn copies_on(&self, node: NodeId) -> usize {
+        self.copies.values().filter(|copies| copies.at(node).is_some()).count()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::CopyChange::{Add, Gone, Leave, Ready, Retire};
+    use super::*;
+
+    /// Number and state of each copy after these changes.
+    fn after(copies: &mut Copies, changes: &[CopyChange]) -> String {
+        for change in changes {
+            let mut bytes = Vec::new();
+            change.encode(&mut bytes);
+            copies.change(CopyChange::decode(&mut Reader::new(&bytes)).unwrap()).unwrap();
+        }
+        let mut bytes = Vec::new();
+        copies.encode(&mut bytes);
+        assert_eq!(Copies::decode(&mut Reader::new(&bytes)).as_ref(), Some(&*copies));
+        let text = |copy: &Listed| format!("{} {}", copy.name.id, copy.state.name());
+        copies.all.iter().map(text).collect::<Vec<_>>().join(", ")
+    }
+
+    #[test]
+    fn the_last_copy_with_data_stays() {
+        let mut copies = Copies::of_first(1);
+        let ready = |id| Ready(CopyName { id, life: 5 });
+        assert_eq!(
+            after(&mut copies, &[Add(2), Add(2), Leave(1), Gone(1)]),
+            "1 serving, 2 joining"
+        );
+        assert_eq!(after(&mut copies, &[Leave(2), Add(2), ready(2)]), "1 serving, 3 joining");
+        assert_eq!(after(&mut copies, &[ready(3), Leave(1), Leave(3)]), "1 leaving, 3 serving");
+        assert_eq!(after(&mut copies, &[Retire(3, 1), Retire(1, 3)]), "1 serving, 3 retired");
+        after(&mut copies, &[Add(3)]);
+        copies.forget(1);
+        assert_eq!(after(&mut copies, &[]), "3 serving, 4 joining");
+        copies.forget(2);
+        assert_eq!((after(&mut copies, &[]).as_str(), copies.next_id()), ("", Ok(5)));
+    }
+}

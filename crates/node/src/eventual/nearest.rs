@@ -1,0 +1,167 @@
+//! Which copy of a shard gets the requests of this node: the nearest one, as long as no client goes back in
+//! time by that.
+//!
+//! The *floor* is what the answers so far may have shown. Before requests go to another copy, those under way
+//! are answered, if that can be, and the other copy has the floor. If it has not within [`SWITCH_MS`], either the
+//! old one goes on, or the connections that have used the shard are closed: a session is a connection, and one
+//! that cannot keep its promise ends. Clients connect again, and are served.
+//!
+//! It does not know which copies there are, or what requests say.
+
+use quorate_base::Millis;
+use quorate_base::ids::NodeId;
+use quorate_data::eventual::{Context, CopyId};
+
+/// How long requests wait for another copy to have what clients have seen.
+/// At the bound: the old copy goes on if it can; else the connections that used the shard are closed.
+const SWITCH_MS: Millis = 1_000;
+
+/// A copy that was not ready is not tried again for so long, while the old one serves.
+const REST_MS: Millis = 10_000;
+
+/// A copy, and where it is.
+pub(crate) type Place = (CopyId, NodeId);
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Nearest {
+    /// The copy that gets the requests, or got them last.
+    pub(crate) current: Option<Place>,
+    pub(crate) floor: Context,
+    switch: Option<Switch>,
+    rests_until: Millis,
+    /// No copy is in reach.
+    pub(crate) is_lost: bool,
+}
+
+#[derive(Debug)]
+struct Switch {
+    to: Place,
+    since: Millis,
+    /// When that copy was asked for the floor, and what it has said to have.
+    asked_at: Option<Millis>,
+    has: Context,
+}
+
+/// How it stands with the copy that has got the requests so far.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Old {
+    /// It serves, and will go on with that.
+    pub(crate) stays: bool,
+    /// It is about to answer something.
+    pub(crate) is_busy: bool,
+}
+
+/// What is to be done on the way to another copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Requests go to [`Nearest::current`].
+    Go,
+    /// They wait.
+    Wait,
+    /// They wait, and this node is to say when its copy has the floor.
+    Ask(NodeId),
+    /// They wait until the sessions have ended: [`Nearest::forget_floor`].
+    EndSessions,
+}
+
+impl Nearest {
+    /// Whether requests wait for another copy.
+    pub(crate) fn is_switching(&self) -> bool {
+        self.switch.is_some()
+    }
+
+    /// The copy of a node has this on disk.
+    pub(crate) fn on_seen(&mut self, node: NodeId, seen: &Context) {
+        if self.current.is_some_and(|(_, at)| at == node) {
+            self.floor.join(seen);
+        }
+        if let Some(switch) = self.switch.as_mut().filter(|switch| switch.to.1 == node) {
+            switch.has.join(seen);
+        }
+    }
+
+    /// No client is left that has seen anything.
+    pub(crate) fn forget_floor(&mut self) {
+        self.floor = Context::default();
+    }
+
+    /// Goes on towards the best copy in reach, if there is any.
+    pub(crate) fn steer(&mut self, now: Millis, best: Option<Place>, old: Old) -> Step {
+        let rests = old.stays && now < self.rests_until;
+        let Some(to) = best.filter(|best| Some(*best) != self.current && !rests) else {
+            self.switch = None;
+            return Step::Go;
+        };
+        self.switch.take_if(|switch| switch.to != to);
+        let begun = || Switch { to, since: now, asked_at: None, has: Context::default() };
+        let switch = self.switch.get_or_insert_with(begun);
+        let is_late = now >= switch.since + SWITCH_MS;
+        if old.is_busy && !is_late {
+            return Step::Wait;
+        } else if switch.has.covers(&self.floor) {
+            (self.current, self.switch) = (Some(to), None);
+            return Step::Go;
+        }
+        match switch.asked_at {
+            Some(at) if now < at + SWITCH_MS => Step::Wait,
+            Some(_) if old.stays => {
+                (self.switch, self.rests_until) = (None, now + REST_MS);
+                Step::Go
+            }
+            Some(_) => Step::EndSessions,
+            None => {
+                switch.asked_at = Some(now);
+                Step::Ask(to.1)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_base::codec::Reader;
+
+    const GONE: Old = Old { stays: false, is_busy: false };
+    const IDLE: Old = Old { stays: true, is_busy: false };
+
+    /// All batches of copy 1 up to a time.
+    fn upto(time: u8) -> Context {
+        Context::decode(&mut Reader::new(&[1, 1, time, 0, 0, 0, 0, 0, 0, 0])).unwrap()
+    }
+
+    fn at_first_copy() -> Nearest {
+        let mut nearest = Nearest::default();
+        assert_eq!(nearest.steer(0, Some((1, 10)), GONE), Step::Go);
+        nearest.on_seen(10, &upto(5));
+        nearest
+    }
+
+    #[test]
+    fn another_copy_gets_requests_once_it_has_what_was_answered() {
+        let (mut nearest, other) = (at_first_copy(), Some((2, 20)));
+        assert_eq!(nearest.steer(1, other, Old { is_busy: true, ..IDLE }), Step::Wait);
+        nearest.on_seen(10, &upto(6));
+        assert_eq!(nearest.steer(2, other, IDLE), Step::Ask(20));
+        nearest.on_seen(20, &upto(5));
+        assert_eq!(nearest.steer(3, other, IDLE), Step::Wait);
+        nearest.on_seen(20, &upto(6));
+        assert_eq!((nearest.steer(4, other, IDLE), nearest.current), (Step::Go, other));
+    }
+
+    #[test]
+    fn sessions_end_only_if_the_old_copy_cannot_go_on() {
+        let (mut nearest, other) = (at_first_copy(), Some((2, 20)));
+        assert_eq!(nearest.steer(0, other, IDLE), Step::Ask(20));
+        assert_eq!(
+            (nearest.steer(SWITCH_MS, other, IDLE), nearest.current),
+            (Step::Go, Some((1, 10)))
+        );
+        assert_eq!(nearest.steer(2_000, other, IDLE), Step::Go);
+        assert_eq!(nearest.steer(2_000, other, GONE), Step::Ask(20));
+        assert_eq!(nearest.steer(2_000 + SWITCH_MS, other, GONE), Step::EndSessions);
+        nearest.forget_floor();
+        assert_eq!((nearest.steer(3_001, other, GONE), nearest.current), (Step::Go, other));
+    }
+}

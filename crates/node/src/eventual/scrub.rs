@@ -1,0 +1,117 @@
+//! The comparison of a shard's copies, in the background: the speaker tells the others the digests of a few
+//! keys after another (`quorate_data::eventual::Digests`), and they answer whether they hold the same.
+//!
+//! A copy that differs from the speaker leaves, and is replaced by a new one; the speaker itself if it differs
+//! from two or more, and agrees with none. What only the leaving copy has written is passed on first, as
+//! always.
+
+use quorate_base::Millis;
+use quorate_data::eventual::{CopyId, Digests};
+use std::collections::BTreeMap;
+
+/// Keys that are compared at a time.
+/// At the bound: the next ones follow a second later.
+pub(crate) const CHECK_KEYS: usize = 256;
+
+const CHECK_MS: Millis = 1_000;
+
+/// All keys are compared no more often than this.
+const ROUND_MS: Millis = 10_000;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Scrub {
+    /// How often all keys were compared, and when the round under way began.
+    pub(crate) round: u64,
+    round_began: Millis,
+    /// The place at which the check under way begins, and where the next one does; none behind the last.
+    pub(crate) from: u64,
+    until: Option<u64>,
+    /// Its number, who was asked, and what they have said.
+    check: u64,
+    verdicts: BTreeMap<CopyId, Option<bool>>,
+    next_at: Millis,
+    /// At another copy: the speaker's last digests, until it has applied as much.
+    pub(crate) asked: Option<(CopyId, u64, Box<Digests>)>,
+    /// Comparisons that this copy took part in, and those that found a difference.
+    pub(crate) compared: u64,
+    pub(crate) differed: u64,
+}
+
+impl Scrub {
+    /// Whether it is time for the next check.
+    pub(crate) fn is_due(&self, now: Millis) -> bool {
+        now >= self.next_at
+    }
+
+    /// Ends the check under way at speaker `me`, of a shard with so many copies. Returns the copy that is to
+    /// leave; then the same keys are compared again.
+    pub(crate) fn conclude(&mut self, now: Millis, me: CopyId, copies: usize) -> Option<CopyId> {
+        let verdicts = std::mem::take(&mut self.verdicts);
+        let count = |same| verdicts.values().filter(|verdict| **verdict == Some(same)).count();
+        let first_other = verdicts.iter().find(|(_, verdict)| **verdict == Some(false));
+        match (first_other, count(true), count(false)) {
+            (Some(_), 0, 2..) => return Some(me),
+            // Another copy may tell which of the two is wrong.
+            (Some(_), 0, _) if copies > 2 => return None,
+            (Some((other, _)), ..) => return Some(*other),
+            (None, ..) if verdicts.is_empty() => return None,
+            (None, ..) => {}
+        }
+        self.from = self.until.unwrap_or(0);
+        if self.until.is_none() {
+            self.round += 1;
+            self.next_at = self.round_began + ROUND_MS;
+            self.round_began = now.max(self.next_at);
+        }
+        None
+    }
+
+    /// These copies are told these digests; the number of the check.
+    pub(crate) fn begin(&mut self, now: Millis, digests: &Digests, asked: &[CopyId]) -> u64 {
+        self.until = (!digests.is_last()).then_some(digests.until);
+        self.verdicts = asked.iter().map(|copy| (*copy, None)).collect();
+        (self.check, self.next_at) = (self.check + 1, now + CHECK_MS);
+        self.check
+    }
+
+    /// A copy has answered.
+    pub(crate) fn on_verdict(&mut self, copy: CopyId, check: u64, same: bool) {
+        if let Some(verdict) = self.verdicts.get_mut(&copy).filter(|_| check == self.check) {
+            *verdict = Some(same);
+            self.count(same);
+        }
+    }
+
+    pub(crate) fn count(&mut self, same: bool) {
+        self.compared += 1;
+        self.differed += u64::from(!same);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_copy_leaves_that_most_differ_from() {
+        for (verdicts, leaves) in [
+            (&[Some(true), Some(true)][..], None),
+            (&[Some(true), Some(false)], Some(3)),
+            (&[Some(false), Some(false)], Some(1)),
+            (&[Some(false), None], None),
+            (&[Some(false)], Some(2)),
+        ] {
+            let mut scrub = Scrub::default();
+            let check = scrub.begin(0, &Digests::default(), &[2, 3][..verdicts.len()]);
+            for (copy, verdict) in (2..).zip(verdicts) {
+                scrub.on_verdict(
+                    copy,
+                    check - u64::from(verdict.is_none()),
+                    *verdict == Some(true),
+                );
+            }
+            assert_eq!(scrub.conclude(1, 1, 1 + verdicts.len()), leaves, "{verdicts:?}");
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! What the copies of an eventual shard tell each other, and the nodes that send them requests.
+//!
+//! ```text
+//! 1 SUBSCRIBE  copy │ round │ count × copy: those that it hears itself │ context
+//! 2 BATCHES    copy │ round │ all u8 │ batch …
+//! 3 HAS        copy │ round │ bytes │ context
+//! 4 OFFER      epoch │ batch …              5 TAKEN  adopts u8 │ context
+//! 6 AWAIT      context                      7 SEEN   context
+//! 8 DELIVER    ticket │ see `delivery.rs`   9 DELIVERED  ticket │ reply
+//! 10 COMPARE   copy │ check │ digests       11 COMPARED  copy │ check │ same u8
+//! ```
+//!
+//! `data/src/eventual/` draws contexts, batches and digests.
+
+use crate::protocol::peer::delivery::Delivery;
+use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_data::eventual::{Context, CopyId, Digests};
+use std::sync::Arc;
+
+/// A batch, as the backlog of a copy has it.
+pub(crate) type Batch = Arc<Vec<u8>>;
+
+/// See the module. `copy` is the sender.
+#[derive(Debug, PartialEq)]
+pub(crate) enum CopyMessage {
+    /// The sender wants all batches that it lacks, but those of the copies that it `hears` itself.
+    Subscribe {
+        copy: CopyId,
+        round: u64,
+        hears: Vec<CopyId>,
+        seen: Context,
+    },
+    /// The next ones; none to confirm a subscription. With `is_all`, no others are there at the moment.
+    Batches {
+        copy: CopyId,
+        round: u64,
+        is_all: bool,
+        batches: Vec<Batch>,
+    },
+    /// The sender has this on disk, and is done with so many bytes of a round.
+    Has {
+        copy: CopyId,
+        round: u64,
+        bytes: u64,
+        seen: Context,
+    },
+    /// A former copy, which knows of this epoch, has batches that the receiver lacks; none to ask.
+    Offer {
+        epoch: u64,
+        batches: Vec<Batch>,
+    },
+    /// The answer: what the sender has on disk, and whether it would adopt more.
+    Taken {
+        adopts: bool,
+        seen: Context,
+    },
+    /// A gateway wants to hear when the receiver has this.
+    Await(Context),
+    /// The answers that follow may show this much.
+    Seen(Context),
+    /// A piece of a handover, for the speaker.
+    Deliver {
+        ticket: u64,
+        delivery: Box<Delivery>,
+    },
+    Delivered {
+        ticket: u64,
+        reply: Vec<u8>,
+    },
+    /// What the sender has of some keys.
+    Compare {
+        copy: CopyId,
+        check: u64,
+        digests: Box<Digests>,
+    },
+    Compared {
+        copy: CopyId,
+        check: u64,
+        same: bool,
+    },
+}
+
+impl CopyMessage {
+    /// Bytes of users' data that it carries, roughly.
+    pub(super) fn content_bytes(&self) -> usize {
+        match self {
+            Self::Batches { batches, .. } | Self::Offer { batches, .. } => {
+                batches.iter().map(|batch| batch.len()).sum()
+            }
+            Self::Deliver { delivery, .. } => delivery.piece.items().map_or(0, <[u8]>::len),
+            _ => 0,
+        }
+    }
+
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        out.reserve(self.content_bytes());
+        let mut head = |kind: u8, numbers: &[u64]| {
+            out.push(kind);
+            numbers.iter().for_each(|number| put_varint(out, *number));
+        };
+        match self {
+            Self::Subscribe { copy, round, hears, seen } => {
+                head(1, &[(*copy).into(), *round, hears.len() as u64]);
+                hears.iter().for_each(|copy| put_varint(out, (*copy).into()));
+                seen.encode(out);
+            }
+            Self::Batches { copy, round, is_all, batches } => {
+                head(2, &[(*copy).into(), *round, (*is_all).into()]);
+                batches.iter().for_each(|batch| put_bytes(out, batch));
+            }
+            Self::Has { copy, round, bytes, seen } => {
+                head(3, &[(*copy).into(), *round, *bytes]);
+                seen.encode(out);
+            }
+            Self::Offer { epoch, batches } => {
+                head(4, &[*epoch]);
+                batches.iter().for_each(|batch| put_bytes(out, batch));
+            }
+            Self::Taken { adopts, seen } => {
+                head(5, &[(*adopts).into()]);
+                seen.encode(out);
+            }
+            Self::Await(context) => {
+                head(6, &[]);
+                context.encode(out);
+            }
+            Self::Seen(context) => {
+                head(7, &[]);
+                context.encode(out);
+            }
+            Self::Deliver { ticket, delivery } => {
+                head(8, &[*ticket]);
+                delivery.encode(out);
+            }
+            Self::Delivered { ticket, reply } => {
+                head(9, &[*ticket]);
+                put_bytes(out, reply);
+            }
+            Self::Compare { copy, check, digests } => {
+                head(10, &[(*copy).into(), *check]);
+                digests.encode(out);
+            }
+            Self::Compared { copy, check, same } => {
+                head(11, &[(*copy).into(), *check, (*same).into()]);
+            }
+        }
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
+        Some(match reader.u8()? {
+            1 => Self::Subscribe {
+                copy: copy(reader)?,
+                round: reader.varint()?,
+                hears: (0..reader.varint()?).map(|_| copy(reader)).collect::<Option<_>>()?,
+                seen: Context::decode(reader)?,
+            },
+            2 => Self::Batches {
+                copy: copy(reader)?,
+                round: reader.varint()?,
+                is_all: reader.u8()? != 0,
+                batches: batches(reader)?,
+            },
+            3 => Self::Has {
+                copy: copy(reader)?,
+                round: reader.varint()?,
+                bytes: reader.varint()?,
+                seen: Context::decode(reader)?,
+            },
+            4 => Self::Offer { epoch: reader.varint()?, batches: batches(reader)? },
+            5 => Self::Taken { adopts: reader.u8()? != 0, seen: Context::decode(reader)? },
+            6 => Self::Await(Context::decode(reader)?),
+            7 => Self::Seen(Context::decode(reader)?),
+            8 => Self::Deliver {
+                ticket: reader.varint()?,
+                delivery: Box::new(Delivery::decode(reader)?),
+            },
+            9 => Self::Delivered { ticket: reader.varint()?, reply: reader.bytes()?.to_vec() },
+            10 => Self::Compare {
+                copy: copy(reader)?,
+                check: reader.varint()?,
+                digests: Box::new(Digests::decode(reader)?),
+            },
+            11 => Self::Compared {
+                copy: copy(reader)?,
+                check: reader.varint()?,
+                same: reader.u8()? != 0,
+            },
+            _ => return None,
+        })
+    }
+}
+
+fn copy(reader: &mut Reader<'_>) -> Option<CopyId> {
+    reader.varint()?.try_into().ok()
+}
+
+/// All up to the end.
+fn batches(reader: &mut Reader<'_>) -> Option<Vec<Batch>> {
+    let mut batches = Vec::new();
+    while !reader.is_empty() {
+        batches.push(Arc::new(reader.bytes()?.to_vec()));
+    }
+    Some(batches)
+}

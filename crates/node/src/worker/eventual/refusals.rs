@@ -1,0 +1,129 @@
+//! What eventual spaces do not execute, and what their clients are told instead.
+
+use crate::cluster::SpaceKind;
+use crate::config::Space;
+use crate::executor::keys_of;
+use crate::protocol::peer::message::Body;
+use crate::protocol::request::Args;
+use crate::worker::Worker;
+use crate::worker::command::Command;
+use quorate_base::ShardId;
+use quorate_data::Spec;
+use quorate_data::command::{Merging, Split, flag};
+
+/// The error for what would have to happen at once in several shards.
+pub(crate) const ACROSS_SHARDS: &str = "CROSSSLOT Keys in request don't hash to the same slot: in an eventual space the keys of a transaction, a \
+     script or this command must be of one shard. Give them the same {tag}, or use a strong space";
+
+const FAR_APART: &str = "EVENTUAL The write was not executed: this copy has kept as much as it may for copies that are out of \
+     reach. Reads go on; `quorate status` tells which nodes are missing";
+
+impl Worker {
+    /// The space of a key, if that is an eventual one.
+    fn eventual_space_of(&self, key: &[u8]) -> Option<&Space> {
+        let space = self.config.spaces.get(usize::from(self.config.map.space_of(key).id))?;
+        (space.kind == SpaceKind::Eventual).then_some(space)
+    }
+
+    /// Refuses a client's command that the spaces of its keys do not execute.
+    #[cold]
+    pub(crate) fn check_spaces(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), String> {
+        let is_refused =
+            matches!(spec.merging(args), Some(Merging::NeedsAgreement | Merging::Refused));
+        let has_one_key =
+            matches!(spec.keys, quorate_data::command::Keys::Range { first: 1, last: 1, .. });
+        // MSET and DEL are divided among shards, each of which does its part by itself.
+        let is_divided = has_one_key || matches!(spec.split, Split::Same | Split::Sum);
+        if !is_refused && (is_divided || spec.is(flag::READONLY)) {
+            return Ok(());
+        }
+        let keys = keys_of(spec, args);
+        let mut spaces = keys.iter().filter_map(|key| self.eventual_space_of(key));
+        spaces.try_for_each(|space| check(space, spec.name, spec.merging(args)))?;
+        if is_divided { Ok(()) } else { self.check_together(&keys) }
+    }
+
+    /// The same for the commands of a transaction that writes, and the keys that it watches.
+    pub(crate) fn check_queued_spaces(
+        &self,
+        queued: &[(Command, Args)],
+        watched: impl Iterator<Item = Vec<u8>>,
+    ) -> Result<(), String> {
+        if !self.has_eventual || !queued.iter().any(|(command, _)| command.may_write()) {
+            return Ok(());
+        }
+        let keys = queued.iter().flat_map(|(command, args)| match command {
+            Command::Data(spec) => keys_of(spec, &args.slices()),
+            Command::Session(_) => Vec::new(),
+        });
+        self.check_together(&Vec::from_iter(keys.chain(watched)))
+    }
+
+    /// The same for WATCH.
+    pub(crate) fn check_watched_spaces(&self, keys: &[&[u8]]) -> Result<(), String> {
+        let mut spaces = keys.iter().filter_map(|key| self.eventual_space_of(key));
+        spaces.try_for_each(|space| check(space, "watch", Some(Merging::NeedsAgreement)))
+    }
+
+    fn check_together(&self, keys: &[Vec<u8>]) -> Result<(), String> {
+        let shard_of = |key: &Vec<u8>| self.config.map.place(key).shard;
+        let are_apart = keys.iter().any(|key| shard_of(key) != shard_of(&keys[0]));
+        let is_eventual = keys.iter().any(|key| self.eventual_space_of(key).is_some());
+        if are_apart && is_eventual { Err(ACROSS_SHARDS.into()) } else { Ok(()) }
+    }
+
+    /// Refuses a command that is about to execute on a copy which could not merge it. Scripts come by here,
+    /// and so do keys that are still to move to the strong space that has them now.
+    #[cold]
+    pub(crate) fn check_copies(
+        &self,
+        spec: &Spec,
+        args: &[&[u8]],
+        shards: &[ShardId],
+    ) -> Result<(), String> {
+        let merging = spec.merging(args);
+        let is_copy =
+            |shard: &&ShardId| self.shards.get(**shard).is_some_and(|it| it.log.copy().is_some());
+        if !matches!(merging, Some(Merging::NeedsAgreement | Merging::Refused)) || self.has_copies()
+        {
+            return Ok(());
+        }
+        let Some(shard) = shards.iter().find(is_copy) else { return Ok(()) };
+        let map = &self.config.map;
+        // One that is merged into its neighbour is in no space any more.
+        let keys = keys_of(spec, args);
+        let space = map.space_of_shard(*shard).or_else(|| Some(map.space_of(keys.first()?)));
+        let space = space.and_then(|space| self.config.spaces.get(usize::from(space.id)));
+        check(space.unwrap_or(&Space::default()), spec.name, merging)
+    }
+
+    /// Why the copy here does not execute a request.
+    pub(crate) fn refusal_of_copy(&self, shard: ShardId, body: &Body) -> Option<&'static str> {
+        match body {
+            Body::Prepare { .. } | Body::Decide { .. } | Body::Settle { .. } | Body::Deliver(_) => {
+                Some(ACROSS_SHARDS)
+            }
+            _ if self.merged(shard).backlog().bytes() > 2 * self.config.backlog_bytes => {
+                self.changes_data(body).then_some(FAR_APART)
+            }
+            _ => None,
+        }
+    }
+}
+
+fn check(space: &Space, command: &str, merging: Option<Merging>) -> Result<(), String> {
+    let (name, command) = (&space.name, || command.to_uppercase());
+    match merging {
+        Some(Merging::NeedsAgreement) if !space.allows_unsafe => Err(format!(
+            "EVENTUAL This {} needs copies that agree, and space '{name}' is eventual: clients at two copies \
+             could each be told that only they had succeeded, or get the same element. Use a strong space, or \
+             accept that with `quorate space alter {name} --unsafe-commands allow`",
+            command()
+        )),
+        Some(Merging::Refused) => Err(format!(
+            "EVENTUAL This {} needs one order of all changes, and space '{name}' is eventual. Use a strong space",
+            command()
+        )),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,128 @@
+//! Tokens are made and waited for (`crate::eventual::tokens`).
+
+use crate::clients::conn::{Conn, Parked};
+use crate::eventual::tokens::{SEEN, Token};
+use crate::gateway::REQUEST_MS;
+use crate::protocol::parts::bulks;
+use crate::protocol::peer::message::Body;
+use crate::protocol::replies;
+use crate::protocol::request::{Args, Origin, PendingRequest};
+use crate::worker::Worker;
+use quorate_base::codec::Reader;
+use quorate_base::{Millis, ShardId};
+use quorate_data::eventual::Context;
+use quorate_resp::{Proto, Reply};
+
+const NOT_YET: &str =
+    "TRYAGAIN the copies that serve this node do not have all that the token says yet";
+const NO_COPY: &str = "TRYAGAIN no copy answers of a shard that this connection has used";
+
+impl Worker {
+    /// `QUORATE SEEN`.
+    pub(crate) fn make_token(&mut self, conn: &mut Conn) {
+        let used = conn.used_shards.all().iter().map(|shard| (*shard, Context::default()));
+        self.begin_token_wait(conn, Token(used.collect()), true, REQUEST_MS);
+    }
+
+    /// `QUORATE AFTER`.
+    pub(crate) fn wait_for_token(&mut self, conn: &mut Conn, token: Token, timeout_ms: Millis) {
+        // The session goes on here.
+        self.note_used(conn, &Vec::from_iter(token.0.keys().copied()));
+        self.begin_token_wait(conn, token, false, timeout_ms);
+    }
+
+    fn begin_token_wait(
+        &mut self,
+        conn: &mut Conn,
+        mut wanted: Token,
+        makes: bool,
+        timeout_ms: Millis,
+    ) {
+        wanted.0.retain(|shard, _| self.may_lack(*shard));
+        if wanted.0.is_empty() {
+            return conn.reply().raw(&done(makes.then(Token::default)));
+        }
+        let slot = conn.output.reserve(0);
+        conn.parked = Some(Parked::Slot(slot));
+        let until = self.turn.now.mono.saturating_add(timeout_ms);
+        let number = self.cluster.tokens.begin((conn.id, slot), wanted, makes, until);
+        self.ask_for_token(number);
+    }
+
+    /// Whether a copy of this shard may lack something. The keys of one that is over were handed on only when
+    /// all copies had everything.
+    fn may_lack(&self, shard: ShardId) -> bool {
+        self.cluster_map().is_some_and(|map| shard >= map.next_shard()) || self.is_eventual(shard)
+    }
+
+    fn ask_for_token(&mut self, number: u64) {
+        let Some(mut wait) = self.cluster.tokens.running.remove(&number) else { return };
+        wait.wanted.0.retain(|shard, _| self.may_lack(*shard));
+        // Others are in a map that has not come here yet.
+        let known = wait.wanted.0.keys().copied().filter(|shard| self.is_eventual(*shard));
+        let asked: Vec<ShardId> = known.collect();
+        wait.note_asked(self.turn.now.mono, asked.len());
+        self.cluster.tokens.running.insert(number, wait);
+        for shard in asked {
+            let origin = Origin::Gather { worker: self.id, gather: number, shard };
+            self.request(shard, origin, Proto::Resp2, Body::Command(Args::new(&[SEEN])));
+        }
+    }
+
+    /// A copy has answered.
+    pub(crate) fn on_seen(&mut self, number: u64, shard: ShardId, reply: &[u8]) {
+        let Some(wait) = self.cluster.tokens.running.get_mut(&number) else { return };
+        let seen = bulks(reply).first().and_then(|bytes| Context::decode(&mut Reader::new(bytes)));
+        wait.on_answer(shard, seen);
+        if wait.wanted.0.is_empty() {
+            self.end_token_wait(number);
+        }
+    }
+
+    fn end_token_wait(&mut self, number: u64) {
+        let Some(wait) = self.cluster.tokens.running.remove(&number) else { return };
+        let reply = match wait.made {
+            made if wait.wanted.0.is_empty() => done(made),
+            Some(_) => replies::error(NO_COPY),
+            None => replies::error(NOT_YET),
+        };
+        self.on_reply(wait.conn, wait.slot, reply);
+    }
+
+    pub(crate) fn tick_tokens(&mut self) {
+        let now = self.turn.now.mono;
+        let (waits, clients) = (&mut self.cluster.tokens.running, &self.clients);
+        waits.retain(|_, wait| clients.contains_key(&wait.conn));
+        let due = waits.iter().filter(|(_, wait)| wait.deadline() <= now);
+        let due =
+            due.map(|(number, wait)| (*number, wait.until <= now || wait.wanted.0.is_empty()));
+        for (number, is_over) in due.collect::<Vec<_>>() {
+            if is_over {
+                self.end_token_wait(number);
+            } else {
+                self.ask_for_token(number);
+            }
+        }
+    }
+
+    /// At a copy: tells what it has applied, once that is on disk.
+    pub(crate) fn tell_applied(&mut self, asked: PendingRequest) {
+        self.propose_one(asked.shard);
+        let (mut seen, mut reply) = (Vec::new(), Vec::new());
+        let merged = self.shards.db.shard(asked.shard).eventual();
+        merged.map(|merged| merged.seen().clone()).unwrap_or_default().encode(&mut seen);
+        Reply::new(&mut reply, Proto::Resp2).bulk(&seen);
+        self.hold_behind_all(asked, reply);
+    }
+}
+
+/// The token that was made, or that the one waited for is met.
+fn done(made: Option<Token>) -> Vec<u8> {
+    let mut out = Vec::new();
+    let mut reply = Reply::new(&mut out, Proto::Resp2);
+    match made {
+        Some(token) => reply.bulk(token.text().as_bytes()),
+        None => reply.ok(),
+    }
+    out
+}
