@@ -9,6 +9,7 @@ pub(crate) use restore::RestoreArgs;
 use crate::config::{self, TlsSettings};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use quorate_log::ElectionRule;
+use quorate_node::cluster::SpaceKind;
 use std::path::PathBuf;
 
 /// A durable key-value database that speaks the Redis protocol.
@@ -419,6 +420,7 @@ Examples:
   quorate space list
   quorate space create carts --prefix cart: --replicas 5
   quorate space create people --prefix user: --regions eu-west,eu-north
+  quorate space create likes --prefix like: --consistency eventual
   quorate space alter carts --replicas 3
   quorate space drop carts --keep                its keys go back to the space around it
 
@@ -453,6 +455,10 @@ pub(crate) enum SpaceVerb {
         /// With how many shards it begins [default: 4]
         #[arg(long, value_name = "N")]
         shards: Option<u32>,
+        /// What it promises while nodes cannot reach each other; this cannot be altered
+        /// [default: as the space around it]
+        #[arg(long, value_enum)]
+        consistency: Option<Consistency>,
         #[command(flatten)]
         options: SpaceOptions,
     },
@@ -470,6 +476,15 @@ pub(crate) enum SpaceVerb {
         /// Give its keys to the space around it
         #[arg(long, conflicts_with = "delete")]
         keep: bool,
+        /// The consistency that they have there; must be said if it is another one
+        #[arg(
+            long = "as",
+            value_enum,
+            value_name = "CONSISTENCY",
+            requires = "keep",
+            conflicts_with = "delete"
+        )]
+        kept_as: Option<Consistency>,
         /// Delete its keys
         #[arg(long)]
         delete: bool,
@@ -497,6 +512,9 @@ pub(crate) struct SpaceOptions {
     /// The only regions that its keys may be in, separated by commas; `any` for all
     #[arg(long, value_name = "REGION,...")]
     pub(crate) regions: Option<String>,
+    /// Whether an eventual space executes commands that need agreement, such as SET NX and LPOP
+    #[arg(long, value_enum)]
+    pub(crate) unsafe_commands: Option<UnsafeCommands>,
 }
 
 const IMPORT_HELP: &str = "\
@@ -770,6 +788,33 @@ impl Consensus {
             Self::Paxos => ElectionRule::Paxos,
         }
     }
+}
+
+/// The kind of a space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Consistency {
+    /// Writes have one order; only the side with a majority serves
+    Strong,
+    /// Every copy serves, also while it is cut off; concurrent writes are merged
+    Eventual,
+}
+
+impl Consistency {
+    pub(crate) fn kind(self) -> SpaceKind {
+        match self {
+            Self::Strong => SpaceKind::Strong,
+            Self::Eventual => SpaceKind::Eventual,
+        }
+    }
+}
+
+/// See [`SpaceOptions::unsafe_commands`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum UnsafeCommands {
+    /// Clients at two copies may both succeed, or get the same element
+    Allow,
+    /// They are answered with an error; so it is in a new space
+    Refuse,
 }
 
 /// See [`ServeArgs::reads`].

@@ -5,6 +5,7 @@
 //! added and never change their meaning. A reader skips what it does not know, and everything has a
 //! default for what an older node leaves out.
 
+use crate::cluster::SpaceKind;
 use crate::histogram::Histogram;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId, SpaceId, Term};
@@ -579,6 +580,13 @@ impl NodeStatus {
         let id_at = |at: usize, space: &SpaceStatus| space.id.map_or(at, usize::from);
         let mut spaces = self.spaces.iter().enumerate();
         spaces.find(|(at, space)| id_at(*at, space) == usize::from(id)).map(|(_, space)| space)
+    }
+}
+
+impl SpaceStatus {
+    /// Whether its shards have copies that serve by themselves, and no leaders.
+    pub fn is_eventual(&self) -> bool {
+        self.consistency == SpaceKind::Eventual.name()
     }
 }
 

@@ -28,13 +28,15 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
             ask(args, &["LIST"]).map(|spaces| list(&spaces) + promised(args, &spaces))
         }
         SpaceVerb::Show { name } => ask(args, &["SHOW", name]).map(|space| show(&space)),
-        SpaceVerb::Create { name, prefix, shards, options } => {
+        SpaceVerb::Create { name, prefix, shards, consistency, options } => {
             let mut words =
                 vec!["CREATE".to_owned(), name.clone(), "PREFIX".into(), prefix.clone()];
             words.extend(shards.iter().flat_map(|n| ["SHARDS".into(), n.to_string()]));
+            let kind = consistency.map(|consistency| consistency.kind().name());
+            words.extend(kind.into_iter().flat_map(|kind| ["CONSISTENCY".into(), kind.into()]));
             words.extend(words_of(options));
             let made = format!("space '{name}' has the keys that begin with '{prefix}'");
-            change(args, &words, made).map(|made| made + &missing_nodes(args, options))
+            change(args, &words, made).map(|made| made + &missing_nodes(args, name, options))
         }
         SpaceVerb::Alter { name, options } => {
             let mut words = vec!["ALTER".to_owned(), name.clone()];
@@ -42,16 +44,17 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
             if words.len() == 2 {
                 return end(Err(
                     "say what it is to promise: --replicas, --durability, --max-size, --eviction, \
-                     --consensus, --regions"
+                     --consensus, --regions, --unsafe-commands"
                         .into(),
                 ));
             }
             let changed = change(args, &words, format!("space '{name}' is changed"));
-            changed.map(|changed| changed + &missing_nodes(args, options))
+            changed.map(|changed| changed + &missing_nodes(args, name, options))
         }
-        SpaceVerb::Drop { name, keep, delete } => {
+        SpaceVerb::Drop { name, keep, kept_as, delete } => {
             let mut words = vec!["DROP".to_owned(), name.clone()];
             words.extend(keep.then(|| "KEEP".to_owned()));
+            words.extend(kept_as.map(|consistency| consistency.kind().name().to_owned()));
             words.extend(delete.then(|| "DELETE".to_owned()));
             change(args, &words, format!("space '{name}' ends"))
         }
@@ -71,29 +74,41 @@ fn promised(args: &SpaceArgs, spaces: &Value) -> &'static str {
 }
 
 /// What to know of a space that is to have more copies than there are nodes.
-fn missing_nodes(args: &SpaceArgs, options: &SpaceOptions) -> String {
+fn missing_nodes(args: &SpaceArgs, name: &str, options: &SpaceOptions) -> String {
     let Some(wanted) = options.replicas else { return String::new() };
     let survey = Survey::take(&args.at);
     let nodes = survey.members().iter().filter(|member| !member.gateway).count();
     if nodes == 0 || usize::from(wanted) <= nodes {
         return String::new();
     }
+    let mut spaces = survey.answers().flat_map(|facts| &facts.spaces);
+    let is_eventual = spaces.any(|space| space.name == name && space.is_eventual());
+    let odd = if is_eventual { "" } else { ", an odd number," };
     format!(
-        "\n{wanted} copies take as many nodes: with {nodes} there are fewer, an odd number, until \
-         others join"
+        "\n{wanted} copies take as many nodes: with {nodes} there are fewer{odd} until others join"
     )
 }
 
 fn words_of(options: &SpaceOptions) -> Vec<String> {
-    let SpaceOptions { replicas, durability, max_size, eviction, consensus, regions } = options;
+    let SpaceOptions {
+        replicas,
+        durability,
+        max_size,
+        eviction,
+        consensus,
+        regions,
+        unsafe_commands,
+    } = options;
     let replicas = replicas.map(|n| ("REPLICAS", n.to_string()));
     let durability = durability.map(|d| ("DURABILITY", format!("{d:?}").to_lowercase()));
     let consensus = consensus.map(|c| ("CONSENSUS", name_of(c.rule()).to_owned()));
     let regions = regions.clone().map(|names| ("REGIONS", names));
     let size = max_size.map(|bytes| ("MAXSIZE", bytes.to_string()));
     let eviction = eviction.clone().map(|policy| ("EVICTION", policy));
-    let given = [replicas, durability, size, eviction, consensus, regions].into_iter().flatten();
-    given.flat_map(|(word, value)| [word.to_owned(), value]).collect()
+    let unsafe_commands =
+        unsafe_commands.map(|how| ("UNSAFE-COMMANDS", format!("{how:?}").to_lowercase()));
+    let given = [replicas, durability, size, eviction, consensus, regions, unsafe_commands];
+    given.into_iter().flatten().flat_map(|(word, value)| [word.to_owned(), value]).collect()
 }
 
 /// Asks the first of the nodes that answers.
@@ -116,21 +131,54 @@ fn change(args: &SpaceArgs, words: &[String], done: String) -> Result<String, St
                 }
                 sleep(SETTLING_PAUSE);
             }
+            Err(why) if is_too_old(&why, &words) => {
+                return Err(
+                    "that node runs a release without eventual spaces, where every space is strong; \
+                     upgrade all nodes first"
+                        .into(),
+                );
+            }
             answer => return answer.map(|_| done),
         }
     }
 }
 
+/// Whether a node has answered with its usage because it does not know the kinds of spaces.
+fn is_too_old(error: &str, words: &[&str]) -> bool {
+    let names_kind = matches!(words, ["DROP", _, "KEEP", _])
+        || words[2..]
+            .iter()
+            .step_by(2)
+            .any(|word| ["CONSISTENCY", "UNSAFE-COMMANDS"].contains(word));
+    names_kind && error.contains("QUORATE SPACE has LIST") && !error.contains("CONSISTENCY")
+}
+
 fn field(space: &Value, name: &str) -> String {
     match &space[name] {
+        // Older releases have no other kind, and do not name it.
+        Value::Null if name == "consistency" => "strong".into(),
+        _ if name == "consensus" && is_eventual(space) => "-".into(),
         Value::String(text) => text.clone(),
         Value::Null => String::new(),
         other => other.to_string(),
     }
 }
 
-const TITLES: [&str; 8] =
-    ["name", "prefix", "replicas", "durability", "consensus", "regions", "shards", "state"];
+fn is_eventual(space: &Value) -> bool {
+    space["consistency"] == "eventual"
+}
+
+const TITLES: [&str; 9] = [
+    "name",
+    "prefix",
+    "replicas",
+    "durability",
+    "consistency",
+    "consensus",
+    "regions",
+    "shards",
+    "state",
+];
 
 /// What most spaces do not have.
 const OF_CACHES: [&str; 2] = ["maxsize", "eviction"];
@@ -144,8 +192,10 @@ fn list(spaces: &Value) -> String {
 }
 
 fn show(space: &Value) -> String {
-    let titles = TITLES.iter().chain(&OF_CACHES);
-    let facts = titles.map(|title| format!("{title:<11} {}\n", field(space, title)));
+    let of_eventual = is_eventual(space).then_some("unsafe-commands");
+    let titles = TITLES.into_iter().chain(OF_CACHES).chain(of_eventual);
+    let width = titles.clone().map(str::len).max().unwrap_or(0);
+    let facts = titles.map(|title| format!("{title:<width$} {}\n", field(space, title)));
     let slots = space["slots"].as_array().into_iter().flatten().map(|range| {
         let shard = range[2].to_string();
         format!("  shard {shard:<6} slots {} to {}\n", range[0], range[1])
@@ -170,5 +220,24 @@ mod tests {
         let text = show(&space);
         assert!(text.contains("shard 8      slots 8192 to 16383"), "{text}");
         assert!(text.contains("eviction    allkeys-lru"), "{text}");
+        assert!(text.contains("consistency strong") && !text.contains("unsafe"), "{text}");
+    }
+
+    #[test]
+    fn an_eventual_space_has_no_consensus() {
+        let space = json!({
+            "name": "likes", "consistency": "eventual", "consensus": "raft", "unsafe-commands": "refuse",
+        });
+        let text = list(&json!([space])) + &show(&space);
+        assert!(text.contains("unsafe-commands refuse") && !text.contains("raft"), "{text}");
+    }
+
+    #[test]
+    fn a_release_without_kinds_is_told_from_other_errors() {
+        let older = "ERR QUORATE SPACE has LIST, SHOW name, CREATE name PREFIX prefix [REPLICAS n]";
+        let create = ["CREATE", "a", "PREFIX", "a:", "CONSISTENCY", "eventual"];
+        assert!(is_too_old(older, &create) && is_too_old(older, &["DROP", "a", "KEEP", "strong"]));
+        assert!(!is_too_old(older, &create[..4]));
+        assert!(!is_too_old("ERR space 'a' exists", &create));
     }
 }
