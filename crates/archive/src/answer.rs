@@ -50,6 +50,8 @@ pub struct SpaceAbout {
     pub first_shard: ShardId,
     /// How many it has.
     pub shards: u32,
+    /// It is an eventual space.
+    pub eventual: bool,
 }
 
 /// How a shard's log goes on.
@@ -124,6 +126,7 @@ impl About {
             put_bytes(&mut bytes, &space.prefix);
             put_varint(&mut bytes, u64::from(space.first_shard));
             put_varint(&mut bytes, u64::from(space.shards));
+            bytes.extend(space.eventual.then_some(1));
             put(8, &bytes);
         }
         let mut shards = Vec::new();
@@ -156,6 +159,7 @@ impl About {
                     prefix: inner.bytes()?.to_vec(),
                     first_shard: inner.varint()?.try_into().ok()?,
                     shards: inner.varint()?.try_into().ok()?,
+                    eventual: inner.u8() == Some(1),
                 }),
                 9 => {
                     while !inner.is_empty() {

@@ -192,6 +192,7 @@ mod tests {
             prefix: b"cart:".to_vec(),
             first_shard: 300,
             shards: 4,
+            eventual: true,
         };
         let about = About {
             cluster: 1 << 60,

@@ -8,7 +8,7 @@ mod memory;
 mod parse;
 mod redis_conf;
 
-use crate::cli::{Durability, LogFormat, Reads, ServeArgs};
+use crate::cli::{Consistency, Durability, LogFormat, Reads, ServeArgs, UnsafeCommands};
 use clap::ValueEnum;
 pub(crate) use client_tls::{ClientTls, TlsSettings};
 pub(crate) use cluster::Cluster;
@@ -18,8 +18,8 @@ pub(crate) use member::PEER_PORT_OFFSET;
 pub(crate) use memory::Memory;
 use quorate_base::Millis;
 use quorate_data::eviction::Eviction;
-use quorate_node::cluster::LEVEL;
-use quorate_node::config::{LOAD_WINDOW_MS, SizeLimit};
+use quorate_node::cluster::{EVENTUAL_LEVEL, LEVEL, SpaceKind};
+use quorate_node::config::{BACKLOG_BYTES, LOAD_WINDOW_MS, SizeLimit};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
@@ -38,6 +38,9 @@ const SHARDS_MAX_TOTAL: u64 = quorate_storage::journal::SHARDS_MAX as u64;
 
 /// The least of the journal that writes must not wait for.
 const JOURNAL_BYTES_MIN: u64 = 64 << 20;
+
+/// The least that a copy of an eventual shard keeps for others.
+const BACKLOG_BYTES_MIN: u64 = 1 << 20;
 
 /// The most workers; each has a thread and an event loop.
 const WORKERS_MAX: u16 = 1_024;
@@ -61,6 +64,8 @@ pub(crate) struct Config {
     pub(crate) memory: Option<u64>,
     /// Bytes that the tables may lack before writes wait for them.
     pub(crate) journal: u64,
+    /// Bytes that each copy of an eventual shard keeps for others before these are retired.
+    pub(crate) backlog: u64,
     pub(crate) log_format: LogFormat,
     pub(crate) log: String,
     pub(crate) spaces: Vec<Space>,
@@ -102,6 +107,9 @@ pub(crate) struct Space {
     pub(crate) shards: u32,
     /// How big it may become.
     pub(crate) size: SizeLimit,
+    pub(crate) kind: SpaceKind,
+    /// It is eventual, and executes commands all the same that need agreement.
+    pub(crate) allows_unsafe: bool,
 }
 
 impl Space {
@@ -118,8 +126,18 @@ impl Space {
         let shards = values.get("shards", &expected, |text| {
             text.parse().ok().filter(|shards| (1..=SHARDS_MAX).contains(shards))
         })?;
+        let kind = word(values, "consistency")?.map_or(SpaceKind::Strong, Consistency::kind);
+        let unsafe_commands = word::<UnsafeCommands>(values, "unsafe_commands")?;
+        if unsafe_commands.is_some() && kind == SpaceKind::Strong {
+            return Err(format!(
+                "{place}: space '{name}' is strong, where all commands are safe: unsafe_commands is for \
+                 a space with consistency = \"eventual\""
+            ));
+        }
         Ok(Self {
             prefix,
+            kind,
+            allows_unsafe: unsafe_commands == Some(UnsafeCommands::Allow),
             durability: word(values, "durability")?.unwrap_or(Durability::Sync),
             shards: shards.unwrap_or(SPACE_SHARDS),
             size: size_limit(values).map_err(|why| format!("{why} (space '{name}')"))?,
@@ -203,6 +221,7 @@ impl Default for Config {
             workers: 0,
             memory: None,
             journal: 1 << 30,
+            backlog: BACKLOG_BYTES,
             log_format: LogFormat::Human,
             log: "info".into(),
             spaces: Vec::new(),
@@ -317,6 +336,12 @@ impl Config {
                 "a size of at least 64 MiB, such as \"512 MiB\" or \"4 GiB\"",
             )?
             .unwrap_or(default.journal),
+            backlog: size(
+                "backlog",
+                BACKLOG_BYTES_MIN,
+                "a size of at least 1 MiB, such as \"1 GiB\"",
+            )?
+            .unwrap_or(default.backlog),
             log_format: word(&values, "log_format")?.unwrap_or(default.log_format),
             log: values.text("log").unwrap_or(default.log),
             spaces: spaces.iter().map(Space::read).collect::<Result<_, _>>()?,
@@ -402,8 +427,27 @@ impl Config {
                         nodes are fixed; give one of them"
                 .into());
         }
+        self.check_eventual(is_fixed)?;
         self.certificates()?;
         self.client_tls().map(|_| ())
+    }
+
+    /// Refuses an eventual space where no cluster map could ever list its copies.
+    fn check_eventual(&self, is_fixed: bool) -> Result<(), String> {
+        let mut eventual = self.spaces.iter().filter(|space| space.kind == SpaceKind::Eventual);
+        match eventual.next().map(|space| &space.name) {
+            Some(name) if is_fixed => Err(format!(
+                "space '{name}' is eventual, and a cluster of fixed nodes (--peers) has only strong \
+                 spaces. Use a cluster that nodes join: start one node without --node and --peers, and \
+                 run `quorate cluster token`"
+            )),
+            Some(name) if self.level < EVENTUAL_LEVEL => Err(format!(
+                "space '{name}' is eventual, which needs level {EVENTUAL_LEVEL}, and the setting `level` \
+                 is {}. Leave it out, or raise it",
+                self.level
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// The cluster this node is part of, if any.
@@ -461,6 +505,7 @@ mod tests {
             ("QUORATE_WORKERS", "3"),
             ("QUORATE_MEMORY", "2147483648"),
             ("QUORATE_JOURNAL", "1.5gb"),
+            ("QUORATE_BACKLOG", "1gb"),
             ("QUORATE_LOG", "warn"),
             ("QUORATE_LOG_FORMAT", "json"),
             ("QUORATE_NAME", "a"),
@@ -480,6 +525,32 @@ mod tests {
         assert_eq!(cluster("QUORATE_CLUSTER", "mine").name, "mine");
         assert_eq!(cluster("QUORATE_NODE", "2").node, 2);
         assert_eq!(cluster("QUORATE_PEERS", "1=a:1,3=b:1").nodes(), [1, 3]);
+    }
+
+    #[test]
+    fn a_space_is_eventual_only_where_it_can_be() {
+        let strong = "[[space]]\nname = \"a\"\nprefix = \"a:\"\n";
+        let eventual = format!("{strong}consistency = \"eventual\"\n");
+        let allow = "unsafe_commands = \"allow\"\n";
+        let read = |file: &str| {
+            let space = load(file, "PATH", "").unwrap().spaces.remove(0);
+            (space.kind, space.allows_unsafe)
+        };
+        assert_eq!(read(strong), (SpaceKind::Strong, false));
+        assert_eq!(read(&eventual), (SpaceKind::Eventual, false));
+        assert_eq!(read(&format!("{eventual}{allow}")), (SpaceKind::Eventual, true));
+        let fixed = "[cluster]\npeers = [\"1=a:1\", \"2=b:1\"]\nnode = 1\n";
+        for (file, expected) in [
+            (format!("{strong}consistency = \"weak\""), "expected strong or eventual"),
+            (format!("{strong}{allow}"), "line 1: space 'a' is strong"),
+            ("consistency = \"eventual\"".into(), "the default space is always strong"),
+            (format!("{fixed}{eventual}"), "a cluster of fixed nodes"),
+            (format!("level = 11\n{eventual}"), "needs level 12"),
+            ("backlog = \"1 KiB\"".into(), "at least 1 MiB"),
+        ] {
+            let error = load(&file, "PATH", "").unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
     }
 
     #[test]

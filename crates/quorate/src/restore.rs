@@ -165,6 +165,9 @@ fn spaces_file(about: &About) -> String {
         let (name, prefix) = (quoted(&space.name), quoted(&prefix));
         let shards = space.shards;
         let _ = writeln!(text, "[[space]]\nname = {name}\nprefix = {prefix}\nshards = {shards}");
+        if space.eventual {
+            text += "consistency = \"eventual\"\n";
+        }
     }
     text
 }

@@ -163,6 +163,12 @@ pub(crate) enum ServeError {
              another directory", if *stored { "in" } else { "not in" }, path.display(),
             if *stored { "not in" } else { "in" })]
     Spaces { path: PathBuf, space: String, stored: bool },
+    #[error("the space '{space}' is {stored} in the data directory ({}), and {wanted} in the \
+             configuration; a space keeps its consistency, because its clients count on it. Set \
+             consistency = \"{stored}\" for it. To change it, start another directory with the new \
+             setting, and copy the keys there with `quorate backup` and `quorate restore --into`",
+            path.display())]
+    Consistency { path: PathBuf, space: String, stored: &'static str, wanted: &'static str },
     #[error("{0}")]
     Store(#[from] StoreError),
     #[error("{0}")]
@@ -654,6 +660,8 @@ fn node_config(
             name: stored.name.clone(),
             durability: durability(own.map_or(config.durability, |s| s.durability)),
             size: own.map_or(config.size, |s| s.size),
+            kind: stored.kind(),
+            allows_unsafe: own.is_some_and(|s| s.allows_unsafe),
             ..Space::default()
         }
     });
@@ -704,7 +712,7 @@ fn node_config(
         long_bytes: LONG_BYTES,
         retained_bytes: RETAINED_BYTES_MAX,
         load_pairs: LOAD_PAIRS,
-        backlog_bytes: quorate_node::config::BACKLOG_BYTES,
+        backlog_bytes: config.backlog,
         about: About {
             version: env!("CARGO_PKG_VERSION").into(),
             pid: std::process::id(),

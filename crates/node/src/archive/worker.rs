@@ -3,6 +3,7 @@
 use super::{ARCHIVE, LOG_BYTES_MAX, TABLE_BYTES_MAX, number};
 use crate::clients::conn::Conn;
 use crate::clients::job::Work;
+use crate::cluster::SpaceKind;
 use crate::executor::Done;
 use crate::protocol::ids::{WorkerId, home};
 use crate::protocol::message::{Forwarded, Message};
@@ -250,6 +251,7 @@ impl Worker {
             prefix: space.prefix.to_vec(),
             first_shard: space.shards().min().unwrap_or(0),
             shards: space.shards().count() as u32,
+            eventual: self.config.spaces[usize::from(space.id)].kind == SpaceKind::Eventual,
         });
         About {
             cluster: self.config.about.origin,

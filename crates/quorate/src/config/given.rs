@@ -11,7 +11,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 /// Each setting: its name in the file with its table, its flag if it has one, and its variable.
-const SETTINGS: [(&str, &str, &str); 28] = [
+const SETTINGS: [(&str, &str, &str); 29] = [
     ("listen", "--listen", "QUORATE_LISTEN"),
     ("http", "--http", "QUORATE_HTTP"),
     ("data", "--data", "QUORATE_DATA"),
@@ -22,6 +22,7 @@ const SETTINGS: [(&str, &str, &str); 28] = [
     ("workers", "--workers", "QUORATE_WORKERS"),
     ("memory", "--memory", "QUORATE_MEMORY"),
     ("journal", "", "QUORATE_JOURNAL"),
+    ("backlog", "", "QUORATE_BACKLOG"),
     ("log_format", "--log-format", "QUORATE_LOG_FORMAT"),
     ("log", "--log", "QUORATE_LOG"),
     ("name", "--name", "QUORATE_NAME"),
@@ -62,7 +63,16 @@ const OTHER_VARIABLES: [&str; 12] = [
 ];
 
 /// What a `[[space]]` has.
-const OF_SPACE: [&str; 6] = ["name", "prefix", "durability", "shards", "max_size", "eviction"];
+const OF_SPACE: [&str; 8] = [
+    "name",
+    "prefix",
+    "durability",
+    "shards",
+    "max_size",
+    "eviction",
+    "consistency",
+    "unsafe_commands",
+];
 
 /// From here on two names are taken for one that was misspelt (Jaro and Winkler's measure).
 const ALIKE: f64 = 0.88;
@@ -221,6 +231,12 @@ impl Settings {
                             value,
                         )?;
                     }
+                }
+                _ if name == "consistency" || name == "unsafe_commands" => {
+                    return Err(format!(
+                        "{at}: '{name}' is a setting of a [[space]]: the default space is always strong. \
+                         Give the keys that are to be eventual a prefix, and that a [[space]]"
+                    ));
                 }
                 _ => self.read_key(name, at, value)?,
             }

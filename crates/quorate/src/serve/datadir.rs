@@ -19,6 +19,7 @@ use quorate_base::codec::{put_bytes, put_varint};
 use quorate_base::hash::hash64;
 use quorate_base::ids::NodeId;
 use quorate_data::place::{SpaceMap, SpaceShards};
+use quorate_node::cluster::SpaceKind;
 use quorate_node::link::Incarnation;
 use quorate_storage::durable;
 use serde::{Deserialize, Serialize};
@@ -106,6 +107,15 @@ pub(crate) struct SpaceIdentity {
     pub(crate) prefix: String,
     pub(crate) first_shard: u32,
     pub(crate) shards: u32,
+    /// Releases that do not know it refuse the directory: they could not read the logs of such shards.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub(crate) eventual: bool,
+}
+
+impl SpaceIdentity {
+    pub(crate) fn kind(&self) -> SpaceKind {
+        if self.eventual { SpaceKind::Eventual } else { SpaceKind::Strong }
+    }
 }
 
 impl DataDir {
@@ -207,7 +217,7 @@ impl Identity {
         if config.replace && identity.replaced_at == 0 {
             return Err(ServeError::NotLost(dir.to_owned()));
         }
-        identity.with_spaces_of(config, &path)
+        identity.with_spaces_of(config, &path)?.with_kinds_of(config, &path)
     }
 
     fn new(config: &Config, cluster: Option<ClusterIdentity>) -> std::io::Result<Self> {
@@ -227,9 +237,9 @@ impl Identity {
             drill: None,
             cluster,
         };
-        identity.push("default", "", DEFAULT_SPACE_SHARDS);
+        identity.push("default", "", DEFAULT_SPACE_SHARDS, SpaceKind::Strong);
         for space in &config.spaces {
-            identity.push(&space.name, &space.prefix, space.shards);
+            identity.push(&space.name, &space.prefix, space.shards, space.kind);
         }
         Ok(identity)
     }
@@ -248,11 +258,12 @@ impl Identity {
         Ok(identity)
     }
 
-    fn push(&mut self, name: &str, prefix: &str, shards: u32) {
+    fn push(&mut self, name: &str, prefix: &str, shards: u32, kind: SpaceKind) {
         let first_shard = self.spaces.iter().map(|s| s.first_shard + s.shards).max().unwrap_or(0);
         let id = self.spaces.iter().map(|s| s.id + 1).max().unwrap_or(0);
         let (name, prefix) = (name.to_owned(), prefix.to_owned());
-        self.spaces.push(SpaceIdentity { id, name, prefix, first_shard, shards });
+        let eventual = kind == SpaceKind::Eventual;
+        self.spaces.push(SpaceIdentity { id, name, prefix, first_shard, shards, eventual });
     }
 
     /// Refuses to serve as a node of fixed ones, or as one that was removed.
@@ -332,6 +343,22 @@ impl Identity {
             space: format!("'{name}' (prefix '{prefix}', {shards} shards)"),
             stored: missing.is_some(),
         })
+    }
+
+    /// Refuses a configuration that would have existing keys promise something else.
+    fn with_kinds_of(self, config: &Config, path: &Path) -> Result<Self, ServeError> {
+        for wanted in &config.spaces {
+            let stored = self.spaces.iter().find(|stored| stored.name == wanted.name);
+            if let Some(stored) = stored.filter(|stored| stored.kind() != wanted.kind) {
+                return Err(ServeError::Consistency {
+                    path: path.to_owned(),
+                    space: wanted.name.clone(),
+                    stored: stored.kind().name(),
+                    wanted: wanted.kind.name(),
+                });
+            }
+        }
+        Ok(self)
     }
 
     pub(super) fn save(&self, path: &Path) -> std::io::Result<()> {

@@ -98,6 +98,7 @@ impl Restoring {
             prefix: String::from_utf8_lossy(&space.prefix).into_owned(),
             first_shard: space.first_shard,
             shards: space.shards,
+            eventual: space.eventual,
         });
         let identity =
             Identity::restored(about.seed, spaces.collect(), about.databases).map_err(failed)?;

@@ -22,14 +22,16 @@ pub(super) fn settings(config: &Config, map: Option<&ClusterMap>) -> Vec<String>
     for space in &config.spaces {
         let name = &space.name;
         let known = map.spaces.iter().find(|known| known.name == *name);
-        if known.is_none_or(|known| known.prefix != space.prefix.as_bytes()) {
-            let what =
-                if known.is_none() { "has no such space" } else { "gives it another prefix" };
-            told.push(format!(
-                "[[space]] '{name}' of the configuration is ignored: the cluster {what}; `quorate space` \
-                 shows and changes its spaces"
-            ));
-        }
+        let what = match known {
+            None => "has no such space",
+            Some(known) if known.prefix != space.prefix.as_bytes() => "gives it another prefix",
+            Some(known) if known.kind != space.kind => "gives it another consistency",
+            Some(_) => continue,
+        };
+        told.push(format!(
+            "[[space]] '{name}' of the configuration is ignored: the cluster {what}; `quorate space` \
+             shows and changes its spaces"
+        ));
     }
     told
 }
@@ -38,7 +40,7 @@ pub(super) fn settings(config: &Config, map: Option<&ClusterMap>) -> Vec<String>
 mod tests {
     use super::*;
     use crate::config::Space;
-    use quorate_node::cluster::Space as Known;
+    use quorate_node::cluster::{Space as Known, SpaceKind};
     use quorate_node::config::SizeLimit;
 
     #[test]
@@ -49,6 +51,8 @@ mod tests {
             durability: Durability::Relaxed,
             shards: 4,
             size: SizeLimit::default(),
+            kind: SpaceKind::Strong,
+            allows_unsafe: false,
         };
         let mut config = Config::default();
         config.spaces.extend([space("a", "a:"), space("b", "b:"), space("c", "c:")]);
@@ -63,6 +67,8 @@ mod tests {
         let told = settings(&config, Some(&map));
         assert!(told[0].contains("'b'") && told[0].contains("another prefix"), "{told:?}");
         assert!(told[1].contains("'c'") && told[1].contains("no such space"), "{told:?}");
+        config.spaces[0].kind = SpaceKind::Eventual;
+        assert!(settings(&config, Some(&map))[0].contains("another consistency"));
         config.spaces.clear();
         assert!(settings(&config, Some(&map)).is_empty());
     }

@@ -128,6 +128,7 @@ fn read_node(data: &Path) -> (About, BTreeMap<ShardId, Shard>) {
         prefix: text(&space["prefix"]).into_bytes(),
         first_shard: number(&space["first_shard"]) as u32,
         shards: number(&space["shards"]) as u32,
+        eventual: space["eventual"] == true,
     };
     let about = match std::fs::read(data.join("cluster.map")) {
         Ok(bytes) => {
