@@ -324,7 +324,8 @@ To replace a machine:
   quorate node drain OLD --wait      moves what the old one holds to the others
   quorate node remove OLD            ends its process; then delete its data directory
 
-If it is dead, leave out --wait, and repeat the last command until it succeeds.";
+If it is dead, leave out --wait, and repeat the last command until it succeeds. A dead node with copies
+of eventual spaces cannot be emptied: `quorate recover` forgets it.";
 
 /// What `quorate node` takes.
 #[derive(Debug, Args)]
@@ -372,6 +373,7 @@ const RECOVER_HELP: &str = "\
 What it does:
   each shard without a majority goes on with the newest copy that is left;
   the nodes that do not answer are forgotten, and can never return with what they had;
+  an eventual shard goes on with its other copies, without what only those nodes had;
   a shard without any copy begins anew, empty.
 Then copies are made again on the nodes that are there. docs/recovery.md says what is lost and why.
 

@@ -7,6 +7,7 @@
 //! ```text
 //! client.rs    one question to one node, in RESP
 //! survey.rs    all nodes asked, and what they say together
+//! eventual.rs  what they say of eventual shards
 //! verdict.rs   whether that is healthy, and what to do if not
 //! drain.rs     `quorate node drain --wait`
 //! text.rs      tables, colours, numbers for people
@@ -18,6 +19,7 @@
 
 mod client;
 mod drain;
+mod eventual;
 mod recover;
 mod spaces;
 mod status;

@@ -6,6 +6,7 @@
 //! default for what an older node leaves out.
 
 use crate::cluster::SpaceKind;
+use crate::cluster::copies::CopyState;
 use crate::histogram::Histogram;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId, SpaceId, Term};
@@ -138,6 +139,8 @@ pub struct ClusterStatus {
     pub nodes: Vec<MemberStatus>,
     /// Slots on their way from one shard to another.
     pub moves: Vec<MoveStatus>,
+    /// Those of the shards that are eventual, ascending.
+    pub eventual: Vec<EventualShardStatus>,
     /// When shards are split, and replicas replaced.
     pub limits: LimitsStatus,
     /// Where replicas are, at the node that leads the meta group, once it knows.
@@ -240,6 +243,28 @@ pub struct MoveStatus {
     pub last_slot: u16,
     /// The new shard serves them; the old one still tidies up.
     pub done: bool,
+}
+
+/// An eventual shard in the cluster map.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EventualShardStatus {
+    /// Which one.
+    pub shard: ShardId,
+    /// Its space.
+    pub space: SpaceId,
+    /// Its copies, the oldest first.
+    pub copies: Vec<ListedCopyStatus>,
+}
+
+/// A copy in the cluster map.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ListedCopyStatus {
+    /// Its node.
+    pub node: NodeId,
+    /// `joining`, `serving`, `leaving` or `retired`.
+    pub state: String,
 }
 
 /// Bounds of a cluster.
@@ -575,6 +600,28 @@ impl NodeStatus {
         self.shards.iter().filter(is_leaderless).count()
     }
 
+    /// The eventual shards of the cluster.
+    pub fn eventual_shards(&self) -> &[EventualShardStatus] {
+        self.cluster.as_ref().map_or(&[], |cluster| &cluster.eventual)
+    }
+
+    /// How many of them have no copy that serves here, or at a node that this one has a link with.
+    pub fn without_copy(&self) -> usize {
+        let is_in_reach = |shard: ShardId, node: NodeId| {
+            node == self.node && self.has_whole(shard)
+                || self.peers.iter().any(|peer| peer.node == node && peer.up)
+        };
+        let is_served =
+            |it: &&EventualShardStatus| it.servers().any(|node| is_in_reach(it.shard, node));
+        self.eventual_shards().iter().filter(|shard| !is_served(shard)).count()
+    }
+
+    /// Whether it has a replica of this shard that can serve.
+    pub fn has_whole(&self, shard: ShardId) -> bool {
+        let at = self.shards.binary_search_by_key(&shard, |own| own.shard);
+        at.is_ok_and(|at| self.shards[at].state == ReplicaState::Serving)
+    }
+
     /// The space that has this id.
     pub fn space(&self, id: SpaceId) -> Option<&SpaceStatus> {
         let id_at = |at: usize, space: &SpaceStatus| space.id.map_or(at, usize::from);
@@ -587,6 +634,37 @@ impl SpaceStatus {
     /// Whether its shards have copies that serve by themselves, and no leaders.
     pub fn is_eventual(&self) -> bool {
         self.consistency == SpaceKind::Eventual.name()
+    }
+}
+
+impl EventualShardStatus {
+    /// The nodes whose copies take requests.
+    pub fn servers(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes(CopyState::Serving).chain(self.nodes(CopyState::Leaving))
+    }
+
+    /// The nodes whose copies are in this state.
+    pub fn nodes(&self, state: CopyState) -> impl Iterator<Item = NodeId> {
+        self.copies.iter().filter(move |copy| copy.state == state.name()).map(|copy| copy.node)
+    }
+
+    /// Whether a node has a copy, in whatever state.
+    pub fn is_on(&self, node: NodeId) -> bool {
+        self.copies.iter().any(|copy| copy.node == node)
+    }
+}
+
+impl CopyStatus {
+    /// Whether it keeps so much for others that it takes no more.
+    pub fn refuses_writes(&self) -> bool {
+        self.backlog_bytes > self.backlog_bytes_max.saturating_mul(2)
+    }
+}
+
+impl OtherCopyStatus {
+    /// Whether it has its data and is waited for: only then does its lag mean something.
+    pub fn serves(&self) -> bool {
+        [CopyState::Serving, CopyState::Leaving].iter().any(|state| self.state == state.name())
     }
 }
 

@@ -1,7 +1,7 @@
 //! `quorate node drain --wait`: how much a node still holds, until that is nothing.
 
 use super::client::ask_any;
-use super::survey::Survey;
+use super::survey::{Survey, numbers};
 use super::text::count;
 use super::verdict::kept_from_leaving;
 use crate::cli::At;
@@ -37,7 +37,19 @@ pub(crate) fn wait_until_empty(at: &At, node: &str) -> Result<String, String> {
         let left = survey.copies_on(id);
         let left =
             if in_vain < LOOKS_IN_VAIN { left } else { left.or_else(|| seen_on(&survey, id)) };
+        let eventual = survey.eventual_copies_on(id);
+        let left = left.map(|left| left.max(eventual));
+        let is_away = !numbers(&survey).contains(&id) && !survey.is_linked(id);
         match left {
+            Some(left @ 1..) if left == eventual && is_away => {
+                return Err(format!(
+                    "node '{node}' does not answer, and has {} of eventual shards left, which may have \
+                     writes that no other node has; start it again, or give these writes up and forget \
+                     it:\n  quorate recover{}",
+                    count(left, "copy"),
+                    at.flags()
+                ));
+            }
             Some(0) => {
                 return Ok(format!(
                     "node '{node}' holds nothing any more; to forget it: quorate node remove {node}{}",
@@ -60,11 +72,14 @@ pub(crate) fn wait_until_empty(at: &At, node: &str) -> Result<String, String> {
     }
 }
 
-/// The shards of which a node has a copy, as their leaders say.
+/// The shards of which a node has a copy, as their leaders or the cluster map say.
 fn on<'a>(survey: &'a Survey, node: u64) -> impl Iterator<Item = u32> + 'a {
     let shards = survey.shards().into_iter();
     let has_copy = move |led: &super::survey::Led<'_>| {
-        led.leader == Some(node) || led.shard.lag.iter().any(|lag| lag.node == node)
+        let listed = survey.eventual_shard(led.shard.shard);
+        listed.is_some_and(|listed| listed.is_on(node))
+            || led.leader == Some(node)
+            || led.shard.lag.iter().any(|lag| lag.node == node)
     };
     shards.filter(has_copy).map(|led| led.shard.shard)
 }
@@ -72,7 +87,7 @@ fn on<'a>(survey: &'a Survey, node: u64) -> impl Iterator<Item = u32> + 'a {
 /// How many these are, if all leaders are known.
 fn seen_on(survey: &Survey, node: u64) -> Option<usize> {
     let all = survey.map()?.shards;
-    let led = survey.shards().iter().filter(|led| led.leader.is_some()).count();
+    let led = survey.shards().iter().filter(|led| led.is_served(survey)).count();
     (led >= all).then(|| on(survey, node).count())
 }
 

@@ -6,9 +6,10 @@
 
 use super::client::command;
 use super::end;
-use super::survey::Survey;
+use super::survey::{Survey, numbers};
 use super::text::count;
 use crate::cli::{At, RecoverArgs};
+use quorate_node::cluster::copies::CopyState;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write as _};
@@ -45,6 +46,15 @@ struct Stuck {
     meta: bool,
     /// The place in the list of nodes; `None` if no copy is left.
     from: Option<usize>,
+}
+
+/// The eventual shards with copies on nodes that are gone. They need no recovery, but may lose writes.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Bereft {
+    /// How many go on with other copies.
+    go_on: usize,
+    /// Those that have no other copy with data.
+    empty: Vec<u64>,
 }
 
 /// What a node says of a shard.
@@ -107,15 +117,17 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
         copies.push(read_copies(&lines)?);
     }
     let stuck = find_stuck(&copies);
-    print!("{}", forecast(&left, &gone, &stuck));
+    print!("{}", forecast(&left, &gone, &stuck, &find_bereft(&survey)));
     if !args.yes && !consents() {
         return Err("nothing was changed".into());
     }
     carry_out(at, &left, &gone, &stuck)?;
+    let done = match stuck.len() {
+        0 => format!("{} forgotten", count(gone.len(), "node")),
+        shards => format!("{} without a majority, and now served again", count(shards, "shard")),
+    };
     Ok(format!(
-        "{} without a majority, and now served again. Further copies are made by themselves, if \
-         there are nodes for them: quorate status",
-        count(stuck.len(), "shard")
+        "{done}. Further copies are made by themselves, if there are nodes for them: quorate status"
     ))
 }
 
@@ -164,18 +176,36 @@ fn find_stuck(copies: &[BTreeMap<u64, Copy>]) -> Vec<Stuck> {
     stuck
 }
 
+fn find_bereft(survey: &Survey) -> Bereft {
+    let (left, mut bereft) = (numbers(survey), Bereft::default());
+    for listed in survey.eventual_shards() {
+        // A retired copy serves again if it is the last one.
+        let with_data = listed.servers().chain(listed.nodes(CopyState::Retired));
+        let (stay, go): (Vec<_>, Vec<_>) = with_data.partition(|node| left.contains(node));
+        if stay.is_empty() {
+            bereft.empty.push(listed.shard.into());
+        } else if !go.is_empty() {
+            bereft.go_on += 1;
+        }
+    }
+    bereft
+}
+
 /// What will happen, and what it costs.
-fn forecast(left: &[Left], gone: &[(String, String)], stuck: &[Stuck]) -> String {
+fn forecast(left: &[Left], gone: &[(String, String)], stuck: &[Stuck], bereft: &Bereft) -> String {
     let mut text = String::from("These nodes do not answer, and will be forgotten for ever:\n");
     for (name, why) in gone {
         text += &format!("  {name}: {why}\n");
     }
     text +=
         "If one of them, or its disk, can be brought back, do that instead: it costs nothing.\n\n";
-    if stuck.is_empty() {
+    if !stuck.is_empty() {
+        text += &format!("{} without a majority of their copies:\n", count(stuck.len(), "shard"));
+    } else if *bereft == Bereft::default() {
         return text + "All shards have a majority of their copies: no data will be lost.\n";
+    } else {
+        text += "All strong shards have a majority of their copies, and lose nothing.\n";
     }
-    text += &format!("{} without a majority of their copies:\n", count(stuck.len(), "shard"));
     for (at, node) in left.iter().enumerate() {
         let own: Vec<&Stuck> = stuck.iter().filter(|stuck| stuck.from == Some(at)).collect();
         if !own.is_empty() {
@@ -189,8 +219,18 @@ fn forecast(left: &[Left], gone: &[(String, String)], stuck: &[Stuck]) -> String
     if !maps.is_empty() {
         text += "  the cluster map's begins anew, with the map that these nodes know\n";
     }
-    let empty: Vec<String> = empty.into_iter().map(|stuck| stuck.shard.to_string()).collect();
-    text += "\nWhat will be lost:\n  acknowledged writes of the last moments that only nodes which are gone had\n";
+    let empty = empty.into_iter().map(|stuck| &stuck.shard).chain(&bereft.empty);
+    let empty: Vec<String> = empty.map(u64::to_string).collect();
+    text += "\nWhat will be lost:\n";
+    if !stuck.is_empty() {
+        text += "  acknowledged writes of the last moments that only nodes which are gone had\n";
+    }
+    if bereft.go_on > 0 {
+        text += &format!(
+            "  in {}, the writes that these nodes had not passed on: all that they took while cut off\n",
+            count(bereft.go_on, "eventual shard")
+        );
+    }
     if !empty.is_empty() {
         text += &format!(
             "  EVERYTHING in {} of which no copy is left: {}\n",
@@ -273,6 +313,7 @@ fn carry_out(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::look::survey::testing::{survey, with_eventual};
     use serde_json::json;
 
     fn copies(lines: &[&str]) -> BTreeMap<u64, Copy> {
@@ -303,9 +344,28 @@ mod tests {
             gateway: false,
             map: 1,
         });
-        let text = forecast(&left, &[("c".into(), "nothing listens there".into())], &stuck);
+        let text = forecast(
+            &left,
+            &[("c".into(), "nothing listens there".into())],
+            &stuck,
+            &Bereft::default(),
+        );
         assert!(text.contains("EVERYTHING in 1 shard of which no copy is left: 2"), "{text}");
         assert!(text.contains("1 go on with what b has, the cluster map's too"), "{text}");
         assert!(read_copies(&json!(["shard=1"])).is_err());
+    }
+
+    #[test]
+    fn what_eventual_shards_lose_is_said_though_they_need_no_majority() {
+        let mut nodes = with_eventual();
+        let copies = json!([{"node": 3, "state": "serving"}, {"node": 1, "state": "joining"}]);
+        let all = nodes[1]["cluster"]["eventual"].as_array_mut().unwrap();
+        all.push(json!({"shard": 5, "copies": copies}));
+        nodes[2] = json!("nothing listens there");
+        let bereft = find_bereft(&survey(&nodes));
+        assert_eq!(bereft, Bereft { go_on: 1, empty: vec![5] });
+        let text = forecast(&[], &[], &[], &bereft);
+        assert!(text.contains("in 1 eventual shard, the writes that these nodes"), "{text}");
+        assert!(text.contains("EVERYTHING in 1 shard") && !text.contains("no data"), "{text}");
     }
 }

@@ -1,5 +1,7 @@
 //! `quorate status`: how the nodes are, once.
 
+mod eventual;
+
 use super::survey::{Asked, Led, Survey};
 use super::text::{Cell, Line, Style, age, bytes, cell, count, duration, short, table};
 use super::verdict::{Health, Problem, health, may_pass, problems};
@@ -94,6 +96,12 @@ fn page(survey: &Survey, problems: &[Problem], all_shards: bool) -> Vec<Line> {
         section("Links, round trip", links(survey));
     }
     section("Spaces", spaces(survey));
+    if !survey.eventual_shards().is_empty() {
+        section("Eventual spaces", eventual::spaces(survey));
+        if let Some(lines) = eventual::lag(survey) {
+            section("Eventual copies, changes on their way and the age of the oldest", lines);
+        }
+    }
     if let Some(line) = backup(survey) {
         section("Backup", vec![line]);
     }
@@ -262,16 +270,17 @@ fn spaces(survey: &Survey) -> Vec<Line> {
     let row = |space: &SpaceStatus| -> Vec<Cell> {
         let is_own = |led: &&Led<'_>| facts.space(led.shard.space) == Some(space);
         let own: Vec<&Led<'_>> = shards.iter().filter(is_own).collect();
-        let led = own.iter().filter(|led| led.leader.is_some()).count();
-        let style = if led == own.len() { Style::Good } else { Style::Bad };
-        let lag = own.iter().map(|led| led.lag()).max().unwrap_or(0);
+        let served = own.iter().filter(|led| led.is_served(survey)).count();
+        let style = if served == own.len() { Style::Good } else { Style::Bad };
+        let lag = own.iter().map(|led| led.lag(survey)).max().unwrap_or(0);
         vec![
             cell(&space.name),
             cell(if space.prefix.is_empty() { "(all others)" } else { &space.prefix }),
             cell(&space.durability),
-            cell(&space.consensus),
+            cell(if space.is_eventual() { "eventual" } else { "strong" }),
+            cell(if space.is_eventual() { "-" } else { &space.consensus }),
             cell(own.len()),
-            (style, led.to_string()),
+            (style, served.to_string()),
             cell(lag),
             cell(short(own.iter().map(|led| led.shard.keys).sum::<u64>() as f64)),
             cell(bytes(own.iter().map(|led| led.shard.memory_bytes).sum())),
@@ -281,6 +290,7 @@ fn spaces(survey: &Survey) -> Vec<Line> {
         "SPACE",
         "PREFIX",
         "DURABILITY",
+        "CONSISTENCY",
         "CONSENSUS",
         ">SHARDS",
         ">SERVED",
@@ -308,22 +318,33 @@ fn backup(survey: &Survey) -> Option<Line> {
     Some(Line::new(style, format!("everything up to {} ago; {verified}", age(old))))
 }
 
+/// Who serves a shard.
+pub(super) fn leader(led: &Led<'_>, survey: &Survey) -> Cell {
+    match led.leader {
+        Some(node) => cell(number(node)),
+        None if led.is_served(survey) => cell("any"),
+        None => (Style::Bad, "none".into()),
+    }
+}
+
 fn shards(survey: &Survey) -> Vec<Line> {
+    let lacks = survey.lack_by_copy();
     let row = |led: &Led<'_>| -> Vec<Cell> {
         let shard = led.shard;
-        let leader = match led.leader {
-            Some(node) => cell(number(node)),
-            None => (Style::Bad, "none".into()),
-        };
+        // Each copy of an eventual shard has a log of its own.
+        let of_log = |number: u64| if led.is_eventual() { cell("-") } else { cell(number) };
         vec![
             cell(shard.shard),
             cell(survey.space_name(shard.space)),
             cell(format!("{}-{}", shard.first_slot, shard.last_slot)),
-            leader,
-            cell(shard.term),
-            cell(shard.committed),
-            cell(shard.applied),
-            lag(led, survey),
+            leader(led, survey),
+            of_log(shard.term),
+            of_log(shard.committed),
+            of_log(shard.applied),
+            match survey.eventual_shard(shard.shard) {
+                Some(listed) => eventual::copies(listed, &lacks),
+                None => lag(led, survey),
+            },
             cell(short(shard.keys as f64)),
             cell(bytes(shard.memory_bytes)),
             cell(short(shard.commands as f64)),

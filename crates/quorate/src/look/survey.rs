@@ -1,10 +1,13 @@
 //! All nodes asked, and what they say together.
 
 use super::client::{self, Silence};
+use super::eventual::Told;
 use crate::cli::At;
 use quorate_base::{ShardId, SpaceId};
+use quorate_node::cluster::copies::CopyState;
 use quorate_node::status::{
-    ClusterStatus, MemberStatus, NodeStatus, PeerStatus, PlacementStatus, Role, ShardStatus,
+    ClusterStatus, MemberStatus, NodeStatus, PeerStatus, PlacementStatus, ReplicaState, Role,
+    ShardStatus,
 };
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -138,15 +141,14 @@ impl Survey {
     }
 
     /// Every shard as who leads it tells it, ascending, or as somebody else does if nobody that
-    /// answered leads it.
+    /// answered leads it. An eventual one is told by a copy that serves, if there is one.
     pub(super) fn shards(&self) -> Vec<Led<'_>> {
         let mut shards: BTreeMap<ShardId, Led<'_>> = BTreeMap::new();
         for facts in self.answers() {
             for shard in &facts.shards {
                 let seen = Led { node: facts.node, shard, leader: None };
                 let best = shards.entry(shard.shard).or_insert(seen);
-                // A leader that was deposed may not know yet; the higher term does.
-                if (shard.term, is_led(shard)) > (best.shard.term, is_led(best.shard)) {
+                if authority(shard) > authority(best.shard) {
                     *best = seen;
                 }
             }
@@ -172,19 +174,46 @@ impl Survey {
 pub(super) struct Led<'a> {
     pub(super) node: u64,
     pub(super) shard: &'a ShardStatus,
-    /// Who serves it; 0 in a node that stands alone.
+    /// Who serves it; 0 in a node that stands alone. An eventual shard of a cluster has none.
     pub(super) leader: Option<u64>,
 }
 
 impl Led<'_> {
-    /// How many entries the copy that is farthest behind lacks.
-    pub(super) fn lag(&self) -> u64 {
-        self.shard.lag.iter().map(|lag| lag.entries).max().unwrap_or(0)
+    /// Whether its copies serve by themselves.
+    pub(super) fn is_eventual(&self) -> bool {
+        self.shard.role == Role::Copy
+    }
+
+    /// Whether it has a leader, or is eventual and has a copy that serves.
+    pub(super) fn is_served(&self, survey: &Survey) -> bool {
+        let listed = survey.eventual_shard(self.shard.shard);
+        self.leader.is_some() || listed.is_some_and(|listed| survey.has_serving_copy(listed))
+    }
+
+    /// How many entries the copy that is farthest behind lacks; in an eventual shard, how many changes.
+    pub(super) fn lag(&self, survey: &Survey) -> u64 {
+        if !self.is_eventual() {
+            return self.shard.lag.iter().map(|lag| lag.entries).max().unwrap_or(0);
+        }
+        let copies = survey.copies().filter(|told| told.shard.shard == self.shard.shard);
+        copies.flat_map(Told::others).map(|other| other.lag_changes).max().unwrap_or(0)
+    }
+}
+
+/// Of those who tell of a shard, the one with the greatest is believed.
+fn authority(shard: &ShardStatus) -> (u64, bool) {
+    match &shard.copy {
+        Some(copy) => (
+            u64::from(copy.state == CopyState::Serving.name()),
+            shard.state == ReplicaState::Serving,
+        ),
+        // A leader that was deposed may not know yet; the higher term does.
+        None => (shard.term, is_led(shard)),
     }
 }
 
 fn is_led(shard: &ShardStatus) -> bool {
-    shard.role != Role::Follower
+    !matches!(shard.role, Role::Follower | Role::Copy)
 }
 
 fn has_answered(asked: &Asked) -> bool {
@@ -245,7 +274,6 @@ pub(super) fn numbers(survey: &Survey) -> BTreeSet<u64> {
 #[cfg(test)]
 pub(super) mod testing {
     use super::*;
-    use quorate_node::status::ReplicaState;
     use serde_json::json;
 
     /// What the nodes 1, 2, … answered, or in a text why they did not.
@@ -294,6 +322,31 @@ pub(super) mod testing {
             })
         };
         (1..=3).map(node).collect()
+    }
+
+    /// The same as nodes that have joined, with the eventual shard 2 beside these, which all have.
+    pub(in crate::look) fn with_eventual() -> Vec<Value> {
+        let serving =
+            |node: u64| json!({"id": node, "node": node, "state": "serving", "linked": true});
+        let members =
+            [(1, "a"), (2, "b"), (3, "c")].map(|(node, name)| json!({"node": node, "name": name}));
+        let listed =
+            json!({"shard": 2, "space": 1, "copies": [serving(1), serving(2), serving(3)]});
+        let mut nodes = cluster();
+        for (id, node) in (1..).zip(&mut nodes) {
+            let others: Vec<_> = (1..=3).filter(|other| *other != id).map(serving).collect();
+            node["cluster"] = json!({
+                "version": 1, "shards": 3, "voters": 3, "nodes": members, "eventual": [listed],
+            });
+            let space = json!({"name": "likes", "prefix": "like:", "consistency": "eventual"});
+            node["spaces"].as_array_mut().unwrap().push(space);
+            node["shards"].as_array_mut().unwrap().push(json!({
+                "shard": 2, "space": 1, "role": "copy", "state": "serving", "term": id,
+                "voters": 3, "voters_wanted": 3,
+                "copy": {"id": id, "state": "serving", "backlog_bytes_max": 1 << 20, "others": others},
+            }));
+        }
+        nodes
     }
 
     #[test]

@@ -5,9 +5,11 @@
 //! nodes.rs    what a node says of itself
 //! source.rs   a server that the cluster followed
 //! copies.rs   replicas that are missing, behind, or cannot leave a node
+//! eventual.rs copies of eventual shards: out of reach, far apart, retired; clocks
 //! ```
 
 mod copies;
+mod eventual;
 mod nodes;
 mod reach;
 mod source;
@@ -18,9 +20,9 @@ use super::survey::Survey;
 use super::text::age;
 use crate::cli::At;
 pub(super) use copies::kept_from_leaving;
+pub(super) use eventual::LAG_MS_MAX;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
-pub(super) use reach::may_pass;
 use serde::Serialize;
 
 /// How bad it is.
@@ -129,8 +131,15 @@ pub(super) fn problems(survey: &Survey) -> Vec<Problem> {
     nodes::find(survey, &mut found);
     source::find(survey, &mut found);
     copies::find(survey, &mut found);
+    eventual::find(survey, &mut found);
     found.sort_by_key(|problem| std::cmp::Reverse(problem.health));
     found
+}
+
+/// Whether a shard is not served for no reason that would last: it may just begin, or get another leader.
+pub(super) fn may_pass(survey: &Survey) -> bool {
+    survey.answers().all(|facts| facts.quorum)
+        && (reach::lacks_leaders(survey) || eventual::unserved(survey).is_some())
 }
 
 /// The worst of it.

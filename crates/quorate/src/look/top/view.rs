@@ -1,6 +1,6 @@
 //! What the screen shows, as lines: a function of two surveys and a size.
 
-use crate::look::status::{number, state, verdict};
+use crate::look::status::{leader, number, state, verdict};
 use crate::look::survey::{Asked, Led, Survey};
 use crate::look::text::{Cell, Line, Style, cell, duration, fitted, short, short_bytes};
 use crate::look::verdict::{Problem, problems};
@@ -212,33 +212,31 @@ impl View {
             .shards()
             .into_iter()
             .map(|led| {
-                // Commands execute at the leader.
-                let rates = led.leader.and_then(|leader| self.rates.get(&leader));
-                let rate = rates.and_then(|rates| rates.shards.get(&led.shard.shard));
-                (rate.copied().unwrap_or(0.0), led)
+                // Commands execute at the leader, or at any copy.
+                let executes = |node: u64| led.is_eventual() || led.leader == Some(node);
+                let rates = self.rates.iter().filter(|(node, _)| executes(**node));
+                let rates = rates.filter_map(|(_, rates)| rates.shards.get(&led.shard.shard));
+                (rates.fold(0.0, |sum, rate| sum + rate), led)
             })
             .collect();
-        shards.sort_by_key(|(rate, led)| {
+        shards.sort_by_cached_key(|(rate, led)| {
             let by = match self.sort {
                 Sort::Load => *rate as u64,
                 Sort::Keys => led.shard.keys,
                 Sort::Memory => led.shard.memory_bytes,
-                Sort::Lag => led.lag(),
+                Sort::Lag => led.lag(survey),
             };
             Reverse(by)
         });
         let row = |(rate, led): &(f64, Led<'_>)| -> Vec<Cell> {
             let shard = led.shard;
-            let leader = match led.leader {
-                Some(node) => cell(number(node)),
-                None => (Style::Bad, "none".into()),
-            };
-            let lag = if shard.lag.is_empty() { "-".into() } else { led.lag().to_string() };
+            let has_others = !shard.lag.is_empty() || led.is_eventual();
+            let lag = if has_others { led.lag(survey).to_string() } else { "-".into() };
             vec![
                 cell(shard.shard),
                 cell(survey.space_name(shard.space)),
                 cell(short(*rate)),
-                leader,
+                leader(led, survey),
                 cell(lag),
                 cell(short(shard.keys as f64)),
                 cell(short_bytes(shard.memory_bytes)),

@@ -6,6 +6,7 @@ use crate::look::survey::Survey;
 use crate::look::text::{age, count};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
+use quorate_node::cluster::copies::CopyState;
 use quorate_node::status::{CertificateStatus, NodeStatus, PauseStatus, ReplicaState, ShardStatus};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -82,12 +83,15 @@ fn expiring(facts: &NodeStatus, certificate: &CertificateStatus) -> Problem {
     Problem::new(Degraded, &[facts.node], what, advice)
 }
 
-/// The replicas that are new, as their leaders say: by shard and node.
+/// The replicas that are new, as their leaders or the cluster map say: by shard and node.
 fn being_made(survey: &Survey) -> BTreeSet<(ShardId, NodeId)> {
     let mut new = BTreeSet::new();
     for led in survey.shards() {
         let learners = led.shard.lag.iter().filter(|lag| lag.learns);
         new.extend(learners.map(|lag| (led.shard.shard, lag.node)));
+    }
+    for listed in survey.eventual_shards() {
+        new.extend(listed.nodes(CopyState::Joining).map(|node| (listed.shard, node)));
     }
     new
 }
@@ -104,7 +108,7 @@ fn of_replicas(facts: &NodeStatus, new: &BTreeSet<(ShardId, NodeId)>, found: &mu
     unwell.for_each(|shard| *states.entry(shard.state.name()).or_default() += 1);
     for (state, number) in states {
         let advice = if state == "damaged" {
-            "it waits for a leader's copy; look after its disk"
+            "it waits for another node's copy; look after its disk"
         } else {
             "it gets what it lacks by itself; if it lasts, look at its log"
         };

@@ -24,9 +24,9 @@ pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
     links(survey, found);
 }
 
-/// Whether a shard has no leader for no reason that would last: it may just begin, or get another one.
-pub(in crate::look) fn may_pass(survey: &Survey) -> bool {
-    survey.answers().all(|facts| facts.quorum) && unserved(survey, &away(survey)) > 0
+/// Whether some shard has no leader that needs one.
+pub(super) fn lacks_leaders(survey: &Survey) -> bool {
+    unserved(survey, &away(survey)) > 0
 }
 
 /// The nodes that nobody reaches.
@@ -37,11 +37,12 @@ fn away(survey: &Survey) -> Vec<NodeId> {
     survey.nodes.iter().filter(is_away).map(|asked| asked.node).collect()
 }
 
-/// How many shards have no leader, as far as those know who answer.
+/// How many strong shards have no leader, as far as those know who answer.
 fn unserved(survey: &Survey, away: &[NodeId]) -> usize {
-    let shards = survey.shards();
+    let mut shards = survey.shards();
+    shards.retain(|led| !led.is_eventual());
     let leaderless = shards.iter().filter(|led: &&Led<'_>| led.leader.is_none()).count();
-    let all = survey.map().map_or(0, |map| map.shards);
+    let all = survey.map().map_or(0, |map| map.shards.saturating_sub(map.eventual.len()));
     // Somebody who runs and was not asked may have those of which nobody here knows.
     let runs_unasked = survey.nodes.iter().any(|asked| asked.answer.is_err()) && away.is_empty();
     leaderless + if runs_unasked { 0 } else { all.saturating_sub(shards.len()) }
@@ -57,7 +58,12 @@ fn leaders(survey: &Survey, away: &[NodeId], found: &mut Vec<Problem>) {
     if unserved == 0 {
         if !cut_off.is_empty() {
             let what = format!("{} reaches no majority of the nodes", called(&cut_off));
-            let advice = "look at the links below; its clients get NOQUORUM until it does";
+            let advice = if survey.eventual_shards().is_empty() {
+                "look at the links below; its clients get NOQUORUM until it does"
+            } else {
+                "look at the links below; until it does, its clients get NOQUORUM in strong spaces, \
+                 and eventual ones are served by the copies that it reaches"
+            };
             found.push(Problem::new(Down, &cut_off, what, advice));
         }
         return;
@@ -132,6 +138,12 @@ fn silent(survey: &Survey, asked: &Asked, Silence { why, refuses }: &Silence) ->
     match survey.copies_on(node) {
         // What changes the cluster needs a majority, too.
         _ if is_majority_lost => problem("start it again, or look at its log"),
+        // No other node can copy what only this one has, so emptying it would never end.
+        _ if survey.eventual_copies_on(node) > 0 => problem(
+            "start it again, or look at its log; if it is gone for good, forget it, and with it the \
+             writes to eventual spaces that it had not passed on",
+        )
+        .run("quorate recover"),
         Some(0) => problem("start it again, or forget it, as others have what it held").run(remove),
         _ if member.draining => problem("what it held is copied to other nodes; then forget it")
             .run(format!("quorate node drain {} --wait", member.name))

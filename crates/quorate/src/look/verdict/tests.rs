@@ -1,5 +1,5 @@
 use super::*;
-use crate::look::survey::testing::{cluster, survey};
+use crate::look::survey::testing::{cluster, survey, with_eventual};
 use serde_json::{Value, json};
 
 fn said(survey: &Survey) -> (Health, Vec<String>) {
@@ -277,4 +277,88 @@ fn a_cluster_that_nobody_feeds_refuses_writes() {
         let commands = ["old 6379 replace", "no one"].map(|end| format!("{begin} {end}"));
         assert_eq!(problem.commands, commands);
     }
+}
+
+#[test]
+fn eventual_shards_need_one_copy_and_no_leader() {
+    let mut nodes = with_eventual();
+    assert_eq!(said(&survey(&nodes)), (Health::Healthy, vec![]));
+    lose(&mut nodes, &[1, 2]);
+    nodes[2]["quorum"] = json!(false);
+    let (_, whats) = said(&survey(&nodes));
+    assert_eq!((&*whats[0], whats.len()), ("2 of 3 shards have no leader", 3), "{whats:?}");
+}
+
+#[test]
+fn an_eventual_shard_whose_copies_are_away_is_down() {
+    let mut nodes = with_eventual();
+    for node in &mut nodes {
+        node["cluster"]["eventual"][0]["copies"] = json!([{"node": 3, "state": "serving"}]);
+        node["shards"].as_array_mut().unwrap().pop();
+    }
+    lose(&mut nodes, &[3]);
+    let problems = problems(&survey(&nodes));
+    let [shard, node] = &problems[..] else { panic!("{problems:?}") };
+    assert_eq!(shard.what, "1 of 1 eventual shard have no copy that serves");
+    assert!(shard.health == Health::Down && shard.advice.starts_with("start node 3 again"));
+    assert_eq!(node.commands, ["quorate recover"], "nobody could empty it");
+}
+
+#[test]
+fn what_waits_for_a_copy_is_counted_once() {
+    let mut nodes = with_eventual();
+    let mut lack = |ms: u64| {
+        for (node, changes) in nodes.iter_mut().zip([70, 50]) {
+            node["shards"][2]["copy"]["backlog_bytes"] = json!(4_096);
+            node["shards"][2]["copy"]["others"][1] = json!({
+                "node": 3, "state": "serving", "lag_changes": changes, "lag_bytes": 2_048, "lag_ms": ms,
+            });
+        }
+        problems(&survey(&nodes))
+    };
+    assert_eq!(lack(LAG_MS_MAX), []);
+    let problems = lack(45_000);
+    let [problem] = &problems[..] else { panic!("{problems:?}") };
+    assert_eq!(problem.title(), "node 3 lacks 70 changes (2.0 KiB) of 1 eventual shard (for 45 s)");
+    assert!(problem.advice.ends_with("more than 1.0 MiB, and the fullest keeps 4.0 KiB"));
+}
+
+#[test]
+fn each_trouble_of_a_copy_is_named() {
+    for (pointer, value, health, words) in [
+        (
+            "/shards/2/copy/backlog_bytes",
+            json!(3 << 20),
+            Health::Down,
+            "node 3 refuses writes to 1",
+        ),
+        (
+            "/shards/2/copy/others",
+            json!([{"node": 1, "state": "serving", "clock_ahead_ms": 600_000}]),
+            Health::Degraded,
+            "the clock of node 1 is 10 min ahead of node 3",
+        ),
+        (
+            "/cluster/eventual/0/copies/1/state",
+            json!("retired"),
+            Health::Degraded,
+            "node 2 has 1 retired copy",
+        ),
+        ("/shards/2/state", json!("damaged"), Health::Degraded, "node 3: 1 copy damaged"),
+    ] {
+        let mut nodes = with_eventual();
+        nodes[2]["shards"][2]["copy"]["backlog_bytes"] = json!(0);
+        *nodes[2].pointer_mut(pointer).unwrap() = value;
+        let (seen, said) = said(&survey(&nodes));
+        assert_eq!((seen, said.len()), (health, 1), "{pointer}: {said:?}");
+        assert!(said[0].starts_with(words), "{pointer}: {said:?}");
+    }
+}
+
+#[test]
+fn a_copy_that_joins_has_lost_nothing() {
+    let mut nodes = with_eventual();
+    nodes[2]["shards"][2]["state"] = json!("lost");
+    nodes[2]["cluster"]["eventual"][0]["copies"][2]["state"] = json!("joining");
+    assert_eq!(said(&survey(&nodes)), (Health::Healthy, vec![]));
 }
