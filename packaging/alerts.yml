@@ -49,6 +49,39 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has replicas that do not serve"
           action: "quorate status --shards shows which, and its log why."
+      - alert: QuorateNoEventualCopy
+        expr: quorate_eventual_shards_without_copy > 0
+        for: 10s
+        annotations:
+          summary: "{{ $labels.instance }} reaches no copy of some eventual shards"
+          action: "quorate status names the nodes that have them. One copy is enough."
+      - alert: QuorateEventualCopyBehind
+        expr: quorate_eventual_lag_seconds > 60
+        for: 1m
+        annotations:
+          summary: "Node {{ $labels.peer }} lacks changes that {{ $labels.instance }} has of space {{ $labels.space }}"
+          action: "Its clients read old values. quorate status says whether it is away, cut off or slow."
+      - alert: QuorateEventualBacklogFills
+        expr: quorate_eventual_backlog_ratio > 0.75
+        annotations:
+          summary: "{{ $labels.instance }} keeps nearly all it may for other copies of space {{ $labels.space }}"
+          action: "Bring them in reach, or raise the setting backlog. Above 1 they are retired, above 2 writes are refused."
+      - alert: QuorateEventualCopyRetired
+        expr: max(quorate_eventual_retired_copies) > 0
+        for: 5m
+        annotations:
+          summary: "Copies of eventual shards are retired, and may have writes that no other has"
+          action: "quorate status names their node. Start it again, or forget it with quorate recover."
+      - alert: QuorateEventualCopiesDiffer
+        expr: delta(quorate_eventual_differences[1h]) > 0
+        annotations:
+          summary: "Copies of space {{ $labels.space }} have held different data"
+          action: "One is replaced by itself; copy_differs in the logs names its node. Check its disk and memory."
+      - alert: QuorateClockAhead
+        expr: quorate_eventual_clock_ahead_seconds > 0
+        annotations:
+          summary: "The clock of node {{ $labels.peer }} is far ahead of that of {{ $labels.instance }}"
+          action: "Its writes win conflicts in eventual spaces. Set the clocks right."
       - alert: QuorateLinkFlaps
         expr: increase(quorate_peer_links_total[10m]) > 3
         annotations:

@@ -14,8 +14,9 @@ use hyper::body::{Bytes, Incoming};
 use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quorate_node::status::NodeStatus;
+use quorate_node::status::{CopyStatus, NodeStatus};
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::net::TcpListener;
 use std::rc::Rc;
@@ -49,6 +50,8 @@ const FRESH: Duration = Duration::from_millis(100);
 
 /// How long accepting pauses after it failed.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+
+const PATHS: [&str; 5] = ["/metrics", "/status", "/health", "/health/eventual", "/health/live"];
 
 /// Where snapshots come from.
 pub(crate) struct Source {
@@ -120,10 +123,9 @@ impl Server {
         &self,
         request: Request<Incoming>,
     ) -> Result<Response<Full<Bytes>>, Infallible> {
-        let known =
-            matches!(request.uri().path(), "/metrics" | "/status" | "/health" | "/health/live");
-        if !known {
-            let text = "There is /metrics, /status, /health and /health/live here.\n";
+        if !PATHS.contains(&request.uri().path()) {
+            let text =
+                "There is /metrics, /status, /health, /health/eventual and /health/live here.\n";
             return Ok(reply(StatusCode::NOT_FOUND, TEXT, text.into()));
         }
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
@@ -143,6 +145,9 @@ impl Server {
                 reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{silent}\n"))
             }
             ("/health", Ok(status)) => health(status.node, &reasons(&status), &warnings(&status)),
+            ("/health/eventual", Ok(status)) => {
+                health(status.node, &eventual_reasons(&status), &warnings(&status))
+            }
             (_, Ok(status)) => health(status.node, &[], &[]),
             (_, Err(silent)) => {
                 let last = self.last.lock().await;
@@ -224,14 +229,22 @@ fn health(node: u64, reasons: &[String], warnings: &[String]) -> Response<Full<B
 
 /// Why clients should go elsewhere.
 fn reasons(status: &NodeStatus) -> Vec<String> {
-    let mut reasons = Vec::new();
-    if status.stopping {
-        reasons.push("the node is about to stop".into());
-    }
-    if !status.quorum {
-        reasons.push("the node reaches no majority of the nodes".into());
-    }
-    reasons
+    let cut_off = (!status.quorum).then(|| "the node reaches no majority of the nodes".into());
+    stopping(status).into_iter().chain(cut_off).collect()
+}
+
+/// The same for clients that use only eventual spaces, and so need no majority.
+fn eventual_reasons(status: &NodeStatus) -> Vec<String> {
+    stopping(status).into_iter().chain(without_copy(status)).collect()
+}
+
+fn stopping(status: &NodeStatus) -> Option<String> {
+    status.stopping.then(|| "the node is about to stop".into())
+}
+
+fn without_copy(status: &NodeStatus) -> Option<String> {
+    let (count, all) = (status.without_copy(), status.eventual_shards().len());
+    (count > 0).then(|| format!("{count} of {all} eventual shards have no copy in reach"))
 }
 
 /// What is wrong though the node serves.
@@ -242,6 +255,16 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
         0 => {}
         // The other nodes have no more of them.
         count => warnings.push(format!("{count} of {shards} shards have no leader")),
+    }
+    warnings.extend(without_copy(status));
+    let copies = || status.shards.iter().filter_map(|shard| shard.copy.as_ref());
+    if copies().any(CopyStatus::refuses_writes) {
+        warnings
+            .push("an eventual shard keeps all it may for other copies: writes are refused".into());
+    }
+    let ahead = copies().flat_map(|copy| &copy.others).filter(|other| other.clock_ahead_ms > 0);
+    for node in ahead.map(|other| other.node).collect::<BTreeSet<_>>() {
+        warnings.push(format!("the clock of node {node} is far ahead"));
     }
     if let Some(pause) = &status.pause {
         let held = if pause.all { "all commands" } else { "all writes" };

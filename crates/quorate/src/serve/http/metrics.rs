@@ -3,6 +3,8 @@
 //! Names begin with `quorate_`, units are base units, and labels take few values: spaces, peers,
 //! roles and states. There is nothing for a single shard, key, client or command.
 
+mod eventual;
+
 use quorate_node::Histogram;
 use quorate_node::status::{
     BackupStatus, CertificateStatus, DiskStatus, JournalStatus, LoadStatus, NodeStatus,
@@ -27,6 +29,7 @@ pub(super) fn text(status: &NodeStatus) -> String {
     backup(&status.backup, &mut out);
     data(status, &mut out);
     shards(status, &mut out);
+    eventual::all(status, &mut out);
     peers(status, &mut out);
     disk(&status.disk, &status.journal, &mut out);
     certificates(&status.certificates, &mut out);

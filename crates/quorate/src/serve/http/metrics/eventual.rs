@@ -1,0 +1,81 @@
+//! The metrics of eventual spaces.
+//!
+//! All are gauges. Conflicts and comparisons are counted by copies, which come and go with their counts:
+//! Prometheus would take a sum that falls for a counter that has begun anew.
+
+use super::Metrics;
+use quorate_base::ids::NodeId;
+use quorate_node::cluster::copies::CopyState;
+use quorate_node::status::{CopyStatus, NodeStatus, OtherCopyStatus};
+use std::collections::BTreeMap;
+use std::ops::Add;
+
+/// The copies of a node by the names of their spaces, with the eventual spaces of which it has none.
+type Spaces<'a> = BTreeMap<&'a str, Vec<&'a CopyStatus>>;
+
+/// How the figures of two shards become one.
+type Join = fn(f64, f64) -> f64;
+
+pub(super) fn all(status: &NodeStatus, out: &mut Metrics) {
+    let eventual = status.spaces.iter().filter(|space| space.is_eventual());
+    let mut spaces: Spaces<'_> = eventual.map(|space| (&*space.name, Vec::new())).collect();
+    for shard in &status.shards {
+        if let (Some(copy), Some(space)) = (&shard.copy, status.space(shard.space)) {
+            spaces.entry(&space.name).or_default().push(copy);
+        }
+    }
+    let help = "Eventual shards of which no copy is in reach.";
+    out.gauge("eventual_shards_without_copy", help, status.without_copy());
+    let listed = status.eventual_shards().iter();
+    let retired = listed.flat_map(|shard| shard.nodes(CopyState::Retired)).count();
+    out.gauge("eventual_retired_copies", "Copies in the cluster that nobody waits for.", retired);
+    of_spaces(&spaces, out);
+    of_peers(&spaces, out);
+}
+
+fn of_spaces(spaces: &Spaces<'_>, out: &mut Metrics) {
+    let mut family = |name, help, join: Join, of: fn(&CopyStatus) -> f64| {
+        out.family(name, "gauge", help);
+        for (space, copies) in spaces {
+            out.sample(name, &[("space", space)], copies.iter().map(|it| of(it)).fold(0.0, join));
+        }
+    };
+    let help = "Keys with changes that some copy may not have.";
+    family("eventual_unsettled_keys", help, f64::add, |copy| copy.unsettled_keys as f64);
+    let help = "What the copies here keep for others.";
+    family("eventual_backlog_bytes", help, f64::add, |copy| copy.backlog_bytes as f64);
+    let help =
+        "The fullest backlog by its bound: above 1 others are retired, above 2 writes refused.";
+    family("eventual_backlog_ratio", help, f64::max, |copy| {
+        copy.backlog_bytes as f64 / copy.backlog_bytes_max.max(1) as f64
+    });
+    let help = "Values that the copies here have seen lose to concurrent ones.";
+    family("eventual_conflicts", help, f64::add, |copy| copy.conflicts as f64);
+    let help = "Comparisons of the copies here with others since the start.";
+    family("eventual_comparisons", help, f64::add, |copy| copy.comparisons as f64);
+    let help = "Comparisons that found a difference.";
+    family("eventual_differences", help, f64::add, |copy| copy.differences as f64);
+}
+
+fn of_peers(spaces: &Spaces<'_>, out: &mut Metrics) {
+    let mut peers: BTreeMap<(&str, NodeId), Vec<&OtherCopyStatus>> = BTreeMap::new();
+    for (space, copies) in spaces {
+        for other in copies.iter().flat_map(|copy| &copy.others).filter(|other| other.serves()) {
+            peers.entry((space, other.node)).or_default().push(other);
+        }
+    }
+    let mut family = |name, help, join: Join, of: fn(&OtherCopyStatus) -> f64| {
+        out.family(name, "gauge", help);
+        for ((space, peer), others) in &peers {
+            let value = others.iter().map(|other| of(other)).fold(0.0, join);
+            out.sample(name, &[("space", space), ("peer", &peer.to_string())], value);
+        }
+    };
+    let help = "Changes that this node has and that peer is not known to have.";
+    family("eventual_lag_changes", help, f64::add, |other| other.lag_changes as f64);
+    family("eventual_lag_bytes", "What these changes take.", f64::add, |it| it.lag_bytes as f64);
+    let help = "How old the first of these changes is.";
+    family("eventual_lag_seconds", help, f64::max, |other| other.lag_ms as f64 / 1e3);
+    let help = "How far the writes of that peer are ahead of the clock here, if far; else 0.";
+    family("eventual_clock_ahead_seconds", help, f64::max, |it| it.clock_ahead_ms as f64 / 1e3);
+}
