@@ -33,7 +33,8 @@ const REPEAT_PAUSE: Duration = Duration::from_millis(200);
 const PASSING: [&str; 6] = ["TRYAGAIN", "NOQUORUM", "UNKNOWN", "LOADING", "BUSY ", "CLUSTERDOWN"];
 
 /// Errors that the next key would get as well.
-const FATAL: [&str; 5] = ["MISCONF", "NOPERM", "NOAUTH", "OOM", "READONLY"];
+const FATAL: [&str; 6] =
+    ["MISCONF", "NOPERM", "NOAUTH", "OOM", "READONLY", "EVENTUAL The write was not executed"];
 
 pub(crate) struct Writer<'a> {
     session: Session,
@@ -296,6 +297,10 @@ fn is_there(error: &str) -> bool {
 fn reason(error: &str) -> &str {
     if is_there(error) {
         return "exists here, and was kept (--replace overwrites)";
+    } else if error.starts_with("EVENTUAL This RESTORE needs copies that agree") {
+        return "is of an eventual space, where it may exist at another copy (--replace writes it)";
+    } else if error.starts_with("EVENTUAL This RESTORE needs one order") {
+        return "a stream, which an eventual space cannot have";
     }
     let what = error.strip_prefix("ERR Bad data format: ").unwrap_or(error);
     what.split_once(" (RDB type").map_or(what, |(what, _)| what)
@@ -312,6 +317,7 @@ mod tests {
         assert_eq!(reason(error), "an array");
         assert_eq!(reason("ERR something else"), "ERR something else");
         assert!(reason("BUSYKEY Target key name already exists.").contains("--replace"));
+        assert!(reason("EVENTUAL This RESTORE needs copies that agree, and").contains("--replace"));
         assert!(is_there("ERR Library 'lib' already exists"));
     }
 }

@@ -117,7 +117,8 @@ fn check(space: &Space, command: &str, merging: Option<Merging>) -> Result<(), S
         Some(Merging::NeedsAgreement) if !space.allows_unsafe => Err(format!(
             "EVENTUAL This {} needs copies that agree, and space '{name}' is eventual: clients at two copies \
              could each be told that only they had succeeded, or get the same element. Use a strong space, or \
-             accept that with `quorate space alter {name} --unsafe-commands allow`",
+             accept that with `quorate space alter {name} --unsafe-commands allow` (on a node that stands alone: \
+             unsafe_commands = \"allow\" in its [[space]])",
             command()
         )),
         Some(Merging::Refused) => Err(format!(
