@@ -270,16 +270,16 @@ mod follow {
         caches: &[String],
         shards: &[String],
     ) {
-        let [carts, people, alter, list, show, drop] = lines(spaces);
+        let [carts, people, likes, alter, allow, list, show, drop, convert] = lines(spaces);
         let mut machine = Machine::new("");
         machine.run("quorate serve --region eu-west");
         machine.run("quorate cluster token");
         machine.run("redis-cli set cart:1 full");
-        machine.run_all(&[carts, people, alter]);
+        machine.run_all(&[carts, people, likes, alter, allow]);
         let said = machine.run(list);
         assert!(said.contains("cart:") && said.contains("eu-west"), "{said}");
         machine.run(show);
-        machine.run(drop);
+        machine.run_all(&[drop, convert]);
         assert_eq!(machine.run("redis-cli get cart:1"), "full");
         machine.run_all(caches);
         assert!(machine.run("quorate space show pages").contains("noeviction"));

@@ -100,13 +100,19 @@ impl ShardEventKind {
             Self::ReplicaRemoved => "the replica on this node is removed",
             Self::MigrationBegun => "keys begin to move to another shard",
             Self::MigrationDone => "keys have moved to another shard",
-            Self::CopiesLost => "no copy is in reach: requests are refused",
-            Self::CopyReached => "a copy is in reach",
-            Self::CopyRetired => "the copy of another node is too far behind and is to be retired",
-            Self::WritesAdopted => "writes that only a retired copy had are made anew",
-            Self::CopyDiffers => "a copy holds something else than the others and is replaced",
+            Self::CopiesLost => {
+                "no copy of an eventual shard is in reach: its requests are refused"
+            }
+            Self::CopyReached => "a copy of an eventual shard is in reach again",
+            Self::CopyRetired => {
+                "the copy of another node lacks too much and is retired: nothing more is kept for it"
+            }
+            Self::WritesAdopted => "writes that only a retired copy had are taken over",
+            Self::CopyDiffers => "a copy holds other data than the rest and is replaced",
             Self::ClockAhead => "the clock of another node is far ahead: its writes win conflicts",
-            Self::SessionsLost => "clients are closed: the copy in reach lacks what they have seen",
+            Self::SessionsLost => {
+                "clients are disconnected: no copy in reach has all that they have seen"
+            }
         }
     }
 
