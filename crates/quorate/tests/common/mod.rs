@@ -8,6 +8,7 @@ pub(crate) mod archived;
 pub(crate) mod certificates;
 pub(crate) mod client;
 pub(crate) mod filled;
+pub(crate) mod http;
 pub(crate) mod journal;
 pub(crate) mod node;
 pub(crate) mod redis;

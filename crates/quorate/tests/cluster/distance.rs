@@ -1,0 +1,59 @@
+//! Distance between nodes: a relay in front of a node's peer port holds back what passes. Unlike `netem` it
+//! needs nothing of the kernel.
+
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use std::fs::File;
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::os::fd::AsFd as _;
+use std::sync::mpsc::{channel, sync_channel};
+use std::thread::{sleep, spawn};
+use std::time::{Duration, Instant};
+
+/// Most bytes that are read at once, and how many such pieces are on their way.
+const PIECE_BYTES: usize = 64 << 10;
+const PIECES_MAX: usize = 1_024;
+
+/// Has connections to `outside` in a network namespace lead to `inside`, later by `delay` each way. It ends
+/// with the process.
+pub(crate) fn relay(namespace: &str, outside: SocketAddr, inside: SocketAddr, delay: Duration) {
+    let namespace = File::open(format!("/run/netns/{namespace}")).expect("the namespace is there");
+    let (listens, ready) = channel();
+    spawn(move || {
+        move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))
+            .expect("who can make a namespace can enter it");
+        let listener = TcpListener::bind(outside).expect("nobody else listens in the namespace");
+        listens.send(()).expect("the test waits for it");
+        for far in listener.incoming().flatten() {
+            // The node may not run.
+            let Ok(near) = TcpStream::connect(inside) else { continue };
+            pass(&far, &near, delay);
+            pass(&near, &far, delay);
+        }
+    });
+    ready.recv().expect("the relay listens");
+}
+
+/// Passes on what comes one way, until either end is closed.
+fn pass(from: &TcpStream, to: &TcpStream, delay: Duration) {
+    let [mut from, mut to] = [from, to].map(|end| end.try_clone().expect("a file is left"));
+    let (sender, pieces) = sync_channel::<(Instant, Vec<u8>)>(PIECES_MAX);
+    spawn(move || {
+        let mut piece = vec![0; PIECE_BYTES];
+        while let Ok(len @ 1..) = from.read(&mut piece) {
+            if sender.send((Instant::now() + delay, piece[..len].to_vec())).is_err() {
+                break;
+            }
+        }
+    });
+    spawn(move || {
+        let _ = to.set_nodelay(true);
+        for (due, piece) in pieces {
+            sleep(due.saturating_duration_since(Instant::now()));
+            if to.write_all(&piece).is_err() {
+                break;
+            }
+        }
+        let _ = to.shutdown(Shutdown::Both);
+    });
+}

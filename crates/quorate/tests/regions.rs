@@ -1,0 +1,96 @@
+//! Both sides of a cut: three regions, 80 ms apart there and back, share an eventual space. One is cut off,
+//! redis-py writes on both sides, and after the cut all hold the same (`clients/redis_py_regions.py`).
+//!
+//! Needs root and `ip`, as each node has a network of its own.
+
+mod common;
+#[allow(dead_code)]
+mod cluster {
+    pub(crate) mod distance;
+    pub(crate) mod members;
+    pub(crate) mod network;
+    pub(crate) mod nodes;
+}
+
+use cluster::distance::relay;
+use cluster::members::{Place, run, token, wait_until_healthy};
+use cluster::network::Network;
+use common::node::Launch;
+use common::{Node, eventually};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+const REGIONS: [&str; 3] = ["europe", "america", "asia"];
+
+/// The region that is cut off; the script knows it as the last one.
+const ISLAND: usize = 2;
+
+const ONE_WAY: Duration = Duration::from_millis(40);
+
+#[test]
+fn both_sides_of_a_cut_take_writes_and_agree_afterwards() {
+    let has_client = Command::new("python3").args(["-c", "import redis"]).output();
+    if !has_client.is_ok_and(|output| output.status.success()) {
+        println!("SKIPPED: redis-py is not installed (apt-get install python3-redis)");
+        return;
+    }
+    let Some(network) = Network::new() else { return };
+    let place = Place::new();
+    let nodes = start(&network, &place);
+    let create = ["space", "create", "shop", "--prefix", "shop:", "--consistency", "eventual"];
+    let made = run(&nodes[0], &[&create[..], &["--shards", "2"]].concat());
+    assert!(made.status.success(), "{made:?}");
+    wait_for_status(&nodes[0], "shop 3 0");
+    wait_until_healthy(&nodes[0]);
+    clients("together", &nodes);
+
+    network.cut(ISLAND);
+    clients("apart", &nodes);
+    wait_for_status(&nodes[0], "node 3 reaches no majority");
+    let strong = nodes[ISLAND].client().line("SET elsewhere 1");
+    assert!(strong.is_error(), "the default space is strong: {strong:?}");
+
+    network.heal(ISLAND);
+    clients("healed", &nodes);
+    // No copy is retired, and nothing is left over.
+    wait_for_status(&nodes[ISLAND], "shop 3 0 0 0 B");
+}
+
+/// A node in each region, which the others reach only through its relay.
+fn start(network: &Network, place: &Place) -> Vec<Node> {
+    let mut nodes: Vec<Node> = Vec::new();
+    for (region, at) in REGIONS.into_iter().zip(network.places()) {
+        let inside = SocketAddr::new(at.peer.ip(), at.peer.port() + 1);
+        relay(at.namespace.as_deref().expect("it has a namespace"), at.peer, inside, ONE_WAY);
+        let (listen, advertise) = (inside.to_string(), at.peer.to_string());
+        let own = ["--name", region, "--region", region, "--workers", "1"];
+        let peers = ["--peer-listen", &listen, "--advertise", &advertise];
+        let mut launch = Launch::new(&place.data(region), &[&own[..], &peers].concat());
+        if let Some(first) = nodes.first() {
+            let token = token(first, "");
+            launch.args.extend(["--join".into(), token.address, "--token".into(), token.token]);
+        }
+        launch.namespace = at.namespace;
+        nodes.push(Node::launch(at.client, launch));
+    }
+    nodes
+}
+
+/// Runs a part of the script.
+fn clients(part: &str, nodes: &[Node]) {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients/redis_py_regions.py");
+    let addresses = nodes.iter().map(|node| node.address.to_string());
+    let output = Command::new("python3").arg(script).arg(part).args(addresses).output();
+    let output = output.expect("it has run before");
+    assert!(output.status.success(), "{part}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// Waits until `quorate status` has these words, however many spaces are between them.
+fn wait_for_status(node: &Node, words: &str) {
+    eventually(words, || {
+        let page = String::from_utf8_lossy(&run(node, &["status"]).stdout).into_owned();
+        page.split_whitespace().collect::<Vec<_>>().join(" ").contains(words).then_some(())
+    });
+}
