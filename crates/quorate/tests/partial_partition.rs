@@ -66,6 +66,14 @@ impl World {
         })
     }
 
+    /// Waits until a node has closed all its links.
+    fn wait_until_alone(&self, at: usize) {
+        let links = || self.nodes[at].client().line("CLUSTER LINKS");
+        eventually("a node notices that it is alone", || {
+            matches!(links(), Value::Many(_, Some(links)) if links.is_empty()).then_some(())
+        });
+    }
+
     /// No node but the hub reaches another one.
     fn part_others(&self) {
         for a in 0..HUB {
@@ -95,14 +103,19 @@ fn a_space_rides_out_a_partial_partition_by_the_rule_of_paxos() {
     let load = Load::named("paxos:", &addresses[..HUB], 1);
 
     world.network.cut(HUB);
+    // Over a link that outlasts the cut TCP would deliver the writes afterwards, even a dead node's.
+    world.wait_until_alone(HUB);
     load.wait_for(WRITES);
     let set = |at: usize| world.nodes[at].client().line("SET raft:last 1").text();
     eventually("both spaces are served without it", || (set(0) == "OK").then_some(()));
-    // Any other leader would tell the hub what it has missed.
     let dead = eventually("a node leads", || world.leader_of("raft"));
     let here = (dead + 1) % HUB;
     // Parted first, so that the others don't elect one of them before the hub is back.
     world.part_others();
+    // A leader would tell the hub what it has missed, and leaderships move. A node without links gets no
+    // votes, so once none leads, none will.
+    (0..HUB).for_each(|at| world.wait_until_alone(at));
+    eventually("no node leads", || world.leader_of("raft").is_none().then_some(()));
     world.nodes[dead].kill();
     world.network.heal(HUB);
     let cut = Instant::now();
