@@ -201,6 +201,9 @@ pub const NAMES: [&str; 16] = [
     "backups",
 ];
 
+/// Those whose last reads give something else later.
+pub(crate) const TIMED: [&str; 2] = ["expiry", "groups"];
+
 /// Makes a load; `None` if there is none of this name.
 ///
 /// | name | what clients do | what is checked |
@@ -249,4 +252,11 @@ pub fn by_name(name: &str, options: Options) -> Option<Box<dyn Load>> {
         }
         _ => return None,
     })
+}
+
+/// The load `backups` for a cluster on which another load has ended. One of its cuts is restored, and
+/// must also answer these reads with these replies. [`Tally::keys`] says how many cuts it has.
+pub(crate) fn backup_after(clients: usize, left: Vec<(Vec<u8>, Vec<u8>)>) -> Box<dyn Load> {
+    let options = Options { clients, ..Options::default() };
+    Box::new(players::Players::new(backups::Backups::after(left), &options))
 }

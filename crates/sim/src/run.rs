@@ -186,7 +186,10 @@ fn run_once(seed: u64, shape: &Shape, faults: Vec<Planned>, options: &Options, s
     let mut world = World::new(seed, shape.clone(), faults, load, trace);
     // An assertion of the node is a broken promise like any other. The world is not used
     // afterwards but for what it has counted.
-    let ended = catch_unwind(AssertUnwindSafe(|| world.run(options.faults_us)));
+    let ended = catch_unwind(AssertUnwindSafe(|| {
+        world.run(options.faults_us);
+        world.restore_backup(!load::TIMED.contains(&draw_load(seed, shape, options)));
+    }));
     if let Err(panic) = ended {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic");

@@ -12,8 +12,10 @@
 //! world/copies.rs  copies of nodes start beside them
 //! world/inspect.rs what the replicas say of themselves is looked at now and then
 //! world/end.rs     faults stop, everything is answered, replicas are compared
+//! world/backup.rs  then a backup is made and restored
 //! ```
 
+mod backup;
 mod copies;
 mod end;
 mod faults;

@@ -4,6 +4,7 @@
 use super::players::{Play, Requests};
 use super::wire::{Answer, Command, command};
 use super::{FinalView, Options, Tally, Violation};
+use crate::trace::shorten;
 use quorate_archive::{Archiver, Ask, Cut, Record};
 use quorate_base::prng::Prng;
 use quorate_node::testing::backup::restored;
@@ -21,6 +22,10 @@ const ASKS_MAX: usize = 20;
 /// So many cuts are started again: the last one, and others before.
 const CHECKS_MAX: usize = 3;
 
+/// A restored node answers a read after so many times so long.
+const WAITS_MAX: usize = 400;
+const WAIT_MS: u64 = 50;
+
 /// The archiver's name.
 const ARCHIVER: u64 = 1 << 63;
 
@@ -36,13 +41,21 @@ pub(super) struct Backups {
     archiver: Archiver,
     records: Vec<Record>,
     seed: u64,
+    /// Where it follows another load: reads of what that has left, with their replies.
+    left: Option<Vec<(Vec<u8>, Vec<u8>)>>,
     tally: Tally,
 }
 
 impl Backups {
     pub(super) fn new(options: Options) -> Self {
         let archiver = Archiver::new(CUT_MS[options.clients % CUT_MS.len()]);
-        Self { archiver, records: Vec::new(), seed: 0, tally: Tally::default() }
+        Self { archiver, records: Vec::new(), seed: 0, left: None, tally: Tally::default() }
+    }
+
+    /// One that follows another load, whose last reads each cut must answer in the same way.
+    pub(super) fn after(left: Vec<(Vec<u8>, Vec<u8>)>) -> Self {
+        let archiver = Archiver::new(CUT_MS[0]);
+        Self { archiver, left: Some(left), ..Self::new(Options::default()) }
     }
 
     fn check(&self, cut: &Cut) -> Result<(), Violation> {
@@ -51,10 +64,26 @@ impl Backups {
         let keys: String = (0..ACCOUNTS).map(|account| format!(" account:{account}")).collect();
         let text = node.patiently(&format!("MGET{keys}")).map_err(wrong)?;
         let amounts = text.split('|').filter_map(|part| part.parse::<i64>().ok());
-        match amounts.sum::<i64>() {
-            0 => Ok(()),
-            sum => Err(wrong(format!("the accounts have {sum} together: {text}"))),
+        let sum = amounts.sum::<i64>();
+        if sum != 0 {
+            return Err(wrong(format!("the accounts have {sum} together: {text}")));
         }
+        let client = node.client();
+        for (request, reply) in self.left.iter().flatten() {
+            let mut found = node.send(client, request);
+            for _ in 0..WAITS_MAX {
+                if !found.is_empty() {
+                    break;
+                }
+                node.advance(WAIT_MS);
+                found = node.take(client);
+            }
+            if found != *reply {
+                let [request, found, reply] = [request, &found, reply].map(|bytes| shorten(bytes));
+                return Err(wrong(format!("{request} is answered {found} and not {reply}")));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -139,16 +168,18 @@ impl Play for Backups {
     fn finish(&mut self, _: &FinalView, _: Vec<Tag>) -> Result<(), Violation> {
         let cuts: Vec<&Cut> = self.records.iter().filter_map(Record::cut).collect();
         let Some((last, others)) = cuts.split_last() else { return Ok(()) };
-        self.check(last)?;
         let mut prng = Prng::new(self.seed);
+        if self.left.is_some() {
+            return self.check(cuts[prng.below(cuts.len() as u64) as usize]);
+        }
+        self.check(last)?;
         for _ in 1..CHECKS_MAX.min(cuts.len()) {
             self.check(others[prng.below(others.len() as u64) as usize])?;
         }
-        self.tally.keys = cuts.len() as u64;
         Ok(())
     }
 
     fn tally(&self) -> Tally {
-        self.tally
+        Tally { keys: self.records.iter().filter_map(Record::cut).count() as u64, ..self.tally }
     }
 }
