@@ -89,6 +89,8 @@ pub enum TableAnswer {
         next: Option<Vec<u8>>,
         /// Ascending.
         pairs: Vec<(Vec<u8>, Vec<u8>)>,
+        /// Its worker has served clients since the piece before.
+        is_busy: bool,
     },
     /// The copy was given up: begin anew.
     Gone,
@@ -99,6 +101,10 @@ pub enum TableAnswer {
 const GONE: u8 = 1;
 const LATER: u8 = 2;
 const OTHER: u8 = 3;
+
+/// Flags of a piece.
+const MORE: u8 = 1;
+const BUSY: u8 = 2;
 
 impl About {
     /// As bytes.
@@ -221,11 +227,11 @@ impl TableAnswer {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         match self {
-            Self::Piece { mark, next, pairs } => {
+            Self::Piece { mark, next, pairs, is_busy } => {
                 out.push(0);
                 let Mark { applied, term, keys } = *mark;
                 [applied, term, keys].into_iter().for_each(|number| put_varint(&mut out, number));
-                out.push(u8::from(next.is_some()));
+                out.push((u8::from(next.is_some()) * MORE) | (u8::from(*is_busy) * BUSY));
                 put_bytes(&mut out, next.as_deref().unwrap_or_default());
                 record::put_pairs(&mut out, pairs);
             }
@@ -241,9 +247,9 @@ impl TableAnswer {
         Some(match reader.u8()? {
             0 => {
                 let mark = record::mark(&mut reader)?;
-                let (more, next) = (reader.u8()? != 0, reader.bytes()?.to_vec());
-                let next = more.then_some(next);
-                Self::Piece { mark, next, pairs: record::pairs(&mut reader)? }
+                let (flags, next) = (reader.u8()?, reader.bytes()?.to_vec());
+                let (next, is_busy) = ((flags & MORE != 0).then_some(next), flags & BUSY != 0);
+                Self::Piece { mark, next, pairs: record::pairs(&mut reader)?, is_busy }
             }
             GONE => Self::Gone,
             LATER => Self::Later,
@@ -268,14 +274,14 @@ mod tests {
         for answer in [here, LogAnswer::Gone, LogAnswer::Later, LogAnswer::Other] {
             assert_eq!(LogAnswer::decode(&answer.encode()), Some(answer));
         }
-        let piece = |next| TableAnswer::Piece {
+        let piece = |next, is_busy| TableAnswer::Piece {
             mark: Mark { applied: 300, term: 2, keys: 1 },
             next,
             pairs: vec![(b"k".to_vec(), Vec::new())],
+            is_busy,
         };
-        for answer in
-            [piece(None), piece(Some(b"l".to_vec())), TableAnswer::Gone, TableAnswer::Later]
-        {
+        let (last, other) = (piece(None, true), piece(Some(b"l".to_vec()), false));
+        for answer in [last, other, TableAnswer::Gone, TableAnswer::Later] {
             assert_eq!(TableAnswer::decode(&answer.encode()), Some(answer));
         }
         assert_eq!(LogAnswer::decode(b""), None);

@@ -146,6 +146,8 @@ pub struct Progress {
     pub gaps: u64,
     /// These are not the logs that the archiver followed before: nothing may be added to that backup.
     pub is_other: bool,
+    /// The last piece of a table came from a worker that serves clients.
+    pub is_busy: bool,
     /// When the last cut was.
     pub cut: Option<Millis>,
 }
@@ -305,12 +307,18 @@ impl Archiver {
     fn next_table(&mut self, now: Millis) -> Option<Ask> {
         let under_way = |shard: &&Shard| matches!(shard.table, Table::Copying { .. });
         let mut count = self.shards.values().filter(under_way).count();
-        for (&id, shard) in &mut self.shards {
-            let Some(since) = shard.since else { continue };
-            if shard.table == Table::Copied && shard.is_copy_old(now) {
+        // Where logs grow faster than tables are read, the first shards would take all turns otherwise.
+        let is_due = |shard: &Shard| shard.table == Table::Missing || !shard.has_copy;
+        if !self.shards.values().any(is_due) {
+            let is_old =
+                |shard: &&mut Shard| shard.table == Table::Copied && shard.is_copy_old(now);
+            for shard in self.shards.values_mut().filter(is_old) {
                 shard.copy += 1;
                 shard.table = Table::Missing;
             }
+        }
+        for (&id, shard) in &mut self.shards {
+            let Some(since) = shard.since else { continue };
             if shard.table == Table::Missing && count < COPIES_MAX {
                 count += 1;
                 shard.table =
@@ -495,7 +503,8 @@ impl Archiver {
                 shard.copy += 1;
                 shard.table = Table::Missing;
             }
-            TableAnswer::Piece { mark, next, pairs } => {
+            TableAnswer::Piece { mark, next, pairs, is_busy } => {
+                self.progress.is_busy = is_busy;
                 let bytes: usize = pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
                 self.progress.bytes += bytes as u64;
                 let (copy, number, last) = (shard.copy, *number, next.is_none());
@@ -526,5 +535,27 @@ impl Archiver {
 
     fn rest(&mut self, until: Millis) {
         (self.phase, self.until) = (Phase::Resting, until);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Mark;
+
+    #[test]
+    fn each_shard_gets_its_turn_however_fast_logs_grow() {
+        let shard = |id| (id, Shard { since: Some(0), ..Shard::default() });
+        let mut archiver = Archiver { shards: (0..10).map(shard).collect(), ..Archiver::new(1) };
+        let mut copied = Vec::new();
+        for _ in 0..20 {
+            archiver.shards.values_mut().for_each(|shard| shard.log_bytes = LOG_BYTES_MIN);
+            let Some(Ask::Table { shard, .. }) = archiver.next_table(0) else { panic!("none") };
+            let (mark, pairs) = (Mark::default(), Vec::new());
+            let whole = TableAnswer::Piece { mark, next: None, pairs, is_busy: false };
+            archiver.on_table(0, shard, &[], whole, &mut Vec::new());
+            copied.push(shard);
+        }
+        assert_eq!(copied, (0..10).chain(0..10).collect::<Vec<_>>());
     }
 }

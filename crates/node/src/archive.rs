@@ -25,6 +25,10 @@ const LOG_BYTES_MAX: usize = 4 << 20;
 /// At the bound: the next answer has the others.
 const TABLE_BYTES_MAX: usize = 512 << 10;
 
+/// The same while the worker serves clients, who wait as long as it reads.
+/// At the bound: the next answer has the others.
+const BUSY_TABLE_BYTES_MAX: usize = 128 << 10;
+
 /// Moments that a shard remembers.
 /// At the bound: the oldest is forgotten, and backups have none of that moment.
 const MOMENTS_MAX: usize = 8;
@@ -62,6 +66,8 @@ struct Archiver {
     asked_at: Millis,
     /// The table that it copies, as it was when it began.
     table: Option<Box<dyn Table>>,
+    /// How many commands the worker had executed when it began, or got its last piece.
+    commands: u64,
 }
 
 impl std::fmt::Debug for Archiver {
@@ -107,7 +113,8 @@ impl Archived {
                 let silent = silent.expect("there are some").0;
                 self.archivers.remove(silent);
             }
-            self.archivers.push(Archiver { id, after: Index::MAX, asked_at: now, table: None });
+            let after = Index::MAX;
+            self.archivers.push(Archiver { id, after, asked_at: now, table: None, commands: 0 });
             self.archivers.len() - 1
         });
         self.archivers[at].asked_at = now;

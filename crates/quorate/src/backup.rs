@@ -4,12 +4,14 @@
 //! archiving.rs  asks the nodes (crates/archive says what), and shows how far it is
 //! beside.rs     leaves it to an archiver that is already at work
 //! keeping.rs    writes what they answer, in threads of their own
+//! pace.rs       how fast tables are read
 //! vault.rs      where backups are kept, and how: see there for the layout
 //! ```
 
 mod archiving;
 mod beside;
 mod keeping;
+mod pace;
 pub(crate) mod vault;
 
 use crate::cli::{At, BackupArgs, BackupVerb, How, Place};

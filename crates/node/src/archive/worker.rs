@@ -1,6 +1,6 @@
 //! The worker's side: it hears of moments, and answers archivers.
 
-use super::{ARCHIVE, LOG_BYTES_MAX, TABLE_BYTES_MAX, number};
+use super::{ARCHIVE, BUSY_TABLE_BYTES_MAX, LOG_BYTES_MAX, TABLE_BYTES_MAX, number};
 use crate::clients::conn::Conn;
 use crate::clients::job::Work;
 use crate::cluster::SpaceKind;
@@ -181,6 +181,7 @@ impl Worker {
             // It may have the log of another copy.
             return Ok(TableAnswer::Later);
         }
+        let commands = self.shards.iter().map(|slot| slot.commands).sum();
         if from.is_empty() {
             if self.shards.db.shard(shard).durable().applied < since {
                 self.shards[shard].archived.table_since = since;
@@ -188,20 +189,25 @@ impl Worker {
                 return Ok(TableAnswer::Later);
             }
             let table = self.shards.db.shard(shard).table_snapshot();
-            self.shards[shard].archived.archiver(archiver, now).table = Some(table);
+            let archiver = self.shards[shard].archived.archiver(archiver, now);
+            if archiver.table.replace(table).is_none() {
+                archiver.commands = commands;
+            }
         }
         let Some(table) = self.table_for(shard, archiver) else { return Ok(TableAnswer::Gone) };
         let Some(until) = self.read_until(shard, Reader::Archive(archiver), from) else {
             return Ok(TableAnswer::Later);
         };
-        let (pairs, next) = read_pairs(&*table, from, until.as_deref(), TABLE_BYTES_MAX)?;
+        let archiver = self.shards[shard].archived.archiver(archiver, now);
+        let is_busy = std::mem::replace(&mut archiver.commands, commands) != commands;
+        let bytes_max = if is_busy { BUSY_TABLE_BYTES_MAX } else { TABLE_BYTES_MAX };
+        let (pairs, next) = read_pairs(&*table, from, until.as_deref(), bytes_max)?;
         let mark = table.mark();
         let mark = Mark { applied: mark.applied, term: mark.term, keys: mark.keys };
-        let archiver = self.shards[shard].archived.archiver(archiver, now);
         if next.is_none() {
             archiver.table = None;
         }
-        Ok(TableAnswer::Piece { mark, next, pairs })
+        Ok(TableAnswer::Piece { mark, next, pairs, is_busy })
     }
 
     /// The table that an archiver copies.

@@ -43,6 +43,11 @@ impl Backup {
             self.asked.push(ask);
             node.feed(self.conn, &bytes);
         }
+        self.receive(node);
+    }
+
+    fn receive(&mut self, node: &mut Node) {
+        let now = node.now.wall;
         self.replies.feed(&node.take(self.conn));
         while let Some(reply) = self.replies.next_value().unwrap() {
             let answer = match reply {
@@ -140,6 +145,39 @@ fn each_cut_of_a_cluster_has_whole_transactions() {
         let values: Vec<u64> = cuts.iter().map(|cut| value(&backup, cut)).collect();
         assert!(values.is_sorted(), "seed {seed}: {values:?}");
     }
+}
+
+#[test]
+fn pieces_are_small_and_say_so_while_clients_are_served() {
+    let mut config = Node::config(1, 1, Durability::Sync);
+    // All of the table is read ahead at once.
+    config.load_pairs = 100_000;
+    let mut node = Node::with_config(config);
+    let client = node.client();
+    for key in 0..100 {
+        node.run(client, &format!("SET key{key} {}", "x".repeat(20_000)));
+    }
+    let mut backup = Backup::new(node.client());
+    let mut next_piece = |node: &mut Node, reads: bool| {
+        for _ in 0..100 {
+            if reads {
+                node.run(client, "EXISTS key0");
+            }
+            let before = backup.archiver.progress().bytes;
+            backup.step(node);
+            node.settle();
+            node.advance(20);
+            backup.receive(node);
+            let progress = backup.archiver.progress();
+            if progress.bytes > before {
+                return (progress.is_busy, progress.bytes - before < 200_000);
+            }
+        }
+        panic!("no piece comes")
+    };
+    assert_eq!(next_piece(&mut node, false), (false, false));
+    assert_eq!(next_piece(&mut node, true), (true, true));
+    assert_eq!(next_piece(&mut node, false), (false, false));
 }
 
 #[test]

@@ -5,12 +5,13 @@
 
 use super::beside;
 use super::keeping::{Keeping, Kept};
+use super::pace::Pace;
 use super::vault::{Key, Vault, Writer};
 use crate::cli::At;
 use crate::look::Session;
 use crate::look::text::{age, bytes, count};
 use crate::serve::random;
-use quorate_archive::{About, Archiver, Ask, Progress};
+use quorate_archive::{About, Archiver, Ask, Progress, Record};
 use quorate_base::Millis;
 use quorate_resp::{Value, write_request};
 use std::collections::VecDeque;
@@ -51,7 +52,8 @@ const STOP_MS: Millis = 10_000;
 /// How soon a shard is copied again whose copy could not be written.
 const COPY_AGAIN_MS: Millis = 5_000;
 
-/// How often it looks up when nothing happens.
+/// How often it looks up while tables have to wait, and when nothing happens.
+const NAP: Duration = Duration::from_millis(2);
 const LOOK_UP: Duration = Duration::from_millis(100);
 
 /// How often a line says how far it is, on a terminal and elsewhere.
@@ -67,7 +69,7 @@ pub(super) struct Plan<'a> {
     pub(super) follows: bool,
     /// How often it makes a cut.
     pub(super) every_ms: Millis,
-    /// Bytes of tables a second.
+    /// Bytes of tables a second, if it is not left to [`Pace`].
     pub(super) rate: Option<u64>,
     /// For how long everything is to be restorable.
     pub(super) keep_ms: Option<Millis>,
@@ -92,10 +94,10 @@ struct Archiving<'a> {
     vault: Vault,
     writer: Writer,
     session: Option<Session>,
-    asked: VecDeque<Ask>,
+    /// On their way, and since when.
+    asked: VecDeque<(Ask, Instant)>,
     away_since: Option<Instant>,
-    /// Tables are not asked for before, so as not to read too fast.
-    copies_at: Instant,
+    pace: Pace,
     begun: Instant,
     shown: Option<Instant>,
     retired: Option<Instant>,
@@ -138,6 +140,7 @@ pub(super) fn archive(plan: Plan<'_>) -> Result<Done, String> {
     let id = random().map_err(|error| error.to_string())?;
     let keeping = Keeping::start(writer.clone(), plan.follows);
     let begun = Instant::now();
+    let pace = Pace::new(plan.rate, begun);
     let archiving = Archiving {
         plan,
         id,
@@ -148,7 +151,7 @@ pub(super) fn archive(plan: Plan<'_>) -> Result<Done, String> {
         session: Some(session),
         asked: VecDeque::new(),
         away_since: None,
-        copies_at: begun,
+        pace,
         begun,
         shown: None,
         retired: None,
@@ -232,17 +235,19 @@ impl Archiving<'_> {
     fn converse_with(&mut self, session: &mut Session) -> Result<(), String> {
         let mut questions = Vec::new();
         while self.asked.len() < ASKED_MAX && !self.keeping.is_full() {
-            let copies = Instant::now() >= self.copies_at && !self.keeping.is_busy();
+            let copies = Instant::now() >= self.copies_at() && !self.keeping.is_busy();
             let Some(ask) = self.archiver.next(now(), copies) else { break };
             write_request(&mut questions, &ask.command(self.id));
-            self.asked.push_back(ask);
+            self.asked.push_back((ask, Instant::now()));
         }
         if !questions.is_empty() {
             session.send(&questions)?;
         }
-        let Some(ask) = self.asked.front().cloned() else {
+        let Some((ask, asked_at)) = self.asked.front().cloned() else {
             let wait = Duration::from_millis(self.archiver.next_at().saturating_sub(now()));
-            std::thread::sleep(wait.clamp(Duration::from_millis(2), LOOK_UP));
+            // A pause between two pieces may be over sooner.
+            let pause = self.copies_at().checked_duration_since(Instant::now());
+            std::thread::sleep(wait.clamp(pause.map_or(NAP, |pause| pause.min(NAP)), LOOK_UP));
             return Ok(());
         };
         let answer = match session.receive_value()? {
@@ -257,18 +262,23 @@ impl Archiving<'_> {
             }
             _ => None,
         };
-        if let (Ask::Table { .. }, Some(rate), Some(answer)) = (&ask, self.plan.rate, &answer) {
-            let us = answer.len() as u64 * 1_000_000 / rate.max(1);
-            self.copies_at = self.copies_at.max(Instant::now()) + Duration::from_micros(us);
-        }
         let mut records = Vec::new();
         self.archiver.on_answer(now(), &ask, answer.as_deref(), &mut records);
         self.asked.pop_front();
+        if let (Some(Record::Table { .. }), Some(answer)) = (records.first(), &answer) {
+            self.pace.on_piece(asked_at, answer.len(), self.archiver.progress().is_busy);
+        }
         if records.iter().any(|record| record.cut().is_some()) {
             self.trouble = None;
         }
         self.keeping.keep(records);
         Ok(())
+    }
+
+    /// When the next piece of a table may be asked for.
+    fn copies_at(&self) -> Instant {
+        let pieces = self.asked.iter().filter(|(ask, _)| matches!(ask, Ask::Table { .. }));
+        self.pace.next_at(pieces.count())
     }
 
     /// A node has answered with an error. Most pass, as while a shard gets another leader.
@@ -355,7 +365,7 @@ impl Archiving<'_> {
         self.session = None;
         let now = now();
         let mut records = Vec::new();
-        for ask in std::mem::take(&mut self.asked) {
+        for (ask, _) in std::mem::take(&mut self.asked) {
             self.archiver.on_answer(now, &ask, None, &mut records);
         }
         self.away_since = Some(Instant::now());

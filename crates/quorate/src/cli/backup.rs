@@ -77,7 +77,8 @@ pub(crate) struct Place {
 /// How it is made.
 #[derive(Debug, Args)]
 pub(crate) struct How {
-    /// Read the tables no faster than so much a second, such as 50mb
+    /// Read the tables no faster than so much a second, such as 100mb [default: 32mb while clients
+    /// are served, else no limit]
     #[arg(long, value_name = "SIZE", value_parser = rate_flag)]
     pub(crate) rate: Option<u64>,
     /// Delete what is not needed to restore a moment of the last so many hours or days, such as 7d
