@@ -181,7 +181,9 @@ impl Cluster {
         let is_used = |space: &&SpaceShards| keys[usize::from(space.id)] > 0;
         let spaces = config.map.spaces().iter();
         let spaces = spaces.chain(config.map.databases().iter().filter(is_used));
-        let spaces = spaces.map(|shards| (&config.spaces[usize::from(shards.id)], shards));
+        let spaces = spaces.map(|shards| space(&config.spaces[usize::from(shards.id)], shards));
+        let mut spaces = Vec::from_iter(spaces);
+        spaces.sort_unstable_by_key(|space| space.id);
         let map = ClusterMap {
             id: 42,
             name: "test".into(),
@@ -190,7 +192,7 @@ impl Cluster {
             level,
             last_node: 1,
             nodes: [(1, Member { level, ..Self::member(1) })].into(),
-            spaces: spaces.map(|(s, shards)| space(s, shards)).collect(),
+            spaces,
             repair_after_ms: 5_000,
             ..ClusterMap::default()
         };
