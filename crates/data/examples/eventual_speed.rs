@@ -1,7 +1,8 @@
 //! What a write costs in an eventual space: `cargo run --release -p quorate-data --example eventual_speed`.
 //!
 //! Two copies in one thread, without a node: the first executes commands and the second merges them.
-//! Each 1,000 writes they tell each other what they have, and settle.
+//! Each 1,000 writes they tell each other what they have, and settle. Memory is what the process grows by,
+//! which only Linux tells.
 
 use quorate_data::Keyspace;
 use quorate_data::testing::Harness;
@@ -27,6 +28,44 @@ fn mean(total: Duration) -> u128 {
 }
 
 fn main() {
+    // First: memory that was freed would be used again.
+    memory();
+    println!();
+    time();
+}
+
+fn resident_bytes() -> usize {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    line.and_then(|kib| kib.split_whitespace().next()?.parse().ok()).unwrap_or(0) * 1024
+}
+
+fn memory() {
+    println!("| bytes | in memory: at rest | unsettled | kept on disk for others |");
+    println!("|---|---:|---:|---:|");
+    let mut kept = Vec::new();
+    for (name, line) in [
+        ("a key of 10 bytes with 32", "SET key:# value-of-32-bytes-0123456789abcd"),
+        ("a field of 12 bytes with 32", "HSET hash field:# value-of-32-bytes-0123456789abcd"),
+        ("a member of 13 bytes", "SADD set member:#"),
+    ] {
+        let mut unsettled = copy(0);
+        unsettled.change(0, |keyspace| keyspace.follow_roster(1, &[0, 1]));
+        let [plain, unsettled] = [Harness::new(1), unsettled].map(|mut harness| {
+            let (before, mut logged) = (resident_bytes(), 0);
+            for n in 0..WRITES {
+                harness.run(&line.replace('#', &format!("{n:06}")));
+                logged += std::mem::take(&mut harness.batches[0]).len();
+            }
+            kept.push(harness);
+            ((resident_bytes() - before) / WRITES, logged / WRITES)
+        });
+        // Without a flush the batches are still in memory.
+        println!("| {name} | {} | {} | {} |", plain.0, unsettled.0 - unsettled.1, unsettled.1);
+    }
+}
+
+fn time() {
     let value = "value-of-32-bytes-0123456789abcd";
     let lines: [(&str, &dyn Fn(usize) -> String); 5] = [
         ("SET, 10,000 keys", &|n| format!("SET key:{n} {value}")),

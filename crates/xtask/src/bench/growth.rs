@@ -20,6 +20,7 @@ use quorate_resp::Value;
 use super::client::{Client, load_large};
 use super::failover::{Load, REGIONS, read_back};
 use super::families::Plan;
+use super::relay::Relay;
 use super::report::{Cell, Competitor, Metric, Section, grouped};
 use super::servers::{Program, free_ports, launch, log_tail};
 use super::session::Protocol;
@@ -119,6 +120,9 @@ pub(super) struct Nodes<'a> {
     program: &'a Program,
     directory: PathBuf,
     nodes: Vec<Node>,
+    /// How far they are apart, and what makes it so.
+    delay: Option<Duration>,
+    pub(super) relays: Vec<Relay>,
 }
 
 struct Node {
@@ -129,7 +133,16 @@ struct Node {
 impl<'a> Nodes<'a> {
     /// Starts the first.
     pub(super) fn start(program: &'a Program, directory: PathBuf) -> Outcome<Self> {
-        let mut nodes = Self { program, directory, nodes: Vec::new() };
+        Self::start_apart(program, directory, None)
+    }
+
+    /// The same for nodes that reach each other with a delay.
+    pub(super) fn start_apart(
+        program: &'a Program,
+        directory: PathBuf,
+        delay: Option<Duration>,
+    ) -> Outcome<Self> {
+        let mut nodes = Self { program, directory, nodes: Vec::new(), delay, relays: Vec::new() };
         nodes.add(&[])?;
         Ok(nodes)
     }
@@ -233,7 +246,13 @@ impl<'a> Nodes<'a> {
         let data = home.join("data").display().to_string();
         let mut words = vec!["serve", "--listen", &listen, "--peer-listen", &peer_listen];
         words.extend(["--name", &name, "--data", &data, "--memory", MEMORY]);
-        let words: Vec<String> = words.iter().chain(more).map(|word| (*word).to_owned()).collect();
+        let mut words: Vec<String> =
+            words.iter().chain(more).map(|word| (*word).to_owned()).collect();
+        if let Some(delay) = self.delay {
+            let relay = Relay::start(peer_port, delay)?;
+            words.extend(["--advertise".into(), format!("127.0.0.1:{}", relay.port)]);
+            self.relays.push(relay);
+        }
         let child = launch(&self.program.path, None, &words, &home)?;
         let at = self.nodes.len();
         self.nodes.push(Node { port, child });
@@ -258,7 +277,8 @@ impl<'a> Nodes<'a> {
         let shard = |line: &Value| match line {
             Value::Bulk(bytes) => {
                 let text = String::from_utf8_lossy(bytes);
-                let serves = text.ends_with("=leader") || text.ends_with("=follower");
+                let serves =
+                    ["=leader", "=follower", "=copy"].iter().any(|end| text.ends_with(end));
                 Some((text.split(' ').next().unwrap_or_default().to_owned(), serves))
             }
             _ => None,
@@ -266,7 +286,7 @@ impl<'a> Nodes<'a> {
         Ok(lines.iter().filter_map(shard).collect())
     }
 
-    fn ask(&self, at: usize, words: &[&str]) -> Outcome<Value> {
+    pub(super) fn ask(&self, at: usize, words: &[&str]) -> Outcome<Value> {
         let mut client = Client::connect(self.nodes[at].port).map_err(|e| e.to_string())?;
         match client.ask(words).map_err(|e| format!("{}: {e}", words.join(" ")))? {
             Value::Error(error) => Err(format!("{}: {error}", words.join(" "))),

@@ -5,7 +5,7 @@
 //! [`machine`] surveys the machine, [`families`] and [`lifecycle`] measure through [`load`] and
 //! [`client`], [`report`] tells it with the statistics of [`stats`]. With several nodes, [`nodes`]
 //! starts them, [`cluster`], [`failover`] and [`idle`] measure through [`drive`] and [`session`].
-//! [`growth`], [`scale`] and [`backup`] start their nodes themselves, and [`placement`] starts no server.
+//! [`growth`], [`scale`], [`eventual`] and [`backup`] start their nodes themselves, and [`placement`] starts no server.
 //! [`baseline`] is a server without work, which shows what the generator reaches.
 //!
 //! Everything a run creates lies in one directory, `run-PID` below `--dir`; it is removed at the
@@ -17,6 +17,7 @@ pub(crate) mod client;
 mod cluster;
 pub(crate) mod drive;
 mod etcd;
+mod eventual;
 mod failover;
 mod families;
 mod growth;
@@ -27,6 +28,7 @@ mod load;
 mod machine;
 pub(crate) mod nodes;
 mod placement;
+mod relay;
 mod report;
 mod scale;
 pub(crate) mod servers;
@@ -146,6 +148,8 @@ enum Family {
     Growth,
     /// One node, three, five and seven: what a request costs all of them
     Scale,
+    /// Three copies of an eventual space, far apart: local speed, lag, catching up
+    Eventual,
     /// One node with data: what clients notice of a backup, and how long making and restoring it takes
     Backup,
     /// Planning for 1,000 nodes and 100,000 shards: time, memory, rounds to rest
@@ -156,7 +160,7 @@ enum Family {
 
 impl Family {
     /// The real ones, in the report's order.
-    const EACH: [Family; 13] = [
+    const EACH: [Family; 14] = [
         Family::Durable,
         Family::Relaxed,
         Family::Commands,
@@ -168,11 +172,12 @@ impl Family {
         Family::Idle,
         Family::Growth,
         Family::Scale,
+        Family::Eventual,
         Family::Backup,
         Family::Placement,
     ];
     /// Their names in the report's markers.
-    const IDS: [&str; 13] = [
+    const IDS: [&str; 14] = [
         "durable",
         "relaxed",
         "commands",
@@ -184,6 +189,7 @@ impl Family {
         "idle",
         "growth",
         "scale",
+        "eventual",
         "backup",
         "placement",
     ];
@@ -286,6 +292,7 @@ fn measure(family: Family, plan: &Plan<'_>, generator: Option<&Generator>) -> Ou
         Family::Idle => idle::idle(plan),
         Family::Growth => growth::growth(plan),
         Family::Scale => scale::scale(plan),
+        Family::Eventual => eventual::eventual(plan),
         Family::Backup => backup::backup(plan),
         Family::Placement => placement::placement(plan),
         Family::All => unreachable!("only the families of EACH are measured"),
