@@ -4,6 +4,7 @@
 //! about    ( field varint │ bytes ) …          unknown fields are skipped
 //! log      0 │ term │ commit │ count × ( moment │ index ) │ entries      1 gone      2 later      3 other
 //! table    0 │ applied │ term │ keys │ more u8 │ next key │ pairs     1 gone      2 later
+//! unshared copy │ more u8 │ batch …
 //! ```
 //!
 //! Numbers are varints; byte strings carry a varint length.
@@ -96,6 +97,17 @@ pub enum TableAnswer {
     Gone,
     /// Ask again soon.
     Later,
+}
+
+/// What the copy of an eventual shard has that an archiver lacks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnsharedAnswer {
+    /// The number of that copy.
+    pub copy: u16,
+    /// These are not all.
+    pub has_more: bool,
+    /// In a causal order.
+    pub batches: Vec<Vec<u8>>,
 }
 
 const GONE: u8 = 1;
@@ -255,6 +267,24 @@ impl TableAnswer {
             LATER => Self::Later,
             _ => return None,
         })
+    }
+}
+
+impl UnsharedAnswer {
+    /// As bytes.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        put_varint(&mut out, u64::from(self.copy));
+        out.push(u8::from(self.has_more));
+        self.batches.iter().for_each(|batch| put_bytes(&mut out, batch));
+        out
+    }
+
+    /// `None` if it makes no sense.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut reader = Reader::new(bytes);
+        let (copy, has_more) = (reader.varint()?.try_into().ok()?, reader.u8()? != 0);
+        Some(Self { copy, has_more, batches: record::batches(&mut reader)? })
     }
 }
 

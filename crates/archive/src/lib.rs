@@ -6,6 +6,7 @@
 //! ```text
 //! Table    a piece of the table of a shard as of an index      together: copies of all shards
 //! Log      entries of a shard's log behind it
+//! Unshared what other copies of an eventual shard have
 //! Cut      a moment: for each shard the index up to which the log had come
 //! ```
 //!
@@ -17,7 +18,7 @@ mod archiver;
 mod record;
 mod shards;
 
-pub use answer::{About, LogAnswer, SpaceAbout, TableAnswer};
+pub use answer::{About, LogAnswer, SpaceAbout, TableAnswer, UnsharedAnswer};
 pub use archiver::{Archiver, Ask, Progress};
 pub use record::{Cut, Entry, Mark, Record};
 pub use shards::{ShardAtCut, shards_at};

@@ -1,10 +1,11 @@
 //! What an archive consists of.
 //!
 //! ```text
-//! record   length varint │ kind u8 │ …
-//! 1 TABLE  shard │ copy │ number │ applied │ term │ keys │ last u8 │ ( key │ value ) …
-//! 2 LOG    shard │ ( index │ term │ payload ) …
-//! 3 CUT    time │ about │ ( shard │ index ) …
+//! record     length varint │ kind u8 │ …
+//! 1 TABLE    shard │ copy │ number │ applied │ term │ keys │ last u8 │ ( key │ value ) …
+//! 2 LOG      shard │ ( index │ term │ payload ) …
+//! 3 CUT      time │ about │ ( shard │ index ) …
+//! 4 UNSHARED shard │ copy │ batch …
 //! ```
 //!
 //! Numbers are varints; byte strings carry a varint length. Kinds of later releases are refused: what
@@ -39,6 +40,15 @@ pub enum Record {
         shard: ShardId,
         /// Without gaps.
         entries: Vec<Entry>,
+    },
+    /// Batches that another copy of an eventual shard has, and that the log may lack.
+    Unshared {
+        /// Of which shard.
+        shard: ShardId,
+        /// The number of that copy.
+        copy: u16,
+        /// In a causal order.
+        batches: Vec<Vec<u8>>,
     },
     /// A moment to which one can go back.
     Cut(Cut),
@@ -101,6 +111,12 @@ impl Record {
                 put_varint(&mut body, u64::from(*shard));
                 put_entries(&mut body, entries);
             }
+            Self::Unshared { shard, copy, batches } => {
+                body.push(4);
+                put_varint(&mut body, u64::from(*shard));
+                put_varint(&mut body, u64::from(*copy));
+                batches.iter().for_each(|batch| put_bytes(&mut body, batch));
+            }
             Self::Cut(cut) => {
                 body.push(3);
                 put_varint(&mut body, cut.time);
@@ -136,6 +152,11 @@ impl Record {
                 }
                 Self::Cut(Cut { time, about, ends })
             }
+            4 => {
+                let shard = reader.varint()?.try_into().ok()?;
+                let copy = reader.varint()?.try_into().ok()?;
+                Self::Unshared { shard, copy, batches: batches(reader)? }
+            }
             _ => return None,
         })
     }
@@ -159,6 +180,15 @@ pub(crate) fn pairs(reader: &mut Reader<'_>) -> Option<Vec<(Vec<u8>, Vec<u8>)>> 
         pairs.push((reader.bytes()?.to_vec(), reader.bytes()?.to_vec()));
     }
     Some(pairs)
+}
+
+/// Batches up to the end.
+pub(crate) fn batches(reader: &mut Reader<'_>) -> Option<Vec<Vec<u8>>> {
+    let mut batches = Vec::new();
+    while !reader.is_empty() {
+        batches.push(reader.bytes()?.to_vec());
+    }
+    Some(batches)
 }
 
 pub(crate) fn put_entries(out: &mut Vec<u8>, entries: &[Entry]) {
@@ -218,6 +248,7 @@ mod tests {
                 pairs: vec![(b"k".to_vec(), b"v".to_vec())],
             },
             Record::Log { shard: 300, entries: vec![entry] },
+            Record::Unshared { shard: 300, copy: 2, batches: vec![b"batch".to_vec(); 2] },
             Record::Cut(Cut { time: 1 << 41, about, ends: [(0, 5), (300, 301)].into() }),
         ];
         let mut bytes = Vec::new();

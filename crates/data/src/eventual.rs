@@ -16,6 +16,7 @@
 //! | `adopt.rs` | what a copy wrote that is none any more |
 //! | `conflicts.rs` | values that have lost |
 //! | `digest.rs` | whether two copies hold the same |
+//! | `unshared.rs` | what a backup has of other copies |
 //!
 //! # Why copies converge
 //!
@@ -91,6 +92,7 @@ mod dot;
 mod history;
 mod merge;
 mod roster;
+mod unshared;
 
 pub(crate) use amount::Amount;
 pub use backlog::{Backlog, Lack, Stretch};
@@ -99,6 +101,7 @@ pub use conflicts::{Conflict, Conflicts};
 pub use digest::{Comparison, Digests};
 pub use dot::{CLOCK_AHEAD_MS_MAX, COPY_ID_MAX, Context, CopyId, Dot};
 pub use roster::Roster;
+pub use unshared::Unshared;
 
 use crate::disk::{CONFLICTS_KEY, EVENTUAL_KEY};
 use crate::effects::{Hindrance, ReplayError};

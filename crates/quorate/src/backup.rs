@@ -5,6 +5,7 @@
 //! beside.rs     leaves it to an archiver that is already at work
 //! keeping.rs    writes what they answer, in threads of their own
 //! pace.rs       how fast tables are read
+//! unshared.rs   asks the other copies of eventual shards
 //! vault.rs      where backups are kept, and how: see there for the layout
 //! ```
 
@@ -12,6 +13,7 @@ mod archiving;
 mod beside;
 mod keeping;
 mod pace;
+mod unshared;
 pub(crate) mod vault;
 
 use crate::cli::{At, BackupArgs, BackupVerb, How, Place};

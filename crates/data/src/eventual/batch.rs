@@ -86,6 +86,11 @@ impl<'a> Batch<'a> {
         Self::read(&mut Reader::new(payload)).expect("a batch begins with its header")
     }
 
+    /// The name of the batch in a log entry, if that is one of a copy.
+    pub(super) fn dot_of(payload: &'a [u8]) -> Option<Dot> {
+        Self::read(&mut Reader::new(payload)).map(|batch| batch.dot)
+    }
+
     fn read(reader: &mut Reader<'a>) -> Option<Self> {
         if reader.u8()? != FORMAT {
             return None;

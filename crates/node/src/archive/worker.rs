@@ -14,10 +14,12 @@ use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin};
 use crate::upkeep::read_ahead::Reader;
 use crate::worker::Worker;
-use quorate_archive::{About, Entry, LogAnswer, Mark, SpaceAbout, TableAnswer};
+use quorate_archive::{About, Entry, LogAnswer, Mark, SpaceAbout, TableAnswer, UnsharedAnswer};
+use quorate_base::codec::Reader as Bytes;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, active};
 use quorate_base::{Index, Millis, ShardId, Term};
+use quorate_data::eventual::Context;
 use quorate_data::table::{TableError, read_pairs};
 use quorate_log::Committed;
 use quorate_resp::{Proto, Reply};
@@ -128,6 +130,7 @@ impl Worker {
                 let answer = self.table_answer(shard, archiver, since, from);
                 (answer.map(|answer| answer.encode()).map_err(|error| error.0), 0)
             }
+            (b"unshared", _) if args.len() == 4 => (self.unshared_answer(shard, args[3]), 0),
             _ => (Err("the leader of this shard does not know this question".into()), 0),
         };
         let mut reply = Vec::new();
@@ -208,6 +211,19 @@ impl Worker {
             archiver.table = None;
         }
         Ok(TableAnswer::Piece { mark, next, pairs, is_busy })
+    }
+
+    /// The batches that the copy here keeps for others, and that are not in an archiver's `context`.
+    fn unshared_answer(&mut self, shard: ShardId, context: &[u8]) -> Result<Vec<u8>, String> {
+        let has = Context::decode(&mut Bytes::new(context)).ok_or("this is no context")?;
+        let (log, commit) = (&self.shards[shard].log, self.shards.commits[shard as usize]);
+        let copy = log.copy().ok_or("this shard is not of an eventual space")?.id;
+        let keyspace = self.shards.db.shard(shard);
+        let stretch =
+            keyspace.backlog_between((0, commit), TABLE_BYTES_MAX, |dot, _| !has.has(dot));
+        let stretch = stretch.map_err(|error| error.0)?;
+        let batches = stretch.batches.iter().map(|batch| batch.to_vec()).collect();
+        Ok(UnsharedAnswer { copy, has_more: stretch.upto < commit, batches }.encode())
     }
 
     /// The table that an archiver copies.

@@ -21,6 +21,7 @@ pub(super) fn archive(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let numbers: Vec<u64> = rest.iter().map_while(|arg| number(arg)).collect();
     let shard = numbers.first().copied();
     let is_known = shard.is_some_and(|shard| shard < worker.shards.len() as u64);
+    let knows_copies = worker.has_eventual;
     let mut ask = |verb: &[u8]| match shard.filter(|_| is_known) {
         Some(shard) => {
             let args = [&[verb], rest].concat();
@@ -51,9 +52,10 @@ pub(super) fn archive(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         }
         (2, 2) | (4, 4) if is_word(verb, "log") => ask(b"log"),
         (3, 3) | (4, 3..) if is_word(verb, "table") => ask(b"table"),
+        (2, 1..) if is_word(verb, "unshared") && knows_copies => ask(b"unshared"),
         _ => conn.error(
-            "ERR QUORATE ARCHIVE has ABOUT, MOMENT time [backed-up verified], LOG shard archiver [after term] and TABLE shard \
-             archiver since [from]",
+            "ERR QUORATE ARCHIVE has ABOUT, MOMENT time [backed-up verified], LOG shard archiver [after term], TABLE shard \
+             archiver since [from] and UNSHARED shard context",
         ),
     }
 }

@@ -6,6 +6,7 @@
 use super::beside;
 use super::keeping::{Keeping, Kept};
 use super::pace::Pace;
+use super::unshared::Collector;
 use super::vault::{Key, Vault, Writer};
 use crate::cli::At;
 use crate::look::Session;
@@ -90,6 +91,7 @@ struct Archiving<'a> {
     plan: Plan<'a>,
     id: u64,
     archiver: Archiver,
+    collector: Collector,
     keeping: Keeping,
     vault: Vault,
     writer: Writer,
@@ -145,6 +147,7 @@ pub(super) fn archive(plan: Plan<'_>) -> Result<Done, String> {
         plan,
         id,
         archiver,
+        collector: Collector::default(),
         keeping,
         vault,
         writer,
@@ -268,8 +271,13 @@ impl Archiving<'_> {
         if let (Some(Record::Table { .. }), Some(answer)) = (records.first(), &answer) {
             self.pace.on_piece(asked_at, answer.len(), self.archiver.progress().is_busy);
         }
-        if records.iter().any(|record| record.cut().is_some()) {
+        records.iter().for_each(|record| self.collector.note(record));
+        if let Some(cut) = records.iter().find_map(Record::cut) {
             self.trouble = None;
+            let (mut collector, is_last) =
+                (std::mem::take(&mut self.collector), !self.plan.follows);
+            self.keeping.keep(collector.collect(self.plan.at, cut, is_last, |text| self.say(text)));
+            self.collector = collector;
         }
         self.keeping.keep(records);
         Ok(())
@@ -301,6 +309,7 @@ impl Archiving<'_> {
         for kept in self.keeping.news() {
             match kept {
                 Kept::Cut(cut) => self.archiver.has_kept(cut),
+                Kept::TableBegun(shard) => self.collector.begin_again(shard),
                 Kept::TableLost(shard, why) => {
                     self.archiver.copy_again(shard, now() + COPY_AGAIN_MS);
                     if self.lost.is_none_or(|told| told.elapsed() > SAY_LOST) {
@@ -327,9 +336,13 @@ impl Archiving<'_> {
         Ok(self.writer.last_cut())
     }
 
-    /// Somebody has put an older copy of the data back. What follows is another history.
+    /// Somebody has put an older copy of the data back, or another copy of an eventual shard answers. What
+    /// follows is another history.
     fn begin_anew(&mut self) -> Result<(), String> {
-        self.say("the nodes have older data than the backup: another one begins");
+        self.say(
+            "the nodes have older data than the backup, or other copies of an eventual space: \
+             another one begins",
+        );
         let begun = self.vault.begin(self.cluster, now());
         self.writer = begun.map_err(|error| error.to_string())?;
         self.keeping = Keeping::start(self.writer.clone(), self.plan.follows);

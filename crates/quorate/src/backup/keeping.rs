@@ -32,6 +32,8 @@ const TRY_AGAIN: Duration = Duration::from_secs(5);
 pub(super) enum Kept {
     /// Everything up to this moment can be restored.
     Cut(Millis),
+    /// A copy of a shard has begun.
+    TableBegun(ShardId),
     /// The copy of a shard is not complete.
     TableLost(ShardId, String),
     /// The log waits.
@@ -139,6 +141,7 @@ fn bytes_of(record: &Record) -> usize {
             pairs.iter().map(|(key, value)| key.len() + value.len()).sum()
         }
         Record::Log { entries, .. } => entries.iter().map(|entry| entry.payload.len() + 16).sum(),
+        Record::Unshared { batches, .. } => batches.iter().map(Vec::len).sum(),
         Record::Cut(cut) => cut.ends.len() * 8 + cut.about.map.len(),
     }
 }
@@ -156,6 +159,7 @@ fn write_tables(
         let Record::Table { shard, number, mark, last, pairs, .. } = record else { continue };
         if number == 0 {
             copies.insert(shard, writer.copy(shard, mark));
+            let _ = news.send(Kept::TableBegun(shard));
         }
         // One that has failed before is begun anew later.
         if let Some(copy) = copies.remove(&shard) {

@@ -163,7 +163,8 @@ impl Session {
         Err(format!("{}; name a node that runs with --at HOST:PORT", failed.join("; ")))
     }
 
-    fn connect(at: &At, address: &str, patience: Duration) -> Result<Self, String> {
+    /// Connects to the node at `address`, in the way that `at` says.
+    pub(crate) fn connect(at: &At, address: &str, patience: Duration) -> Result<Self, String> {
         let socket = connect(address)?;
         let timeout = Some(ANSWER_PATIENCE.max(patience));
         socket

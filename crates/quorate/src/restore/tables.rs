@@ -4,8 +4,9 @@
 //! What is in memory is written whenever it becomes much, so a backup may be larger than that.
 
 use quorate_archive::{Cut, Entry, Record};
-use quorate_base::{Index, ShardId, Term};
+use quorate_base::{Index, Millis, ShardId, Term};
 use quorate_data::Keyspace;
+use quorate_data::eventual::Unshared;
 use quorate_data::table::{Flush, Mark, TableOp};
 use quorate_storage::store::Store;
 use std::collections::BTreeMap;
@@ -23,6 +24,8 @@ pub(super) struct Tables<'a> {
     store: &'a Store,
     /// Keys the place hash.
     seed: u64,
+    /// When the cut was.
+    time: Millis,
     shards: BTreeMap<ShardId, Shard>,
     replayed_bytes: usize,
     unpersisted_bytes: usize,
@@ -39,18 +42,20 @@ struct Shard {
     /// What is being replayed.
     keyspace: Option<Keyspace>,
     bytes: usize,
+    unshared: Unshared,
 }
 
 impl<'a> Tables<'a> {
     /// Of all shards of `cut`; the store has nothing yet.
     pub(super) fn new(store: &'a Store, cut: &Cut) -> Self {
         let shard = |(&shard, &end)| {
-            let (next_piece, keyspace) = (Some(0), None);
-            (shard, Shard { end, next_piece, applied: 0, term: 0, keyspace, bytes: 0 })
+            let (next_piece, keyspace, unshared) = (Some(0), None, Unshared::default());
+            (shard, Shard { end, next_piece, applied: 0, term: 0, keyspace, bytes: 0, unshared })
         };
         Self {
             store,
             seed: cut.about.seed,
+            time: cut.time,
             shards: cut.ends.iter().map(shard).collect(),
             replayed_bytes: 0,
             unpersisted_bytes: 0,
@@ -66,6 +71,12 @@ impl<'a> Tables<'a> {
                 self.add_piece(shard, (number, last), mark, pairs)
             }
             Record::Log { shard, entries } => self.replay(shard, &entries),
+            Record::Unshared { shard, copy, batches } => {
+                if let Some(own) = self.shards.get_mut(&shard) {
+                    own.unshared.add(copy, batches);
+                }
+                Ok(())
+            }
             Record::Cut(_) => Ok(()),
         }
     }
@@ -111,12 +122,31 @@ impl<'a> Tables<'a> {
                 .replay(entry.index, &entry.payload)
                 .map_err(|error| format!("entry {} of shard {shard}: {error}", entry.index))?;
             (own.applied, own.term) = (entry.index, entry.term);
+            own.unshared.note_logged(&entry.payload);
             let bytes = keyspace.memory_bytes();
             self.replayed_bytes = self.replayed_bytes - own.bytes + bytes;
             own.bytes = bytes;
             if self.replayed_bytes > REPLAYED_BYTES_MAX {
                 self.flush()?;
             }
+        }
+        Ok(())
+    }
+
+    /// Merges what only other copies of eventual shards had, one shard at a time.
+    fn merge_unshared(&mut self) -> Result<(), String> {
+        for shard in Vec::from_iter(self.shards.keys().copied()) {
+            let own = self.shards.get_mut(&shard).expect("it was just listed");
+            if own.unshared.is_empty() {
+                continue;
+            }
+            let keyspace = own.keyspace.insert(open(self.store, shard, self.seed)?);
+            let unfit = |error| format!("what another copy had of shard {shard}: {error}");
+            while own.unshared.merge_next(keyspace, own.applied + 1, self.time).map_err(unfit)? {
+                own.applied += 1;
+            }
+            own.bytes = keyspace.memory_bytes();
+            self.flush()?;
         }
         Ok(())
     }
@@ -158,6 +188,7 @@ impl<'a> Tables<'a> {
             }
         }
         self.flush()?;
+        self.merge_unshared()?;
         self.persist()?;
         let mark = |&shard| (shard, self.store.table(shard).mark());
         Ok(self.shards.keys().map(mark).collect())

@@ -1,6 +1,6 @@
 //! Copies that are away, come and go; what is kept for them, and what is told of conflicts.
 
-use super::super::{Comparison, Context, Dot};
+use super::super::{Comparison, Context, Dot, Unshared};
 use super::copies::Copy;
 use super::{concurrently, exchange};
 use quorate_base::Index;
@@ -160,4 +160,26 @@ fn a_comparison_finds_what_differs_and_passes_over_what_was_written_since() {
     b.eventual().backlog = Default::default();
     assert_eq!(compare(a, b, 0), Comparison::Same, "this round has the first members");
     assert_eq!(compare(a, b, 1), Comparison::Different);
+}
+
+#[test]
+fn a_restored_copy_gets_what_only_others_had_at_that_moment() {
+    let [mut a, mut b, mut retired] = [0, 1, 2].map(|me| Copy::new(me, 3));
+    let shared = write(&mut b, "INCR n");
+    assert!(a.receive(&shared));
+    write(&mut a, "INCRBY n 10");
+    follow(&mut a, 2, &[0, 1]);
+    let (of_b, of_retired) = (write(&mut b, "INCRBY n 100"), write(&mut retired, "INCRBY n 1000"));
+    b.harness.now = 2_001;
+    let too_late = write(&mut b, "FLUSHALL");
+
+    let mut unshared = Unshared::default();
+    unshared.add(2, vec![of_retired.clone(), of_retired]);
+    unshared.add(1, vec![shared, of_b.clone(), of_b, too_late]);
+    let mut index = a.harness.index;
+    while unshared.merge_next(a.keyspace(), index, 2_000).unwrap() {
+        index += 1;
+    }
+    (a.harness.index, a.harness.now) = (index, 2_000);
+    a.harness.check("GET n", "$4|1111|");
 }

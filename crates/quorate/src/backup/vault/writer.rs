@@ -193,7 +193,7 @@ impl State {
                         last_entries.extend(last.map(|last| (shard, last)));
                         continue;
                     }
-                    Record::Table { .. } => continue,
+                    Record::Table { .. } | Record::Unshared { .. } => continue,
                 };
                 for (shard, end) in cut.ends {
                     let copy = copies.get(&shard);
@@ -252,6 +252,7 @@ impl State {
 fn payload_bytes(record: &Record) -> usize {
     match record {
         Record::Log { entries, .. } => entries.iter().map(|entry| entry.payload.len()).sum(),
+        Record::Unshared { batches, .. } => batches.iter().map(Vec::len).sum(),
         _ => 0,
     }
 }
