@@ -139,9 +139,9 @@ fn welcome(reply: Result<Value, String>) -> Result<(), String> {
 }
 
 /// What a connection is, with and without TLS.
-trait Stream: Read + Write {}
+trait Stream: Read + Write + Send {}
 
-impl<S: Read + Write> Stream for S {}
+impl<S: Read + Write + Send> Stream for S {}
 
 /// A connection for many commands.
 pub(crate) struct Session {
