@@ -461,13 +461,16 @@ mod tests {
         let (admin, usual) = (&["admin", "slow", "dangerous"][..], &["slow"][..]);
         let own = [
             ("quorate", usual),
+            ("quorate|after", &["slow", "connection"]),
             ("quorate|archive", admin),
             ("quorate|cluster", admin),
+            ("quorate|conflicts", admin),
             ("quorate|crossslot", &["slow", "connection"]),
             ("quorate|help", &["slow", "connection"]),
             ("quorate|node", admin),
             ("quorate|outcome", &["slow", "connection"]),
             ("quorate|recover", admin),
+            ("quorate|seen", &["slow", "connection"]),
             ("quorate|shards", usual),
             ("quorate|space", admin),
             ("quorate|status", usual),
