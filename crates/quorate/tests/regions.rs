@@ -15,7 +15,7 @@ mod cluster {
 use cluster::distance::relay;
 use cluster::members::{Place, run, token, wait_until_healthy};
 use cluster::network::Network;
-use common::node::Launch;
+use common::node::{Launch, quorate};
 use common::{Node, eventually};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -51,11 +51,29 @@ fn both_sides_of_a_cut_take_writes_and_agree_afterwards() {
     wait_for_status(&nodes[0], "node 3 reaches no majority");
     let strong = nodes[ISLAND].client().line("SET elsewhere 1");
     assert!(strong.is_error(), "the default space is strong: {strong:?}");
+    check_backup(&nodes, &place);
 
     network.heal(ISLAND);
     clients("healed", &nodes);
     // No copy is retired, and nothing is left over.
     wait_for_status(&nodes[ISLAND], "shop 3 0 0 0 B");
+}
+
+/// A backup that is made during the cut has the writes of both sides.
+fn check_backup(nodes: &[Node], place: &Place) {
+    let add = |at: usize, by: &str| nodes[at].client().line(&format!("INCRBY shop:kept {by}"));
+    assert_eq!([add(0, "1").number(), add(ISLAND, "10").number()], [Some(1), Some(10)]);
+    let (url, data) = (place.data("backup"), place.data("restored"));
+    let made = run(&nodes[0], &["backup", "create", url.to_str().expect("it is text")]);
+    assert!(made.status.success(), "{made:?}");
+    let restored = quorate().arg("restore").arg(&url).arg("--data").arg(&data).output();
+    assert!(restored.as_ref().is_ok_and(|it| it.status.success()), "{restored:?}");
+    let restored = place.start("restored", &[]);
+    let sum = eventually("the copy serves", || restored.client().line("INCR shop:kept").number());
+    assert_eq!(sum, 12);
+    for at in [0, ISLAND] {
+        assert_eq!(nodes[at].client().line("DEL shop:kept").number(), Some(1));
+    }
 }
 
 /// A node in each region, which the others reach only through its relay.
