@@ -248,11 +248,13 @@ impl Identity {
     /// say. In a cluster its map says that of spaces.
     pub(super) fn restored(
         seed: u64,
-        spaces: Vec<SpaceIdentity>,
+        mut spaces: Vec<SpaceIdentity>,
         databases: bool,
     ) -> std::io::Result<Self> {
         let mut identity = Self { seed, databases, ..Self::new(&Config::default(), None)? };
         if !spaces.is_empty() {
+            // A backup has them by their prefixes; here the default space comes first.
+            spaces.sort_unstable_by_key(|space| space.id);
             identity.spaces = spaces;
         }
         Ok(identity)
