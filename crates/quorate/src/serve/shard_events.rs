@@ -28,8 +28,13 @@ impl ShardEvents {
         let mut gathered = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_first = gathered.is_empty();
         // At a start nobody is in reach until the first links are made, a moment later.
-        if event.kind == ShardEventKind::MajorityReached
-            && let Some(lost) = gathered.get_mut(&(ShardEventKind::MajorityLost, None))
+        // Nor is the first copy of a new shard, between the cluster map that lists it and its opening.
+        let undone = match event.kind {
+            ShardEventKind::MajorityReached => Some(ShardEventKind::MajorityLost),
+            ShardEventKind::CopyReached => Some(ShardEventKind::CopiesLost),
+            _ => None,
+        };
+        if let Some(lost) = undone.and_then(|kind| gathered.get_mut(&(kind, None)))
             && lost.remove(&event.shard)
         {
             return false;
@@ -86,6 +91,15 @@ mod tests {
         assert_eq!(ranges(&[1, 2, 3, 7, 9, 10].into()), "1-3,7,9-10");
         let odd: BTreeSet<ShardId> = (0..1_000).map(|n| 2 * n).collect();
         assert!(ranges(&odd).ends_with("28,30,…"));
+    }
+
+    #[test]
+    fn a_copy_that_is_reached_at_once_is_no_news() {
+        let events = ShardEvents::default();
+        for kind in [ShardEventKind::CopiesLost, ShardEventKind::CopyReached] {
+            events.note(ShardEvent { shard: 3, kind, peer: None });
+        }
+        assert!(events.0.lock().unwrap().values().all(BTreeSet::is_empty));
     }
 
     #[test]
