@@ -15,11 +15,16 @@ use common::node::{quorate, run_to_end};
 use common::{Node, eventually, free_address};
 use std::process::Output;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread::sleep;
+use std::time::Duration;
 
 const LIKES: &str = "[[space]]\nname = \"likes\"\nprefix = \"like:\"\nshards = 2\n";
 const EVENTUAL: &str = "consistency = \"eventual\"\n";
 
 const CREATE: &str = "space create likes --prefix like: --consistency eventual --shards 1";
+
+/// Each look starts a process, which the nodes compete with.
+const STATUS_PAUSE: Duration = Duration::from_millis(100);
 
 /// One cluster at a time: each keeps the machine busy.
 fn alone() -> MutexGuard<'static, ()> {
@@ -58,7 +63,10 @@ fn fail(node: &Node, line: &str) -> String {
 }
 
 fn wait_for_status(node: &Node, part: &str) -> String {
-    eventually(part, || Some(attempt(node, "status").1).filter(|page| page.contains(part)))
+    eventually(part, || {
+        sleep(STATUS_PAUSE);
+        Some(attempt(node, "status").1).filter(|page| page.contains(part))
+    })
 }
 
 fn wait_for_value(node: &Node, key: &str, value: &str) {
@@ -66,9 +74,9 @@ fn wait_for_value(node: &Node, key: &str, value: &str) {
     eventually(key, || (client.call(&["GET", key]).text() == value).then_some(()));
 }
 
-/// Waits until the only shard of `likes` has so many copies that serve.
+/// Waits until each shard of `likes` has so many copies that serve, and no keys are still on their way.
 fn wait_for_copies(node: &Node, copies: usize) {
-    wait_for_status(node, &format!("\nlikes {copies} 0 "));
+    wait_for_status(node, &format!("\nlikes {copies} 0 0 "));
     wait_until_healthy(node);
 }
 

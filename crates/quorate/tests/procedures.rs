@@ -55,6 +55,7 @@ procedures! {
         "docs/clusters.md": "Form a cluster", "docs/clusters.md": "Remove or replace a node", "docs/clusters.md": "Gateways");
     spaces_and_shards_change(
         "docs/spaces.md": "Spaces and shards", "docs/spaces.md": "Caches", "docs/spaces.md": "Shards split and merge");
+    a_space_is_eventual("docs/eventual.md": "Eventual spaces");
     a_cluster_continues_without_its_majority("docs/recovery.md": "The majority is lost");
     a_moment_is_restored("docs/backups.md": "Make a backup", "docs/backups.md": "Restore");
     a_backup_runs_beside_the_original("docs/backups.md": "Try copies of a cluster");
@@ -284,6 +285,16 @@ mod follow {
         machine.run_all(caches);
         assert!(machine.run("quorate space show pages").contains("noeviction"));
         machine.run_all(shards);
+    }
+
+    pub(super) fn a_space_is_eventual(steps: &[String]) {
+        let [create, write] = lines(steps);
+        let mut machine = Machine::new("");
+        machine.run("quorate serve --region eu");
+        machine.run("quorate cluster token");
+        machine.run(create);
+        assert_eq!(machine.run(write), "1");
+        assert!(machine.run("quorate space show carts").contains("eventual"));
     }
 
     pub(super) fn a_cluster_continues_without_its_majority(recover: &[String]) {

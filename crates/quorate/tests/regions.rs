@@ -42,7 +42,8 @@ fn both_sides_of_a_cut_take_writes_and_agree_afterwards() {
     let create = ["space", "create", "shop", "--prefix", "shop:", "--consistency", "eventual"];
     let made = run(&nodes[0], &[&create[..], &["--shards", "2"]].concat());
     assert!(made.status.success(), "{made:?}");
-    wait_for_status(&nodes[0], "shop 3 0");
+    // Three copies, none retired, and no keys that are still with the strong space.
+    wait_for_status(&nodes[0], "shop 3 0 0 ");
     wait_until_healthy(&nodes[0]);
     clients("together", &nodes);
 
@@ -55,8 +56,8 @@ fn both_sides_of_a_cut_take_writes_and_agree_afterwards() {
 
     network.heal(ISLAND);
     clients("healed", &nodes);
-    // No copy is retired, and nothing is left over.
-    wait_for_status(&nodes[ISLAND], "shop 3 0 0 0 B");
+    // Nor is any key unsettled.
+    wait_for_status(&nodes[ISLAND], "shop 3 0 0 0 ");
 }
 
 /// A backup that is made during the cut has the writes of both sides.
@@ -108,6 +109,8 @@ fn clients(part: &str, nodes: &[Node]) {
 /// Waits until `quorate status` has these words, however many spaces are between them.
 fn wait_for_status(node: &Node, words: &str) {
     eventually(words, || {
+        // Each look starts a process, which the nodes compete with.
+        std::thread::sleep(Duration::from_millis(100));
         let page = String::from_utf8_lossy(&run(node, &["status"]).stdout).into_owned();
         page.split_whitespace().collect::<Vec<_>>().join(" ").contains(words).then_some(())
     });

@@ -4,7 +4,7 @@ use super::client::ask_any;
 use super::end;
 use super::survey::Survey;
 use super::text::{Cell, cell, table};
-use crate::cli::{SpaceArgs, SpaceOptions, SpaceVerb};
+use crate::cli::{Consistency, SpaceArgs, SpaceOptions, SpaceVerb};
 use quorate_node::cluster::elections::name_of;
 use serde_json::Value;
 use std::process::ExitCode;
@@ -36,6 +36,12 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
             words.extend(kind.into_iter().flat_map(|kind| ["CONSISTENCY".into(), kind.into()]));
             words.extend(words_of(options));
             let made = format!("space '{name}' has the keys that begin with '{prefix}'");
+            let made = match consistency {
+                Some(Consistency::Eventual) => format!(
+                    "{made}\nit serves on both sides of a cut once `quorate space show {name}` says settled"
+                ),
+                _ => made,
+            };
             change(args, &words, made).map(|made| made + &missing_nodes(args, name, options))
         }
         SpaceVerb::Alter { name, options } => {

@@ -18,12 +18,16 @@ pub(super) fn spaces(survey: &Survey) -> Vec<Line> {
         let serving = || own().map(|shard| shard.servers().count());
         let (least, most) = (serving().min().unwrap_or(0), serving().max().unwrap_or(0));
         let retired = own().flat_map(|shard| shard.nodes(CopyState::Retired)).count() as u64;
+        let is_own = |shard| survey.eventual_shard(shard).is_some_and(|it| it.space == space);
+        let moves = survey.map().into_iter().flat_map(|map| &map.moves);
+        let moving = moves.filter(|it| is_own(it.from) || is_own(it.to)).count() as u64;
         let sum = |of| sum_of_shards(survey, space, of);
         let alarming = |n: u64| (if n > 0 { Style::Warn } else { Style::Plain }, n.to_string());
         vec![
             cell(survey.space_name(space)),
             cell(if least == most { least.to_string() } else { format!("{least}-{most}") }),
             alarming(retired),
+            alarming(moving),
             cell(short(sum(|copy| copy.unsettled_keys) as f64)),
             cell(bytes(sum(|copy| copy.backlog_bytes))),
             cell(short(sum(|copy| copy.conflicts) as f64)),
@@ -35,6 +39,7 @@ pub(super) fn spaces(survey: &Survey) -> Vec<Line> {
         "SPACE",
         ">COPIES",
         ">RETIRED",
+        ">MOVING",
         ">UNSETTLED KEYS",
         ">BACKLOG",
         ">CONFLICTS",
@@ -110,12 +115,13 @@ mod tests {
         nodes.iter_mut().for_each(|node| node["shards"][2]["copy"]["conflicts"] = json!(7));
         nodes[0]["shards"][2]["copy"]["others"][1] =
             json!({"node": 3, "state": "serving", "lag_changes": 1_200, "lag_ms": 45_000});
+        nodes[2]["cluster"]["moves"] = json!([{"from": 0, "to": 2}, {"from": 0, "to": 1}]);
         let lines = page(&survey(&nodes), &[], true);
         let words = |line: String| line.split_whitespace().collect::<Vec<_>>().join(" ");
         let lines: Vec<_> = lines.iter().map(|line| words(line.show(false, usize::MAX))).collect();
         for expected in [
             "likes like: eventual - 1 1 1200 0 0 B",
-            "likes 3 0 0 0 B 7 0 0",
+            "likes 3 0 1 0 0 B 7 0 0",
             "1 · 0 1.2k, 45 s",
             "3 0 0 ·",
             "2 likes 0-0 any - - - 1:0, 2:0, 3:1200 0 0 B 0",
