@@ -5,7 +5,7 @@
 
 use crate::protocol::request::Origin;
 use quorate_base::ids::NodeId;
-use quorate_base::{Index, Millis};
+use quorate_base::{Index, Millis, ShardId};
 use std::collections::BTreeMap;
 
 /// How long the speaker waits for all copies to have a piece.
@@ -29,8 +29,9 @@ pub(crate) struct Courier {
     sent: BTreeMap<u64, (Origin, NodeId, u64, Millis)>,
     /// Answers that wait until all copies have an entry, and until when.
     held: Vec<(Index, Bringer, Vec<u8>, Millis)>,
-    /// The attempt whose pieces are taken, and the epoch in which it began.
-    pub(crate) attempt: Option<(u64, u64)>,
+    /// For each shard that gives: the attempt whose pieces are taken, and the epoch in which it began. A new
+    /// space gets keys from many shards at once.
+    pub(crate) attempts: BTreeMap<ShardId, (u64, u64)>,
     /// When an operator may be told again that a handover cannot go on.
     pub(crate) tells_at: Millis,
 }
@@ -77,7 +78,7 @@ impl Courier {
 
     /// The copy here ends: who has waited for it.
     pub(crate) fn drop_held(&mut self) -> Vec<Bringer> {
-        self.attempt = None;
+        self.attempts.clear();
         self.held.drain(..).map(|(_, bringer, ..)| bringer).collect()
     }
 }

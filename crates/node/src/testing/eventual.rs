@@ -516,6 +516,15 @@ fn keys_change_their_kind_of_space_only_if_that_is_said() {
 }
 
 #[test]
+fn shards_that_give_keys_at_the_same_time_do_not_end_each_others_attempts() {
+    const GIVERS: u32 = 8;
+    let cluster = cluster_with(1, Node::config(1, GIVERS, Durability::Sync), "SHARDS 1");
+    let events = cluster.nodes[0].shard_events.iter();
+    let attempts = events.filter(|event| event.kind == ShardEventKind::MigrationBegun).count();
+    assert_eq!(attempts, GIVERS as usize);
+}
+
+#[test]
 fn the_space_of_a_lone_node_gets_copies_when_others_join() {
     let mut config = config(2);
     let shards = vec![SpaceShards::equal(0, "", 0, 1), SpaceShards::equal(1, "e:", 1, 2)];

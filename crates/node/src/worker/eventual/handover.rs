@@ -135,17 +135,18 @@ impl Worker {
     /// Whether a piece may be taken. An attempt may always begin: that tells who gives whether its keys are served
     /// here.
     fn admits(&mut self, shard: ShardId, delivery: &Delivery) -> bool {
-        let attempt = Some((delivery.attempt, self.merged(shard).roster().epoch()));
+        let attempt = (delivery.attempt, self.merged(shard).roster().epoch());
         let (now, is_at_rest) = (self.turn.now.mono, self.is_at_rest(shard));
         let share = self.shards.db.shard(shard).ownership().share(delivery.id);
         let is_opened = share.is_some_and(|share| share.role == Role::Opened);
         let courier = &mut self.eventual_mut(shard).courier;
         let (Piece::Keys(items) | Piece::Open(items)) = &delivery.piece else {
-            courier.attempt = attempt.filter(|_| is_at_rest);
+            courier.attempts.remove(&delivery.from);
+            courier.attempts.extend(is_at_rest.then_some((delivery.from, attempt)));
             return true;
         };
         let Some(stream) = first_stream(items) else {
-            return courier.attempt == attempt || is_opened;
+            return courier.attempts.get(&delivery.from) == Some(&attempt) || is_opened;
         };
         if now >= courier.tells_at {
             courier.tells_at = now + TELL_MS;
