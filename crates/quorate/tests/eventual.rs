@@ -224,6 +224,9 @@ fn a_copy_that_is_away_is_retired_and_forgotten_only_with_consent() {
     let is_logged = || nodes.iter().any(|node| node.stderr().contains("copy_retired"));
     eventually("the log says it", || is_logged().then_some(()));
 
+    eventually("it cannot be removed, and is told why", || {
+        fail(&nodes[0], "node remove c").contains("give these up: quorate recover").then_some(())
+    });
     let said = fail(&nodes[0], "recover");
     assert!(said.contains("in 1 eventual shard, the writes") && said.contains("--yes"), "{said}");
     succeed(&nodes[0], "recover --yes");

@@ -432,8 +432,7 @@ impl Change {
                 if let copies @ 1.. = map.copies_on(node) {
                     return Err(format!(
                         "ERR node '{}' is being emptied, and has copies of {copies} shards left; try \
-                         again when it has none. If it is gone for good, `quorate recover` forgets it \
-                         with the writes that only these eventual copies have",
+                         again when it has none",
                         member.name
                     ));
                 }

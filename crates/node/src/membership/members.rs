@@ -262,6 +262,13 @@ impl Worker {
         };
         let id = map.named(node).or_else(|| node.parse().ok());
         let Some(id) = id else { return Ok(()) };
+        let copies = map.copies_on(id);
+        if copies > 0 && id != self.links.node && !self.links.is_up(id) {
+            return Err(format!(
+                "ERR node '{node}' is out of reach, and its copies of {copies} eventual shards may have \
+                 writes that no other node has; start it again, or give these up: quorate recover"
+            ));
+        }
         let unknown = dynamic.moving.unknown_shards(map);
         if unknown > 0 {
             return Err(format!(
