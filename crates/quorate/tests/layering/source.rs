@@ -93,6 +93,7 @@ const UNORDERED: &[(&str, &str, &str)] = &[
     ("session/client.rs", "jobs", "a client has one blocked command at most"),
     ("users/rights.rs", "clients", "the ids found are sorted before anything is closed"),
     ("worker/command.rs", "by_name", "the commands found are sorted by name"),
+    ("worker/eventual/nearest.rs", "clients", "the ids found are sorted before anything is closed"),
     ("worker.rs", "jobs", "whether all of them are of one kind does not depend on their order"),
 ];
 
