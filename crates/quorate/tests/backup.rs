@@ -9,12 +9,14 @@ mod cluster {
 }
 
 use cluster::members::{Place, run, token, wait_until_healthy};
-use common::node::quorate;
-use common::{Client, Node, Redis, eventually};
+use common::disk::SmallDisk;
+use common::node::{quorate, run_to_end};
+use common::{Client, Node, Redis, eventually, free_address};
+use quorate_base::Prng;
 use rustix::process::{Pid, Signal, kill_process};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
@@ -196,4 +198,70 @@ fn a_backup_goes_on_after_a_restart_and_beside_one_that_follows() {
     let done = quorate().arg("restore").arg(&url).arg("--data").arg(&data).output();
     assert!(done.expect("the binary runs").status.success());
     assert_eq!(place.start("restored", &[]).client().line("DBSIZE").number(), Some(51));
+}
+
+/// A node with 8 MB that no compression shrinks.
+fn filled(place: &Place) -> Node {
+    let node = Node::start(&place.data("n1"), &[]);
+    let (mut client, mut prng) = (node.client(), Prng::new(1));
+    for key in 0..100 {
+        let value: Vec<u8> = (0..10_000).flat_map(|_| prng.next_u64().to_le_bytes()).collect();
+        assert!(!client.call(&[b"SET", format!("key:{key}").as_bytes(), &value]).is_error());
+    }
+    node
+}
+
+fn restore(url: &Path, data: &Path) -> Command {
+    let mut command = quorate();
+    command.arg("restore").arg(url).arg("--data").arg(data);
+    command
+}
+
+#[track_caller]
+fn assert_not_served(data: &Path) {
+    let exit = run_to_end(free_address(), data, &[]);
+    assert!(exit.stderr.contains("repeat `quorate restore`"), "{exit:?}");
+}
+
+#[test]
+fn a_disk_that_fills_ends_a_backup_or_a_restore_with_the_cause() {
+    let Some(disk) = SmallDisk::mount(4) else { return };
+    let place = Place::new();
+    let node = filled(&place);
+    let create =
+        |url: &Path| run(&node, &["backup", "create", url.to_str().expect("a plain name")]);
+    let (small, url) = (disk.path().join("backup"), place.data("backup"));
+    let failed = create(&small);
+    assert!(String::from_utf8_lossy(&failed.stderr).contains("No space left"), "{failed:?}");
+    let failed = restore(&small, &place.data("none")).output().expect("the binary runs");
+    assert!(String::from_utf8_lossy(&failed.stderr).contains("nothing that can be"), "{failed:?}");
+    std::fs::remove_dir_all(&small).expect("it is ours");
+
+    assert!(create(&url).status.success());
+    let data = disk.path().join("restored");
+    let failed = restore(&url, &data).output().expect("the binary runs");
+    assert!(String::from_utf8_lossy(&failed.stderr).contains("No space left"), "{failed:?}");
+    assert_not_served(&data);
+}
+
+#[test]
+fn a_restore_that_was_killed_is_not_served_and_can_be_repeated() {
+    let place = Place::new();
+    let (node, url, data) = (filled(&place), place.data("backup"), place.data("restored"));
+    assert!(
+        run(&node, &["backup", "create", url.to_str().expect("a plain name")]).status.success()
+    );
+    eventually("a restore is killed before its end", || {
+        let _ = std::fs::remove_dir_all(&data);
+        let mut child =
+            restore(&url, &data).stdout(Stdio::null()).spawn().expect("the binary runs");
+        while !data.join("store").exists() && child.try_wait().is_ok_and(|exit| exit.is_none()) {
+            std::thread::yield_now();
+        }
+        child.kill().and_then(|()| child.wait()).expect("a child of ours");
+        data.join("restoring").exists().then_some(())
+    });
+    assert_not_served(&data);
+    assert!(restore(&url, &data).output().expect("the binary runs").status.success());
+    assert_eq!(place.start("restored", &[]).client().line("DBSIZE").number(), Some(100));
 }

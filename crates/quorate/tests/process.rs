@@ -2,13 +2,13 @@
 
 mod common;
 
+use common::disk::SmallDisk;
 use common::node::{quorate, run_to_end};
 use common::{Client, Exit, Node, PATIENCE, eventually, free_address};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
-use std::io::Write as _;
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use tempfile::TempDir;
 
@@ -285,52 +285,6 @@ fn json_logs_are_json() {
             assert!(value.get(field).is_some(), "{field} is missing: {line}");
         }
     }
-}
-
-/// A small file system in memory, unmounted when dropped.
-struct SmallDisk(TempDir);
-
-impl SmallDisk {
-    /// None, with a line that says so, where mounting is not permitted.
-    fn mount(megabytes: u32) -> Option<Self> {
-        let dir = directory();
-        let mounted = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", &format!("size={megabytes}m"), "tmpfs"])
-            .arg(dir.path())
-            .output();
-        match mounted {
-            Ok(output) if output.status.success() => Some(Self(dir)),
-            _ => {
-                println!("SKIPPED: a small disk cannot be mounted here (needs root)");
-                None
-            }
-        }
-    }
-
-    fn path(&self) -> &Path {
-        self.0.path()
-    }
-
-    /// Takes room until so many bytes are left, or none.
-    fn fill(&self, left: u64) -> PathBuf {
-        const PIECE: usize = 1 << 20;
-        let path = self.path().join("ballast");
-        let mut file = File::create(&path).expect("a file on a disk of ours");
-        let piece = vec![1; PIECE];
-        while free_bytes(self.path()) > left && file.write_all(&piece).is_ok() {}
-        path
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg("--lazy").arg(self.path()).status();
-    }
-}
-
-fn free_bytes(path: &Path) -> u64 {
-    let stat = rustix::fs::statvfs(path).expect("it is mounted");
-    stat.f_bavail * stat.f_frsize
 }
 
 #[test]

@@ -7,6 +7,7 @@
 pub(crate) mod archived;
 pub(crate) mod certificates;
 pub(crate) mod client;
+pub(crate) mod disk;
 pub(crate) mod filled;
 pub(crate) mod http;
 pub(crate) mod journal;

@@ -1,0 +1,53 @@
+//! A disk that fills.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use tempfile::TempDir;
+
+/// A small file system in memory, unmounted when dropped.
+pub(crate) struct SmallDisk(TempDir);
+
+impl SmallDisk {
+    /// None, with a line that says so, where mounting is not permitted.
+    pub(crate) fn mount(megabytes: u32) -> Option<Self> {
+        let dir = TempDir::new().expect("a temporary directory");
+        let mounted = Command::new("mount")
+            .args(["-t", "tmpfs", "-o", &format!("size={megabytes}m"), "tmpfs"])
+            .arg(dir.path())
+            .output();
+        match mounted {
+            Ok(output) if output.status.success() => Some(Self(dir)),
+            _ => {
+                println!("SKIPPED: a small disk cannot be mounted here (needs root)");
+                None
+            }
+        }
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        self.0.path()
+    }
+
+    /// Takes room until so many bytes are left, or none.
+    pub(crate) fn fill(&self, left: u64) -> PathBuf {
+        const PIECE: usize = 1 << 20;
+        let path = self.path().join("ballast");
+        let mut file = File::create(&path).expect("a file on a disk of ours");
+        let piece = vec![1; PIECE];
+        while free_bytes(self.path()) > left && file.write_all(&piece).is_ok() {}
+        path
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("--lazy").arg(self.path()).status();
+    }
+}
+
+fn free_bytes(path: &Path) -> u64 {
+    let stat = rustix::fs::statvfs(path).expect("it is mounted");
+    stat.f_bavail * stat.f_frsize
+}
