@@ -110,6 +110,9 @@ pub(crate) struct SimArgs {
     /// The same, and shards are split and merged, also by themselves, and spaces come and go
     #[arg(long)]
     pub(crate) reshape: bool,
+    /// As --grow, with the clients' keys in an eventual space; --shards are those of that space
+    #[arg(long, conflicts_with_all = ["copies", "load"])]
+    pub(crate) eventual: bool,
     /// Start copies of nodes beside them, as somebody does who tries out a backup
     #[arg(long, conflicts_with_all = ["grow", "reshape"])]
     pub(crate) copies: bool,

@@ -99,7 +99,7 @@ fn options(args: &SimArgs) -> Result<Options, String> {
         Some(names) => names.iter().map(|name| name.parse()).collect::<Result<Vec<Kind>, _>>()?,
         None => Kind::ALL.to_vec(),
     };
-    let (grows, most) = (args.grow || args.reshape, quorate_sim::NODES_MAX);
+    let (grows, most) = (args.grow || args.reshape || args.eventual, quorate_sim::NODES_MAX);
     let least = if grows { 2 } else { 1 };
     if args.nodes.is_some_and(|nodes| !(least..=most).contains(&nodes)) {
         return Err(format!("such a cluster has {least} to {most} nodes here"));
@@ -128,7 +128,8 @@ fn options(args: &SimArgs) -> Result<Options, String> {
         shards: args.shards,
         faults_us: args.seconds.max(1) * SECOND,
         kinds,
-        grows: args.grow || args.reshape,
+        grows,
+        eventual: args.eventual,
         reshapes: args.reshape,
         copies: args.copies,
         elections: args.consensus.map(Consensus::rule),
@@ -244,9 +245,12 @@ fn command(args: &SimArgs, seed: u64) -> String {
     for (name, value) in options {
         command += &value.map_or(String::new(), |value| format!(" --{name} {value}"));
     }
-    for (name, is_given) in
-        [("grow", args.grow), ("reshape", args.reshape), ("copies", args.copies)]
-    {
+    for (name, is_given) in [
+        ("grow", args.grow),
+        ("reshape", args.reshape),
+        ("copies", args.copies),
+        ("eventual", args.eventual),
+    ] {
         command += &if is_given { format!(" --{name}") } else { String::new() };
     }
     command
@@ -322,6 +326,7 @@ mod tests {
             "--nodes 2 --faults crash,rot",
             "--grow --faults rot",
             "--reshape --nodes 1",
+            "--eventual --nodes 1",
             "--nodes 8",
             "--shards 0",
             "--minutes nan",
@@ -339,11 +344,14 @@ mod tests {
 
     #[test]
     fn a_failure_is_told_with_the_command_that_repeats_it() {
-        let given = "--nodes 3 --load lists --faults crash,disk --seconds 8 --reshape";
-        let again = command(&args(&format!("{given} --from 5 --seeds 9 --jobs 1")), 7);
-        let words = again.strip_prefix("quorate sim ").expect("it runs the simulator");
-        let (first, second) = (options(&args(given)), options(&args(words)));
-        assert_eq!(format!("{first:?}"), format!("{second:?}"));
-        assert_eq!(args(words).seed, Some(7));
+        for given in
+            ["--nodes 3 --load lists --faults crash,disk --seconds 8 --reshape", "--eventual"]
+        {
+            let again = command(&args(&format!("{given} --from 5 --seeds 9 --jobs 1")), 7);
+            let words = again.strip_prefix("quorate sim ").expect("it runs the simulator");
+            let (first, second) = (options(&args(given)), options(&args(words)));
+            assert_eq!(format!("{first:?}"), format!("{second:?}"));
+            assert_eq!(args(words).seed, Some(7));
+        }
     }
 }

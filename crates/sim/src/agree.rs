@@ -10,6 +10,8 @@
 //! wait until the term is durable (`crates/log/src/raft.rs`). So where shards may have one voter,
 //! an entry may give way to another if the same node wrote both, in different lives, nobody else
 //! had the first, and it was never committed.
+//!
+//! None of this holds for eventual shards, where each copy has a log of its own.
 
 use crate::shape::Shape;
 use quorate_base::hash::checksum;
@@ -17,7 +19,7 @@ use quorate_base::{Index, ShardId, Term};
 use quorate_data::table::Flush;
 use quorate_log::{Body, Record};
 use quorate_node::ReplicaView;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// See the module.
 #[derive(Debug)]
@@ -26,6 +28,8 @@ pub(crate) struct Agreement {
     nodes: usize,
     /// Some shards may have one voter at some time.
     single_voters: bool,
+    /// All eventual shards there ever were.
+    eventual: BTreeSet<ShardId>,
 }
 
 #[derive(Debug, Default)]
@@ -55,7 +59,22 @@ impl Agreement {
     /// Nothing seen yet.
     pub(crate) fn new(shape: &Shape) -> Self {
         let single_voters = shape.nodes == 1 || shape.grows;
-        Self { shards: BTreeMap::new(), nodes: shape.nodes, single_voters }
+        Self {
+            shards: BTreeMap::new(),
+            nodes: shape.nodes,
+            single_voters,
+            eventual: BTreeSet::new(),
+        }
+    }
+
+    /// A cluster map has these shards for eventual ones.
+    pub(crate) fn note_eventual(&mut self, shards: impl Iterator<Item = ShardId>) {
+        self.eventual.extend(shards);
+    }
+
+    /// Whether a shard is or was an eventual one.
+    pub(crate) fn is_eventual(&self, shard: ShardId) -> bool {
+        self.eventual.contains(&shard)
     }
 
     fn shard(&mut self, shard: ShardId) -> &mut Shard {
@@ -74,6 +93,9 @@ impl Agreement {
     ) -> Result<(), String> {
         let single_voters = self.single_voters;
         for record in records {
+            if self.is_eventual(record.shard) {
+                continue;
+            }
             let shard = self.shard(record.shard);
             let entry = match &record.body {
                 Body::Entry(entry) => entry,
@@ -119,6 +141,9 @@ impl Agreement {
 
     /// A node flushes a shard.
     pub(crate) fn on_flush(&mut self, node: usize, flush: &Flush) -> Result<(), String> {
+        if self.is_eventual(flush.shard) {
+            return Ok(());
+        }
         let (index, term) = (flush.mark.applied, flush.mark.term);
         let shard = self.shard(flush.shard);
         // The parts of a snapshot have no mark before the last one.
@@ -136,6 +161,9 @@ impl Agreement {
     /// How a replica stands, at any moment: what it holds up to `commit` is committed, and nobody
     /// else leads in a term in which it does.
     pub(crate) fn on_view(&mut self, node: usize, view: &ReplicaView) -> Result<(), String> {
+        if view.copy.is_some() {
+            return Ok(());
+        }
         let shard = self.shard(view.shard);
         if view.leads {
             let leader = *shard.leaders.entry(view.term).or_insert(node);

@@ -27,6 +27,7 @@
 
 pub mod exact;
 mod history;
+pub(crate) mod merged;
 mod models;
 mod search;
 #[cfg(test)]

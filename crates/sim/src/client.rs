@@ -1,6 +1,6 @@
 //! The clients' side: connections to random nodes, and one pipeline under way on each.
 
-use crate::chance::between;
+use crate::chance::{between, ppm};
 use crate::load::{FinalView, Finale, Load};
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::shape::Shape;
@@ -11,6 +11,9 @@ use std::ops::ControlFlow;
 
 /// How long a client waits before it looks for a node again.
 const RECONNECT: Micros = 50 * MILLISECOND;
+
+/// Where clients move on by themselves, they do after so many of a million pipelines.
+const MOVES_PPM: u64 = 30_000;
 
 /// What a client sends to a node.
 #[derive(Debug)]
@@ -79,6 +82,8 @@ pub(crate) struct Clients {
     /// Clients go to the node that leads a key when they are told of it (`MOVED`).
     follow: bool,
     pub(crate) moved: u64,
+    /// Those of an eventual space are answered where they are, and would all stay with the first node.
+    moves_ppm: u64,
     /// No client begins anything new.
     pub(crate) stopping: bool,
     pub(crate) requests: u64,
@@ -113,6 +118,7 @@ impl Clients {
             think_us: shape.knobs.think_us,
             follow: shape.follows,
             moved: 0,
+            moves_ppm: if shape.eventual.is_some() { MOVES_PPM } else { 0 },
             stopping: false,
             requests: 0,
             replies: 0,
@@ -151,6 +157,11 @@ impl Clients {
     pub(crate) fn waiting(&self) -> impl Iterator<Item = (usize, Micros)> + '_ {
         let waits = |(n, c): (usize, &Client)| (c.open_requests > 0).then_some((n, c.sent_at));
         self.all.iter().enumerate().filter_map(waits)
+    }
+
+    /// The node that a client has last sent something to, and when.
+    pub(crate) fn last_request(&self, client: usize) -> (usize, Micros) {
+        (self.all[client].node, self.all[client].sent_at)
     }
 
     /// Whose connection this is.
@@ -294,6 +305,8 @@ impl Clients {
                 }
                 if goes {
                     self.moved += 1;
+                    return self.give_up(client, now);
+                } else if ppm(&mut self.prng, self.moves_ppm) {
                     return self.give_up(client, now);
                 }
                 let at = now + 1 + self.prng.below(self.think_us + 1);

@@ -82,6 +82,11 @@ impl Clock {
         self.set_back_at.is_some_and(|at| now < at + SECOND)
     }
 
+    /// Whether the wall clock was ever set back.
+    pub(crate) fn was_set_back(&self) -> bool {
+        self.set_back_at.is_some()
+    }
+
     /// A process starts, and with it the monotonic clock.
     pub(crate) fn restart(&mut self, now: Micros) {
         self.settle(now);

@@ -3,7 +3,7 @@
 use crate::chance::{between, magnitude, one, part, ppm};
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::shape::Shape;
-use crate::{partial, targeted};
+use crate::{apart, partial, targeted};
 use quorate_base::Prng;
 use std::fmt;
 use std::str::FromStr;
@@ -174,6 +174,11 @@ pub enum Fault {
         /// By how much; back if negative.
         by_us: i64,
     },
+    /// All wall clocks leap ahead together.
+    TimePasses {
+        /// By how much.
+        by_us: Micros,
+    },
     /// A clock runs fast or slow from now on.
     ClockDrift {
         /// Whose.
@@ -282,6 +287,7 @@ impl Fault {
             Self::Noise { .. } => "packet noise",
             Self::SlowLink { .. } => "slow link",
             Self::ClockJump { .. } => "clock jump",
+            Self::TimePasses { .. } => "hours or days pass",
             Self::ClockDrift { .. } => "clock drift",
             Self::SlowLoop { .. } => "slow loop",
             Self::DiskStall { .. } => "disk stall",
@@ -342,6 +348,7 @@ impl fmt::Display for Planned {
             Fault::ClockJump { node, by_us } => {
                 write!(f, " of node {} by {:.0} ms", node + 1, *by_us as f64 / 1_000.0)
             }
+            Fault::TimePasses { by_us } => write!(f, ": {} hours", by_us / (3_600 * SECOND)),
             Fault::ClockDrift { node, parts } => {
                 write!(f, " of node {} by {parts} in a million", node + 1)
             }
@@ -374,6 +381,12 @@ pub(crate) fn schedule(seed: u64, shape: &Shape, end: Micros) -> Vec<Planned> {
     }
     if is_partial {
         planned.extend(partial::schedule(&mut part(seed, 60), shape, end));
+    }
+    if shape.eventual.is_some() {
+        planned.retain(|planned| planned.at >= apart::SETUP_US);
+        if others.contains(&Kind::Partition) {
+            planned.extend(apart::schedule(&mut part(seed, 72), shape, end));
+        }
     }
     planned.sort_by_key(|planned| planned.at);
     planned

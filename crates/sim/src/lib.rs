@@ -15,12 +15,14 @@
 //! agree.rs    what replicas agree on      html.rs     a run as a picture
 //! trace.rs    hash and story              targeted.rs faults at the protocols' weak moments
 //!                                         partial.rs  one node between all others
+//!                                         apart.rs    long partitions of eventual spaces
 //! ```
 //!
 //! This crate reads no clock, starts no thread and opens no file; whoever calls it may run many
 //! seeds side by side.
 
 mod agree;
+mod apart;
 mod chance;
 pub mod check;
 mod client;
@@ -47,5 +49,5 @@ pub use fault::{Fault, Kind, Planned};
 pub use html::page;
 pub use queue::{MILLISECOND, Micros, SECOND};
 pub use run::{Failure, Options, Outcome, Stats, run_seed};
-pub use shape::{NODES_MAX, Shape};
+pub use shape::{EventualSpace, NODES_MAX, Shape};
 pub use trace::{Note, Story, Told};

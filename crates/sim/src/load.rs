@@ -23,6 +23,7 @@
 
 mod backups;
 mod blobs;
+pub(crate) mod eventual;
 mod finale;
 mod groups;
 mod keyed;
@@ -36,6 +37,7 @@ mod scans;
 mod tests;
 mod wire;
 
+pub use crate::check::merged::Mishaps;
 pub use finale::Finale;
 use quorate_base::prng::Prng;
 use quorate_resp::Value;
@@ -78,6 +80,8 @@ pub struct FinalView {
     pub began_us: u64,
     /// When the last was answered, in µs.
     pub ended_us: u64,
+    /// What the writes to an eventual space were exposed to.
+    pub mishaps: Mishaps,
 }
 
 impl FinalView {
@@ -203,6 +207,11 @@ pub const NAMES: [&str; 16] = [
 
 /// Those whose last reads give something else later.
 pub(crate) const TIMED: [&str; 2] = ["expiry", "groups"];
+
+/// The clients of an eventual space, which is promised other things than the loads of [`by_name`] check.
+pub(crate) fn of_eventual_space(options: Options) -> Box<dyn Load> {
+    Box::new(players::Players::new(eventual::Eventual::new(options), &options))
+}
 
 /// Makes a load; `None` if there is none of this name.
 ///

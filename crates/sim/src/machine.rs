@@ -128,6 +128,8 @@ pub(crate) struct Machine {
     pub(crate) room: Room,
     /// Its durable state was damaged, and it is not known that it has repaired itself.
     pub(crate) damaged: bool,
+    /// Since when it can answer for an eventual space by itself (`world/promptness.rs`).
+    pub(crate) able_since: Option<Micros>,
     /// What its release can do.
     pub(crate) level: u32,
     /// The newest cluster map on its disk, where nodes come and go and this one was let in.
@@ -163,6 +165,7 @@ impl Machine {
             disk_fault: DiskFault::default(),
             room: Room::default(),
             damaged: false,
+            able_since: None,
             level: shape.level,
             map: None,
             removed: false,
@@ -192,6 +195,7 @@ impl Machine {
             disk_fault: DiskFault::default(),
             room: Room::default(),
             damaged: false,
+            able_since: None,
             level: self.level,
             map: self.map.clone(),
             removed: false,
@@ -228,6 +232,7 @@ impl Machine {
     pub(crate) fn stop(&mut self, end: End) {
         let Some(process) = self.process.take() else { return };
         self.life += 1;
+        self.able_since = None;
         self.tables = process.store.tables().iter().map(SimTable::durable).collect();
         let disk = process.journal.into_disk();
         let prng = &mut self.prng;

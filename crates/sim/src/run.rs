@@ -36,6 +36,8 @@ pub struct Options {
     pub reshapes: bool,
     /// Copies of nodes are started beside them, in a cluster whose nodes are fixed.
     pub copies: bool,
+    /// The clients' keys are in an eventual space, in a cluster that grows. They have a load of their own.
+    pub eventual: bool,
     /// How shards elect their leaders.
     pub elections: Option<ElectionRule>,
     /// The workload, one of [`crate::load::NAMES`].
@@ -59,6 +61,7 @@ impl Default for Options {
             grows: false,
             reshapes: false,
             copies: false,
+            eventual: false,
             elections: None,
             load: None,
             shrink_max: 60,
@@ -162,7 +165,7 @@ pub struct Failure {
 /// Runs a seed. If it breaks a promise, looks for a smaller schedule that does and tells its story.
 pub fn run_seed(seed: u64, options: &Options) -> Outcome {
     let mut shape = Shape::draw(seed, options);
-    if draw_load(seed, &shape, options) == "blobs" {
+    if !options.eventual && draw_load(seed, &shape, options) == "blobs" {
         shape.fit_big_values(seed);
     }
     let faults = schedule(seed, &shape, options.faults_us);
@@ -189,7 +192,7 @@ fn run_once(seed: u64, shape: &Shape, faults: Vec<Planned>, options: &Options, s
     let ended = catch_unwind(AssertUnwindSafe(|| {
         world.run(options.faults_us);
         // Where shards keep changing, there may be no cut for long.
-        if !shape.reshapes {
+        if !shape.reshapes && shape.eventual.is_none() {
             world.restore_backup(!load::TIMED.contains(&draw_load(seed, shape, options)));
         }
     }));
@@ -255,6 +258,16 @@ fn make_load(seed: u64, shape: &Shape, options: &Options) -> Box<dyn Load> {
         ranked_walks: !options.reshapes,
         ..load::Options::default()
     };
+    if options.eventual {
+        let pipeline_max = load_options.pipeline_max.min(3);
+        // Each request is a transaction of ten commands.
+        let pause_max_us = 100_000 * pipeline_max;
+        return load::of_eventual_space(load::Options {
+            pipeline_max,
+            pause_max_us,
+            ..load_options
+        });
+    }
     load::by_name(draw_load(seed, shape, options), load_options)
         .expect("the names are those of the loads")
 }

@@ -11,7 +11,8 @@ use quorate_log::ElectionRule;
 use quorate_log::raft::RETAINED_BYTES_MAX;
 use quorate_node::cluster::{ClusterMap, LEVEL, Member};
 use quorate_node::config::{
-    About, Cluster, LOAD_PAIRS, LOAD_WINDOW_MS, LONG_BYTES, PIECE_BYTES, Proof, Space,
+    About, BACKLOG_BYTES, Cluster, LOAD_PAIRS, LOAD_WINDOW_MS, LONG_BYTES, PIECE_BYTES, Proof,
+    Space,
 };
 use quorate_node::{Config, Durability, WorkerId};
 use std::collections::BTreeSet;
@@ -36,6 +37,8 @@ pub struct Shape {
     pub reshapes: bool,
     /// Copies of nodes are started beside them.
     pub copies: bool,
+    /// In one that grows, the space that has the clients' keys, if that is an eventual one.
+    pub eventual: Option<EventualSpace>,
     /// In one that grows, the node that holds no data, if there is one.
     pub gateway: Option<usize>,
     /// In one that grows, the zone of each node.
@@ -63,6 +66,15 @@ pub struct Shape {
     pub clients: usize,
     pub(crate) knobs: Knobs,
     pub(crate) kinds: Vec<Kind>,
+}
+
+/// How an eventual space begins.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EventualSpace {
+    /// Its shards.
+    pub shards: u32,
+    /// The copies of each.
+    pub copies: u8,
 }
 
 /// How large and how fast things are.
@@ -106,11 +118,16 @@ pub(crate) struct Knobs {
     pub(crate) load_pairs: usize,
     /// What goes in pieces into logs and to other nodes: often nearly everything.
     pub(crate) long_bytes: usize,
+    /// What a copy keeps for others before it has them retired.
+    pub(crate) backlog_bytes: u64,
 }
 
 impl Shape {
     /// What `seed` decides where `options` leave it open.
     pub(crate) fn draw(seed: u64, options: &Options) -> Self {
+        if options.eventual {
+            return Self::draw_eventual(seed, options);
+        }
         let mut prng = part(seed, 1);
         let kinds = draw_kinds(seed, &mut prng, options);
         let sizes = [1, 2, 3, 3, 3, 4, 5, 5, 7];
@@ -137,6 +154,7 @@ impl Shape {
             grows: options.grows,
             reshapes: options.reshapes,
             copies: options.copies && !options.grows && nodes > 1,
+            eventual: None,
             gateway: options.grows.then(|| draw_gateway(seed, nodes)).flatten(),
             zones: draw_zones(seed, nodes),
             // An upgraded node may be killed, which costs what relaxed durability may lose.
@@ -162,6 +180,34 @@ impl Shape {
             },
             kinds,
         }
+    }
+
+    /// A cluster that grows, with one idle shard in its default space.
+    fn draw_eventual(seed: u64, options: &Options) -> Self {
+        let mut prng = part(seed, 70);
+        let (nodes, reshapes) =
+            (one(&mut prng, &[2, 3, 3, 4, 4, 4, 5, 5, 6]), ppm(&mut prng, 400_000));
+        let grown = Options {
+            nodes: options.nodes.or(Some(nodes)),
+            shards: Some(1),
+            grows: true,
+            reshapes: options.reshapes || reshapes,
+            eventual: false,
+            ..options.clone()
+        };
+        let mut shape = Self::draw(seed, &grown);
+        let (shards, copies) =
+            (between(&mut prng, 1, 3) as u32, one(&mut prng, &[2, 2, 3, 3, 3, 4, 5]));
+        shape.eventual =
+            Some(EventualSpace { shards: options.shards.unwrap_or(shards).max(1), copies });
+        (shape.level, shape.follows) = (LEVEL, false);
+        shape.clients = options.clients.unwrap_or(shape.clients.max(shape.nodes + 1)).max(1);
+        // These clients write more bytes than others.
+        shape.knobs.shard_bytes_max *= 8;
+        if ppm(&mut prng, 400_000) {
+            shape.knobs.backlog_bytes = magnitude(&mut prng, 3 << 10, 16 << 10);
+        }
+        shape
     }
 
     /// Links that carry only so much, and pieces in which several MiB get along.
@@ -248,7 +294,7 @@ impl Shape {
             piece_bytes: self.knobs.piece_bytes,
             retained_bytes: self.knobs.retained_bytes,
             load_pairs: self.knobs.load_pairs,
-            backlog_bytes: quorate_node::config::BACKLOG_BYTES,
+            backlog_bytes: self.knobs.backlog_bytes,
             long_bytes: self.knobs.long_bytes,
             about: About {
                 version: "0.0.0".into(),
@@ -357,5 +403,6 @@ fn draw_knobs(prng: &mut Prng, log_prng: &mut Prng, kinds: &[Kind]) -> Knobs {
         piece_bytes: PIECE_BYTES,
         load_pairs: LOAD_PAIRS,
         long_bytes: LONG_BYTES,
+        backlog_bytes: BACKLOG_BYTES,
     }
 }

@@ -10,6 +10,9 @@
 //! world/upgrade.rs nodes become another release, one after the other
 //! world/recovery.rs most replicas are gone for good, and what is left goes on
 //! world/copies.rs  copies of nodes start beside them
+//! world/eventual.rs an eventual space is made and changed, and its copies come to rest
+//! world/witness.rs which of its writes a lost node had alone, and which were made anew
+//! world/promptness.rs its copies answer while they are cut off
 //! world/inspect.rs what the replicas say of themselves is looked at now and then
 //! world/end.rs     faults stop, everything is answered, replicas are compared
 //! world/backup.rs  then a backup is made and restored
@@ -18,14 +21,17 @@
 mod backup;
 mod copies;
 mod end;
+mod eventual;
 mod faults;
 mod growth;
 mod inspect;
 mod links;
 mod members;
+mod promptness;
 mod recovery;
 mod turn;
 mod upgrade;
+mod witness;
 
 use crate::agree::Agreement;
 use crate::chance::part;
@@ -178,6 +184,9 @@ pub(crate) struct World {
     growth: Option<growth::Growth>,
     upgrade: upgrade::Upgrade,
     copies: Option<copies::Copies>,
+    /// Where there is an eventual space.
+    operator: Option<eventual::Operator>,
+    witness: witness::Witness,
     /// No fault begins any more.
     pub(crate) healed: bool,
     /// Why the run ends here.
@@ -209,9 +218,11 @@ impl World {
             stars: BTreeMap::new(),
             tally: crate::load::Tally::default(),
             reached: Reached::default(),
-            growth: shape.grows.then(|| growth::Growth::new(seed)),
+            growth: shape.grows.then(|| growth::Growth::new(seed, &shape)),
             upgrade: upgrade::Upgrade::new(seed),
             copies: shape.copies.then(|| copies::Copies::new(seed)),
+            operator: shape.eventual.as_ref().map(|_| eventual::Operator::new(seed, shape.nodes)),
+            witness: witness::Witness::default(),
             healed: false,
             violation: None,
             arrivals: Vec::new(),

@@ -41,7 +41,8 @@ const REFUSALS: [&str; 11] = [
     "READONLY",
 ];
 /// Beginnings of errors without a word of their own that say the same.
-const PLAIN_REFUSALS: [&str; 5] = [
+const PLAIN_REFUSALS: [&str; 6] = [
+    "EVENTUAL The write was not executed",
     "ERR The keys of this command lie in several shards and hold more than",
     "ERR the store failed",
     "ERR max number of clients",

@@ -10,7 +10,7 @@ use crate::table::SimTable;
 use quorate_data::Keyspace;
 use quorate_data::disk::{REQUESTS_KEY, TRANSACTIONS_KEY};
 use quorate_data::table::Table;
-use quorate_data::testing::{Dump, dump};
+use quorate_data::testing::{Dump, KeyDump, dump};
 
 /// Clients go on for so long after the last fault.
 const CALM: Micros = 3 * SECOND;
@@ -26,10 +26,16 @@ impl World {
     pub(crate) fn run(&mut self, end: Micros) {
         self.run_until(end);
         self.heal();
+        if self.shape.eventual.is_some() {
+            // These clients cost more than all else, and need no leader to be found.
+            self.run_until(end + CALM);
+            self.clients.stopping = true;
+        }
         self.run_until(end + LAST_MAX + CALM);
         self.place_all();
         self.answer_all();
         self.lose_most();
+        self.settle_copies();
         self.read_last();
         self.come_to_rest();
         self.stop_all();
@@ -173,6 +179,12 @@ impl World {
                     first = Some(here);
                     continue;
                 };
+                if self.agreement.is_eventual(shard) {
+                    if let Some(what) = difference_of_copies(shard, there, &here) {
+                        return self.violate(what);
+                    }
+                    continue;
+                }
                 // Where nodes come and go the cluster itself writes while they stop, one after the
                 // other, and the first lacks what came after it.
                 if self.growth.is_some() && there.applied != here.applied {
@@ -186,7 +198,8 @@ impl World {
                 }
             }
         }
-        let view = self.clients.final_view().expect("the last reads have ended").clone();
+        let mut view = self.clients.final_view().expect("the last reads have ended").clone();
+        view.mishaps = self.mishaps();
         let judged = self.clients.load.finish(&view);
         self.tally = self.clients.load.tally();
         if let Err(violation) = judged {
@@ -225,6 +238,29 @@ struct Held {
     /// How many of them wait for a decision.
     prepared: usize,
     dump: Dump,
+}
+
+/// Copies have the same values, each with versions and encodings of its own.
+fn difference_of_copies(shard: u32, there: &Held, here: &Held) -> Option<String> {
+    let value = |it: &KeyDump| {
+        (it.kind, it.expiry, it.string.clone().map(|(bytes, _)| bytes), it.elements.clone())
+    };
+    [(there, here), (here, there)].into_iter().find_map(|(a, b)| {
+        let (entry, other) = a.dump.entries.iter().find_map(|entry| {
+            let at = b.dump.entries.binary_search_by(|other| other.key.cmp(&entry.key));
+            let other = at.ok().map(|at| &b.dump.entries[at]);
+            // A key may have expired while the nodes stopped, one after the other.
+            let is_same =
+                other.map_or(entry.expiry.is_some(), |other| value(other) == value(entry));
+            (!is_same).then_some((entry, other))
+        })?;
+        let (key, a, b) = (entry.key.escape_ascii(), a.node, b.node);
+        Some(format!(
+            "copies differ: {key} of shard {shard} is {:?} on node {a}, and {:?} on node {b}",
+            value(entry),
+            other.map(value)
+        ))
+    })
 }
 
 fn difference(shard: u32, there: &Held, here: &Held) -> Option<String> {

@@ -59,6 +59,11 @@ impl World {
         self.trace
             .tell(now, || Told::Fault { node: node_of(&planned.fault), what: planned.to_string() });
         *self.happened.entry(planned.fault.name()).or_default() += 1;
+        let is_of_clock =
+            matches!(planned.fault, Fault::ClockJump { .. } | Fault::ClockDrift { .. });
+        if let Some(node) = node_of(&planned.fault).filter(|_| !is_of_clock) {
+            self.machines[node].able_since = None;
+        }
         self.inflict(planned.fault);
     }
 
@@ -136,6 +141,9 @@ impl World {
                 self.queue.push(now + for_us, What::FaultEnds(ending));
             }
             Fault::ClockJump { node, by_us } => self.machines[node].clock.jump(now, by_us),
+            Fault::TimePasses { by_us } => {
+                self.machines.iter_mut().for_each(|it| it.clock.jump(now, by_us as i64));
+            }
             Fault::ClockDrift { node, parts } => self.machines[node].clock.drift(now, parts),
             Fault::SlowLoop { node, by_us, for_us } => {
                 let machine = &mut self.machines[node];

@@ -5,6 +5,7 @@ use super::{What, World};
 use crate::chance::{between, magnitude, one, part, ppm};
 use crate::machine::Input;
 use crate::queue::{MILLISECOND, Micros, SECOND};
+use crate::shape::Shape;
 use crate::trace::Told;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, Prng};
@@ -25,7 +26,7 @@ const PATIENCE: Micros = 2 * SECOND;
 const FIRST_TICKET: u64 = 1 << 32;
 
 /// So many nodes always hold data: what is emptied must have somewhere to go.
-const HOLDING_MIN: usize = 3;
+pub(super) const HOLDING_MIN: usize = 3;
 
 /// When nothing is wrong, replicas are where they should be within this time.
 const PLACED_MAX: Micros = 120 * SECOND;
@@ -56,11 +57,13 @@ pub(crate) struct Growth {
 }
 
 impl Growth {
-    pub(crate) fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64, shape: &Shape) -> Self {
         let mut prng = part(seed, 7);
+        // The operator of an eventual space sets a pace of its own, once the space is made.
+        let pause_max = if shape.eventual.is_some() { 50 * MILLISECOND } else { 4 * SECOND };
         Self {
             repair_after_ms: magnitude(&mut prng, 500, 20_000),
-            pause: magnitude(&mut prng, 50 * MILLISECOND, 4 * SECOND),
+            pause: magnitude(&mut prng, 50 * MILLISECOND, pause_max),
             prng,
             step: Step::Open,
             asked: None,
@@ -81,7 +84,13 @@ impl World {
             return self.queue.push(at, What::Grow);
         }
         growth.asked = None;
-        let change = match growth.step {
+        let step = growth.step;
+        if let Some(change) = self.urgent_change() {
+            return self.ask_change(change);
+        } else if self.operator_rests() {
+            return self.plan_growth();
+        }
+        let change = match step {
             Step::Open | Step::Join(_) => return self.ask_to_join(),
             Step::Other if self.healed => self.calm_down(),
             Step::Other => self.draw_change(),
@@ -172,15 +181,21 @@ impl World {
         let map = self.newest_map()?;
         let (holding, draining): (Vec<&Member>, Vec<&Member>) =
             map.nodes.values().filter(|member| member.weight > 0).partition(|m| holds_data(m));
-        let node = draining.first().filter(|_| holding.len() < HOLDING_MIN)?;
+        // A copy stays on a node that is emptied until there is a place for it.
+        let copies = map.copies.keys().filter_map(|shard| self.copies_wanted(map, *shard));
+        let wanted = copies.fold(HOLDING_MIN, usize::max);
+        let node = draining.first().filter(|_| holding.len() < wanted)?;
         Some(Change::Drain { node: node.name.clone(), on: false })
     }
 
     /// A random change of a cluster all of whose nodes have joined.
     fn draw_change(&mut self) -> Option<Change> {
         let map = self.newest_map()?.clone();
+        if let Some(change) = self.draw_space_change(&map) {
+            return Some(change);
+        }
         let growth = self.growth.as_mut()?;
-        if self.shape.reshapes && ppm(&mut growth.prng, 700_000) {
+        if self.shape.reshapes && self.shape.eventual.is_none() && ppm(&mut growth.prng, 700_000) {
             return Some(draw_layout(&mut growth.prng, &map));
         }
         let nodes: Vec<(&NodeId, &Member)> = map.nodes.iter().collect();
@@ -295,8 +310,12 @@ impl World {
                 states.join("; ")
             ));
         }
+        if let Some(undone) = self.undone(map) {
+            return Some(undone);
+        }
         map.shards_in_use().into_iter().find_map(|shard| {
             let holders = self.holders(shard);
+            let wanted = self.copies_wanted(map, shard).map_or(wanted, |it| it.min(holding.len()));
             let misplaced = holders.iter().any(|node| !holding.contains(node));
             let crowded = zones(map, &holders) < zones(map, &holding).min(wanted);
             (misplaced || crowded || holders.len() < wanted).then(|| {
@@ -351,7 +370,7 @@ impl World {
 }
 
 /// Whether a node is to have replicas.
-fn holds_data(member: &Member) -> bool {
+pub(super) fn holds_data(member: &Member) -> bool {
     member.weight > 0 && !member.draining
 }
 

@@ -22,6 +22,7 @@ impl World {
             }
         }
         self.note_views();
+        self.watch_promptness();
         self.queue.push(self.now + EVERY, What::Inspect);
     }
 

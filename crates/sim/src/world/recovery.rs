@@ -26,7 +26,7 @@ impl World {
     /// way, and all replicas have everything: so nothing that was acknowledged may be missing then.
     pub(crate) fn lose_most(&mut self) {
         let drawn = self.growth.as_mut().is_some_and(|growth| ppm(&mut growth.prng, 300_000));
-        if !drawn || self.violation.is_some() {
+        if !drawn || self.shape.eventual.is_some() || self.violation.is_some() {
             return;
         }
         self.run_until(self.now + 2 * SECOND);

@@ -121,6 +121,7 @@ impl World {
         let time = machine.clock.read(self.now);
         let Some(process) = &mut machine.process else { return };
         process.slots[usize::from(worker)].worker.end_turn(time, &mut effects);
+        self.witness_turn(node, &effects);
         for effect in effects {
             self.carry_out(node, worker, effect);
         }
@@ -145,6 +146,9 @@ impl World {
                     reply: true,
                     said: shorten(&bytes),
                 });
+                if self.clients.is_at(client, conn) {
+                    self.watch_replies(node, client, &bytes);
+                }
                 self.tell_client(client, conn, ToClient::Bytes(bytes));
             }
             Effect::Close { conn } | Effect::CutOff { conn } => {

@@ -45,6 +45,15 @@ impl Worker {
         self.way_to(shard, self.eventual(shard)?.nearest.current?)
     }
 
+    /// Whether this node's requests for a shard go to its own copy, which is to stay.
+    pub fn uses_own_copy(&self, shard: ShardId) -> bool {
+        let stays = |eventual: &crate::eventual::EventualShard| {
+            eventual.copies.at(self.links.node).is_some_and(|it| it.state == CopyState::Serving)
+        };
+        matches!(self.copy_in_reach(shard), Some(Target::Here))
+            && self.eventual(shard).is_some_and(stays)
+    }
+
     /// The nearest copy that takes requests.
     pub(super) fn best_copy(&self, shard: ShardId) -> Option<Place> {
         let (eventual, nodes) = (self.eventual(shard)?, &self.cluster_map()?.nodes);

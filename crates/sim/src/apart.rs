@@ -1,0 +1,74 @@
+//! Long partitions, for clusters with an eventual space: both sides go on, and come to differ much.
+//!
+//! In half of them the links break and come back one by one, so that changes take detours, and a node without a
+//! copy has to turn from one side to the other. In some, nodes lose power with changes that the other side lacks.
+//!
+//! Days would take too long event by event. So in some partitions all wall clocks leap ahead together, which is
+//! what keys that expire and the names of batches go by.
+
+use crate::chance::{between, magnitude, ppm};
+use crate::fault::{Fault, Kind, Planned};
+use crate::queue::{MILLISECOND, Micros, SECOND};
+use crate::shape::Shape;
+use quorate_base::Prng;
+
+/// Nothing goes wrong before: the first nodes join, and the space is made.
+pub(crate) const SETUP_US: Micros = 2 * SECOND;
+
+const HOUR: Micros = 3_600 * SECOND;
+
+/// Draws such faults for a run that lasts until `end`.
+pub(crate) fn schedule(prng: &mut Prng, shape: &Shape, end: Micros) -> Vec<Planned> {
+    let mut planned = Vec::new();
+    let mut at = SETUP_US + between(prng, 0, 2 * SECOND);
+    while at < end {
+        let for_us = between(prng, 2 * SECOND, 7 * SECOND);
+        let alone = prng.below(shape.nodes as u64) as usize;
+        planned.extend(draw_cuts(prng, shape, alone, (at, for_us)));
+        if ppm(prng, 300_000) {
+            let fault = Fault::TimePasses { by_us: magnitude(prng, HOUR, 30 * 24 * HOUR) };
+            planned.push(Planned { at: at + prng.below(for_us), fault });
+        }
+        if shape.kinds.contains(&Kind::Crash) && ppm(prng, 600_000) {
+            planned.extend(draw_power_loss(prng, shape, (at, for_us)));
+        }
+        at += for_us + magnitude(prng, 200 * MILLISECOND, 4 * SECOND);
+    }
+    planned.retain(|planned| planned.at < end);
+    planned
+}
+
+/// One node is alone, and the others are together or on two or three sides.
+fn draw_cuts(
+    prng: &mut Prng,
+    shape: &Shape,
+    alone: usize,
+    (at, for_us): (Micros, Micros),
+) -> Vec<Planned> {
+    let sides = between(prng, 0, 3).max(1);
+    let side = |node| if node == alone { sides } else { prng.below(sides) };
+    let side: Vec<u64> = (0..shape.nodes).map(side).collect();
+    let pairs = shape.pairs().filter(|&(a, b)| side[a] != side[b]);
+    if ppm(prng, 500_000) {
+        return vec![Planned { at, fault: Fault::Cut { pairs: pairs.collect(), for_us } }];
+    }
+    let cut = |(a, b)| {
+        let (late_us, early_us) = (prng.below(for_us / 3), prng.below(for_us / 4));
+        let (pairs, for_us) = (vec![(a, b), (b, a)], for_us - late_us - early_us);
+        Planned { at: at + late_us, fault: Fault::Cut { pairs, for_us } }
+    };
+    pairs.filter(|(a, b)| a < b).map(cut).collect()
+}
+
+/// A node loses power in the second half of a partition; where disks fail, with writes that are not synced.
+fn draw_power_loss(prng: &mut Prng, shape: &Shape, (at, for_us): (Micros, Micros)) -> Vec<Planned> {
+    let node = prng.below(shape.nodes as u64) as usize;
+    let (at, stall_us) = (at + between(prng, for_us / 2, for_us), 800 * MILLISECOND);
+    let down_us = magnitude(prng, MILLISECOND, SECOND);
+    let mut planned = vec![Planned { at, fault: Fault::PowerLoss { nodes: vec![node], down_us } }];
+    if shape.kinds.contains(&Kind::Disk) {
+        let fault = Fault::DiskStall { node, for_us: stall_us + MILLISECOND };
+        planned.push(Planned { at: at - stall_us, fault });
+    }
+    planned
+}

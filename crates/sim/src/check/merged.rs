@@ -1,0 +1,360 @@
+//! What the copies of an eventual space must show, by the rules of `docs/eventual.md`.
+//!
+//! Each write to a *group* of keys also appends its number to the group's list, and each reply has that
+//! list. So a reply tells which writes its copy had, and the reply to a write tells what that write had
+//! seen. The values follow from this alone: a write replaces what it had seen, and nothing else. Nothing
+//! here knows of dots, batches or epochs.
+//!
+//! What a write had seen is not known exactly if its reply was lost, or if it was made anew for a retired
+//! copy. Then there are two bounds, and a value is wrong if nothing between them explains it.
+
+use std::collections::BTreeSet;
+
+/// The most writes to a group: sums of their bits and a number in front of them are exact as scores.
+pub(crate) const WRITES_MAX: usize = 46;
+
+/// The values of a group that are written, added to and removed. Members of sets are only there or not.
+pub(crate) const CELLS: [&str; 8] =
+    ["register", "counter", "field 0", "field 1", "member 0", "member 1", "score 0", "score 1"];
+pub(crate) const MEMBERS: [usize; 2] = [4, 5];
+
+/// Clocks count milliseconds, and a write within one may get the next.
+const CLOCK_US: u64 = 3_000;
+
+/// Some writes to a group, a bit for each.
+pub(crate) type Writes = u64;
+
+/// What a write does to a cell.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Act {
+    /// It sets it to [`put_value`].
+    Put,
+    /// It adds its bit.
+    Add,
+    Remove,
+}
+
+/// How a write ended for its client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fate {
+    Unknown,
+    Refused,
+    Acknowledged { at_us: u64 },
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Write {
+    pub(crate) sent_us: u64,
+    pub(crate) fate: Fate,
+    /// It is a transaction, which also adds its bit to the group's sum.
+    pub(crate) is_transaction: bool,
+    pub(crate) acts: Vec<(usize, Act)>,
+    /// It takes the expiry off the lease; whether it was answered that it did.
+    pub(crate) persists: Option<bool>,
+    /// What its copy had before, if it was told.
+    pub(crate) saw: Option<Writes>,
+}
+
+/// What one reply has shown of a group.
+#[derive(Clone, Debug)]
+pub(crate) struct View {
+    /// None for the last reads.
+    pub(crate) client: Option<usize>,
+    pub(crate) asked_us: u64,
+    /// What the session had written or seen before.
+    pub(crate) floor: Writes,
+    pub(crate) list: Vec<usize>,
+    pub(crate) values: Option<Values>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Values {
+    pub(crate) sum: u64,
+    pub(crate) cells: [Option<u64>; CELLS.len()],
+    pub(crate) has_lease: bool,
+}
+
+/// Keys of one slot, and all that clients did with them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Group {
+    pub(crate) writes: Vec<Write>,
+    pub(crate) views: Vec<View>,
+    /// The first write makes a key that expires after so long.
+    pub(crate) lease_ms: u64,
+}
+
+/// What happened in the world that takes something off the promises. Writes go by their [`write_id`].
+#[derive(Clone, Debug, Default)]
+pub struct Mishaps {
+    /// Writes of which a node that is gone for good may have had the only copy.
+    pub(crate) may_be_lost: BTreeSet<u64>,
+    /// Writes of retired copies that were made anew.
+    pub(crate) adopted: BTreeSet<u64>,
+    /// Nodes did not all go by the same time.
+    pub(crate) clocks_differ: bool,
+    /// A wall clock was set back.
+    pub(crate) clock_set_back: bool,
+}
+
+/// The name of a write among those of all groups.
+pub(crate) fn write_id(group: usize, write: usize) -> u64 {
+    (group * WRITES_MAX + write) as u64
+}
+
+/// What a write puts into a cell.
+pub(crate) fn put_value(write: usize) -> u64 {
+    (write as u64 + 1) << WRITES_MAX
+}
+
+impl View {
+    pub(crate) fn has(&self) -> Writes {
+        self.list.iter().fold(0, |all, write| all | 1 << write)
+    }
+}
+
+impl Group {
+    /// Judges all views of the group with this number; the last one is of the healed cluster.
+    pub(crate) fn check(&self, number: usize, mishaps: &Mishaps) -> Result<(), String> {
+        let among = |ids: &BTreeSet<u64>| {
+            let all = (0..self.writes.len()).filter(|n| ids.contains(&write_id(number, *n)));
+            all.fold(0, |all, write| all | 1 << write)
+        };
+        let last = self.views.last().expect("each group is read in the end");
+        let lost = among(&mishaps.may_be_lost) & !last.has();
+        let oracle = Oracle::new(self, among(&mishaps.adopted), lost, mishaps);
+        for (nth, view) in self.views.iter().enumerate() {
+            oracle.check(view, &self.views[..nth]).map_err(|why| {
+                let who = view.client.map_or("the last read".into(), |n| format!("client {n}"));
+                format!("{why}; {who} asked at {} µs and saw {:?}", view.asked_us, view.list)
+            })?;
+        }
+        let acknowledged = oracle.those(|write| matches!(write.fate, Fate::Acknowledged { .. }));
+        let seen = self.views.iter().fold(0, |all, view| all | view.has());
+        match first((acknowledged | seen) & !last.has() & !lost) {
+            Some(write) => Err(format!("a write is lost: {}", oracle.tell(write))),
+            None => Ok(()),
+        }
+    }
+}
+
+struct Oracle<'a> {
+    group: &'a Group,
+    mishaps: &'a Mishaps,
+    adopted: Writes,
+    lost: Writes,
+    /// By write: what it had seen for sure, and what it may have seen.
+    saw: Vec<Writes>,
+    may_have_seen: Vec<Writes>,
+}
+
+impl<'a> Oracle<'a> {
+    fn new(group: &'a Group, adopted: Writes, lost: Writes, mishaps: &'a Mishaps) -> Self {
+        let saw: Vec<Writes> = group.writes.iter().map(|write| write.saw.unwrap_or(0)).collect();
+        let views: Vec<Writes> = group.views.iter().map(View::has).collect();
+        let upper = |write: usize| {
+            let bit = 1 << write;
+            let later = (0..saw.len()).filter(|other| saw[*other] & bit != 0);
+            let not_later = !later.fold(bit, |all, other| all | 1 << other);
+            if adopted & bit != 0 {
+                return not_later;
+            }
+            let with_it = views.iter().filter(|has| *has & bit != 0);
+            with_it.fold(not_later, |all, has| all & has)
+        };
+        let may_have_seen = (0..saw.len()).map(upper).collect();
+        Self { group, mishaps, adopted, lost, saw, may_have_seen }
+    }
+
+    fn check(&self, view: &View, earlier: &[View]) -> Result<(), String> {
+        self.check_list(view)?;
+        let (has, Some(values)) = (view.has(), &view.values) else { return Ok(()) };
+        let sum = has & self.those(|write| write.is_transaction);
+        if values.sum != sum {
+            return Err(format!(
+                "a transaction is half visible, or counts twice: the sum is {:#b}, not {sum:#b}",
+                values.sum
+            ));
+        }
+        for (cell, value) in values.cells.into_iter().enumerate() {
+            self.check_cell(has, cell, value).map_err(|why| {
+                let on_it = self.those(|write| write.acts.iter().any(|(at, _)| *at == cell));
+                let writes: Vec<_> = each(has & on_it).map(|write| self.tell(write)).collect();
+                format!("{}: {why}; of {}", CELLS[cell], writes.join(", "))
+            })?;
+        }
+        let differs = |other: &&View| {
+            other.values.as_ref().is_some_and(|it| it.cells != values.cells) && other.has() == has
+        };
+        if let Some(other) = earlier.iter().find(differs).filter(|_| has & self.adopted == 0) {
+            return Err(format!("the same writes make {values:?} and {:?}", other.values));
+        }
+        self.check_lease(view, values.has_lease)
+    }
+
+    fn check_list(&self, view: &View) -> Result<(), String> {
+        let mut before: Writes = 0;
+        for &write in &view.list {
+            if before & 1 << write != 0 {
+                return Err(format!("a write was executed twice: {}", self.tell(write)));
+            } else if self.group.writes[write].fate == Fate::Refused {
+                return Err(format!("a refused write was executed: {}", self.tell(write)));
+            } else if let Some(cause) = first(self.saw[write] & !before) {
+                return Err(format!("write {cause} is not before {}", self.tell(write)));
+            }
+            before |= 1 << write;
+        }
+        if let Some(write) = first(view.floor & !before & !self.lost) {
+            return Err(format!("a session goes back in time, before {}", self.tell(write)));
+        }
+        let last = self.group.views.last().expect("this is one");
+        let both = before & last.has();
+        let shared = |write: &&usize| both & 1 << **write != 0;
+        if !view.list.iter().filter(shared).eq(last.list.iter().filter(shared)) {
+            return Err(format!("the list has another order in the end: {:?}", last.list));
+        }
+        Ok(())
+    }
+
+    fn check_cell(&self, has: Writes, cell: usize, value: Option<u64>) -> Result<(), String> {
+        let doing = |act| has & self.those(|write| write.acts.contains(&(cell, act)));
+        let (puts, adds) = (doing(Act::Put), doing(Act::Add));
+        let replaced_by =
+            |seen: &[Writes]| each(puts | doing(Act::Remove)).fold(0, |all, by| all | seen[by]);
+        let (may_stay, must_stay) = (!replaced_by(&self.saw), !replaced_by(&self.may_have_seen));
+        let Some(value) = value else {
+            let missing = first((puts | adds) & must_stay);
+            return missing.map_or(Ok(()), |n| Err(format!("write {n} is gone, and none saw it")));
+        };
+        if MEMBERS.contains(&cell) {
+            return if puts & may_stay == 0 { Err("it is back".into()) } else { Ok(()) };
+        }
+        let added = value & (put_value(0) - 1);
+        if let Some(write) = first(added & !(adds & may_stay)) {
+            return Err(format!("what write {write} has added is back, or never was there"));
+        } else if let Some(write) = first(adds & must_stay & !added) {
+            return Err(format!("what write {write} has added is gone, and none saw it"));
+        }
+        let Some(shown) = ((value >> WRITES_MAX) as usize).checked_sub(1) else {
+            return match first(puts & must_stay) {
+                Some(write) => Err(format!("write {write} is gone, and none saw it")),
+                None if added == 0 => Err("it is 0, which nobody wrote".into()),
+                None => Ok(()),
+            };
+        };
+        if shown >= WRITES_MAX || puts & may_stay & 1 << shown == 0 {
+            return Err(format!("write {shown} is back, or never was there"));
+        }
+        let is_later = |write: &usize| self.is_later(*write, shown);
+        match each(puts & must_stay).find(is_later) {
+            Some(write) => Err(format!("write {shown} wins over the later write {write}")),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether every clock has one write for later than another.
+    fn is_later(&self, write: usize, other: usize) -> bool {
+        let Fate::Acknowledged { at_us } = self.group.writes[other].fate else { return false };
+        let is_in_time = !self.mishaps.clocks_differ && self.adopted & 1 << other == 0;
+        is_in_time && at_us + CLOCK_US < self.group.writes[write].sent_us
+    }
+
+    fn check_lease(&self, view: &View, has_lease: bool) -> Result<(), String> {
+        let (has, maker) = (view.has(), &self.group.writes[0]);
+        let did = self.those(|write| write.persists == Some(true));
+        let may_have = did | self.those(|it| it.persists.is_some() && it.fate == Fate::Unknown);
+        // The others do not wait for a retired copy, nor for a clock that has been there before.
+        let counts = if self.mishaps.clock_set_back { 0 } else { did & !self.adopted };
+        if let Some(write) = first(has & counts).filter(|_| !has_lease) {
+            return Err(format!("a key has expired in spite of {}", self.tell(write)));
+        }
+        let is_over = match maker.fate {
+            Fate::Acknowledged { at_us } if !self.mishaps.clocks_differ => {
+                view.asked_us > at_us + 1_000 * self.group.lease_ms + CLOCK_US
+            }
+            _ => false,
+        };
+        if has_lease && (has & 1 == 0 || is_over && has & may_have == 0) {
+            return Err(format!("a key is there after its {} ms", self.group.lease_ms));
+        }
+        Ok(())
+    }
+
+    fn those(&self, is_one: impl Fn(&Write) -> bool) -> Writes {
+        let writes = self.group.writes.iter().enumerate();
+        writes.filter(|(_, write)| is_one(write)).fold(0, |all, (n, _)| all | 1 << n)
+    }
+
+    fn tell(&self, number: usize) -> String {
+        let Write { sent_us, fate, acts, saw, .. } = &self.group.writes[number];
+        let acts: Vec<_> = acts.iter().map(|(at, act)| format!("{act:?} {}", CELLS[*at])).collect();
+        let saw = saw.map_or("?".into(), |saw| format!("{:?}", Vec::from_iter(each(saw))));
+        let anew = if self.adopted & 1 << number == 0 { "" } else { ", made anew" };
+        format!(
+            "write {number} ({}; sent at {sent_us} µs, {fate:?}, saw {saw}{anew})",
+            acts.join(", ")
+        )
+    }
+}
+
+fn each(writes: Writes) -> impl Iterator<Item = usize> {
+    (0..WRITES_MAX).filter(move |write| writes & 1 << write != 0)
+}
+
+fn first(writes: Writes) -> Option<usize> {
+    each(writes).next()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Act::{Add, Put, Remove};
+    use super::*;
+
+    const COUNTER: usize = 1;
+
+    /// Whether the counter may have this value after these writes, each with what it saw.
+    fn may_be(writes: &[(Act, Option<Writes>)], value: Option<u64>, adopted: &[u64]) -> bool {
+        let write = |&(act, saw): &(Act, Option<Writes>)| Write {
+            sent_us: 0,
+            fate: saw.map_or(Fate::Unknown, |_| Fate::Acknowledged { at_us: 0 }),
+            is_transaction: true,
+            acts: vec![(COUNTER, act)],
+            persists: None,
+            saw,
+        };
+        let mut cells = [None; CELLS.len()];
+        cells[COUNTER] = value;
+        let view =
+            |list: Vec<usize>, values| View { client: None, asked_us: 0, floor: 0, list, values };
+        let own = |(n, (_, saw)): (usize, &(Act, Option<Writes>))| {
+            Some(view(each((*saw)? | 1 << n).collect(), None))
+        };
+        let mut views: Vec<View> = writes.iter().enumerate().filter_map(own).collect();
+        let values = Values { sum: (1 << writes.len()) - 1, cells, has_lease: false };
+        views.push(view((0..writes.len()).collect(), Some(values)));
+        let mishaps = Mishaps { adopted: adopted.iter().copied().collect(), ..Mishaps::default() };
+        Group { writes: writes.iter().map(write).collect(), views, lease_ms: 0 }
+            .check(0, &mishaps)
+            .is_ok()
+    }
+
+    #[test]
+    fn a_write_replaces_what_it_saw_and_nothing_else() {
+        let writes = [(Put, Some(0)), (Remove, Some(0b1)), (Add, Some(0b1))];
+        assert!(may_be(&writes, Some(0b100), &[]));
+        for wrong in [None, Some(0), Some(put_value(0) + 0b100), Some(0b1000)] {
+            assert!(!may_be(&writes, wrong, &[]), "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn a_write_without_a_reply_or_made_anew_may_have_seen_more() {
+        for (saw, adopted, may_be_gone) in
+            [(Some(0), &[][..], false), (None, &[], true), (Some(0), &[1], true)]
+        {
+            let writes = [(Put, Some(0)), (Remove, saw)];
+            assert!(may_be(&writes, Some(put_value(0)), adopted));
+            assert_eq!(may_be(&writes, None, adopted), may_be_gone);
+        }
+        assert!(!may_be(&[(Remove, None), (Put, Some(0b1))], None, &[0]));
+    }
+}

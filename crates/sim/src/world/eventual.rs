@@ -1,0 +1,195 @@
+//! The operator of a cluster with an eventual space: makes the space, changes its shards and the number of its
+//! copies, and forgets a node that is gone for good. In the end all copies must be in place and at rest.
+
+use super::World;
+use super::growth::{HOLDING_MIN, holds_data};
+use crate::chance::{between, magnitude, one, part, ppm};
+use crate::load::eventual::PREFIX;
+use crate::machine::End;
+use crate::queue::{MILLISECOND, Micros, SECOND};
+use crate::trace::Told;
+use quorate_base::ids::NodeId;
+use quorate_base::{Prng, ShardId};
+use quorate_node::cluster::copies::CopyState;
+use quorate_node::cluster::layout::{AlteredSpace, NewSpace};
+use quorate_node::cluster::{Change, ClusterMap, Space, SpaceKind};
+use quorate_node::status::CopyStatus;
+
+const NAME: &str = "eventual";
+
+/// When nothing is wrong and nobody writes, copies keep nothing for each other after so long.
+const AT_REST_MAX: Micros = 30 * SECOND;
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Operator {
+    prng: Prng,
+    /// The space is made once so many nodes have joined. Its keys are in the default space until then.
+    first_nodes: usize,
+    /// About how long it is from one change to the next, and when that is due.
+    pause_us: Micros,
+    next_at: Micros,
+    /// A node is still to be lost.
+    loses: bool,
+    /// The node that is gone for good, and when it is to be forgotten.
+    lost: Option<(NodeId, Micros)>,
+}
+
+impl Operator {
+    pub(crate) fn new(seed: u64, nodes: usize) -> Self {
+        let mut prng = part(seed, 71);
+        Self {
+            first_nodes: nodes - one(&mut prng, &[0, 0, 0, 1, 1, 2, 6]).min(nodes - 1),
+            pause_us: magnitude(&mut prng, 300 * MILLISECOND, 5 * SECOND),
+            next_at: 0,
+            loses: ppm(&mut prng, 400_000),
+            lost: None,
+            prng,
+        }
+    }
+}
+
+impl World {
+    /// What is asked for until the cluster map says it.
+    pub(super) fn urgent_change(&self) -> Option<Change> {
+        let (operator, map) = (self.operator.as_ref()?, self.newest_map()?);
+        if space(map).is_none() && map.nodes.len() >= operator.first_nodes {
+            let shape = self.shape.eventual.as_ref()?;
+            let (name, prefix, replicas) = (NAME.into(), PREFIX.into(), Some(shape.copies));
+            let mut new =
+                NewSpace { name, prefix, replicas, shards: shape.shards, ..NewSpace::default() };
+            new.consistency.kind = Some(SpaceKind::Eventual);
+            return Some(Change::CreateSpace(Box::new(new)));
+        }
+        let (node, at) = operator.lost?;
+        (self.now >= at && map.nodes.contains_key(&node))
+            .then(|| Change::Forget { node: node.to_string() })
+    }
+
+    /// Whether it is too early for the next change.
+    pub(super) fn operator_rests(&mut self) -> bool {
+        let is_made = self.newest_map().and_then(space).is_some();
+        let Some(operator) = self.operator.as_mut().filter(|_| is_made && !self.healed) else {
+            return false;
+        };
+        if self.now < operator.next_at {
+            return true;
+        }
+        operator.next_at = self.now + between(&mut operator.prng, 1, 2 * operator.pause_us);
+        false
+    }
+
+    /// Sometimes a change of the space. Sometimes a node is lost first.
+    pub(super) fn draw_space_change(&mut self, map: &ClusterMap) -> Option<Change> {
+        self.lose_node(map);
+        let (prng, space) = (&mut self.operator.as_mut()?.prng, space(map)?);
+        if ppm(prng, 150_000) {
+            let replicas = Some(between(prng, 2, 5) as u8);
+            let altered = AlteredSpace { name: NAME.into(), replicas, ..AlteredSpace::default() };
+            return Some(Change::AlterSpace(Box::new(altered)));
+        } else if !self.shape.reshapes || ppm(prng, 300_000) {
+            return None;
+        }
+        let places = space.places();
+        let shards: Vec<ShardId> = places.shards().collect();
+        let at = prng.below(shards.len() as u64) as usize;
+        if at + 1 < shards.len() && ppm(prng, 600_000) {
+            return Some(Change::Merge { left: shards[at], right: shards[at + 1] });
+        }
+        let (first, last) = places.slots(shards[at]);
+        let cut = between(prng, first.into(), last.into()) as u16;
+        let nodes = map.nodes.iter().filter(|(_, member)| member.weight > 0);
+        let nodes: Vec<NodeId> = nodes.map(|(id, _)| *id).collect();
+        Some(Change::Split { shard: shards[at], at: cut, founder: one(prng, &nodes) })
+    }
+
+    /// A node is gone for good, if every shard can do without one.
+    fn lose_node(&mut self, map: &ClusterMap) {
+        let has_spare = |shard: ShardId| match map.copies.get(&shard) {
+            Some(copies) => copies.nodes(CopyState::Serving).count() > 1,
+            None => {
+                let processes = self.machines.iter().filter_map(|it| it.process.as_ref());
+                let views = processes.flat_map(|it| &it.slots).flat_map(|it| it.worker.replicas());
+                let mut views = views.filter(|view| view.shard == shard);
+                self.holders(shard).len() >= 3 && views.all(|view| view.voters.len() >= 3)
+            }
+        };
+        let holding = map.nodes.iter().filter(|(_, member)| holds_data(member));
+        let holding: Vec<NodeId> = holding.map(|(id, _)| *id).collect();
+        let is_safe = holding.len() > HOLDING_MIN && map.shards_in_use().into_iter().all(has_spare);
+        let Some(operator) = self.operator.as_mut().filter(|it| it.loses && is_safe) else {
+            return;
+        };
+        let (now, id) = (self.now, one(&mut operator.prng, &holding));
+        let forgotten_at = now + magnitude(&mut operator.prng, 100 * MILLISECOND, 6 * SECOND);
+        (operator.loses, operator.lost) = (false, Some((id, forgotten_at)));
+        let node = id as usize - 1;
+        self.trace.tell(now, || Told::Fault { node: Some(node), what: "gone for good".into() });
+        *self.happened.entry("nodes gone for good").or_default() += 1;
+        self.witness.on_lost(node);
+        self.machines[node].removed = true;
+        self.stop(node, End::PowerLoss, SECOND);
+    }
+
+    /// How many copies a shard is to have; none if it is a strong one.
+    pub(super) fn copies_wanted(&self, map: &ClusterMap, shard: ShardId) -> Option<usize> {
+        map.copies.get(&shard).and(space(map)).map(|space| space.replicas.into())
+    }
+
+    /// What the operator still waits for.
+    pub(super) fn undone(&self, map: &ClusterMap) -> Option<String> {
+        let lost = self.operator.as_ref()?.lost;
+        if space(map).is_none() {
+            return Some("the eventual space is not made".into());
+        } else if let Some((node, _)) = lost.filter(|(node, _)| map.nodes.contains_key(node)) {
+            return Some(format!("node {node} is not forgotten"));
+        }
+        let holding = map.nodes.values().filter(|member| holds_data(member)).count();
+        map.copies.iter().find_map(|(&shard, copies)| {
+            let mut serving: Vec<NodeId> = copies.nodes(CopyState::Serving).collect();
+            serving.sort_unstable();
+            let (holders, wanted) = (self.holders(shard), self.copies_wanted(map, shard)?);
+            let is_whole = serving == holders && copies.all.len() == serving.len();
+            (!is_whole || serving.len() != wanted.min(holding)).then(|| {
+                format!("shard {shard} is to have {wanted} copies, is on {holders:?}: {copies:?}")
+            })
+        })
+    }
+
+    /// Nobody writes any more, so every change settles.
+    pub(super) fn settle_copies(&mut self) {
+        if self.operator.is_none() {
+            return;
+        }
+        let end = self.now + AT_REST_MAX;
+        loop {
+            // A copy may have been retired for the last writes.
+            self.place_all();
+            let nodes = 0..self.shape.nodes;
+            let all = nodes.flat_map(|node| self.copies_at(node).map(move |it| (node + 1, it)));
+            let keeps = |copy: &CopyStatus| copy.unsettled_keys + copy.backlog_changes > 0;
+            let left: Vec<_> = all.filter(|(_, (_, copy))| keeps(copy)).collect();
+            if left.is_empty() || self.violation.is_some() {
+                return;
+            } else if self.now >= end {
+                return self.violate(format!(
+                    "liveness: copies still keep changes {} s after the last write (node, shard): {left:?}",
+                    AT_REST_MAX / SECOND
+                ));
+            }
+            self.run_until(self.now + 200 * MILLISECOND);
+        }
+    }
+
+    fn copies_at(&self, node: usize) -> impl Iterator<Item = (ShardId, CopyStatus)> {
+        let machine = &self.machines[node];
+        let time = machine.clock.read(self.now);
+        let slots = machine.process.iter().flat_map(|process| &process.slots);
+        let shards = slots.flat_map(move |slot| slot.worker.status(time).shards);
+        shards.filter_map(|status| Some((status.shard, status.copy?)))
+    }
+}
+
+fn space(map: &ClusterMap) -> Option<&Space> {
+    map.spaces.iter().find(|space| space.name == NAME)
+}

@@ -1,0 +1,79 @@
+//! A node with a copy of every eventual shard answers at once and without errors, whatever the network does.
+//!
+//! That is asked of a node that is *able*: nothing is wrong with its own process or disk, its requests go to its
+//! own copies, and no keys are changing their shard.
+
+use super::World;
+use crate::load::eventual::TOKEN_MS_MAX;
+use crate::queue::{MILLISECOND, Micros, SECOND};
+use quorate_node::config::BACKLOG_BYTES;
+
+/// So long after a node became able it has caught up with what waited.
+const WARM_US: Micros = SECOND;
+
+/// How long the answers to a pipeline may take.
+const ANSWER_US_MAX: Micros = TOKEN_MS_MAX * MILLISECOND + 700 * MILLISECOND;
+
+impl World {
+    /// From time to time: notes who is able, and looks for clients that wait there.
+    pub(super) fn watch_promptness(&mut self) {
+        if self.shape.eventual.is_none() {
+            return;
+        }
+        for node in 0..self.shape.nodes {
+            let since = self.machines[node].able_since.unwrap_or(self.now);
+            self.machines[node].able_since = self.is_able(node).then_some(since);
+        }
+        let is_late = |(client, sent_at): &(usize, Micros)| {
+            self.now > sent_at + ANSWER_US_MAX && self.is_owed(*client)
+        };
+        let late = self.clients.waiting().find(is_late);
+        if let Some((client, sent_at)) = late {
+            let node = self.clients.last_request(client).0 + 1;
+            self.violate(format!(
+                "node {node} has its own copies, and has not answered what client {client} asked at {sent_at} µs"
+            ));
+        }
+    }
+
+    /// A node sends these bytes to a client.
+    pub(super) fn watch_replies(&mut self, node: usize, client: usize, bytes: &[u8]) {
+        if self.shape.eventual.is_none() || !self.is_owed(client) {
+            return;
+        }
+        let is_bounded = self.shape.knobs.backlog_bytes < BACKLOG_BYTES;
+        let is_wrong = |line: &&[u8]| {
+            let is_about_token = line.starts_with(b"-TRYAGAIN the copies that serve this node");
+            let is_at_bound = is_bounded && line.starts_with(b"-EVENTUAL");
+            line.starts_with(b"-") && !is_about_token && !is_at_bound
+        };
+        if let Some(error) = bytes.split(|byte| *byte == b'\n').find(is_wrong) {
+            let (node, error) = (node + 1, error.escape_ascii());
+            self.violate(format!(
+                "node {node} has its own copies, and tells client {client}: {error}"
+            ));
+        } else if (0..self.shape.nodes).all(|peer| self.net.end_of(node, peer).is_none()) {
+            *self.happened.entry("replies of a node that is cut off").or_default() += 1;
+        }
+    }
+
+    /// Whether a client's node has been able since well before its last request.
+    fn is_owed(&self, client: usize) -> bool {
+        let (node, sent_at) = self.clients.last_request(client);
+        self.machines[node].able_since.is_some_and(|since| since + WARM_US <= sent_at)
+    }
+
+    fn is_able(&self, node: usize) -> bool {
+        let machine = &self.machines[node];
+        let (Some(process), Some(map)) = (&machine.process, &machine.map) else { return false };
+        let disk = &machine.disk_fault;
+        let troubles =
+            [machine.paused_until, machine.slow_until, disk.stalled_until, disk.slow_until];
+        let is_well = troubles.iter().all(|until| *until < self.now) && !machine.is_full();
+        // A seal may come before the map that tells of it.
+        let is_calm = map.moving.is_empty()
+            && self.newest_map().is_some_and(|newest| newest.last_handover == map.last_handover);
+        let serves = |shard| process.slots.iter().any(|slot| slot.worker.uses_own_copy(shard));
+        is_well && is_calm && !map.copies.is_empty() && map.copies.keys().copied().all(serves)
+    }
+}

@@ -1,0 +1,121 @@
+//! Which writes to an eventual space are promised less, as no client can tell: those that a lost node may have
+//! had alone, and those that were made anew for a retired copy. It is read off what nodes give to their journals
+//! and tell their operators.
+
+use super::World;
+use crate::check::merged::Mishaps;
+use crate::load::eventual::writes_in;
+use crate::trace::Told;
+use quorate_base::ShardId;
+use quorate_log::Body;
+use quorate_node::config::BACKLOG_BYTES;
+use quorate_node::{Effect, ShardEvent, ShardEventKind};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Witness {
+    /// The node that logged each write first, and in which shard.
+    authors: BTreeMap<u64, (usize, ShardId)>,
+    /// Writes whose copy has gone, maybe when only one other copy had them.
+    handed_on: BTreeSet<u64>,
+    mishaps: Mishaps,
+}
+
+impl Witness {
+    /// A node is gone for good.
+    pub(super) fn on_lost(&mut self, node: usize) {
+        let own = self.authors.iter().filter(|(_, (author, _))| *author == node);
+        self.mishaps.may_be_lost.extend(own.map(|(write, _)| write).chain(&self.handed_on));
+    }
+
+    /// What a worker wants at the end of a turn.
+    fn on_turn(&mut self, node: usize, effects: &[Effect]) {
+        let has_told = |shard, kind| {
+            let is_it = |it: &ShardEvent| it.shard == shard && it.kind == kind;
+            effects.iter().any(|effect| matches!(effect, Effect::Shard(event) if is_it(event)))
+        };
+        for effect in effects {
+            let Effect::Persist(frame) = effect else { continue };
+            for record in &frame.records {
+                let Body::Entry(entry) = &record.body else { continue };
+                let adopts = has_told(record.shard, ShardEventKind::WritesAdopted);
+                for write in writes_in(&entry.payload) {
+                    self.authors.entry(write).or_insert((node, record.shard));
+                    if adopts {
+                        self.mishaps.adopted.insert(write);
+                        self.handed_on.insert(write);
+                    }
+                }
+            }
+        }
+    }
+
+    fn on_removed(&mut self, node: usize, shard: ShardId, has_lost: bool) {
+        let own = self.authors.iter().filter(|(_, author)| **author == (node, shard));
+        // It may have trusted the lost node with them before that was lost.
+        let writes = if has_lost { &mut self.mishaps.may_be_lost } else { &mut self.handed_on };
+        writes.extend(own.map(|(write, _)| write));
+    }
+}
+
+impl World {
+    /// Looks at what a worker wants, where there is an eventual space.
+    pub(super) fn witness_turn(&mut self, node: usize, effects: &[Effect]) {
+        if self.shape.eventual.is_none() {
+            return;
+        }
+        self.witness.on_turn(node, effects);
+        for effect in effects {
+            match effect {
+                Effect::Shard(event) => self.on_shard_event(node, *event),
+                Effect::Map(map) => self.agreement.note_eventual(map.copies.keys().copied()),
+                _ => {}
+            }
+        }
+    }
+
+    fn on_shard_event(&mut self, node: usize, ShardEvent { shard, kind, peer }: ShardEvent) {
+        if !self.agreement.is_eventual(shard) {
+            return;
+        }
+        let what = || {
+            let peer = peer.map_or(String::new(), |peer| format!(" (node {peer})"));
+            format!("shard {shard}: {}{peer}", kind.text())
+        };
+        self.trace.tell(self.now, || Told::Node { node, what: what() });
+        let has_room = self.shape.knobs.backlog_bytes == BACKLOG_BYTES;
+        let name = match kind {
+            ShardEventKind::CopyDiffers => {
+                return self.violate(format!("node {} says of {}", node + 1, what()));
+            }
+            // So a copy has forgotten batches that it had sent, or has sent what makes no sense.
+            ShardEventKind::CopyRetired if has_room => {
+                return self.violate(format!("node {} has room, and says of {}", node + 1, what()));
+            }
+            ShardEventKind::ReplicaRemoved => {
+                let has_lost = self.happened.contains_key("nodes gone for good");
+                self.witness.on_removed(node, shard, has_lost);
+                "copies removed"
+            }
+            ShardEventKind::CopyRetired => "copies to be retired",
+            ShardEventKind::WritesAdopted => "writes of retired copies made anew",
+            ShardEventKind::SessionsLost => "sessions ended for another copy",
+            ShardEventKind::MigrationDone => "handovers of eventual shards",
+            ShardEventKind::ClockAhead => "clocks far ahead",
+            _ => return,
+        };
+        *self.happened.entry(name).or_default() += 1;
+    }
+
+    /// All that the load must allow for.
+    pub(super) fn mishaps(&self) -> Mishaps {
+        let were_wrong =
+            ["clock jump", "clock drift"].iter().any(|it| self.happened.contains_key(it));
+        Mishaps {
+            clocks_differ: were_wrong || self.shape.knobs.stale_turns,
+            clock_set_back: self.machines.iter().any(|machine| machine.clock.was_set_back()),
+            ..self.witness.mishaps.clone()
+        }
+    }
+}
