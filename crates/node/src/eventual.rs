@@ -22,6 +22,7 @@
 //! | `tokens.rs` | `tokens.rs` | the same from node to node: `QUORATE SEEN` and `AFTER` |
 //! | `courier.rs` | `handover.rs` | keys that go from shard to shard |
 //! | `scrub.rs` | `scrub.rs` | whether copies hold the same |
+//! | | `memory.rs` | how much a copy may keep for others |
 //! | | `refusals.rs` | commands that need agreement |
 //! | | `report.rs` | lag, conflicts, WAIT |
 
@@ -69,6 +70,8 @@ pub(crate) struct OwnCopy {
     pub(crate) scrub: Scrub,
     /// The epoch of its roster, as last looked at.
     pub(crate) epoch: u64,
+    /// How many changes it has memory for, once it keeps many.
+    pub(crate) changes_max: Option<u64>,
     /// When changes last settled.
     pub(crate) settled_at: Millis,
     /// When it may ask the others for statements again.

@@ -404,6 +404,23 @@ fn a_copy_that_cannot_have_others_retired_refuses_writes_at_its_bound() {
     everywhere(&mut cluster, "DBSIZE", &format!(":{taken}|"));
 }
 
+#[test]
+fn a_copy_keeps_no_more_changes_than_it_has_memory_for() {
+    let config = Config { memory_bytes_max: 64 << 20, flush_bytes: 1 << 20, ..config(1) };
+    let mut cluster = cluster_with(3, config, "SHARDS 1");
+    cluster.isolate(2, true);
+    let client = cluster.nodes[2].client();
+    let adds = |round: &u32| {
+        let members = Vec::from_iter((0..10_000).map(|member| format!("{round}:{member}")));
+        let args = ["SADD", "e:s"].into_iter().chain(members.iter().map(String::as_str));
+        cluster.advance(500);
+        cluster.nodes[2].ask(client, &Vec::from_iter(args)) == ":10000|"
+    };
+    let rounds = (0..20).take_while(adds).count();
+    assert!((10..=13).contains(&rounds), "{rounds}");
+    assert!(ask(&mut cluster, 2, "SADD e:s x").starts_with("-EVENTUAL The write was not executed"));
+}
+
 /// Keys that are in every copy's table.
 fn flushed() -> Cluster {
     let mut cluster = three();

@@ -2,6 +2,7 @@
 
 mod handover;
 mod hosting;
+mod memory;
 mod nearest;
 mod refusals;
 mod report;

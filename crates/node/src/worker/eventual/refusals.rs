@@ -103,7 +103,7 @@ impl Worker {
             Body::Prepare { .. } | Body::Decide { .. } | Body::Settle { .. } | Body::Deliver(_) => {
                 Some(ACROSS_SHARDS)
             }
-            _ if self.merged(shard).backlog().bytes() > 2 * self.config.backlog_bytes => {
+            _ if self.merged(shard).backlog().bytes() > 2 * self.backlog_bytes_max(shard) => {
                 self.changes_data(body).then_some(FAR_APART)
             }
             _ => None,

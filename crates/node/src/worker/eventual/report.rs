@@ -82,6 +82,7 @@ impl Worker {
             unsettled_keys: merged.unsettled_keys() as u64,
             backlog_changes: merged.backlog().changes(),
             backlog_bytes: merged.backlog().bytes(),
+            backlog_bytes_max: self.backlog_bytes_max(shard),
             conflicts: merged.conflicts().count(),
             comparisons: own.scrub.compared,
             differences: own.scrub.differed,

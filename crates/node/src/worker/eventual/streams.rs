@@ -247,8 +247,9 @@ impl Worker {
 
     /// Has those retired for which too much is kept, and warns of clocks that are far ahead.
     pub(super) fn watch_peers(&mut self, shard: ShardId) {
+        self.share_memory(shard);
         let Some(own) = self.own_copy(shard) else { return };
-        let (backlog, bytes_max) = (self.merged(shard).backlog(), self.config.backlog_bytes);
+        let (backlog, bytes_max) = (self.merged(shard).backlog(), self.backlog_bytes_max(shard));
         if backlog.bytes() > bytes_max && self.may_ask_meta(shard) {
             let lacks = |id| backlog.lack(&self.known_to_have(shard, id)).bytes;
             let last = own.streams.iter().map(|(id, _)| (lacks(id), id)).max();
