@@ -214,7 +214,8 @@ impl Keyspace {
                 is_sound = false;
                 return false;
             };
-            let changes = batch.operations().filter(|it| it.changes_keys()).count() as u32;
+            let changes =
+                batch.operations().filter(super::batch::Operation::changes_keys).count() as u32;
             let (dot, now, bytes) = (batch.dot, batch.now, value.len() as u32);
             backlog.add(Kept { index, dot, now, changes, bytes, payload: None });
             backlog.stored = index;

@@ -136,7 +136,7 @@ impl Worker {
             }
             CopyMessage::Offer { epoch, batches } => self.on_offer(from, shard, epoch, &batches),
             CopyMessage::Taken { adopts, seen } => {
-                self.on_offer_answered(from, shard, adopts, &seen)
+                self.on_offer_answered(from, shard, adopts, &seen);
             }
             CopyMessage::Await(floor) => self.on_await(from, shard, floor),
             CopyMessage::Seen(seen) => self.eventual_mut(shard).nearest.on_seen(from, &seen),

@@ -229,7 +229,7 @@ impl Worker {
         let mut keyspace = Box::new(Keyspace::new(shard, self.shards.db.map().seed(), table));
         // A record that makes no sense came so from the leader, whose links are checked.
         let loaded = keyspace.load_requests();
-        let roster = keyspace.eventual().map(|merged| merged.roster());
+        let roster = keyspace.eventual().map(quorate_data::eventual::Eventual::roster);
         let copy = self.shards[shard].log.copy();
         let is_for_another = copy.is_some_and(|it| !roster.is_some_and(|roster| roster.has(it.id)));
         self.shards.db.insert(keyspace);

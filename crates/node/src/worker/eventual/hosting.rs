@@ -94,7 +94,7 @@ impl Worker {
         match (&self.shards.replica(shard).phase, has) {
             (Phase::Absent, _) if !is_dropping => match wanted {
                 Some(wanted) if wanted.state == CopyState::Joining => {
-                    self.begin_joining(shard, wanted)
+                    self.begin_joining(shard, wanted);
                 }
                 Some(wanted) => drop(self.ask_meta_for(shard, CopyChange::Gone(wanted.name.id))),
                 None => {}

@@ -1,6 +1,7 @@
 //! What is told of a copy: how far the others are behind it, and what has lost in conflicts.
 
 use crate::cluster::copies::{CopyState, Listed};
+use crate::eventual::streams::Peer;
 use crate::protocol::request::PendingRequest;
 use crate::status::{CopyStatus, OtherCopyStatus};
 use crate::worker::Worker;
@@ -71,7 +72,7 @@ impl Worker {
                 id,
                 node: copy.node,
                 state: copy.state.name().into(),
-                linked: peer.is_some_and(|peer| peer.is_in_touch()),
+                linked: peer.is_some_and(Peer::is_in_touch),
                 lag_changes: lack.changes,
                 lag_bytes: lack.bytes,
                 lag_ms: lack.since.map_or(0, |since| now.saturating_sub(since)),
