@@ -110,8 +110,9 @@ impl Worker {
     pub(crate) fn pump_requests(&mut self, shard: ShardId) {
         let leader = self.leader_in_reach(shard);
         if leader.is_some() && self.eventual(shard).is_some_and(|it| it.nearest.is_switching()) {
-            // What is under way is answered there; the rest goes to another copy.
-            return;
+            // What is under way is answered there; the rest goes to another copy. A pause after a
+            // refusal would stay due for ever, as nothing is sent when it ends.
+            return self.shards.gateway(shard).forgive();
         }
         let Some(target) = self.shards.gateway(shard).aim(&mut self.turn, leader) else {
             return self.refuse_without_quorum(shard);
