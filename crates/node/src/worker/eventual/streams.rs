@@ -1,6 +1,6 @@
 //! Batches leave, are merged, and settle.
 
-use crate::cluster::copies::CopyChange;
+use crate::cluster::copies::{CopyChange, CopyState};
 use crate::eventual::streams::{BATCHES_BYTES, Peer};
 use crate::protocol::peer::copies::Batch;
 use crate::protocol::shard_event::ShardEventKind;
@@ -252,7 +252,15 @@ impl Worker {
         let (backlog, bytes_max) = (self.merged(shard).backlog(), self.backlog_bytes_max(shard));
         if backlog.bytes() > bytes_max && self.may_ask_meta(shard) {
             let lacks = |id| backlog.lack(&self.known_to_have(shard, id)).bytes;
-            let last = own.streams.iter().map(|(id, _)| (lacks(id), id)).max();
+            // A new copy seems to lack all until it has its table, and nothing settles before that. Each
+            // one that came in its place would be given up as well.
+            let is_coming = |id, peer: &Peer| {
+                let listed = self.eventual(shard).and_then(|eventual| eventual.copies.get(id));
+                listed.is_some_and(|it| it.state == CopyState::Joining)
+                    && self.links.is_up(peer.node)
+            };
+            let others = own.streams.iter().filter(|(id, peer)| !is_coming(*id, peer));
+            let last = others.map(|(id, _)| (lacks(id), id)).max();
             if let Some((_, id)) = last.filter(|(bytes, _)| *bytes > bytes_max / 2) {
                 self.retire(shard, id);
             }
