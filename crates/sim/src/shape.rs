@@ -205,7 +205,7 @@ impl Shape {
         // These clients write more bytes than others.
         shape.knobs.shard_bytes_max *= 8;
         if ppm(&mut prng, 400_000) {
-            shape.knobs.backlog_bytes = magnitude(&mut prng, 3 << 10, 16 << 10);
+            shape.knobs.backlog_bytes = magnitude(&mut prng, 2 << 10, 12 << 10) / u64::from(shards);
         }
         shape
     }

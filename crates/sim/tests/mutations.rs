@@ -1,5 +1,5 @@
 //! Deliberate bugs that the simulator must find.
-use quorate_base::mutation::{Mutation, set};
+use quorate_base::mutation::{CopyBug, Mutation, set};
 use quorate_sim::{Kind, Options, SECOND, run_seed};
 
 /// Seeds tried for one bug before it counts as missed.
@@ -24,9 +24,8 @@ fn circumstances(mutation: Mutation) -> (Vec<Kind>, Option<&'static str>, u64) {
         Mutation::SealLocked => (vec![Kind::Crash], Some("spans"), 13),
         Mutation::DenySent => (vec![Kind::Crash, Kind::Partition], Some("counters"), 0),
         Mutation::KeepMoment => (vec![Kind::Network, Kind::Partition], Some("backups"), 3),
-        Mutation::Unguarded(_) | Mutation::Copies(_) => {
-            unreachable!("the tests of crates/log find these")
-        }
+        Mutation::Unguarded(_) => unreachable!("the tests of crates/log find these"),
+        Mutation::Copies(_) => unreachable!("these have worlds of their own"),
     }
 }
 
@@ -53,11 +52,53 @@ fn options(mutation: Mutation) -> Options {
 
 #[test]
 fn deliberate_bugs_are_found() {
+    assert_found(Mutation::ALL.map(|it| (it, options(it), circumstances(it).2)));
+}
+
+#[test]
+fn deliberate_bugs_of_eventual_spaces_are_found() {
+    use Kind::{Crash, Disk, Partition};
+    let world = |nodes, kinds: &[Kind]| Options {
+        eventual: true,
+        nodes: Some(nodes),
+        kinds: kinds.to_vec(),
+        all_kinds: true,
+        faults_us: 10 * SECOND,
+        shrink_max: 0,
+        ..Options::default()
+    };
+    let bugs = [
+        (CopyBug::IgnoreCausalOrder, world(4, &[Partition]), 0),
+        (CopyBug::MergeTwice, world(3, &[Partition]), 1),
+        (CopyBug::SettleWithoutOne, world(3, &[Partition]), 1),
+        (CopyBug::SendBeforeSync, world(3, &[Crash, Disk, Partition]), 20),
+        (
+            CopyBug::FlushWithoutBacklog,
+            Options { shards: Some(1), ..world(3, &[Crash, Partition]) },
+            1,
+        ),
+        (CopyBug::ExpireAlone, world(3, &[Partition]), 11),
+        // A write must come just when keys are sealed.
+        (
+            CopyBug::SealAlone,
+            Options { reshapes: true, clients: Some(20), ..world(3, &[Partition]) },
+            3,
+        ),
+        (CopyBug::ForgetSessions, world(4, &[Partition]), 0),
+        (
+            CopyBug::DropRetired,
+            Options { eventual: true, faults_us: 12 * SECOND, shrink_max: 0, ..Options::default() },
+            18,
+        ),
+    ];
+    assert_found(bugs.map(|(bug, options, from)| (Mutation::Copies(bug), options, from)));
+}
+
+/// Each bug makes a seed fail, from the one given on, that is sound without it.
+fn assert_found(bugs: impl IntoIterator<Item = (Mutation, Options, u64)>) {
     std::panic::set_hook(Box::new(|_| {}));
     let mut missed = Vec::new();
-    for mutation in Mutation::ALL {
-        let options = options(mutation);
-        let (_, _, from) = circumstances(mutation);
+    for (mutation, options, from) in bugs {
         set(Some(mutation));
         let found = (from..from + SEEDS_MAX)
             .find_map(|seed| run_seed(seed, &options).failure.map(|failure| (seed, failure.what)));

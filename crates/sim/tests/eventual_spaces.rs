@@ -1,0 +1,43 @@
+//! Whole runs with an eventual space.
+use quorate_sim::{Options, SECOND, Stats, run_seed};
+
+fn options() -> Options {
+    Options { eventual: true, faults_us: 12 * SECOND, shrink_max: 0, ..Options::default() }
+}
+
+#[track_caller]
+fn run_sound(seed: u64, options: &Options) -> Stats {
+    let outcome = run_seed(seed, options);
+    if let Some(failure) = outcome.failure {
+        panic!("seed {seed}: {}", failure.what);
+    }
+    outcome.stats
+}
+
+#[test]
+fn a_seed_runs_the_same_way_twice() {
+    assert_eq!(run_seed(2, &options()).trace_hash, run_seed(2, &options()).trace_hash);
+}
+
+#[test]
+fn copies_keep_their_promises() {
+    let mut stats = Stats::default();
+    (0..12).for_each(|seed| stats.add(&run_sound(seed, &options())));
+    assert!(stats.tally.acknowledged > 5_000, "{stats:?}");
+    for name in [
+        "replies of a node that is cut off",
+        "hours or days pass",
+        "power loss",
+        "copies removed",
+        "copies to be retired",
+        "handovers of eventual shards",
+    ] {
+        assert!(stats.faults.contains_key(name), "no {name}: {:?}", stats.faults);
+    }
+}
+
+#[test]
+#[ignore = "open: what is just on its way exceeds so small a backlog, and has each new copy retired"]
+fn new_copies_are_not_retired_one_after_the_other_for_a_full_backlog() {
+    run_sound(13, &options());
+}
