@@ -37,7 +37,6 @@ fn copies_keep_their_promises() {
 }
 
 #[test]
-#[ignore = "open: what is just on its way exceeds so small a backlog, and has each new copy retired"]
 fn new_copies_are_not_retired_one_after_the_other_for_a_full_backlog() {
     run_sound(13, &options());
 }

@@ -22,6 +22,9 @@ const SETTLE_CHANGES_MAX: usize = 4_096;
 /// How often changes settle while batches keep coming: each time goes through all that is remembered of a key.
 const SETTLE_MS: Millis = 20;
 
+/// A copy in reach is not retired for batches that are younger than this.
+const ON_THE_WAY_MS: Millis = 5_000;
+
 /// How often a copy may ask the others for statements.
 const ASK_MS: Millis = 1_000;
 
@@ -252,12 +255,15 @@ impl Worker {
         let (backlog, bytes_max) = (self.merged(shard).backlog(), self.backlog_bytes_max(shard));
         if backlog.bytes() > bytes_max && self.may_ask_meta(shard) {
             let lacks = |id| backlog.lack(&self.known_to_have(shard, id)).bytes;
-            // A new copy seems to lack all until it has its table, and nothing settles before that. Each
-            // one that came in its place would be given up as well.
+            // A new copy seems to lack all until it has its table, and any copy lacks what is on its way.
+            // Each one that came in its place would be given up as well.
             let is_coming = |id, peer: &Peer| {
                 let listed = self.eventual(shard).and_then(|eventual| eventual.copies.get(id));
-                listed.is_some_and(|it| it.state == CopyState::Joining)
-                    && self.links.is_up(peer.node)
+                let joins = listed.is_some_and(|it| it.state == CopyState::Joining);
+                let since = backlog.lack(&self.known_to_have(shard, id)).since;
+                let is_recent =
+                    since.is_none_or(|at| at.abs_diff(self.turn.now.wall) < ON_THE_WAY_MS);
+                (joins || is_recent) && self.links.is_up(peer.node)
             };
             let others = own.streams.iter().filter(|(id, peer)| !is_coming(*id, peer));
             let last = others.map(|(id, _)| (lacks(id), id)).max();
