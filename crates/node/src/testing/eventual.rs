@@ -411,10 +411,10 @@ fn a_copy_keeps_no_more_changes_than_it_has_memory_for() {
     cluster.isolate(2, true);
     let client = cluster.nodes[2].client();
     let adds = |round: &u32| {
-        let members = Vec::from_iter((0..10_000).map(|member| format!("{round}:{member}")));
-        let args = ["SADD", "e:s"].into_iter().chain(members.iter().map(String::as_str));
+        let keys = Vec::from_iter((0..10_000).map(|key| format!("e:{round}:{key}")));
+        let args = ["MSET"].into_iter().chain(keys.iter().flat_map(|key| [key.as_str(), "v"]));
         cluster.advance(500);
-        cluster.nodes[2].ask(client, &Vec::from_iter(args)) == ":10000|"
+        cluster.nodes[2].ask(client, &Vec::from_iter(args)) == "+OK|"
     };
     let rounds = (0..20).take_while(adds).count();
     assert!((10..=13).contains(&rounds), "{rounds}");
