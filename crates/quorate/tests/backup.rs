@@ -240,7 +240,7 @@ fn a_disk_that_fills_ends_a_backup_or_a_restore_with_the_cause() {
     assert!(create(&url).status.success());
     let data = disk.path().join("restored");
     let failed = restore(&url, &data).output().expect("the binary runs");
-    assert!(String::from_utf8_lossy(&failed.stderr).contains("No space left"), "{failed:?}");
+    assert!(String::from_utf8_lossy(&failed.stderr).contains("has no room"), "{failed:?}");
     assert_not_served(&data);
 }
 
