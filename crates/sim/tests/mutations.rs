@@ -108,8 +108,8 @@ fn assert_found(bugs: impl IntoIterator<Item = (Mutation, Options, u64)>) {
             continue;
         };
         println!("{mutation:?}: seed {seed}: {}", what.lines().next().unwrap_or_default());
-        let sound = run_seed(seed, &options).failure;
-        assert!(sound.is_none(), "seed {seed} fails without {mutation:?}: {}", sound.unwrap().what);
+        let sound = run_seed(seed, &options).failure.map(|failure| failure.what);
+        assert_eq!(sound, None, "seed {seed} fails without {mutation:?}");
     }
     assert!(missed.is_empty(), "not found: {missed:?}");
 }

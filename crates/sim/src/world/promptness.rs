@@ -47,7 +47,9 @@ impl World {
             let is_at_bound = is_bounded && line.starts_with(b"-EVENTUAL");
             line.starts_with(b"-") && !is_about_token && !is_at_bound
         };
-        if let Some(error) = bytes.split(|byte| *byte == b'\n').find(is_wrong) {
+        // Its copy may have been retired since the last look, with a write under way (seed 6).
+        let wrong = bytes.split(|byte| *byte == b'\n').find(is_wrong);
+        if let Some(error) = wrong.filter(|_| self.is_able(node)) {
             let (node, error) = (node + 1, error.escape_ascii());
             self.violate(format!(
                 "node {node} has its own copies, and tells client {client}: {error}"
