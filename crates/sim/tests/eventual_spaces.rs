@@ -40,3 +40,9 @@ fn copies_keep_their_promises() {
 fn new_copies_are_not_retired_one_after_the_other_for_a_full_backlog() {
     run_sound(13, &options());
 }
+
+#[test]
+#[ignore = "open: a handover begins again and again while a clock is nine minutes ahead"]
+fn a_handover_ends_though_a_clock_is_far_ahead() {
+    run_sound(111, &options());
+}
