@@ -22,7 +22,7 @@ fn a_seed_runs_the_same_way_twice() {
 #[test]
 fn copies_keep_their_promises() {
     let mut stats = Stats::default();
-    (0..12).for_each(|seed| stats.add(&run_sound(seed, &options())));
+    (0..20).for_each(|seed| stats.add(&run_sound(seed, &options())));
     assert!(stats.tally.acknowledged > 5_000, "{stats:?}");
     for name in [
         "replies of a node that is cut off",
@@ -42,7 +42,6 @@ fn new_copies_are_not_retired_one_after_the_other_for_a_full_backlog() {
 }
 
 #[test]
-#[ignore = "open: a handover begins again and again while a clock is nine minutes ahead"]
 fn a_handover_ends_though_a_clock_is_far_ahead() {
     run_sound(111, &options());
 }

@@ -49,6 +49,8 @@ pub(crate) struct Peer {
     pub(crate) inflow: Inflow,
     /// Its clock is far ahead, and that was told.
     pub(crate) is_ahead: bool,
+    /// Since when it has lacked most of a backlog that is full.
+    pub(crate) behind_since: Option<Millis>,
 }
 
 /// What goes to another copy.

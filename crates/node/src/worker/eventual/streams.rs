@@ -22,7 +22,7 @@ const SETTLE_CHANGES_MAX: usize = 4_096;
 /// How often changes settle while batches keep coming: each time goes through all that is remembered of a key.
 const SETTLE_MS: Millis = 20;
 
-/// A copy in reach is not retired for batches that are younger than this.
+/// A copy in reach is retired only once it has been behind for so long: what it lacks may be on its way.
 const ON_THE_WAY_MS: Millis = 5_000;
 
 /// How often a copy may ask the others for statements.
@@ -251,26 +251,7 @@ impl Worker {
     /// Has those retired for which too much is kept, and warns of clocks that are far ahead.
     pub(super) fn watch_peers(&mut self, shard: ShardId) {
         self.share_memory(shard);
-        let Some(own) = self.own_copy(shard) else { return };
-        let (backlog, bytes_max) = (self.merged(shard).backlog(), self.backlog_bytes_max(shard));
-        if backlog.bytes() > bytes_max && self.may_ask_meta(shard) {
-            let lacks = |id| backlog.lack(&self.known_to_have(shard, id)).bytes;
-            // A new copy seems to lack all until it has its table, and any copy lacks what is on its way.
-            // Each one that came in its place would be given up as well.
-            let is_coming = |id, peer: &Peer| {
-                let listed = self.eventual(shard).and_then(|eventual| eventual.copies.get(id));
-                let joins = listed.is_some_and(|it| it.state == CopyState::Joining);
-                let since = backlog.lack(&self.known_to_have(shard, id)).since;
-                let is_recent =
-                    since.is_none_or(|at| at.abs_diff(self.turn.now.wall) < ON_THE_WAY_MS);
-                (joins || is_recent) && self.links.is_up(peer.node)
-            };
-            let others = own.streams.iter().filter(|(id, peer)| !is_coming(*id, peer));
-            let last = others.map(|(id, _)| (lacks(id), id)).max();
-            if let Some((_, id)) = last.filter(|(bytes, _)| *bytes > bytes_max / 2) {
-                self.retire(shard, id);
-            }
-        }
+        self.retire_laggard(shard);
         let peers = self.own_copy(shard).into_iter().flat_map(|own| own.streams.iter());
         let clocks: Vec<_> =
             peers.map(|(id, it)| (id, it.node, self.clock_ahead_ms(shard, id) > 0)).collect();
@@ -279,6 +260,36 @@ impl Worker {
             if !std::mem::replace(&mut peer.is_ahead, is_ahead) && is_ahead {
                 self.turn.tell(shard, ShardEventKind::ClockAhead, Some(node));
             }
+        }
+    }
+
+    /// If the backlog is full, has the copy retired that lacks most of it and is not about to get it.
+    fn retire_laggard(&mut self, shard: ShardId) {
+        let Some((eventual, own)) = self.eventual(shard).zip(self.own_copy(shard)) else { return };
+        let (backlog, bytes_max) = (self.merged(shard).backlog(), self.backlog_bytes_max(shard));
+        let lack = |(id, peer): (CopyId, &Peer)| {
+            let is_up = self.links.is_up(peer.node);
+            // A new copy seems to lack all until it has its table. Each one that came in its place would be
+            // given up as well.
+            let joins = eventual.copies.get(id).is_some_and(|it| it.state == CopyState::Joining);
+            let counts = backlog.bytes() > bytes_max && !(joins && is_up);
+            let bytes = if counts { backlog.lack(&self.known_to_have(shard, id)).bytes } else { 0 };
+            (id, bytes, is_up)
+        };
+        let lacks: Vec<_> = own.streams.iter().map(lack).collect();
+        let (now, mut last) = (self.turn.now.mono, None);
+        for (id, bytes, is_up) in lacks {
+            let Some(peer) = self.own_copy_mut(shard).and_then(|own| own.streams.get_mut(id))
+            else {
+                continue;
+            };
+            peer.behind_since = (bytes > bytes_max / 2).then(|| peer.behind_since.unwrap_or(now));
+            if peer.behind_since.is_some_and(|since| !is_up || now >= since + ON_THE_WAY_MS) {
+                last = last.max(Some((bytes, id)));
+            }
+        }
+        if let Some((_, id)) = last {
+            self.retire(shard, id);
         }
     }
 
