@@ -20,6 +20,8 @@ const MOVES_PPM: u64 = 30_000;
 pub(crate) enum ToNode {
     Connect,
     Bytes(Vec<u8>),
+    /// It will send no more, and still reads.
+    Ended,
     Leave,
 }
 
@@ -166,7 +168,7 @@ impl Clients {
 
     /// Whose connection this is.
     pub(crate) fn is_at(&self, client: usize, conn: ConnId) -> bool {
-        self.all[client].conn == conn && self.all[client].state != State::Away
+        self.all.get(client).is_some_and(|it| it.conn == conn && it.state != State::Away)
     }
 
     /// The client looks at what it could do.

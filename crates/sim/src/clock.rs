@@ -9,7 +9,7 @@ use crate::queue::{Micros, SECOND};
 use quorate_node::Time;
 
 /// The wall clock of a world that begins: a fixed moment in 2023, in microseconds.
-const EPOCH: u64 = 1_700_000_000_000_000;
+pub(crate) const EPOCH: u64 = 1_700_000_000_000_000;
 
 /// See the module.
 #[derive(Clone, Debug)]

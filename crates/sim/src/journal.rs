@@ -8,6 +8,8 @@ use crate::queue::Micros;
 use crate::shape::Knobs;
 use quorate_base::{Index, ShardId};
 use quorate_drivers::journal::{Bounds, JournalDriver, Next};
+use quorate_node::Histogram;
+use quorate_node::status::JournalFacts;
 use quorate_storage::journal::{Disk, Journal, JournalError, MemoryDisk};
 use std::collections::BTreeMap;
 
@@ -33,6 +35,8 @@ pub(crate) struct JournalProcess {
     driver: JournalDriver<()>,
     /// The append under way ends then.
     appending: Option<Micros>,
+    appended_bytes: u64,
+    syncs: Histogram,
 }
 
 impl JournalProcess {
@@ -48,7 +52,8 @@ impl JournalProcess {
             behind_bytes_max: knobs.throttle_bytes,
             segments_prepared: SEGMENTS_PREPARED,
         };
-        Self { journal, driver: JournalDriver::new(durable, bounds, now), appending: None }
+        let driver = JournalDriver::new(durable, bounds, now);
+        Self { journal, driver, appending: None, appended_bytes: 0, syncs: Histogram::default() }
     }
 
     /// Takes a request; [`JournalProcess::run`] serves it.
@@ -79,12 +84,27 @@ impl JournalProcess {
             let batch = self.driver.batch();
             let done = self.journal.append(&batch.records, false);
             if done.is_ok() {
-                self.appending = Some(now + pace.journal_us(batch.bytes, batch.sync));
+                let us = pace.journal_us(batch.bytes, batch.sync);
+                self.appending = Some(now + us);
+                self.appended_bytes += batch.bytes as u64;
+                if batch.sync {
+                    self.syncs.record(us, 1);
+                }
                 break;
             }
             self.driver.on_appended(now, done, &mut self.journal, notices)?;
         }
         Ok(())
+    }
+
+    /// What it has done; of late is what came after the `earlier` syncs.
+    pub(crate) fn facts(&self, earlier: &Histogram) -> JournalFacts {
+        JournalFacts {
+            bytes: self.journal.bytes(),
+            appended_bytes: self.appended_bytes,
+            sync_latency: self.syncs.clone(),
+            recent_sync_latency: self.syncs.since(earlier),
+        }
     }
 
     /// The disk beneath.

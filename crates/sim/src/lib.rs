@@ -14,7 +14,7 @@
 //! net.rs      packets                     load.rs     what clients say and check
 //! agree.rs    what replicas agree on      html.rs     a run as a picture
 //! trace.rs    hash and story              targeted.rs faults at the protocols' weak moments
-//!                                         partial.rs  one node between all others
+//! stage.rs    a world without a plan      partial.rs  one node between all others
 //!                                         apart.rs    long partitions of eventual spaces
 //! ```
 //!
@@ -37,6 +37,7 @@ mod partial;
 mod queue;
 mod run;
 mod shape;
+pub mod stage;
 mod store;
 mod table;
 mod targeted;

@@ -14,7 +14,8 @@ use quorate_drivers::membership::MembershipDriver;
 use quorate_drivers::start::{Start, StartError};
 use quorate_node::cluster::{Change, ClusterMap};
 use quorate_node::starts::Starts;
-use quorate_node::{Config, ConnId, Message, WasRead, Worker, WorkerId};
+use quorate_node::status::Outside;
+use quorate_node::{Config, ConnId, JobId, Message, WasRead, Worker, WorkerId};
 use quorate_storage::journal::memory::Fate;
 use quorate_storage::journal::{Journal, JournalError, MemoryDisk, Options, Recovered};
 use std::collections::{BTreeMap, VecDeque};
@@ -28,7 +29,16 @@ const TIMER_US_MAX: Micros = SECOND;
 pub(crate) enum Input {
     Connected(ConnId, usize),
     Received(ConnId, Vec<u8>),
+    Ended(ConnId),
     Disconnected(ConnId),
+    /// What only the outside knows of the node.
+    Observed(JobId, Box<Outside>),
+    /// The outside answers a client.
+    Controlled {
+        conn: ConnId,
+        slot: u64,
+        reply: Vec<u8>,
+    },
     Message(WorkerId, Box<Message>),
     Persisted(u64),
     Flushed(ShardId, Mark),

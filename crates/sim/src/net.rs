@@ -234,6 +234,21 @@ impl Net {
         self.lanes[from * self.nodes + to].cuts += 1;
     }
 
+    /// Whether a direction is cut.
+    pub(crate) fn is_cut(&self, from: usize, to: usize) -> bool {
+        self.lanes[from * self.nodes + to].cuts > 0
+    }
+
+    /// Packets over a cut link are lost, whatever the seed says.
+    pub(crate) fn drop_at_cuts(&mut self) {
+        self.cuts_drop = true;
+    }
+
+    /// By how much a link is slower than it should be.
+    pub(crate) fn extra_us(&self, a: usize, b: usize) -> Micros {
+        self.lanes[a * self.nodes + b].extra_us
+    }
+
     /// Ends a cut; what waited arrives soon, in order.
     pub(crate) fn mend(
         &mut self,

@@ -2,6 +2,7 @@
 
 use crate::chance::{between, magnitude, one, part, ppm};
 use crate::queue::{MILLISECOND, Micros};
+use crate::stage::Site;
 use crate::{Kind, Options};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, Prng};
@@ -66,6 +67,8 @@ pub struct Shape {
     pub clients: usize,
     pub(crate) knobs: Knobs,
     pub(crate) kinds: Vec<Kind>,
+    /// On a stage, what the nodes and their regions are called.
+    pub(crate) sites: Vec<Site>,
 }
 
 /// How an eventual space begins.
@@ -179,6 +182,7 @@ impl Shape {
                 ..draw_knobs(&mut prng, &mut part(seed, 6), &kinds)
             },
             kinds,
+            sites: Vec::new(),
         }
     }
 
@@ -248,7 +252,7 @@ impl Shape {
 
     /// What a node says of itself that can do what came with `level`.
     pub(crate) fn member(&self, node: usize, level: u32) -> Member {
-        Member {
+        let numbered = Member {
             name: format!("node-{}", node + 1),
             peer_address: format!("10.0.0.{}:7000", node + 1),
             region: format!("region-{}", self.regions[node]),
@@ -257,7 +261,14 @@ impl Shape {
             directory: 1_000 + node as u64,
             weight: if self.gateway == Some(node) { 0 } else { 100 },
             ..Member::default()
-        }
+        };
+        let Some(Site { name, region }) = self.sites.get(node).cloned() else { return numbered };
+        Member { name, region, zone: String::new(), version: self.version().into(), ..numbered }
+    }
+
+    /// What nodes call their release. A seed's run must not change with it.
+    fn version(&self) -> &'static str {
+        if self.sites.is_empty() { "0.0.0" } else { env!("CARGO_PKG_VERSION") }
     }
 
     fn durability(&self) -> Durability {
@@ -297,7 +308,7 @@ impl Shape {
             backlog_bytes: self.knobs.backlog_bytes,
             long_bytes: self.knobs.long_bytes,
             about: About {
-                version: "0.0.0".into(),
+                version: self.version().into(),
                 pid: node as u32,
                 port: 6379,
                 run_id: format!("{node:040x}"),

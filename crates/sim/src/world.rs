@@ -43,6 +43,7 @@ use crate::machine::{End, Input, Machine};
 use crate::net::{Net, Packet};
 use crate::queue::{MILLISECOND, Micros, Queue};
 use crate::shape::Shape;
+use crate::stage::Cue;
 use crate::store;
 use crate::trace::{Told, Trace};
 use quorate_base::rare::Reached;
@@ -131,7 +132,7 @@ pub(crate) enum What {
 
 impl What {
     /// The node that must not be paused for it to happen.
-    fn node(&self) -> Option<usize> {
+    pub(crate) fn node(&self) -> Option<usize> {
         match self {
             Self::Turn { node, .. }
             | Self::Tick { node, .. }
@@ -191,6 +192,8 @@ pub(crate) struct World {
     pub(crate) healed: bool,
     /// Why the run ends here.
     pub(crate) violation: Option<String>,
+    /// On a stage: what it is yet to hear of.
+    pub(crate) cues: Option<Vec<Cue>>,
     arrivals: Vec<(Micros, Packet)>,
 }
 
@@ -203,30 +206,10 @@ impl World {
         load: Box<dyn Load>,
         trace: Trace,
     ) -> Self {
-        let count = shape.nodes + usize::from(shape.copies);
-        let machines = (0..count).map(|n| Machine::new(n, &shape, part(seed, 100 + n as u64)));
         let mut world = Self {
-            now: 0,
-            queue: Queue::new(),
-            machines: machines.collect(),
-            net: Net::new(&shape, part(seed, 3)),
-            clients: Clients::new(load, &shape, part(seed, 4)),
-            trace,
-            agreement: Agreement::new(&shape),
             faults,
-            happened: BTreeMap::new(),
-            stars: BTreeMap::new(),
-            tally: crate::load::Tally::default(),
-            reached: Reached::default(),
             growth: shape.grows.then(|| growth::Growth::new(seed, &shape)),
-            upgrade: upgrade::Upgrade::new(seed),
-            copies: shape.copies.then(|| copies::Copies::new(seed)),
-            operator: shape.eventual.as_ref().map(|_| eventual::Operator::new(seed, shape.nodes)),
-            witness: witness::Witness::default(),
-            healed: false,
-            violation: None,
-            arrivals: Vec::new(),
-            shape,
+            ..Self::unplanned(seed, shape, load, trace)
         };
         if let Some(growth) = &world.growth {
             let map = world.shape.first_map(growth.repair_after_ms);
@@ -255,6 +238,36 @@ impl World {
         world
     }
 
+    /// One in which nothing is going to happen either.
+    pub(crate) fn unplanned(seed: u64, shape: Shape, load: Box<dyn Load>, trace: Trace) -> Self {
+        let count = shape.nodes + usize::from(shape.copies);
+        let machines = (0..count).map(|n| Machine::new(n, &shape, part(seed, 100 + n as u64)));
+        Self {
+            now: 0,
+            queue: Queue::new(),
+            machines: machines.collect(),
+            net: Net::new(&shape, part(seed, 3)),
+            clients: Clients::new(load, &shape, part(seed, 4)),
+            trace,
+            agreement: Agreement::new(&shape),
+            faults: Vec::new(),
+            happened: BTreeMap::new(),
+            stars: BTreeMap::new(),
+            tally: crate::load::Tally::default(),
+            reached: Reached::default(),
+            growth: None,
+            upgrade: upgrade::Upgrade::new(seed),
+            copies: shape.copies.then(|| copies::Copies::new(seed)),
+            operator: shape.eventual.as_ref().map(|_| eventual::Operator::new(seed, shape.nodes)),
+            witness: witness::Witness::default(),
+            healed: false,
+            violation: None,
+            cues: None,
+            arrivals: Vec::new(),
+            shape,
+        }
+    }
+
     /// Lets everything happen until `end`, or until a promise is broken.
     pub(crate) fn run_until(&mut self, end: Micros) {
         while self.violation.is_none() && self.queue.next_at().is_some_and(|at| at <= end) {
@@ -272,7 +285,7 @@ impl World {
         self.now = self.now.max(end);
     }
 
-    fn happen(&mut self, what: What) {
+    pub(crate) fn happen(&mut self, what: What) {
         match what {
             What::Turn { node, life, worker } if self.lives(node, life) => self.turn(node, worker),
             What::Tick { node, life, worker } if self.lives(node, life) => self.tick(node, worker),
@@ -328,6 +341,18 @@ impl World {
         self.violation.get_or_insert(what);
     }
 
+    /// Whether this is the world of a [`Stage`](crate::stage::Stage).
+    pub(crate) fn is_staged(&self) -> bool {
+        self.cues.is_some()
+    }
+
+    /// Tells the stage, if there is one.
+    pub(crate) fn cue(&mut self, cue: Cue) {
+        if let Some(cues) = &mut self.cues {
+            cues.push(cue);
+        }
+    }
+
     // --- processes ---------------------------------------------------------------------------
 
     /// Plans a start.
@@ -356,6 +381,7 @@ impl World {
             return self.violate(format!("node {} does not start: {error}", node + 1));
         }
         self.trace.tell(now, || Told::Running { node, runs: true });
+        self.cue(Cue::Started { node });
         for worker in 0..self.shape.workers {
             self.end_turn(node, worker, Vec::new());
         }
@@ -368,6 +394,14 @@ impl World {
 
     /// A process ends; it starts again after so long.
     pub(crate) fn stop(&mut self, node: usize, end: End, down_us: Micros) {
+        if self.machines[node].process.is_some() {
+            self.end_process(node, end);
+            self.plan_start(node, down_us.max(START));
+        }
+    }
+
+    /// A process ends, and nobody starts another.
+    pub(crate) fn end_process(&mut self, node: usize, end: End) {
         self.collect_reached(node);
         let Some(process) = &self.machines[node].process else { return };
         let conns: Vec<_> = process.conns.iter().map(|(conn, at)| (*conn, at.0)).collect();
@@ -379,11 +413,9 @@ impl World {
         for (conn, client) in conns {
             // After a power loss nobody says good-bye; the client notices some time later.
             let silence = if end == End::Killed { 0 } else { 500 * MILLISECOND };
-            let at = self.clients.arrival(client, now + silence);
-            self.queue.push(at, What::ToClient { client, conn, what: ToClient::Closed });
+            self.send_to_client(client, conn, ToClient::Closed, now + silence);
         }
         self.drop_links(node, end == End::Killed);
-        self.plan_start(node, down_us.max(START));
     }
 
     /// The node cannot go on and says why; it starts again.
@@ -534,32 +566,42 @@ impl World {
         }
     }
 
+    /// Something leaves a node at `at`.
+    fn send_to_client(&mut self, client: usize, conn: ConnId, what: ToClient, at: Micros) {
+        let at = if self.is_staged() {
+            at + self.shape.knobs.client_us
+        } else {
+            self.clients.arrival(client, at)
+        };
+        self.queue.push(at, What::ToClient { client, conn, what });
+    }
+
     fn on_client(&mut self, client: usize, node: usize, conn: ConnId, what: ToNode) {
         let now = self.now;
         let workers = self.shape.workers;
         let Some(process) = &mut self.machines[node].process else {
-            let at = self.clients.arrival(client, now);
-            return self.queue.push(at, What::ToClient { client, conn, what: ToClient::Closed });
+            return self.send_to_client(client, conn, ToClient::Closed, now);
         };
         let (worker, input) = match what {
             ToNode::Connect => {
                 let worker = process.next_worker;
                 process.next_worker = (worker + 1) % workers;
                 process.conns.insert(conn, (client, worker));
-                let at = self.clients.arrival(client, now);
-                self.queue.push(at, What::ToClient { client, conn, what: ToClient::Accepted });
+                self.send_to_client(client, conn, ToClient::Accepted, now);
                 (worker, Input::Connected(conn, client))
             }
             ToNode::Bytes(bytes) => {
                 let Some((_, worker)) = process.conns.get(&conn) else {
-                    let at = self.clients.arrival(client, now);
-                    let what = ToClient::Closed;
-                    return self.queue.push(at, What::ToClient { client, conn, what });
+                    return self.send_to_client(client, conn, ToClient::Closed, now);
                 };
                 let said = crate::trace::shorten;
                 let told = || Told::Client { client, node, reply: false, said: said(&bytes) };
                 self.trace.tell(now, told);
                 (*worker, Input::Received(conn, bytes))
+            }
+            ToNode::Ended => {
+                let Some((_, worker)) = process.conns.get(&conn) else { return };
+                (*worker, Input::Ended(conn))
             }
             ToNode::Leave => {
                 let Some((_, worker)) = process.conns.remove(&conn) else { return };

@@ -259,10 +259,10 @@ impl World {
     /// Whether a node takes part: from the beginning, since it was let in, and until it leaves.
     pub(crate) fn is_member(&self, node: usize) -> bool {
         let machine = &self.machines[node];
-        !machine.removed && (self.growth.is_none() || machine.map.is_some())
+        !machine.removed && (!self.shape.grows || machine.map.is_some())
     }
 
-    pub(super) fn newest_map(&self) -> Option<&ClusterMap> {
+    pub(crate) fn newest_map(&self) -> Option<&ClusterMap> {
         self.machines.iter().filter_map(|m| m.map.as_ref()).max_by_key(|map| map.version)
     }
 

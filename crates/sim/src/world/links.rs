@@ -4,6 +4,7 @@ use super::{What, World};
 use crate::machine::Input;
 use crate::net::{End, Packet, Payload};
 use crate::queue::Micros;
+use crate::stage::Cue;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_node::link::{Hello, LINK_VERSION, Link, LinkError, LinkEvent};
@@ -67,6 +68,7 @@ impl World {
         if end.up {
             let id = self.id(peer);
             self.deliver_all(node, || Input::PeerDown(id));
+            self.cue(Cue::Unlinked { node, peer, by_peer: !says });
             self.machines[node].starts.on_down(id);
             self.tell_company(node);
         }
@@ -154,6 +156,7 @@ impl World {
         let session = end.session;
         self.net.connected(node, peer);
         self.deliver_all(node, || Input::PeerUp(id, session));
+        self.cue(Cue::Linked { node, peer });
         self.machines[node].starts.on_up(id, process);
         self.tell_company(node);
     }

@@ -5,6 +5,7 @@
 use super::{What, World};
 use crate::machine::{End, Input};
 use crate::queue::{Micros, SECOND};
+use crate::stage::Cue;
 use crate::trace::Told;
 use quorate_base::ids::NodeId;
 use quorate_drivers::membership::{Answer, Call, Here, MembershipDriver, Notice};
@@ -16,7 +17,7 @@ type Driver = MembershipDriver<usize>;
 
 impl World {
     /// Has a node's driver decide something, and passes on what comes of it.
-    pub(super) fn drive_membership<T: Default>(
+    pub(crate) fn drive_membership<T: Default>(
         &mut self,
         node: usize,
         go: impl FnOnce(&mut Driver, Micros, &mut Vec<Notice<usize>>) -> T,
@@ -48,7 +49,10 @@ impl World {
                 self.deliver(node, worker, Input::Change(ticket, change));
             }
             Notice::Map(map) => self.deliver(node, worker, Input::Map(map)),
-            Notice::Token(_, done) => self.on_token(done.is_ok()),
+            Notice::Token(_, done) => {
+                self.on_token(done.is_ok());
+                self.cue(Cue::Token(done.is_ok()));
+            }
             Notice::Answer(who, answer) => self.on_answer(node, who, &answer),
             // Whoever knows a node here knows where it is.
             Notice::Places => {
@@ -68,6 +72,7 @@ impl World {
                 let driver =
                     self.machines[node].process.as_ref().and_then(|p| p.membership.as_ref());
                 let map = driver.expect("it has just answered").map().clone();
+                self.cue(Cue::Welcome { node: who, map: Box::new(map.clone()) });
                 self.on_welcome(who, *id, map);
             }
             Answer::Refused(_) => {

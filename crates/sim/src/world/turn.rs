@@ -6,6 +6,7 @@ use crate::client::ToClient;
 use crate::journal;
 use crate::machine::Input;
 use crate::queue::Micros;
+use crate::stage::Cue;
 use crate::store;
 use crate::trace::{Told, shorten};
 use quorate_node::{ConnId, Effect, Event, Time, WorkerId};
@@ -157,7 +158,7 @@ impl World {
                 self.deliver(node, at, Input::Disconnected(conn));
             }
             Effect::Persist(frame) => {
-                if !self.is_copy(node)
+                if self.is_judged(node)
                     && let Err(what) = self.agreement.on_persist(node, life, &frame.records)
                 {
                     self.violate(what);
@@ -165,7 +166,7 @@ impl World {
                 self.ask_journal(node, journal::Request::Append { worker, frame });
             }
             Effect::Flush(flush) => {
-                if !self.is_copy(node)
+                if self.is_judged(node)
                     && let Err(what) = self.agreement.on_flush(node, &flush)
                 {
                     self.violate(what);
@@ -177,13 +178,15 @@ impl World {
                     self.violate(format!("node {} has sound disks and says: {what}", node + 1));
                 }
             }
-            // No client of the simulation asks for the status, no driver for a sign of life.
-            Effect::Log { .. }
-            | Effect::Notice(_)
+            // Only on a stage does anybody listen, or ask for what takes these.
+            Effect::Notice(_)
             | Effect::Shard(_)
             | Effect::Shutdown
             | Effect::Observe { .. }
-            | Effect::RoundTrip { .. } => {}
+            | Effect::RoundTrip { .. }
+            | Effect::Control { .. }
+            | Effect::Exchange { .. }
+            | Effect::Replicate { .. } => self.cue(Cue::Effect { node, worker, effect }),
             Effect::OpenTable { shard } => self.ask_store(node, store::Request::Open(shard)),
             Effect::DropTable { shard } => self.ask_store(node, store::Request::Drop(shard)),
             Effect::ReadAhead(ahead) => {
@@ -195,18 +198,17 @@ impl World {
             // The first node is that of a cluster from the beginning.
             Effect::Quiet { .. }
             | Effect::UsesDatabases
-            | Effect::Control { .. }
-            | Effect::Exchange { .. }
             | Effect::Cut(_)
             | Effect::NoCut(_)
-            | Effect::Unfollow
-            | Effect::Replicate { .. } => {}
+            | Effect::Unfollow => {}
+            Effect::Log { .. } => {}
             Effect::Map(map) => self.on_map(node, &map),
             Effect::Changed { ticket, reply } => {
                 self.drive_membership(node, |driver, now, notices| {
                     driver.on_changed(now, ticket, &reply, notices);
                 });
                 self.on_changed(node, ticket, &reply);
+                self.cue(Cue::Changed { node, ticket, reply });
             }
             Effect::Peer { to, bytes } => {
                 // What was meant for one session never leaves in the next.
@@ -230,10 +232,15 @@ impl World {
     }
 
     fn tell_client(&mut self, client: usize, conn: ConnId, what: ToClient) {
-        if self.clients.is_at(client, conn) {
-            let at: Micros = self.clients.arrival(client, self.now);
-            self.queue.push(at, What::ToClient { client, conn, what });
+        if self.is_staged() || self.clients.is_at(client, conn) {
+            self.send_to_client(client, conn, what, self.now);
         }
+    }
+
+    /// Whether what a machine writes must agree with the others. That remembers every entry, and a
+    /// stage may run for days.
+    fn is_judged(&self, node: usize) -> bool {
+        !self.is_copy(node) && !self.is_staged()
     }
 }
 
@@ -249,7 +256,10 @@ fn step(worker: &mut quorate_node::Worker, time: Time, input: Input, effects: &m
         Input::Peer(from, bytes) => {
             return worker.step(time, Event::Peer { from, bytes: &bytes }, effects);
         }
+        Input::Ended(conn) => Event::Ended { conn },
         Input::Disconnected(conn) => Event::Disconnected { conn },
+        Input::Observed(job, outside) => Event::Observed { job, outside },
+        Input::Controlled { conn, slot, reply } => Event::Controlled { conn, slot, reply },
         Input::Message(from, message) => Event::Message { from, message },
         Input::Persisted(ticket) => Event::Persisted { ticket },
         Input::Flushed(shard, mark) => Event::Flushed { shard, mark },
@@ -301,6 +311,9 @@ fn trace_input(trace: &mut crate::trace::Trace, input: &Input) {
         Input::Map(map) => trace.add([21, map.version]),
         Input::TableOpened(shard, _) => trace.add([18, u64::from(*shard)]),
         Input::WasRead(stretch) => trace.add([19, stretch.ticket]),
+        Input::Ended(conn) => trace.add([22, *conn]),
+        Input::Observed(job, _) => trace.add([23, *job]),
+        Input::Controlled { conn, slot, .. } => trace.add([24, *conn, *slot]),
     }
 }
 

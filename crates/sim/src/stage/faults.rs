@@ -1,0 +1,234 @@
+//! What the caller can break. A fault lasts until it is undone, and to repeat one changes nothing.
+
+use super::Stage;
+use crate::clock::EPOCH;
+use crate::machine::End;
+use crate::net::{Packet, Payload};
+use crate::queue::{MILLISECOND, Micros};
+use crate::trace::Told;
+use crate::world::What;
+
+/// What waits for a frozen node.
+/// At the bound: it takes no more connections, like a socket whose backlog is full.
+const HELD_MAX: usize = 4_096;
+
+/// How a node's machine is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Condition {
+    /// It has a process, or one that is about to start.
+    pub runs: bool,
+    /// That stands still.
+    pub frozen: bool,
+    /// How many times longer its disk takes.
+    pub disk_factor: u64,
+    /// How far its wall clock is ahead.
+    pub clock_offset_us: i64,
+}
+
+/// What was done to a node that the world does not keep.
+#[derive(Debug, Default)]
+pub(super) struct Troubles {
+    /// While it is frozen: what would have happened to it.
+    held: Option<Vec<What>>,
+    clock_offset_us: i64,
+}
+
+impl Stage {
+    /// Cuts the link between two nodes: packets are lost, and nobody is told.
+    pub fn cut(&mut self, a: usize, b: usize) {
+        if self.set_cut(a, b, true) | self.set_cut(b, a, true) {
+            let what = format!("the link between {} and {} is cut", self.name(a), self.name(b));
+            self.tell(Told::Fault { node: None, what });
+        }
+    }
+
+    /// Cuts one direction.
+    pub fn cut_one_way(&mut self, from: usize, to: usize) {
+        if self.set_cut(from, to, true) {
+            let what = format!("nothing gets from {} to {}", self.name(from), self.name(to));
+            self.tell(Told::Fault { node: None, what });
+        }
+    }
+
+    /// Cuts these nodes off from all others.
+    pub fn partition(&mut self, side: &[usize]) {
+        let mut cuts = false;
+        for (a, b) in self.world.shape.pairs() {
+            cuts |= side.contains(&a) != side.contains(&b) && self.set_cut(a, b, true);
+        }
+        if cuts {
+            let names: Vec<_> = side.iter().map(|node| self.name(*node)).collect();
+            let what = format!("cut off from the others: {}", names.join(", "));
+            self.tell(Told::Fault { node: None, what });
+        }
+    }
+
+    /// Heals the link between two nodes, both ways.
+    pub fn heal(&mut self, a: usize, b: usize) {
+        if self.set_cut(a, b, false) | self.set_cut(b, a, false) {
+            let what = format!("the link between {} and {} heals", self.name(a), self.name(b));
+            self.tell(Told::Fault { node: None, what });
+        }
+    }
+
+    /// Heals all links.
+    pub fn heal_links(&mut self) {
+        let mut heals = false;
+        for (from, to) in self.world.shape.pairs() {
+            heals |= self.set_cut(from, to, false);
+        }
+        if heals {
+            self.tell(Told::Fault { node: None, what: "all links heal".into() });
+        }
+    }
+
+    /// Whether a direction is cut.
+    pub fn is_cut(&self, from: usize, to: usize) -> bool {
+        self.world.net.is_cut(from, to)
+    }
+
+    /// Packets between two nodes take so much longer than their distance, each way.
+    pub fn slow_link(&mut self, a: usize, b: usize, extra_us: Micros) {
+        let change = extra_us as i64 - self.world.net.extra_us(a, b) as i64;
+        if change != 0 {
+            self.world.net.slow(a, b, change);
+            let (a, b, ms) = (self.name(a), self.name(b), extra_us / MILLISECOND);
+            let what = match extra_us {
+                0 => format!("the link between {a} and {b} is fast again"),
+                _ => format!("the link between {a} and {b} takes {ms} ms more"),
+            };
+            self.tell(Told::Fault { node: None, what });
+        }
+    }
+
+    /// Kills a node's process. Its machine closes its connections and writes what it was given.
+    pub fn kill(&mut self, node: usize) {
+        self.end(node, End::Killed, "killed");
+    }
+
+    /// Cuts a node's power: it falls silent, and what was not synced may be lost.
+    pub fn power_off(&mut self, node: usize) {
+        self.end(node, End::PowerLoss, "power is lost");
+    }
+
+    /// Starts a node from what its disk holds.
+    pub fn start(&mut self, node: usize) {
+        self.world.plan_start(node, 0);
+        self.run_for(0);
+    }
+
+    /// Stops a node's process as SIGSTOP does: its clocks go on and its connections stay.
+    pub fn freeze(&mut self, node: usize) {
+        if self.world.machines[node].process.is_some() && self.nodes[node].held.is_none() {
+            self.nodes[node].held = Some(Vec::new());
+            self.tell_fault(node, "frozen".into());
+        }
+    }
+
+    /// A frozen node goes on.
+    pub fn thaw(&mut self, node: usize) {
+        if self.release(node) {
+            self.tell_fault(node, "thawed".into());
+        }
+    }
+
+    /// A node's disk takes so many times as long as it should.
+    pub fn slow_disk(&mut self, node: usize, factor: u64) {
+        let factor = factor.max(1);
+        if self.condition(node).disk_factor != factor {
+            let fault = &mut self.world.machines[node].disk_fault;
+            (fault.slow_factor, fault.slow_until) =
+                (factor, if factor > 1 { Micros::MAX } else { 0 });
+            let what = match factor {
+                1 => "its disk is fast again".into(),
+                _ => format!("its disk is {factor} times slower"),
+            };
+            self.tell_fault(node, what);
+        }
+    }
+
+    /// Sets a node's wall clock so far ahead of the true time, or behind it.
+    pub fn skew_clock(&mut self, node: usize, offset_us: i64) {
+        let before = std::mem::replace(&mut self.nodes[node].clock_offset_us, offset_us);
+        if before != offset_us {
+            self.world.machines[node].clock.jump(self.world.now, offset_us - before);
+            let what = match offset_us {
+                0 => "its clock is right again".into(),
+                _ => format!("its clock is off by {:+} ms", offset_us / 1_000),
+            };
+            self.tell_fault(node, what);
+        }
+    }
+
+    /// Sets all wall clocks forward, so that a right one shows so many microseconds since 1970.
+    pub fn set_time(&mut self, wall_us: u64) {
+        let by_us = wall_us.saturating_sub(self.time_us());
+        self.outside.time_skipped_us += by_us;
+        let now = self.now();
+        self.world.machines.iter_mut().for_each(|it| it.clock.jump(now, by_us as i64));
+    }
+
+    /// What a right wall clock shows, in microseconds since 1970.
+    pub fn time_us(&self) -> u64 {
+        EPOCH + self.outside.time_skipped_us + self.now()
+    }
+
+    /// How a node's machine is.
+    pub fn condition(&self, node: usize) -> Condition {
+        let (machine, troubles) = (&self.world.machines[node], &self.nodes[node]);
+        Condition {
+            runs: machine.process.is_some() || machine.starting,
+            frozen: troubles.held.is_some(),
+            disk_factor: machine.disk_fault.slow_factor.max(1),
+            clock_offset_us: troubles.clock_offset_us,
+        }
+    }
+
+    /// Gives back what may happen now.
+    pub(super) fn hold_if_frozen(&mut self, what: What) -> Option<What> {
+        let Some(held) = what.node().and_then(|node| self.nodes[node].held.as_mut()) else {
+            return Some(what);
+        };
+        // The others would dial for as long as it lasts, and have given up on each attempt by then.
+        if !matches!(what, What::Packet(Packet { payload: Payload::Dial, .. })) {
+            held.push(what);
+        }
+        None
+    }
+
+    pub(super) fn accepts(&self, node: usize) -> bool {
+        self.nodes[node].held.as_ref().is_none_or(|held| held.len() < HELD_MAX)
+    }
+
+    fn end(&mut self, node: usize, end: End, what: &str) {
+        if self.world.machines[node].process.is_some() {
+            self.tell_fault(node, what.into());
+            self.world.end_process(node, end);
+            self.release(node);
+            self.take_cues();
+        }
+    }
+
+    /// Plans anew what waited for a node; false if it was not frozen.
+    fn release(&mut self, node: usize) -> bool {
+        let Some(held) = self.nodes[node].held.take() else { return false };
+        held.into_iter().for_each(|what| self.world.queue.push(self.world.now, what));
+        true
+    }
+
+    /// Whether that is a change.
+    fn set_cut(&mut self, from: usize, to: usize, cut: bool) -> bool {
+        let changes = from != to && self.is_cut(from, to) != cut;
+        if changes && cut {
+            self.world.net.cut(from, to);
+        } else if changes {
+            // No packet waits at a cut here.
+            self.world.net.mend(self.world.now, from, to, &mut Vec::new());
+        }
+        changes
+    }
+
+    fn tell_fault(&mut self, node: usize, what: String) {
+        self.tell(Told::Fault { node: Some(node), what });
+    }
+}

@@ -1,0 +1,191 @@
+//! What the cluster on a stage looks like.
+
+use crate::queue::{MILLISECOND, Micros};
+use crate::shape::{Knobs, NODES_MAX, Shape};
+use quorate_drivers::membership::{FOUNDER, first_map};
+use quorate_log::ElectionRule;
+use quorate_node::cluster::layout::REPLICAS_MAX;
+use quorate_node::cluster::{ClusterMap, LEVEL};
+use quorate_node::config::{
+    BACKLOG_BYTES, LOAD_PAIRS, LOAD_WINDOW_MS, LONG_BYTES, PIECE_BYTES, Proof, RETAINED_BYTES_MAX,
+};
+use std::collections::BTreeSet;
+
+/// See the module.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Setup {
+    /// Decides jitter and the nodes' own random numbers.
+    pub seed: u64,
+    /// What the cluster is called.
+    pub name: String,
+    /// Its nodes, up to [`NODES_MAX`]. If there is one, it stands alone and is no cluster.
+    pub nodes: Vec<Site>,
+    /// The last so many nodes wait for [`Stage::join`](super::Stage::join).
+    pub spare: usize,
+    /// One for each pair of regions.
+    pub distances: Vec<Distance>,
+    /// One way within a region.
+    pub local_us: Micros,
+    /// One way between a client and its node.
+    pub client_us: Micros,
+    /// A sync of a disk, on average.
+    pub sync_us: Micros,
+    /// Shards of the default space.
+    pub shards: u32,
+    /// Replicas of each.
+    pub replicas: u8,
+    /// How they elect their leaders.
+    pub elections: ElectionRule,
+    /// The default space acknowledges writes that are not on disk.
+    pub relaxed: bool,
+    /// A story is kept, from when the cluster is ready.
+    pub story: bool,
+}
+
+/// A node and where it is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Site {
+    /// What it is called.
+    pub name: String,
+    /// What its region is called.
+    pub region: String,
+}
+
+/// How far two regions are apart.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Distance {
+    /// The two.
+    pub regions: [String; 2],
+    /// One way.
+    pub us: Micros,
+}
+
+impl Default for Setup {
+    fn default() -> Self {
+        Self {
+            seed: 1,
+            name: "stage".into(),
+            nodes: Vec::new(),
+            spare: 0,
+            distances: Vec::new(),
+            local_us: 250,
+            client_us: 100,
+            sync_us: MILLISECOND,
+            shards: 1,
+            replicas: 3,
+            elections: ElectionRule::Raft,
+            relaxed: false,
+            story: false,
+        }
+    }
+}
+
+impl Site {
+    /// A node of this name in that region.
+    pub fn new(name: impl Into<String>, region: impl Into<String>) -> Self {
+        Self { name: name.into(), region: region.into() }
+    }
+}
+
+impl Distance {
+    /// A packet takes `us` from either region to the other.
+    pub fn new(a: impl Into<String>, b: impl Into<String>, us: Micros) -> Self {
+        Self { regions: [a.into(), b.into()], us }
+    }
+}
+
+impl Setup {
+    pub(super) fn shape(&self) -> Result<Shape, String> {
+        self.check()?;
+        let nodes = self.nodes.len();
+        // Each node counts as a region: the shape needs them only for their distances.
+        let from = |a| self.nodes.iter().map(|b| self.one_way_us(a, b)).collect();
+        Ok(Shape {
+            nodes,
+            grows: nodes > 1,
+            reshapes: false,
+            copies: false,
+            eventual: None,
+            gateway: None,
+            zones: vec![0; nodes],
+            level: LEVEL,
+            follows: false,
+            workers: 1,
+            shards: self.shards,
+            relaxed: self.relaxed,
+            reads: Proof::Lease,
+            elections: self.elections,
+            regions: (0..nodes).collect(),
+            latency_us: self.nodes.iter().map(from).collect::<Result<_, String>>()?,
+            clients: 0,
+            knobs: self.knobs(),
+            kinds: Vec::new(),
+            sites: self.nodes.clone(),
+        })
+    }
+
+    /// What the first node begins with, unless it stands alone.
+    pub(super) fn first_map(&self, shape: &Shape) -> Option<ClusterMap> {
+        let (config, own) = (shape.config(FOUNDER, None), shape.member(0, LEVEL));
+        let mut map = first_map(&config, 1, self.name.clone(), own, &BTreeSet::new());
+        map.spaces[0].replicas = self.replicas;
+        shape.grows.then_some(map)
+    }
+
+    fn check(&self) -> Result<(), String> {
+        let nodes = self.nodes.len();
+        let names: BTreeSet<_> = self.nodes.iter().map(|site| &site.name).collect();
+        if !(1..=NODES_MAX).contains(&nodes) {
+            Err(format!("a stage has 1 to {NODES_MAX} nodes, not {nodes}"))
+        } else if names.len() < nodes {
+            Err("two nodes have the same name".into())
+        } else if self.spare >= nodes {
+            Err("the first node cannot be a spare one".into())
+        } else if self.shards == 0 {
+            Err("a space has at least one shard".into())
+        } else if !(1..=REPLICAS_MAX).contains(&self.replicas) {
+            Err(format!("a shard has 1 to {REPLICAS_MAX} replicas, not {}", self.replicas))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn one_way_us(&self, a: &Site, b: &Site) -> Result<Micros, String> {
+        let (a, b) = (&a.region, &b.region);
+        if a == b {
+            return Ok(self.local_us);
+        }
+        let joins = |it: &&Distance| it.regions.contains(a) && it.regions.contains(b);
+        let distance = self.distances.iter().find(joins);
+        distance.map(|it| it.us).ok_or_else(|| format!("there is no distance from {a} to {b}"))
+    }
+
+    /// Those of production, but for the sizes on disks, which are in memory here.
+    fn knobs(&self) -> Knobs {
+        Knobs {
+            flush_bytes: 256 << 10,
+            persist_bytes: 1 << 20,
+            memory_bytes: 256 << 20,
+            segment_bytes: 256 << 10,
+            tail_bytes_max: 2 << 20,
+            throttle_bytes: 32 << 20,
+            sync_us: self.sync_us,
+            loop_us: 20,
+            mail_us: 0,
+            partial_ppm: 0,
+            jitter: 30,
+            link_bytes_us: 0,
+            client_us: self.client_us,
+            think_us: 0,
+            stale_turns: false,
+            retained_bytes: RETAINED_BYTES_MAX,
+            shard_bytes_max: 0,
+            shard_load_max: 0,
+            load_window_ms: LOAD_WINDOW_MS,
+            piece_bytes: PIECE_BYTES,
+            load_pairs: LOAD_PAIRS,
+            long_bytes: LONG_BYTES,
+            backlog_bytes: BACKLOG_BYTES,
+        }
+    }
+}
