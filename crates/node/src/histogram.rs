@@ -47,6 +47,12 @@ impl Histogram {
         since
     }
 
+    /// The same where it may have been reset meanwhile; `None` if that shows.
+    pub fn checked_since(&self, earlier: &Self) -> Option<Self> {
+        let has_grown = self.counts.iter().zip(&earlier.counts).all(|(now, old)| now >= old);
+        (has_grown && self.sum_us >= earlier.sum_us).then(|| self.since(earlier))
+    }
+
     /// How many were counted.
     pub fn count(&self) -> u64 {
         self.count

@@ -80,6 +80,36 @@ pub(crate) enum Change {
     Remove(Vec<Vec<u8>>),
 }
 
+/// Whom somebody outside a connection claims to be. It can be kept: the password is not in it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Credentials {
+    user: String,
+    digest: String,
+}
+
+/// Whether somebody may see how the node is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admission {
+    /// Yes.
+    Admitted,
+    /// No user who is enabled has this name and this password.
+    WrongPassword,
+    /// The user may not execute `QUORATE STATUS`.
+    Forbidden,
+}
+
+impl Credentials {
+    /// Those of a user with this password.
+    pub fn new(user: &str, password: &str) -> Self {
+        Self { user: user.to_owned(), digest: digest(password.as_bytes()) }
+    }
+
+    /// The name of the user.
+    pub fn user(&self) -> &str {
+        &self.user
+    }
+}
+
 /// The SHA-256 of a password in hexadecimal digits.
 pub(crate) fn digest(password: &[u8]) -> String {
     let digest = ring::digest::digest(&SHA256, password);

@@ -329,6 +329,22 @@ pub struct SpaceStatus {
     pub key_bytes_max: u64,
     /// Which keys go beyond that, as `maxmemory-policy` names it.
     pub eviction: String,
+    /// What this node's clients asked of it, in a cluster.
+    pub traffic: TrafficStatus,
+}
+
+/// Requests of a node's own clients to the shards of a space, since the node started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TrafficStatus {
+    /// Those that got their command's own reply.
+    pub answered: u64,
+    /// Those that the cluster could not serve: `NOQUORUM`, `UNKNOWN`, a full disk, and the like.
+    pub refused: u64,
+    /// The writes among the answered ones, without those that wait for a key.
+    pub writes: u64,
+    /// How long these took together.
+    pub write_us: u64,
 }
 
 /// A shard at this node.
@@ -363,6 +379,8 @@ pub struct ShardStatus {
     pub lag: Vec<Lag>,
     /// How many replicas vote; of an eventual shard, how many copies serve.
     pub voters: usize,
+    /// Their nodes; older releases do not say.
+    pub voter_nodes: Vec<NodeId>,
     /// How many should, where nodes come and go: as many as the space asks for, if there are as many
     /// nodes that may hold data, and in a strong space an odd number.
     pub voters_wanted: Option<usize>,

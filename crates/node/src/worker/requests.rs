@@ -63,7 +63,9 @@ impl Worker {
         let (flags, spec) = self.facts_of(&body);
         let (writes, blocks) = (flags & flag::WRITES != 0, flags & flag::BLOCKING != 0);
         let authority = self.exchange.authority().number;
-        let new = New { origin, proto, body, id, authority, writes, blocks, spec };
+        let space = origin.client().and_then(|_| self.shards.db.map().space_of_shard(shard));
+        let space = space.map(|space| space.id);
+        let new = New { origin, proto, body, id, authority, writes, blocks, spec, space };
         if self.shards.gateway(shard).admit(&mut self.turn, new) {
             self.pump_requests(shard);
             self.mark_ready(shard);

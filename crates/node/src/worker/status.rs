@@ -20,6 +20,7 @@ impl Worker {
             now,
             stats: self.stats_now(None),
             rates: self.recent.rates(now.mono, &self.stats),
+            traffic: self.turn.traffic.clone(),
             shards: self.shards.iter().filter_map(|s| self.shard_status(s, now)).collect(),
             peers: self.links.status(self.started.wall),
             map_voters: self.map_voters(),
@@ -106,6 +107,7 @@ impl Worker {
             entries: last.saturating_sub(follower.matched),
             learns: members.learners.contains(&follower.node),
         };
+        let voter_nodes = self.keepers(shard.id);
         Some(ShardStatus {
             shard: shard.id,
             space: space.id,
@@ -120,7 +122,8 @@ impl Worker {
             applied: shard.replica.as_ref().map_or(last, |replica| replica.memory),
             flushed: keyspace.durable().applied,
             lag: log.followers().iter().map(lag).collect(),
-            voters: self.keepers(shard.id).len(),
+            voters: voter_nodes.len(),
+            voter_nodes,
             voters_wanted: self.voters_wanted(shard.id),
             copy: self.copy_status(shard.id, now.wall),
             keys: keyspace.keys(),
