@@ -533,7 +533,8 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "ADDR:PORT", value_parser = config::address_flag)]
     pub(crate) listen: Option<String>,
 
-    /// Where metrics (/metrics) and health (/health) are served over HTTP [default: nowhere]
+    /// Where the page, metrics (/metrics) and health (/health) are served over HTTP; a port alone is
+    /// one of 127.0.0.1 [default: nowhere]
     #[arg(long, value_name = "ADDR:PORT", value_parser = config::address_flag)]
     pub(crate) http: Option<String>,
 

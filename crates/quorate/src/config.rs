@@ -49,7 +49,7 @@ const WORKERS_MAX: u16 = 1_024;
 #[derive(Debug)]
 pub(crate) struct Config {
     pub(crate) listen: SocketAddr,
-    /// Where metrics and health are served over HTTP; nowhere if it is not given.
+    /// Where the page, metrics and health are served over HTTP; nowhere if it is not given.
     pub(crate) http: Option<SocketAddr>,
     pub(crate) data: PathBuf,
     /// Of the default space.

@@ -23,10 +23,10 @@ mod eventual;
 mod recover;
 mod spaces;
 mod status;
-mod survey;
+pub(crate) mod survey;
 pub(crate) mod text;
 mod top;
-mod verdict;
+pub(crate) mod verdict;
 
 pub(crate) use client::{Session, ask_any};
 pub(crate) use drain::wait_until_empty;

@@ -14,6 +14,7 @@ mod dial;
 mod import;
 mod logging;
 mod look;
+mod page;
 mod restore;
 mod serve;
 mod sim_command;

@@ -10,7 +10,7 @@
 //! peers     links to the other nodes of the cluster (peers.rs)
 //! exchange  follows a Redis server, writes RDB files (exchange.rs)
 //! member    what the node belongs to, and how that changes (membership.rs)
-//! http      metrics and health (http.rs)
+//! http      the last minutes of the node (watch.rs); metrics, health and the page (http.rs)
 //! renewal   certificates that change, or run out (renewal.rs)
 //! ```
 
@@ -38,6 +38,7 @@ mod store;
 mod tls;
 mod unheeded;
 mod unsent;
+mod watch;
 mod wire;
 mod worker;
 
@@ -72,8 +73,9 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tls::Tls;
+use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::sync::{Notify, watch};
+use watch::Watch;
 
 pub(crate) use datadir::random;
 pub(crate) use drill::drill;
@@ -309,7 +311,7 @@ impl Fixed {
         };
         // Nobody changes it.
         let places = self.cluster.peers.into_iter().map(|(node, place)| (node, vec![place]));
-        let (_, roster) = watch::channel(Arc::new(places.collect()));
+        let (_, roster) = tokio::sync::watch::channel(Arc::new(places.collect()));
         peers::Links::new(own, self.listener, roster, around.clone()).map_err(ServeError::Thread)
     }
 }
@@ -410,7 +412,7 @@ impl Node {
             last_conn: Arc::new(AtomicU64::new(0)),
             connected: Arc::default(),
             stop: Arc::default(),
-            shown,
+            shown: shown.clone(),
             stopped: (0..workers).map(|_| AtomicBool::new(false)).collect(),
         };
         let mut node = Self {
@@ -485,8 +487,9 @@ impl Node {
         };
         // It ends with the process: a file that is not complete has another name.
         spawn("exchange".into(), move || thread.run())?;
-        let source = http::Source { inboxes: inboxes.clone(), observed: Arc::clone(&observed) };
-        let around = peers::Around { clock, inboxes, outboxes, observed };
+        let (status_parcels, parcels) = watch::parcels();
+        let around = peers::Around { clock, inboxes, outboxes, observed, status_parcels };
+        let watch = Arc::new(Watch::new(around.clone()));
         let (fixed, joined) = match membership {
             Membership::None => (None, None),
             Membership::Fixed(fixed) => (Some(fixed.links(dir, brought.clone(), &around)?), None),
@@ -516,7 +519,15 @@ impl Node {
         of_thread.map_or(Ok(()), peers::Links::start)?;
         // It ends with the process: what it does is on disk before it counts.
         spawn("member".into(), move || thread.run())?;
-        http.map_or(Ok(()), |listener| http::start(listener, source))?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(ServeError::Thread)?;
+        if let Some(listener) = http {
+            runtime.spawn(http::serve(listener, Arc::clone(&watch), shown));
+        }
+        // It ends with the process.
+        spawn("http".into(), move || runtime.block_on(watch.run(parcels)))?;
         Ok(node)
     }
 
@@ -813,9 +824,7 @@ fn announce(config: &Config, dir: &DataDir, node: &Node, started: Instant) {
         version = env!("CARGO_PKG_VERSION"),
         cluster = node.cluster,
         listen = config.listen,
-        http = config.http.map_or_else(String::new, |address| {
-            format!("  watching    http://{address}/metrics, /health\n")
-        }),
+        http = introduce_http(config),
         data = dir.path.display(),
         memory = node.memory,
         workers = node.inboxes.len(),
@@ -833,6 +842,18 @@ fn announce(config: &Config, dir: &DataDir, node: &Node, started: Instant) {
     if let Some(warning) = exposure(config.listen, node.is_open) {
         tracing::warn!("{warning}");
     }
+}
+
+/// Where the page is, or how to get one.
+fn introduce_http(config: &Config) -> String {
+    let Some(address) = config.http else {
+        return "  page        off; --http 9121 serves it at http://127.0.0.1:9121/\n".into();
+    };
+    let has_tls = config.client_tls().is_ok_and(|tls| tls.is_some());
+    let scheme = if has_tls { "https" } else { "http" };
+    format!(
+        "  page        {scheme}://{address}/\n  watching    http://{address}/metrics, /health\n"
+    )
 }
 
 /// What to say of a node that other machines can reach and that asks nobody for a password.

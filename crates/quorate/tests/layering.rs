@@ -81,8 +81,8 @@ const POLICIES: &[Policy] = &[
         name: "quorate",
         inner: &["base", "resp", "log", "data", "archive", "node", "storage", "drivers", "sim"],
         outer: &[
+            "axum",
             "clap",
-            "http-body-util",
             "hyper",
             "hyper-util",
             "jiff",
@@ -98,6 +98,7 @@ const POLICIES: &[Policy] = &[
             "strsim",
             "thiserror",
             "tokio",
+            "tokio-rustls",
             "toml",
             "tracing",
             "tracing-subscriber",

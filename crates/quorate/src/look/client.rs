@@ -25,7 +25,7 @@ const READ_BYTES: usize = 64 << 10;
 
 /// Why a node says nothing of itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Silence {
+pub(crate) struct Silence {
     pub(super) why: String,
     /// Somebody runs there, and does not want to tell.
     pub(super) refuses: bool,

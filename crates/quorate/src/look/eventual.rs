@@ -31,7 +31,7 @@ impl Survey {
     }
 
     /// One of them.
-    pub(super) fn eventual_shard(&self, shard: ShardId) -> Option<&EventualShardStatus> {
+    pub(crate) fn eventual_shard(&self, shard: ShardId) -> Option<&EventualShardStatus> {
         let all = self.eventual_shards();
         all.binary_search_by_key(&shard, |listed| listed.shard).ok().map(|at| &all[at])
     }

@@ -18,31 +18,33 @@ const ROUNDS_MAX: usize = 3;
 
 /// A node that was asked, or should have been.
 #[derive(Clone, Debug)]
-pub(super) struct Asked {
+pub(crate) struct Asked {
     /// Its number; 0 for one that stands alone, or whose number nobody knows.
-    pub(super) node: u64,
+    pub(crate) node: u64,
     /// `HOST:PORT` where it was asked, if anybody knows.
     pub(super) address: Option<String>,
     /// What it answered, or why it did not.
-    pub(super) answer: Result<Answer, Silence>,
+    pub(crate) answer: Result<Answer, Silence>,
 }
 
 /// What a node answered.
 #[derive(Clone, Debug)]
-pub(super) struct Answer {
+pub(crate) struct Answer {
     pub(super) facts: NodeStatus,
-    /// The same with everything it said.
+    /// The same with everything it said, if it was asked by a client.
     pub(super) raw: Value,
 }
 
 /// The nodes, ascending.
 #[derive(Clone, Debug)]
-pub(super) struct Survey {
-    pub(super) nodes: Vec<Asked>,
+pub(crate) struct Survey {
+    pub(crate) nodes: Vec<Asked>,
+    /// The node that asked the others over its links; none if a client asked them.
+    pub(super) by: Option<u64>,
 }
 
 impl Asked {
-    pub(super) fn facts(&self) -> Option<&NodeStatus> {
+    pub(crate) fn facts(&self) -> Option<&NodeStatus> {
         self.answer.as_ref().ok().map(|answer| &answer.facts)
     }
 }
@@ -54,7 +56,7 @@ impl Survey {
         let mut failed = Vec::new();
         let Some(first) = first.inspect(|asked| failed.push(asked.clone())).find(has_answered)
         else {
-            return Self { nodes: failed };
+            return Self { nodes: failed, by: None };
         };
         let host = first.address.as_deref().and_then(|a| a.rsplit_once(':')).map(|(host, _)| host);
         let host = host.unwrap_or("").to_owned();
@@ -74,11 +76,31 @@ impl Survey {
             });
             nodes.extend(asked.into_iter().map(|asked| (asked.node, asked)));
         }
-        Self { nodes: nodes.into_values().collect() }
+        Self { nodes: nodes.into_values().collect(), by: None }
+    }
+
+    /// What a node knows, to which some `others` have told how they are.
+    pub(crate) fn by_node(own: NodeStatus, others: impl Iterator<Item = NodeStatus>) -> Self {
+        let silent = |peer: &PeerStatus| {
+            let why = match &peer.reason {
+                _ if peer.up => "it has a link, and tells nothing over it",
+                Some(reason) => reason,
+                None => "there is no link with it",
+            };
+            (peer.node, Asked { node: peer.node, address: None, answer: Err(silence(why.into())) })
+        };
+        let mut nodes: BTreeMap<_, _> = own.peers.iter().map(silent).collect();
+        let by = Some(own.node);
+        for facts in others.chain([own]) {
+            let (node, address) = (facts.node, Some(facts.client_address.clone()));
+            let answer = Ok(Answer { facts, raw: Value::Null });
+            nodes.insert(node, Asked { node, address, answer });
+        }
+        Self { nodes: nodes.into_values().collect(), by }
     }
 
     /// The nodes that answered.
-    pub(super) fn answers(&self) -> impl Iterator<Item = &NodeStatus> {
+    pub(crate) fn answers(&self) -> impl Iterator<Item = &NodeStatus> {
         self.nodes.iter().filter_map(Asked::facts)
     }
 
@@ -88,18 +110,18 @@ impl Survey {
     }
 
     /// The newest cluster map that a node told; none where the nodes are fixed.
-    pub(super) fn map(&self) -> Option<&ClusterStatus> {
+    pub(crate) fn map(&self) -> Option<&ClusterStatus> {
         let maps = self.answers().filter_map(|facts| facts.cluster.as_ref());
         maps.max_by_key(|map| map.version)
     }
 
     /// The nodes as the newest cluster map has them; none where they are fixed.
-    pub(super) fn members(&self) -> &[MemberStatus] {
+    pub(crate) fn members(&self) -> &[MemberStatus] {
         self.map().map_or(&[], |map| &map.nodes)
     }
 
     /// A node as the cluster map has it.
-    pub(super) fn member(&self, node: u64) -> Option<&MemberStatus> {
+    pub(crate) fn member(&self, node: u64) -> Option<&MemberStatus> {
         self.members().iter().find(|member| member.node == node)
     }
 
@@ -110,13 +132,13 @@ impl Survey {
     }
 
     /// What a node says of the link to another one.
-    pub(super) fn link(&self, from: u64, to: u64) -> Option<&PeerStatus> {
+    pub(crate) fn link(&self, from: u64, to: u64) -> Option<&PeerStatus> {
         let facts = self.answers().find(|facts| facts.node == from)?;
         facts.peers.iter().find(|peer| peer.node == to)
     }
 
     /// Whether a node that answered has a link with this one: then it runs.
-    pub(super) fn is_linked(&self, node: u64) -> bool {
+    pub(crate) fn is_linked(&self, node: u64) -> bool {
         self.nodes.iter().any(|other| self.link(other.node, node).is_some_and(|peer| peer.up))
     }
 
@@ -142,7 +164,7 @@ impl Survey {
 
     /// Every shard as who leads it tells it, ascending, or as somebody else does if nobody that
     /// answered leads it. An eventual one is told by a copy that serves, if there is one.
-    pub(super) fn shards(&self) -> Vec<Led<'_>> {
+    pub(crate) fn shards(&self) -> Vec<Led<'_>> {
         let mut shards: BTreeMap<ShardId, Led<'_>> = BTreeMap::new();
         for facts in self.answers() {
             for shard in &facts.shards {
@@ -171,16 +193,16 @@ impl Survey {
 
 /// A shard, and the node that tells it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Led<'a> {
-    pub(super) node: u64,
-    pub(super) shard: &'a ShardStatus,
+pub(crate) struct Led<'a> {
+    pub(crate) node: u64,
+    pub(crate) shard: &'a ShardStatus,
     /// Who serves it; 0 in a node that stands alone. An eventual shard of a cluster has none.
-    pub(super) leader: Option<u64>,
+    pub(crate) leader: Option<u64>,
 }
 
 impl Led<'_> {
     /// Whether its copies serve by themselves.
-    pub(super) fn is_eventual(&self) -> bool {
+    pub(crate) fn is_eventual(&self) -> bool {
         self.shard.role == Role::Copy
     }
 
@@ -272,7 +294,7 @@ pub(super) fn numbers(survey: &Survey) -> BTreeSet<u64> {
 }
 
 #[cfg(test)]
-pub(super) mod testing {
+pub(crate) mod testing {
     use super::*;
     use serde_json::json;
 
@@ -287,11 +309,11 @@ pub(super) mod testing {
             };
             Asked { node, address: Some(format!("host{node}:6379")), answer }
         };
-        Survey { nodes: (1..).zip(answers).map(asked).collect() }
+        Survey { nodes: (1..).zip(answers).map(asked).collect(), by: None }
     }
 
     /// Three nodes in order with two shards; the first two lead one each.
-    pub(in crate::look) fn cluster() -> Vec<Value> {
+    pub(crate) fn cluster() -> Vec<Value> {
         let node = |node: u64| {
             let peers = (1..=3).filter(|peer| *peer != node);
             let shard = |shard: u64| {
@@ -325,7 +347,7 @@ pub(super) mod testing {
     }
 
     /// The same as nodes that have joined, with the eventual shard 2 beside these, which all have.
-    pub(in crate::look) fn with_eventual() -> Vec<Value> {
+    pub(crate) fn with_eventual() -> Vec<Value> {
         let serving =
             |node: u64| json!({"id": node, "node": node, "state": "serving", "linked": true});
         let members =

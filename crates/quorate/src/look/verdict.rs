@@ -21,6 +21,7 @@ use super::text::age;
 use crate::cli::At;
 pub(super) use copies::kept_from_leaving;
 pub(super) use eventual::LAG_MS_MAX;
+pub(crate) use nodes::has_slow_disk;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use serde::Serialize;
@@ -28,7 +29,7 @@ use serde::Serialize;
 /// How bad it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Health {
+pub(crate) enum Health {
     /// Nothing is wrong.
     Healthy,
     /// Everything is served, with less safety or speed than it should be.
@@ -40,18 +41,18 @@ pub(super) enum Health {
 /// Something that is wrong.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(into = "Told")]
-pub(super) struct Problem {
-    pub(super) health: Health,
+pub(crate) struct Problem {
+    pub(crate) health: Health,
     /// The nodes that have it, ascending; none if it is the cluster's.
-    pub(super) nodes: Vec<NodeId>,
+    pub(crate) nodes: Vec<NodeId>,
     /// What.
-    pub(super) what: String,
+    pub(crate) what: String,
     /// For how long, if that is known.
-    pub(super) for_ms: Option<Millis>,
+    pub(crate) for_ms: Option<Millis>,
     /// What to do; the commands for it follow.
-    pub(super) advice: String,
+    pub(crate) advice: String,
     /// In the order in which the advice speaks of them; none if no command does it.
-    pub(super) commands: Vec<String>,
+    pub(crate) commands: Vec<String>,
 }
 
 /// A problem as programs read it.
@@ -115,7 +116,7 @@ impl Problem {
     }
 
     /// Has the commands that are ours speak to the nodes as this one did.
-    pub(super) fn ask_as(&mut self, at: &At) {
+    pub(crate) fn ask_as(&mut self, at: &At) {
         let flags = at.flags();
         let own = self.commands.iter_mut().filter(|command| {
             command.starts_with("quorate ") && !command.starts_with("quorate serve")
@@ -125,7 +126,7 @@ impl Problem {
 }
 
 /// What is wrong: first what is not served, and of that first what may be the reason for the rest.
-pub(super) fn problems(survey: &Survey) -> Vec<Problem> {
+pub(crate) fn problems(survey: &Survey) -> Vec<Problem> {
     let mut found = Vec::new();
     reach::find(survey, &mut found);
     nodes::find(survey, &mut found);
@@ -137,13 +138,13 @@ pub(super) fn problems(survey: &Survey) -> Vec<Problem> {
 }
 
 /// Whether a shard is not served for no reason that would last: it may just begin, or get another leader.
-pub(super) fn may_pass(survey: &Survey) -> bool {
+pub(crate) fn may_pass(survey: &Survey) -> bool {
     survey.answers().all(|facts| facts.quorum)
         && (reach::lacks_leaders(survey) || eventual::unserved(survey).is_some())
 }
 
 /// The worst of it.
-pub(super) fn health(problems: &[Problem]) -> Health {
+pub(crate) fn health(problems: &[Problem]) -> Health {
     problems.iter().map(|problem| problem.health).max().unwrap_or(Health::Healthy)
 }
 

@@ -54,6 +54,11 @@ impl Shown {
         self.is_only
     }
 
+    /// Its certificate and what it asks for, as they are now.
+    pub(crate) fn config(&self) -> Arc<ServerConfig> {
+        self.config.get()
+    }
+
     /// What has to be renewed with its files.
     pub(crate) fn files(&self) -> Arc<dyn Renewable> {
         Arc::clone(&self.config) as _
@@ -61,7 +66,7 @@ impl Shown {
 
     /// Begins with a client.
     fn accept(&self) -> Result<Sealed, rustls::Error> {
-        let mut connection = ServerConnection::new(self.config.get())?;
+        let mut connection = ServerConnection::new(self.config())?;
         // Everything is taken out at once.
         connection.set_buffer_limit(None);
         Ok(Sealed { connection, records: 0 })

@@ -1,221 +1,72 @@
-//! `/metrics`, `/status` and `/health` over HTTP, on a thread of their own.
-//!
-//! What they tell is a snapshot of all workers, taken between their turns; it is kept for a moment
-//! ([`FRESH`]), so that however often somebody asks, the workers are asked seldom. A connection has
-//! a time to send its request and a time to be done, and there are only so many.
+//! What a node serves over HTTP: `/metrics`, `/status` and `/health`, which are open to all, and
+//! the page (`http/page.rs`).
 
 mod metrics;
+mod page;
 
-use crate::serve::inbox::{Inboxes, Input};
-use crate::serve::observed::Observed;
-use crate::serve::{ServeError, spawn};
-use http_body_util::Full;
-use hyper::body::{Bytes, Incoming};
-use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE};
-use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use crate::page::Tls;
+use crate::serve::client_tls::Shown;
+use crate::serve::watch::Watch;
+use axum::Router;
+use axum::extract::State;
+use axum::http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE};
+use axum::http::{Method, StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
+use axum::routing::any;
 use quorate_node::status::{CopyStatus, NodeStatus};
-use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::net::TcpListener;
-use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use tokio::sync::{Mutex, Semaphore, oneshot};
-
-/// Connections at a time; further ones wait to be accepted.
-/// At the bound: the next waits to be accepted.
-const CONNECTIONS_MAX: usize = 32;
-
-/// How long a connection may be idle, or take to send the head of a request. Who looks regularly does so
-/// every 5, 10 or 15 seconds: none of that meets the moment in which the connection is closed.
-/// At the bound: it is closed.
-const IDLE_PATIENCE: Duration = Duration::from_secs(12);
-
-/// How long a request may take, however slowly its client reads.
-/// At the bound: it is closed.
-const REQUEST_PATIENCE: Duration = Duration::from_secs(30);
-
-/// The most bytes of a request's head.
-const HEAD_BYTES_MAX: usize = 16 << 10;
-
-/// How long a worker may take to answer. A turn takes milliseconds; one that takes this long has
-/// all its clients wait.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
-
-/// For how long a snapshot is told again.
-/// At the bound: the workers are asked anew.
-const FRESH: Duration = Duration::from_millis(100);
-
-/// How long accepting pauses after it failed.
-const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 const PATHS: [&str; 5] = ["/metrics", "/status", "/health", "/health/eventual", "/health/live"];
 
-/// Where snapshots come from.
-pub(crate) struct Source {
-    pub(crate) inboxes: Inboxes,
-    pub(crate) observed: Arc<Observed>,
+/// Answers requests, in TLS too if clients are `shown` a certificate; never ends.
+pub(super) async fn serve(listener: TcpListener, watch: Arc<Watch>, shown: Option<Arc<Shown>>) {
+    let address = listener.local_addr().expect("a bound socket has an address");
+    let is_tls_only = shown.as_ref().is_some_and(|shown| shown.is_only());
+    let open = PATHS.iter().fold(Router::new(), |router, path| router.route(path, any(answer)));
+    let router = open
+        .with_state(Arc::clone(&watch))
+        .merge(page::router(watch, address, is_tls_only))
+        .fallback(async || reply(StatusCode::NOT_FOUND, TEXT, NOT_FOUND.into()));
+    let tls = shown.map(|shown| Arc::new(move || shown.config()) as Tls);
+    crate::page::serve(listener, router, tls).await;
 }
 
-/// Starts the thread; it ends with the process.
-pub(crate) fn start(listener: TcpListener, source: Source) -> Result<(), ServeError> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(ServeError::Thread)?;
-    spawn("http".into(), move || {
-        let server = Rc::new(Server { source, last: Mutex::const_new(None) });
-        let local = tokio::task::LocalSet::new();
-        runtime.block_on(local.run_until(server.accept(listener)));
-    })?;
-    Ok(())
-}
-
-struct Server {
-    source: Source,
-    /// The last snapshot, and when it was taken.
-    last: Mutex<Option<(Instant, Arc<NodeStatus>)>>,
-}
-
-impl Server {
-    async fn accept(self: Rc<Self>, listener: TcpListener) {
-        let listener = listener
-            .set_nonblocking(true)
-            .and_then(|()| tokio::net::TcpListener::from_std(listener));
-        let listener = listener.expect("a listening socket can be polled");
-        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        loop {
-            let place = Arc::clone(&places).acquire_owned().await;
-            let place = place.expect("the semaphore is never closed");
-            let stream = match listener.accept().await {
-                Ok((stream, _)) => stream,
-                Err(error) => {
-                    tracing::warn!(%error, "an HTTP connection could not be accepted");
-                    tokio::time::sleep(ACCEPT_RETRY).await;
-                    continue;
-                }
-            };
-            let server = Rc::clone(&self);
-            tokio::task::spawn_local(async move {
-                let begun = Cell::new(Instant::now());
-                let service = hyper::service::service_fn(|request| {
-                    begun.set(Instant::now());
-                    server.answer(request)
-                });
-                let connection = hyper::server::conn::http1::Builder::new()
-                    .timer(TokioTimer::new())
-                    .header_read_timeout(IDLE_PATIENCE)
-                    .max_buf_size(HEAD_BYTES_MAX)
-                    .serve_connection(TokioIo::new(stream), service);
-                // Whoever sends nonsense, or is too slow, is its own trouble.
-                tokio::select! {
-                    _ = connection => {}
-                    () = takes_too_long(&begun) => {}
-                }
-                drop(place);
-            });
-        }
+async fn answer(State(watch): State<Arc<Watch>>, method: Method, uri: Uri) -> Response {
+    if !matches!(method, Method::GET | Method::HEAD) {
+        let refusal = reply(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Only GET and HEAD.\n".into());
+        return ([(ALLOW, "GET, HEAD")], refusal).into_response();
     }
-
-    async fn answer(
-        &self,
-        request: Request<Incoming>,
-    ) -> Result<Response<Full<Bytes>>, Infallible> {
-        if !PATHS.contains(&request.uri().path()) {
-            let text =
-                "There is /metrics, /status, /health, /health/eventual and /health/live here.\n";
-            return Ok(reply(StatusCode::NOT_FOUND, TEXT, text.into()));
+    match (uri.path(), watch.status().await) {
+        ("/metrics", Ok(status)) => reply(StatusCode::OK, METRICS, metrics::text(&status)),
+        ("/status", Ok(status)) => {
+            let body = serde_json::to_string(&*status).expect("a status has names for keys");
+            reply(StatusCode::OK, JSON, body + "\n")
         }
-        if !matches!(*request.method(), Method::GET | Method::HEAD) {
-            let mut response =
-                reply(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Only GET and HEAD.\n".into());
-            response.headers_mut().insert(ALLOW, "GET, HEAD".parse().expect("a plain word"));
-            return Ok(response);
+        ("/metrics" | "/status", Err(silent)) => {
+            reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{silent}\n"))
         }
-        let status = self.snapshot().await;
-        Ok(match (request.uri().path(), status) {
-            ("/metrics", Ok(status)) => reply(StatusCode::OK, METRICS, metrics::text(&status)),
-            ("/status", Ok(status)) => {
-                let body = serde_json::to_string(&*status).expect("a status has names for keys");
-                reply(StatusCode::OK, JSON, body + "\n")
-            }
-            ("/metrics" | "/status", Err(silent)) => {
-                reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{silent}\n"))
-            }
-            ("/health", Ok(status)) => health(status.node, &reasons(&status), &warnings(&status)),
-            ("/health/eventual", Ok(status)) => {
-                health(status.node, &eventual_reasons(&status), &warnings(&status))
-            }
-            (_, Ok(status)) => health(status.node, &[], &[]),
-            (_, Err(silent)) => {
-                let last = self.last.lock().await;
-                health(last.as_ref().map_or(0, |(_, status)| status.node), &[silent], &[])
-            }
-        })
-    }
-
-    /// How the node is, or which worker does not answer.
-    async fn snapshot(&self) -> Result<Arc<NodeStatus>, String> {
-        let mut last = self.last.lock().await;
-        if let Some((at, status)) = &*last
-            && at.elapsed() < FRESH
-        {
-            return Ok(Arc::clone(status));
+        ("/health", Ok(status)) => health(status.node, &reasons(&status), &warnings(&status)),
+        ("/health/eventual", Ok(status)) => {
+            health(status.node, &eventual_reasons(&status), &warnings(&status))
         }
-        let Source { inboxes, observed } = &self.source;
-        let ask = |worker| {
-            let (sender, receiver) = oneshot::channel();
-            inboxes.send(worker, Input::Status(sender));
-            receiver
-        };
-        let deadline = tokio::time::Instant::now() + ANSWER_PATIENCE;
-        let (mut workers, mut config) = (Vec::new(), None);
-        for (worker, answer) in (0..inboxes.len()).map(ask).enumerate() {
-            match tokio::time::timeout_at(deadline, answer).await {
-                Ok(Ok((as_now, status))) => {
-                    config = Some(as_now);
-                    workers.push(status);
-                }
-                Ok(Err(_)) => return Err("the node has stopped".into()),
-                Err(_) => return Err(format!("worker {worker} does not answer")),
-            }
-        }
-        let status =
-            config.and_then(|config| NodeStatus::new(&config, workers, Some(observed.facts())));
-        let status = Arc::new(status.expect("a node has a worker"));
-        *last = Some((Instant::now(), Arc::clone(&status)));
-        Ok(status)
+        (_, Ok(status)) => health(status.node, &[], &[]),
+        (_, Err(silent)) => health(watch.node().await, &[silent], &[]),
     }
 }
 
-/// Ends when the last request that was begun has had its time. One that is done is followed by another,
-/// or its connection has ended for want of one.
-async fn takes_too_long(begun: &Cell<Instant>) {
-    loop {
-        let left = REQUEST_PATIENCE.saturating_sub(begun.get().elapsed());
-        if left.is_zero() {
-            return;
-        }
-        tokio::time::sleep(left).await;
-    }
-}
+const NOT_FOUND: &str = "There is /metrics, /status, /health, /health/eventual and /health/live here, and a page at /.\n";
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-fn reply(status: StatusCode, kind: &'static str, body: String) -> Response<Full<Bytes>> {
-    Response::builder()
-        .status(status)
-        .header(CONTENT_TYPE, kind)
-        .header(CACHE_CONTROL, "no-store")
-        .body(Full::new(body.into()))
-        .expect("the headers are plain words")
+fn reply(status: StatusCode, kind: &'static str, body: String) -> Response {
+    (status, [(CONTENT_TYPE, kind), (CACHE_CONTROL, "no-store")], body).into_response()
 }
 
-fn health(node: u64, reasons: &[String], warnings: &[String]) -> Response<Full<Bytes>> {
+fn health(node: u64, reasons: &[String], warnings: &[String]) -> Response {
     let (code, status) = if reasons.is_empty() {
         (StatusCode::OK, "ok")
     } else {

@@ -8,7 +8,9 @@ use quorate_data::table::{Mark, Table};
 use quorate_node::cluster::{Change, ClusterMap};
 use quorate_node::config::Cluster;
 use quorate_node::status::WorkerStatus;
-use quorate_node::{Config, ConnId, Message, SaveFacts, SourceFacts, WasRead};
+use quorate_node::{
+    Admission, Config, ConnId, Credentials, Message, SaveFacts, SourceFacts, WasRead,
+};
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -56,6 +58,8 @@ pub(crate) enum Input {
     Throttled(bool),
     /// Tell how the worker is, and what it is part of.
     Status(oneshot::Sender<(Arc<Config>, WorkerStatus)>),
+    /// Tell whether somebody may see the page, who logs in like this or not at all.
+    Admission(Option<Credentials>, oneshot::Sender<Admission>),
     /// The empty table that was asked for.
     TableOpened {
         shard: ShardId,

@@ -22,6 +22,7 @@ use crate::serve::inbox::{Inboxes, Input};
 use crate::serve::known::Known;
 use crate::serve::observed::Observed;
 use crate::serve::tls::Tls;
+use crate::serve::watch::Parcels;
 use crate::serve::wire::Wire;
 use crate::serve::{Clock, ServeError, datadir, membership};
 use quorate_base::ids::NodeId;
@@ -111,6 +112,13 @@ impl Outboxes {
         outbox.wake.notify_one();
     }
 
+    /// Sends a parcel in whichever session there is.
+    pub(crate) fn send_now(&self, to: NodeId, parcel: Vec<u8>) {
+        if let Some(session) = self.known(to).and_then(|outbox| outbox.outgoing().session) {
+            self.send(to, session, parcel);
+        }
+    }
+
     fn known(&self, node: NodeId) -> Option<Arc<Outbox>> {
         self.0.read().expect("no holder of this lock panics").get(&node).cloned()
     }
@@ -150,6 +158,7 @@ pub(crate) struct Around {
     pub(crate) inboxes: Inboxes,
     pub(crate) outboxes: Arc<Outboxes>,
     pub(crate) observed: Arc<Observed>,
+    pub(crate) status_parcels: Parcels,
 }
 
 /// The links with all other nodes, before they are run.
@@ -194,6 +203,7 @@ impl Links {
             inboxes: self.around.inboxes,
             outboxes: self.around.outboxes,
             observed: self.around.observed,
+            status_parcels: self.around.status_parcels,
             prng: RefCell::new(Prng::new(self.seed)),
             last_session: Cell::new(0),
             up: RefCell::default(),
@@ -214,6 +224,7 @@ struct Shared {
     inboxes: Inboxes,
     outboxes: Arc<Outboxes>,
     observed: Arc<Observed>,
+    status_parcels: Parcels,
     prng: RefCell<Prng>,
     last_session: Cell<u64>,
     /// The sessions that the workers know of.
@@ -476,6 +487,7 @@ mod tests {
                 inboxes,
                 outboxes: Arc::clone(&outboxes),
                 observed: Arc::default(),
+                status_parcels: crate::serve::watch::parcels().0,
             };
             let dir = tempfile::TempDir::new().unwrap();
             let known = Known::open(dir.path(), node).unwrap();

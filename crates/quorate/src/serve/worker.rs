@@ -464,6 +464,9 @@ impl Shared {
                 // Whoever asked may have given up.
                 let _ = told.send((worker.config(), worker.status(self.clock.now())));
             }
+            Input::Admission(who, told) => {
+                let _ = told.send(self.worker.borrow_mut().admission(who.as_ref()));
+            }
             Input::TableOpened { shard, table } => self.step(Event::TableOpened { shard, table }),
             Input::WasRead(stretch) => self.step(Event::WasRead(stretch)),
             Input::Quiesce => self.step(Event::Quiesce),

@@ -63,11 +63,15 @@ fn of_disk(facts: &NodeStatus, found: &mut Vec<Problem>) {
         let what = format!("{name}: writes wait for the tables, the disk is too slow for them");
         say(Degraded, what, "send fewer writes, or give it a faster disk");
     }
-    let sync = facts.journal.recent_sync_latency.as_ref().and_then(|latency| latency.p99_us);
-    if sync.is_some_and(|us| us > SYNC_US_MAX) {
+    if has_slow_disk(facts) {
         let what = format!("{name}: a sync of the journal takes more than half a second");
         say(Degraded, what, "look after its disk: whatever else writes to it, or the disk itself");
     }
+}
+
+pub(crate) fn has_slow_disk(facts: &NodeStatus) -> bool {
+    let sync = facts.journal.recent_sync_latency.as_ref().and_then(|latency| latency.p99_us);
+    sync.is_some_and(|us| us > SYNC_US_MAX)
 }
 
 fn expiring(facts: &NodeStatus, certificate: &CertificateStatus) -> Problem {

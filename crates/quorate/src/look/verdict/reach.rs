@@ -121,10 +121,21 @@ fn silent(survey: &Survey, asked: &Asked, Silence { why, refuses }: &Silence) ->
         Problem::new(Degraded, own, what.clone(), advice).lasting(survey.absence_ms(node))
     };
     if survey.is_linked(node) {
-        return problem(
-            "the other nodes have links with it, so it runs: look at the network between you and \
-             that address",
-        );
+        return problem(&match survey.by {
+            Some(by) if survey.link(by, node).is_some_and(|peer| peer.up) => {
+                "it hangs, or runs a release that has no page: upgrade it, or look at its log"
+                    .into()
+            }
+            Some(by) => format!(
+                "other nodes have links with it, so it runs: look at the network between it and {}",
+                called(&[by])
+            ),
+            None => {
+                "the other nodes have links with it, so it runs: look at the network between you \
+                     and that address"
+                    .into()
+            }
+        });
     }
     let is_majority_lost = survey.answers().any(|facts| !facts.quorum);
     let Some(member) = survey.member(node) else {

@@ -7,6 +7,7 @@ use quorate_base::ids::NodeId;
 use quorate_node::link::{HANDSHAKE_MS, Incarnation, Link, LinkError, LinkEvent};
 use quorate_node::peer::{BUSY_MS, ping, says_busy, split};
 use quorate_node::starts::{Greeted, Greeting, Process, TurnedAway};
+use quorate_node::status::StatusParcel;
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
@@ -357,6 +358,11 @@ impl<'a> Session<'a> {
             return Err(Broken::Replaced);
         }
         if self.shared.own.known.take_company(node, parcel) {
+            return Ok(());
+        }
+        if let Some(parcel) = StatusParcel::decode(parcel) {
+            // Who is not answered asks again.
+            let _ = self.shared.status_parcels.try_send((node, parcel));
             return Ok(());
         }
         let inboxes = &self.shared.inboxes;
