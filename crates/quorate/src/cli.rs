@@ -34,6 +34,8 @@ pub(crate) struct Cli {
 pub(crate) enum Command {
     /// Start a node and serve Redis clients
     Serve(ServeArgs),
+    /// Try five nodes in three regions, and break them in the browser
+    Demo(crate::demo::DemoArgs),
     /// Say how the nodes are: health, leaders, copies, load
     Status(StatusArgs),
     /// Watch the nodes, refreshed each second

@@ -10,6 +10,7 @@ mod backup;
 mod certificates;
 mod cli;
 mod config;
+mod demo;
 mod dial;
 mod import;
 mod logging;
@@ -25,6 +26,7 @@ fn main() -> ExitCode {
     let cli = <cli::Cli as clap::Parser>::parse();
     let result = match cli.command {
         cli::Command::Serve(args) => serve::serve(&args),
+        cli::Command::Demo(args) => return demo::demo(&args),
         cli::Command::Status(args) => return look::status(&args),
         cli::Command::Cluster(args) => return admin::cluster(&args),
         cli::Command::Node(args) => return admin::node(&args),

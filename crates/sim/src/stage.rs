@@ -108,6 +108,7 @@ impl Stage {
             outside: outside::Observer::new(nodes),
             events: VecDeque::new(),
         };
+        stage.set_time(setup.time_us);
         for _ in 1..nodes - setup.spare {
             stage.join()?;
         }

@@ -38,6 +38,8 @@ pub struct Setup {
     pub elections: ElectionRule,
     /// The default space acknowledges writes that are not on disk.
     pub relaxed: bool,
+    /// What wall clocks show in the beginning, in microseconds since 1970; at least a day in 2023.
+    pub time_us: u64,
     /// A story is kept, from when the cluster is ready.
     pub story: bool,
 }
@@ -75,6 +77,7 @@ impl Default for Setup {
             replicas: 3,
             elections: ElectionRule::Raft,
             relaxed: false,
+            time_us: 0,
             story: false,
         }
     }

@@ -1,0 +1,224 @@
+//! All that goes on in the demo: the stage, the load on it, and what is worth telling. It reads no
+//! clock, so a test can let an hour pass.
+
+use super::cluster::{self, EVENTUAL, NODES, SPACES, STRONG, is_active, is_split};
+use super::faults::Action;
+use super::load::{Load, READ_AT_US, ROUND_US};
+use crate::page::Level;
+use quorate_base::ShardId;
+use quorate_sim::stage::Stage;
+use quorate_sim::{MILLISECOND, Micros};
+use serde::Serialize;
+use std::collections::VecDeque;
+use std::mem::{Discriminant, discriminant};
+
+/// How often the demo's clients look for replies. Their latencies are exact all the same.
+const TICK_US: Micros = 50 * MILLISECOND;
+
+/// Events that the page lists.
+/// At the bound: the oldest is forgotten.
+const EVENTS_MAX: usize = 30;
+
+/// See the module.
+pub(super) struct Show {
+    pub(super) stage: Stage,
+    /// By space.
+    pub(super) loads: [Load; SPACES.len()],
+    tick_at: Micros,
+    /// What is wrong and since when, the gravest first.
+    pub(super) faults: Vec<(Action, Micros)>,
+    /// The kinds of faults that there have been.
+    pub(super) tried: Vec<Discriminant<Action>>,
+    /// That of the strong space.
+    pub(super) shard: ShardId,
+    /// Who leads it, with a majority behind it.
+    pub(super) leader: Option<usize>,
+    last_leader: Option<usize>,
+    pub(super) merges: Merges,
+    /// A visitor has sent something that may change or delete a ledger.
+    pub(super) visitor_meddles: bool,
+    /// The newest first.
+    pub(super) events: VecDeque<Event>,
+}
+
+/// What the sides of the eventual space wrote without each other.
+#[derive(Debug, Default)]
+pub(super) struct Merges {
+    /// Writes that were made apart and have since been read at every node.
+    pub(super) all: u64,
+    /// Those of them that no event has told of.
+    untold: u64,
+    /// When the last merge was complete, and of how many writes.
+    pub(super) last: Option<(Micros, u64)>,
+    /// The counter when all copies last showed the same.
+    pub(super) agreed: Option<i64>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct Event {
+    time_ms: u64,
+    level: Level,
+    text: String,
+}
+
+impl Show {
+    /// The cluster after its first rounds of load; its clocks then show about `time_us`.
+    pub(super) fn new(time_us: u64) -> Result<Self, String> {
+        let stage = cluster::make(time_us - 2 * ROUND_US)?;
+        let shard = stage.shard_of(SPACES[STRONG].key("count").as_bytes());
+        let mut show = Self {
+            loads: SPACES.map(Load::new),
+            tick_at: stage.now().next_multiple_of(TICK_US),
+            faults: Vec::new(),
+            tried: Vec::new(),
+            shard,
+            leader: None,
+            last_leader: None,
+            merges: Merges::default(),
+            visitor_meddles: false,
+            events: VecDeque::new(),
+            stage,
+        };
+        show.tell(Level::Quiet, "Five nodes have formed a cluster".into());
+        show.run_until(show.stage.now() + 2 * ROUND_US);
+        Ok(show)
+    }
+
+    pub(super) fn run_until(&mut self, end: Micros) {
+        while self.tick_at <= end {
+            self.stage.run_until(self.tick_at);
+            self.tick();
+            self.tick_at += TICK_US;
+        }
+        self.stage.run_until(end);
+    }
+
+    pub(super) fn act(&mut self, action: Action) {
+        if !action.apply(&mut self.stage) {
+            return;
+        }
+        self.note_faults();
+        let level = match action {
+            Action::CutOff { .. } => Level::Bad,
+            Action::Cut { .. } => Level::Warn,
+            _ if self.has(action) => Level::Warn,
+            _ => Level::Well,
+        };
+        if level != Level::Well {
+            self.merges.last = None;
+        }
+        self.tell(level, action.told());
+        self.note_leader();
+    }
+
+    /// Whether this fault is in effect.
+    pub(super) fn has(&self, fault: Action) -> bool {
+        self.faults.iter().any(|(it, _)| *it == fault)
+    }
+
+    /// Whether the copies of the eventual space are apart, or have not yet caught up since.
+    pub(super) fn is_apart(&self) -> bool {
+        is_split(&self.stage) || self.loads[EVENTUAL].ledger.apart() > 0
+    }
+
+    pub(super) fn time_ms(&self) -> u64 {
+        self.stage.time_us() / MILLISECOND
+    }
+
+    fn tick(&mut self) {
+        self.note_faults();
+        for load in &mut self.loads {
+            load.collect(&mut self.stage);
+            match self.tick_at % ROUND_US {
+                0 => load.write(&mut self.stage),
+                READ_AT_US => load.read(&mut self.stage),
+                _ => {}
+            }
+            load.ledger.on_time(self.tick_at, self.faults.is_empty());
+        }
+        (0..SPACES.len()).for_each(|space| self.excuse_visitor(space));
+        self.note_merges();
+        self.note_leader();
+    }
+
+    /// Also a node that a visitor has shut down is a fault.
+    fn note_faults(&mut self) {
+        let now = self.stage.now();
+        let since = |fault| self.faults.iter().find(|(it, _)| *it == fault).map_or(now, |it| it.1);
+        let faults = Action::in_effect(&self.stage).into_iter();
+        self.faults = faults.map(|fault| (fault, since(fault))).collect();
+        for (fault, _) in &self.faults {
+            if !self.tried.contains(&discriminant(fault)) {
+                self.tried.push(discriminant(fault));
+            }
+        }
+    }
+
+    /// What a visitor has deleted is not lost.
+    fn excuse_visitor(&mut self, space: usize) {
+        let load = &mut self.loads[space];
+        if self.visitor_meddles && load.ledger.lost() + load.ledger.surplus() > 0 {
+            let key = load.ledger_key();
+            load.begin_ledger();
+            let text = format!("A client has changed or deleted {key}: the check begins anew");
+            self.tell(Level::Quiet, text);
+        }
+    }
+
+    fn note_merges(&mut self) {
+        if is_split(&self.stage) {
+            return;
+        }
+        let active: Vec<_> = (0..NODES.len()).filter(|it| is_active(&self.stage, *it)).collect();
+        let load = &mut self.loads[EVENTUAL];
+        let merged = load.ledger.take_merged(&active);
+        self.merges.all += merged;
+        self.merges.untold += merged;
+        if load.ledger.apart() > 0 {
+            return;
+        }
+        let mut counts = load.samples.iter().flatten().map(|sample| &sample.count);
+        if let Some(first) = counts.next().filter(|first| counts.all(|count| count == *first)) {
+            self.merges.agreed = first.parse().ok();
+        }
+        if let writes @ 1.. = std::mem::take(&mut self.merges.untold) {
+            self.merges.last = Some((self.stage.now(), writes));
+            let name = SPACES[EVENTUAL].name;
+            self.tell(
+                Level::Well,
+                format!("{name}: all nodes have the {writes} writes made apart"),
+            );
+        }
+    }
+
+    fn note_leader(&mut self) {
+        let stage = &self.stage;
+        let mut followers = [0; NODES.len()];
+        for node in (0..NODES.len()).filter(|node| is_active(stage, *node)) {
+            if let Some(leader) = self.leader_of(node) {
+                followers[leader] += 1;
+            }
+        }
+        self.leader = followers.iter().position(|count| *count >= cluster::MAJORITY);
+        if let Some(leader) = self.leader.filter(|_| self.leader != self.last_leader) {
+            let (space, name) = (SPACES[STRONG].name, NODES[leader].0);
+            let text = match self.last_leader.replace(leader) {
+                Some(old) => format!("{space}: {name} leads in place of {}", NODES[old].0),
+                None => format!("{space}: {name} leads"),
+            };
+            self.tell(Level::Quiet, text);
+        }
+    }
+
+    /// Whom a node takes for the leader of the strong space, if it can hear that one.
+    pub(super) fn leader_of(&self, node: usize) -> Option<usize> {
+        let replica = self.stage.replicas(node).into_iter().find(|it| it.shard == self.shard)?;
+        let leader = replica.leader? as usize - 1;
+        (is_active(&self.stage, leader) && !self.stage.is_cut(leader, node)).then_some(leader)
+    }
+
+    fn tell(&mut self, level: Level, text: String) {
+        self.events.truncate(EVENTS_MAX - 1);
+        self.events.push_front(Event { time_ms: self.time_ms(), level, text });
+    }
+}
