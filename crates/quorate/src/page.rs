@@ -38,7 +38,11 @@ pub(crate) use server::{Caller, Tls, serve};
 pub(crate) use sessions::{Attempts, Sessions};
 pub(crate) use site::{Asset, is_local, local_only, site};
 
+use crate::look::text::count;
 use serde::{Deserialize, Serialize};
+
+/// More nodes, places or spaces than this are counted in a sentence, not named.
+const NAMED: usize = 3;
 
 /// How much something matters. Each has a shape as well as a colour.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -56,6 +60,12 @@ pub(crate) enum Level {
 pub(crate) fn list<S: AsRef<str>>(names: &[S]) -> String {
     let before = separators(names.len());
     names.iter().zip(before).flat_map(|(name, before)| [before, name.as_ref()]).collect()
+}
+
+/// The same of a few names; of many, how many they are.
+#[expect(clippy::needless_pass_by_value, reason = "all callers collect them for this")]
+fn named(names: Vec<String>, noun: &str) -> String {
+    if names.len() > NAMED { count(names.len(), noun) } else { list(&names) }
 }
 
 /// What stands before each of so many names.

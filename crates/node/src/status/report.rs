@@ -379,7 +379,7 @@ pub struct ShardStatus {
     pub lag: Vec<Lag>,
     /// How many replicas vote; of an eventual shard, how many copies serve.
     pub voters: usize,
-    /// Their nodes; older releases do not say.
+    /// Their nodes, in a cluster; older releases do not say.
     pub voter_nodes: Vec<NodeId>,
     /// How many should, where nodes come and go: as many as the space asks for, if there are as many
     /// nodes that may hold data, and in a strong space an odd number.

@@ -107,7 +107,7 @@ impl Worker {
             entries: last.saturating_sub(follower.matched),
             learns: members.learners.contains(&follower.node),
         };
-        let voter_nodes = self.keepers(shard.id);
+        let voters = self.keepers(shard.id);
         Some(ShardStatus {
             shard: shard.id,
             space: space.id,
@@ -122,8 +122,8 @@ impl Worker {
             applied: shard.replica.as_ref().map_or(last, |replica| replica.memory),
             flushed: keyspace.durable().applied,
             lag: log.followers().iter().map(lag).collect(),
-            voters: voter_nodes.len(),
-            voter_nodes,
+            voters: voters.len(),
+            voter_nodes: if role == Role::Alone { Vec::new() } else { voters },
             voters_wanted: self.voters_wanted(shard.id),
             copy: self.copy_status(shard.id, now.wall),
             keys: keyspace.keys(),

@@ -4,8 +4,8 @@
 
 use super::layout::{Column, Grouping};
 use super::scene::Scene;
-use super::spaces::{Shard, Space};
-use super::{Level, list, separators};
+use super::spaces::{Failure, Shard, Space};
+use super::{Level, NAMED, named, separators};
 use crate::look::text::{age, count};
 use crate::look::verdict::{Health, Problem};
 use quorate_base::Millis;
@@ -13,14 +13,13 @@ use quorate_base::ids::NodeId;
 use quorate_node::status::ReplicaState;
 use serde::Serialize;
 
-/// More nodes or places than this are counted in a sentence, not named.
-const NAMED: usize = 3;
-
 #[derive(Debug, Serialize)]
 pub(super) struct Verdict {
     level: Level,
     headline: String,
     since_ms: Option<Millis>,
+    /// The headline tells how it is "for" some time, not what happened some time "ago".
+    lasts: bool,
     clients: Text,
     data: Text,
     /// `Now`, `Soon` or `In the morning`.
@@ -35,6 +34,16 @@ pub(super) struct Trouble {
     level: Level,
     what: String,
     since_ms: Option<Millis>,
+    advice: String,
+    commands: Vec<String>,
+}
+
+/// The headline, and what to do about it.
+#[derive(Default)]
+struct News {
+    headline: String,
+    since_ms: Option<Millis>,
+    lasts: bool,
     advice: String,
     commands: Vec<String>,
 }
@@ -69,20 +78,19 @@ pub(super) fn verdict(
     spaces: &[Space],
 ) -> Verdict {
     let margin = margin(grouping, columns, spaces);
-    let news = news(scene, grouping, columns).unwrap_or_else(|| Trouble {
-        level: Level::Well,
-        what: "All is well".into(),
-        since_ms: None,
-        advice: "Nothing to do.".into(),
-        commands: Vec::new(),
-    });
+    let news = news(scene, grouping, columns);
     let cells = spaces.iter().flat_map(|space| &space.cells);
     let is_refusing = cells.map(|cell| cell.level).any(|level| level == Level::Bad);
-    let level = if is_refusing && news.level > Level::Well { Level::Bad } else { news.level };
+    let level = match scene.problems.first() {
+        None => Level::Well,
+        Some(_) if is_refusing => Level::Bad,
+        Some(worst) => level(worst),
+    };
     Verdict {
         level,
-        headline: news.what,
+        headline: news.headline,
         since_ms: news.since_ms,
+        lasts: news.lasts,
         clients: clients(scene, columns, spaces),
         data: data(scene, spaces, margin),
         urgency: match level {
@@ -101,12 +109,16 @@ fn trouble(scene: &Scene, problem: &Problem) -> Trouble {
     let for_ms = problem.for_ms.or_else(|| scene.troubled_ms.get(&node?).copied());
     let end = if problem.commands.is_empty() { '.' } else { ':' };
     Trouble {
-        level: if problem.health == Health::Down { Level::Bad } else { Level::Warn },
+        level: level(problem),
         what: scene.with_names(&sentence(&problem.what)),
         since_ms: for_ms.map(|ms| scene.now_ms.saturating_sub(ms)),
         advice: format!("{}{end}", scene.with_names(&sentence(&problem.advice))),
         commands: problem.commands.clone(),
     }
+}
+
+fn level(problem: &Problem) -> Level {
+    if problem.health == Health::Down { Level::Bad } else { Level::Warn }
 }
 
 /// With a capital, unless it begins with a node, whose name will stand there as it is.
@@ -119,79 +131,88 @@ fn sentence(text: &str) -> String {
 }
 
 /// The worst problem in a few words. Nodes that fell silent are the reason for most that follows.
-fn news(scene: &Scene, grouping: Grouping, columns: &[Column]) -> Option<Trouble> {
-    let first = scene.problems.first()?;
-    let mut news = trouble(scene, first);
-    let nodes = || scene.survey.nodes.iter().map(|asked| asked.node);
-    let away: Vec<NodeId> = nodes().filter(|node| !scene.runs(*node)).collect();
-    let is_about_them = first.nodes.is_empty() || first.nodes.iter().any(|it| away.contains(it));
-    let has_majority = scene.status(scene.from).is_some_and(|own| own.quorum);
-    let away_since = away.iter().filter_map(|node| scene.unlinked_since(*node)).max();
-    if !has_majority {
-        news.what = format!("{} lost the majority", scene.name(scene.from));
-        news.since_ms = away_since.or(news.since_ms);
-        if !away.is_empty() {
-            // From here a cut looks the same, and the others may be well: nothing that gives them up.
-            let names = named(away.iter().map(|node| scene.name(*node)).collect(), "node");
-            news.advice = format!(
+fn news(scene: &Scene, grouping: Grouping, columns: &[Column]) -> News {
+    let Some(worst) = scene.problems.first() else {
+        let (headline, advice) = ("All is well".into(), "Nothing to do.".into());
+        return News { headline, advice, ..News::default() };
+    };
+    let news = in_short(scene, worst);
+    let nodes = scene.survey.nodes.iter().map(|asked| asked.node);
+    let away: Vec<NodeId> = nodes.filter(|node| !scene.runs(*node)).collect();
+    let names = named(away.iter().map(|node| scene.name(*node)).collect(), "node");
+    let since_ms = away.iter().filter_map(|node| scene.unlinked_since(*node)).max();
+    let happened = |headline, advice| News { headline, since_ms, advice, ..News::default() };
+    let places: Vec<_> = columns.iter().filter(|column| column.is_away()).collect();
+    let is_whole_places = places.iter().map(|it| it.nodes.len()).sum::<usize>() == away.len()
+        && (grouping == Grouping::Region || away.len() > places.len());
+    let is_about_others = worst.nodes.iter().any(|node| !away.contains(node));
+    if away.is_empty() {
+        news
+    } else if scene.status(scene.from).is_some_and(|own| !own.quorum) {
+        // A cut looks the same from here, and the others may be well: no advice that gives them up.
+        happened(
+            format!("{} lost the majority", scene.name(scene.from)),
+            format!(
                 "Start {names} again, or mend the network. The page of another node may show more."
-            );
-            news.commands.clear();
-        }
-    } else if !away.is_empty() && is_about_them {
-        let places: Vec<_> = columns.iter().filter(|column| column.is_away()).collect();
-        let is_places = grouping != Grouping::Node
-            && places.iter().map(|place| place.nodes.len()).sum::<usize>() == away.len()
-            && (grouping == Grouping::Region || away.len() > places.len());
-        let who = if is_places {
-            named(places.iter().map(|place| place.name.clone()).collect(), "place")
-        } else {
-            named(away.iter().map(|node| scene.name(*node)).collect(), "node")
-        };
-        if is_places {
-            news.advice = format!("Mend the network to {who}, or start the nodes there again.");
-            news.commands.clear();
-        }
-        news.what = format!("{who} stopped answering");
-        news.since_ms = away_since;
-    } else if let Some((short, _)) = news.what.split_once(": ").filter(|(it, _)| it.contains(" ")) {
-        // The details are in the list of problems.
-        if short.split(' ').count() > 2 {
-            news.what = short.to_owned();
-        }
+            ),
+        )
+    } else if is_about_others && worst.health == Health::Down {
+        news
+    } else if is_whole_places {
+        let noun = if grouping == Grouping::Region { "region" } else { "zone" };
+        let places = named(places.iter().map(|place| place.name.clone()).collect(), noun);
+        happened(
+            format!("{places} stopped answering"),
+            format!("Mend the network to {places}, or start the nodes there again."),
+        )
+    } else if away.len() > 1 || is_about_others {
+        let advice = format!("Start {names} again, or look at the logs there.");
+        happened(format!("{names} stopped answering"), advice)
+    } else {
+        News { headline: format!("{names} stopped answering"), since_ms, lasts: false, ..news }
     }
-    Some(news)
 }
 
-fn named(names: Vec<String>, noun: &str) -> String {
-    if names.len() > NAMED { count(names.len(), noun) } else { list(&names) }
+/// A problem without its details, which the list of problems has.
+fn in_short(scene: &Scene, problem: &Problem) -> News {
+    let mut short = problem.clone();
+    // Unless only a node stands before them: "node 2: 3 copies lost".
+    if let Some((gist, _)) = problem.what.split_once(": ").filter(|it| it.0.split(' ').count() > 2)
+    {
+        short.what = gist.into();
+    }
+    // What gives data up is not the first thing to offer somebody who was just woken.
+    if problem.commands.iter().any(|command| command.starts_with("quorate recover")) {
+        short.advice.truncate(problem.advice.find(';').unwrap_or(problem.advice.len()));
+        short.commands.clear();
+    }
+    let Trouble { what, since_ms, advice, commands, .. } = trouble(scene, &short);
+    News { headline: what, since_ms, lasts: true, advice, commands }
 }
 
 fn clients(scene: &Scene, columns: &[Column], spaces: &[Space]) -> Text {
-    let refusing = |at: usize| -> Vec<&str> {
-        let refusing = spaces.iter().filter(|space| space.cells[at].level == Level::Bad);
-        refusing.map(|space| space.name.as_str()).collect()
+    let failures = |at: usize| spaces.iter().filter_map(move |space| space.cells[at].failure);
+    let Some(worst) = (0..columns.len()).flat_map(failures).max() else {
+        return all_served(scene, spaces);
     };
-    let hurt: Vec<usize> = (0..columns.len()).filter(|at| !refusing(*at).is_empty()).collect();
-    let Some(&first) = hurt.first() else { return all_served(scene, spaces) };
-    let is_refused = |space: &&Space| space.cells.iter().any(|cell| cell.level == Level::Bad);
-    let (refused, served): (Vec<_>, Vec<_>) = spaces.iter().partition(is_refused);
-    let names = |spaces: &[&Space]| spaces.iter().map(|it| it.name.clone()).collect::<Vec<_>>();
-    let is_well_elsewhere =
-        (0..columns.len()).any(|at| !hurt.contains(&at) && !columns[at].is_away());
-    let text = if is_well_elsewhere {
-        let places = named(hurt.iter().map(|at| columns[*at].name.clone()).collect(), "place");
-        Text::default().say(format!("Served everywhere else. Refused in {places}: "))
-    } else if columns[first].is_away() || columns.iter().all(|column| !column.is_away()) {
-        Text::default().say("Refused: ")
-    } else {
-        Text::default().say("Refused here: ")
+    let what = match worst {
+        Failure::Writes => "Writes refused",
+        Failure::Paused => "Paused",
+        Failure::All => "Refused",
     };
-    let text = text.names(names(&refused)).say(".");
-    if served.is_empty() || is_well_elsewhere {
-        return text;
+    let (hurt, well): (Vec<_>, Vec<_>) =
+        columns.iter().enumerate().partition(|(at, _)| failures(*at).next().is_some());
+    let fails = |space: &&Space| space.cells.iter().any(|cell| cell.failure.is_some());
+    let (failing, served): (Vec<_>, Vec<_>) = spaces.iter().partition(fails);
+    let names = |spaces: Vec<&Space>| spaces.iter().map(|it| it.name.clone()).collect();
+    if well.iter().any(|(_, column)| !column.is_away()) {
+        let places = named(hurt.iter().map(|(_, column)| column.name.clone()).collect(), "place");
+        let text = Text::default().say(format!("{what} in {places}: ")).names(names(failing));
+        return text.say(". Served everywhere else.");
     }
-    text.say(" Served: ").names(names(&served)).say(".")
+    let here = if well.is_empty() { "" } else { " here" };
+    let text = Text::default().say(format!("{what}{here}: ")).names(names(failing)).say(".");
+    if served.is_empty() { text } else { text.say(" Served: ").names(names(served)).say(".") }
 }
 
 /// What there is to say when some node of every place serves all spaces.
@@ -203,7 +224,7 @@ fn all_served(scene: &Scene, spaces: &[Space]) -> Text {
     Text::default().say(if scene.is_electing {
         "Some wait a moment, while leaders are elected.".into()
     } else if refused >= 1.0 {
-        format!("{} a second refused of late.", count(refused.round() as usize, "request"))
+        format!("Some are refused: {} a second.", count(refused.round() as usize, "request"))
     } else if is_down {
         "Some are not served.".into()
     } else if is_complete {
@@ -231,7 +252,7 @@ fn data(scene: &Scene, spaces: &[Space], margin: Margin) -> Text {
     } else if !apart.is_empty() {
         let text =
             text.say(if apart.len() < spaces.len() { "Strong spaces lost nothing. " } else { "" });
-        text.names(apart).say(" will merge with the silent nodes when they are back.")
+        text.names(apart).say(" will merge when all copies are back.")
     } else {
         text.say("Nothing is lost. ").say(match margin {
             Margin::Place(Grouping::Region) => "Any one region may fail.",

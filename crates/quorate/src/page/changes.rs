@@ -1,14 +1,14 @@
 //! What happened at a node, from one of its statuses to the next.
 
-use super::Level;
 use super::scene::name;
+use super::{Level, named};
 use crate::look::text::count;
 use crate::look::verdict::has_slow_disk;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_node::status::{ClusterStatus, NodeStatus, ReplicaState, Role, ShardStatus};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A node that has run for less may not have met the others yet.
 const STARTING_MS: Millis = 3_000;
@@ -21,6 +21,8 @@ pub(super) struct Event {
     pub(super) level: Level,
     /// Continues a sentence that begins with the names of one or more nodes: "lost the majority".
     pub(super) text: String,
+    /// How many shards follow the text, if any: those of several nodes are added.
+    pub(super) shards: usize,
     /// It is a whole sentence instead, about the cluster; every node notes the same.
     pub(super) of_cluster: bool,
 }
@@ -28,7 +30,6 @@ pub(super) struct Event {
 /// A state whose beginning and end are told.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Trouble {
-    Unlinked(NodeId),
     Minority,
     DiskFull,
     DiskSlow,
@@ -37,52 +38,68 @@ enum Trouble {
     Damaged,
 }
 
-/// The troubles that a node has, and since when.
+/// What is wrong at a node, so that its end can be told.
 #[derive(Default)]
-pub(super) struct Changes(BTreeMap<Trouble, Millis>);
+pub(super) struct Changes {
+    unlinked: BTreeSet<NodeId>,
+    /// Since when.
+    troubles: BTreeMap<Trouble, Millis>,
+}
 
 impl Changes {
     /// What happened since the `old` status, or since the start.
     pub(super) fn between(&mut self, old: Option<&NodeStatus>, new: &NodeStatus) -> Vec<Event> {
-        let mut own = Vec::new();
+        let mut events = self.of_links(new);
         let now = troubles(new);
-        self.0.retain(|trouble, _| {
-            let is_removed = matches!(trouble, Trouble::Unlinked(node)
-                if new.peers.iter().all(|peer| peer.node != *node));
-            if !now.contains(trouble) && !is_removed {
-                own.push((Level::Well, trouble.end(new)));
-            }
-            now.contains(trouble)
-        });
+        let ended = self.troubles.extract_if(.., |trouble, _| !now.contains(trouble));
+        events.extend(ended.map(|(trouble, _)| event(Level::Well, trouble.end())));
         for trouble in now {
-            self.0.entry(trouble).or_insert_with(|| {
-                own.push(trouble.beginning(new));
+            self.troubles.entry(trouble).or_insert_with(|| {
+                events.push(trouble.beginning());
                 new.uptime_ms
             });
         }
-        match old {
-            Some(old) => own.extend(leads(old, new)),
-            None => own.push((Level::Quiet, format!("started, with release {}", new.version))),
+        if let Some(old) = old {
+            events.extend(leads(old, new));
+            let routine = |text| Event { of_cluster: true, ..event(Level::Quiet, text) };
+            events.extend(of_cluster(old, new).into_iter().map(routine));
+        } else {
+            events.push(event(Level::Quiet, format!("started, with release {}", new.version)));
         }
-        let event = |of_cluster| {
-            move |(level, text)| Event { uptime_ms: new.uptime_ms, level, text, of_cluster }
-        };
-        let shared = old.map(|old| of_cluster(old, new)).unwrap_or_default();
-        let shared = shared.into_iter().map(|text| (Level::Quiet, text));
-        own.into_iter().map(event(false)).chain(shared.map(event(true))).collect()
+        events.into_iter().map(|event| Event { uptime_ms: new.uptime_ms, ..event }).collect()
     }
 
     /// When the newest trouble began that is not one of links.
     pub(super) fn troubled_since(&self) -> Option<Millis> {
-        self.0.range(Trouble::DiskFull..).map(|(_, since)| *since).max()
+        self.troubles.range(Trouble::DiskFull..).map(|(_, since)| *since).max()
+    }
+
+    fn of_links(&mut self, status: &NodeStatus) -> Vec<Event> {
+        let before = std::mem::take(&mut self.unlinked);
+        let (mut lost, mut back) = (Vec::new(), Vec::new());
+        // A node that has never told its version was never linked: nothing was lost.
+        for peer in status.peers.iter().filter(|peer| peer.version.is_some()) {
+            match (before.contains(&peer.node), peer.up) {
+                (false, false) => lost.push(name(status.cluster.as_ref(), peer.node)),
+                (true, true) => back.push(name(status.cluster.as_ref(), peer.node)),
+                _ => {}
+            }
+            self.unlinked.extend((!peer.up).then_some(peer.node));
+        }
+        let all = |names: Vec<String>| (!names.is_empty()).then(|| named(names, "node"));
+        let lost = all(lost).map(|nodes| event(Level::Warn, format!("lost touch with {nodes}")));
+        let back = all(back).map(|nodes| event(Level::Well, format!("reached {nodes} again")));
+        lost.into_iter().chain(back).collect()
     }
 }
 
+fn event(level: Level, text: impl Into<String>) -> Event {
+    Event { level, text: text.into(), ..Event::default() }
+}
+
 fn troubles(status: &NodeStatus) -> Vec<Trouble> {
-    // A node that has never told its version was never linked: nothing was lost.
-    let lost = status.peers.iter().filter(|peer| !peer.up && peer.version.is_some());
     let is_damaged = |shard: &ShardStatus| shard.state == ReplicaState::Damaged;
-    let others = [
+    let all = [
         (Trouble::Minority, !status.quorum && status.uptime_ms > STARTING_MS),
         (Trouble::DiskFull, status.disk.full),
         (Trouble::DiskSlow, has_slow_disk(status)),
@@ -90,42 +107,35 @@ fn troubles(status: &NodeStatus) -> Vec<Trouble> {
         (Trouble::Paused, status.pause.is_some()),
         (Trouble::Damaged, status.shards.iter().any(is_damaged)),
     ];
-    let others = others.into_iter().filter_map(|(trouble, has_it)| has_it.then_some(trouble));
-    lost.map(|peer| Trouble::Unlinked(peer.node)).chain(others).collect()
+    all.into_iter().filter_map(|(trouble, has_it)| has_it.then_some(trouble)).collect()
 }
 
 impl Trouble {
-    fn beginning(self, status: &NodeStatus) -> (Level, String) {
+    fn beginning(self) -> Event {
         match self {
-            Self::Unlinked(node) => {
-                (Level::Warn, format!("lost the link with {}", name(status.cluster.as_ref(), node)))
-            }
-            Self::Minority => (Level::Bad, "lost the majority".into()),
-            Self::DiskFull => (Level::Bad, "ran out of disk space".into()),
-            Self::DiskSlow => (Level::Warn, "began to wait for a slow disk".into()),
-            Self::Throttled => (Level::Warn, "began to hold writes back for the disk".into()),
-            Self::Paused => (Level::Bad, "paused clients, as CLIENT PAUSE asked".into()),
-            Self::Damaged => (Level::Warn, "found damaged data".into()),
+            Self::Minority => event(Level::Bad, "lost the majority"),
+            Self::DiskFull => event(Level::Bad, "ran out of disk space"),
+            Self::DiskSlow => event(Level::Warn, "began to wait for a slow disk"),
+            Self::Throttled => event(Level::Warn, "began to hold writes back for the disk"),
+            Self::Paused => event(Level::Bad, "paused clients, as CLIENT PAUSE asked"),
+            Self::Damaged => event(Level::Warn, "found damaged data"),
         }
     }
 
-    fn end(self, status: &NodeStatus) -> String {
+    fn end(self) -> &'static str {
         match self {
-            Self::Unlinked(node) => {
-                format!("reached {} again", name(status.cluster.as_ref(), node))
-            }
-            Self::Minority => "reached a majority again".into(),
-            Self::DiskFull => "had disk space again".into(),
-            Self::DiskSlow => "had a fast disk again".into(),
-            Self::Throttled => "stopped holding writes back".into(),
-            Self::Paused => "let clients go on".into(),
-            Self::Damaged => "replaced the damaged data".into(),
+            Self::Minority => "reached a majority again",
+            Self::DiskFull => "had disk space again",
+            Self::DiskSlow => "had a fast disk again",
+            Self::Throttled => "stopped holding writes back",
+            Self::Paused => "let clients go on",
+            Self::Damaged => "replaced the damaged data",
         }
     }
 }
 
 /// The shards that the node leads now and followed before. It is news if their leader was lost.
-fn leads(old: &NodeStatus, new: &NodeStatus) -> Option<(Level, String)> {
+fn leads(old: &NodeStatus, new: &NodeStatus) -> Option<Event> {
     let before = |shard: &ShardStatus| {
         let at = old.shards.binary_search_by_key(&shard.shard, |old| old.shard).ok()?;
         Some(&old.shards[at]).filter(|old| old.role == Role::Follower)
@@ -135,7 +145,7 @@ fn leads(old: &NodeStatus, new: &NodeStatus) -> Option<(Level, String)> {
     let is_linked = |node| new.peers.iter().any(|peer| peer.node == node && peer.up);
     let is_planned = taken.iter().all(|shard| shard.leader.is_some_and(is_linked));
     let level = if is_planned { Level::Quiet } else { Level::Well };
-    (!taken.is_empty()).then(|| (level, format!("took over {}", count(taken.len(), "shard"))))
+    (!taken.is_empty()).then(|| Event { shards: taken.len(), ..event(level, "took over") })
 }
 
 fn of_cluster(old: &NodeStatus, new: &NodeStatus) -> Vec<String> {

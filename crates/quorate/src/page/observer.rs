@@ -9,24 +9,21 @@ use super::layout::{self, Column, Grouping, Link};
 use super::recorder::{Cursor, EVENTS_MAX, Report, SAMPLES_MAX, Sample, push};
 use super::scene::Scene;
 use super::spaces::{self, Space};
-use super::{Level, list};
+use super::{Level, named};
 use crate::look::text::count;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use serde::Serialize;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// A sample stands for so long if no other follows.
 const SAMPLE_LASTS_MS: Millis = 2_500;
 
 /// A node's record is moved along the axis when it is off by more: our clock was set.
-const DRIFT_MS: Millis = 2_000;
+const DRIFT_MS: Millis = 5_000;
 
 /// The same event at several nodes within this time is told once.
 const TOGETHER_MS: Millis = 3_000;
-
-/// More nodes than this are counted in an event, not named.
-const NAMED: usize = 2;
 
 /// Shards may lack a leader for so long before that is an outage and not an election.
 const ELECTION_MS: Millis = 1_500;
@@ -37,8 +34,8 @@ pub(crate) struct View {
     time_ms: Millis,
     /// What the cluster is called.
     cluster: Option<String>,
-    /// The node that sees it so.
-    from: String,
+    /// The node that sees it so, unless it stands alone.
+    from: Option<String>,
     verdict: Verdict,
     problems: Vec<Trouble>,
     grouping: Grouping,
@@ -111,7 +108,7 @@ impl Observer {
         View {
             time_ms: now_ms,
             cluster: scene.survey.map().map(|map| map.name.clone()),
-            from: scene.name(scene.from),
+            from: (scene.from != 0).then(|| scene.name(scene.from)),
             verdict: answers::verdict(&scene, grouping, &columns, &spaces),
             problems: answers::troubles(&scene),
             links: layout::links(&scene, &columns),
@@ -151,22 +148,25 @@ impl Observer {
             all.extend(events.map(|(time_ms, event)| (*time_ms, event, node)));
         }
         all.sort_by_key(|(time_ms, ..)| *time_ms);
-        let mut groups: Vec<(Millis, &Event, Vec<NodeId>)> = Vec::new();
+        let mut groups: Vec<(Millis, Event, BTreeSet<NodeId>)> = Vec::new();
         for (time_ms, event, node) in all {
-            let recent = groups.iter_mut().rev().take_while(|it| time_ms - it.0 <= TOGETHER_MS);
-            let mut alike = recent.filter(|it| it.1.text == event.text);
-            match alike.next().filter(|(.., nodes)| !nodes.contains(&node)) {
-                Some((.., nodes)) => nodes.push(node),
-                None => groups.push((time_ms, event, vec![node])),
+            let mut recent = groups.iter_mut().rev().take_while(|it| time_ms - it.0 <= TOGETHER_MS);
+            let alike = recent.find(|(_, it, _)| it.text == event.text && it.level == event.level);
+            // The same again at one node is news, unless it can be added up.
+            match alike.filter(|(.., nodes)| event.shards > 0 || !nodes.contains(&node)) {
+                Some((_, together, nodes)) => {
+                    together.shards = together.shards.saturating_add(event.shards);
+                    nodes.insert(node);
+                }
+                None => groups.push((time_ms, event.clone(), [node].into())),
             }
         }
-        let tell = |(time_ms, event, mut nodes): (Millis, &Event, Vec<NodeId>)| {
-            nodes.sort_unstable();
-            let names: Vec<_> = nodes.iter().map(|node| scene.name(*node)).collect();
-            let text = match names.len() {
-                _ if event.of_cluster => event.text.clone(),
-                ..=NAMED => format!("{} {}", list(&names), event.text),
-                many => format!("{} {}", count(many, "node"), event.text),
+        let tell = |(time_ms, event, nodes): (Millis, Event, BTreeSet<NodeId>)| {
+            let who = named(nodes.iter().map(|node| scene.name(*node)).collect(), "node");
+            let text = match event.shards {
+                _ if event.of_cluster => event.text,
+                0 => format!("{who} {}", event.text),
+                shards => format!("{who} {} {}", event.text, count(shards, "shard")),
             };
             Told { time_ms, level: event.level, text }
         };

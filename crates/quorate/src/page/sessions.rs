@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv6Addr};
 /// At the bound: the least recently used of the user who has the most ends.
 const SESSIONS_MAX: usize = 256;
 
-/// How long a session lasts while no page that is in view uses it.
+/// How long a session lasts while no open page uses it.
 /// At the bound: its user logs in again.
 const SESSION_IDLE_MS: Millis = 60 * 60 * 1_000;
 

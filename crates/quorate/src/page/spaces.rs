@@ -4,7 +4,6 @@ use super::Level;
 use super::layout::{Column, Grouping};
 use super::scene::Scene;
 use crate::look::survey::Led;
-use crate::look::verdict::{Health, health};
 use quorate_base::ids::NodeId;
 use quorate_base::{ShardId, SpaceId};
 use quorate_node::status::{NodeStatus, ReplicaState, SpaceStatus, TrafficStatus};
@@ -36,6 +35,8 @@ pub(super) struct Space {
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Cell {
     pub(super) level: Level,
+    #[serde(skip)]
+    pub(super) failure: Option<Failure>,
     /// What is wrong, and why.
     word: Option<String>,
     note: Option<&'static str>,
@@ -43,6 +44,14 @@ pub(super) struct Cell {
     write_us: Option<u64>,
     requests_per_second: f64,
     pub(super) refused_per_second: f64,
+}
+
+/// What clients are known not to get.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Failure {
+    Writes,
+    Paused,
+    All,
 }
 
 #[derive(Debug, Serialize)]
@@ -135,10 +144,10 @@ fn space(scene: &Scene, status: &SpaceStatus, shards: Vec<Shard>) -> Space {
         short => (Level::Warn, format!("holds, {short} copies short")),
     };
     let promise = match (is_eventual, copies_wanted > 1, status.durability == "relaxed") {
-        (true, ..) => "Any copy answers. Copies merge later.",
-        (false, true, _) => "A write counts when most copies have it.",
-        (false, false, false) => "A write is on disk before its reply.",
-        (false, false, true) => "A write is on disk within a second.",
+        (true, ..) => "Any copy answers; they merge.",
+        (false, true, _) => "Most copies have each write.",
+        (false, false, false) => "On disk before each reply.",
+        (false, false, true) => "On disk within a second.",
     };
     Space {
         name: status.name.clone(),
@@ -161,26 +170,23 @@ fn lacks(is_eventual: bool) -> &'static str {
 
 fn cell(scene: &Scene, grouping: Grouping, column: &Column, id: SpaceId, space: &Space) -> Cell {
     let seen: Vec<_> = column.ids().filter_map(|node| scene.status(node)).collect();
-    let Some(served) = seen.iter().map(|status| served_at(scene, status, space)).max() else {
-        let (level, word, note) = unseen(scene, grouping, column, space);
-        return Cell { level, word: Some(word.into()), note: Some(note), ..Cell::default() };
-    };
-    let mut cell = load(scene, &seen, id);
-    let (all, lacks) = (space.shard_count, lacks(space.is_eventual));
-    let (level, word, note) = match served {
+    let cell = load(scene, &seen, id);
+    let all = space.shard_count;
+    let (failure, word, note) = match seen.iter().map(|it| served_at(scene, it, space)).max() {
+        None => unseen(scene, grouping, column, space),
         _ if seen.iter().all(|it| it.pause.is_some()) => {
-            (Level::Bad, "paused".into(), "on request")
+            (Some(Failure::Paused), "paused", "on request")
         }
-        _ if seen.iter().all(|it| it.disk.full) => (Level::Bad, "reads only".into(), "disk full"),
-        _ if served >= all => return cell,
-        _ if scene.is_electing || health(&scene.problems) == Health::Healthy => {
-            (Level::Warn, "waits".into(), "for a leader")
+        _ if seen.iter().all(|it| it.disk.full) => {
+            (Some(Failure::Writes), "reads only", "disk full")
         }
-        0 => (Level::Bad, "refuses".into(), lacks),
-        _ => (Level::Bad, format!("{served} of {all}"), "shards served"),
+        Some(served) if served >= all => return cell,
+        _ if scene.is_electing || scene.problems.is_empty() => (None, "waits", "for a leader"),
+        Some(0) => (Some(Failure::All), "refuses", lacks(space.is_eventual)),
+        Some(served) => (Some(Failure::All), &*format!("{served} of {all}"), "shards served"),
     };
-    (cell.level, cell.word, cell.note) = (level, Some(word), Some(note));
-    cell
+    let level = if failure.is_some() { Level::Bad } else { Level::Warn };
+    Cell { level, failure, word: Some(word.into()), note: Some(note), ..cell }
 }
 
 /// How many shards of a space the clients of a node reach.
@@ -200,18 +206,18 @@ fn unseen(
     grouping: Grouping,
     column: &Column,
     space: &Space,
-) -> (Level, &'static str, &'static str) {
+) -> (Option<Failure>, &'static str, &'static str) {
     let has_majority = scene.status(scene.from).is_some_and(|own| own.quorum);
     if !column.is_away() || !has_majority {
-        (Level::Warn, "not seen", "from here")
+        (None, "not seen", "from here")
     } else if grouping != Grouping::Region {
-        (Level::Warn, "away", "clients go elsewhere")
+        (None, "away", "clients go elsewhere")
     } else if space.is_eventual {
-        (Level::Warn, "apart", "merges later")
+        (None, "apart", "merges later")
     } else if space.level == Level::Bad {
-        (Level::Warn, "not seen", "from here")
+        (None, "not seen", "from here")
     } else {
-        (Level::Bad, "refuses", "no majority")
+        (Some(Failure::All), "refuses", "no majority")
     }
 }
 

@@ -1,7 +1,7 @@
 //! Replicas: too few, too old, or where they should not be.
 
 use super::Health::Degraded;
-use super::{Problem, called};
+use super::{Problem, called, quoted};
 use crate::look::survey::{Led, Survey, numbers};
 use crate::look::text::count;
 use quorate_base::ids::NodeId;
@@ -74,14 +74,14 @@ fn stuck_alike(survey: &Survey, alike: &[&StuckStatus]) -> Option<Problem> {
             let member = survey.member(first.node).filter(|member| member.draining)?;
             let what = format!("{name} cannot be emptied: {lacks}");
             let problem = problem(what, format!("{join}, or let this one hold data again"));
-            Some(problem.run(format!("quorate node undrain {}", member.name)))
+            Some(problem.run(format!("quorate node undrain {}", quoted(&member.name))))
         }
         StuckCause::Gone => Some(problem(format!("{name} is gone, and {lacks}"), join)),
         StuckCause::Region => {
             let space = &first.space;
             let what = format!("space {space} has data on {name}, where it may not be: {lacks}");
             let problem = problem(what, format!("{join}, or let it be in any region"));
-            Some(problem.run(format!("quorate space alter {space} --regions any")))
+            Some(problem.run(format!("quorate space alter {} --regions any", quoted(space))))
         }
         StuckCause::Unknown => None,
     }

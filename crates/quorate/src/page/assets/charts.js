@@ -1,22 +1,23 @@
-// Requests and latency of the last ten minutes, with one cursor for both.
+// Requests and latency of the last minutes, with one cursor for both.
 
 import { SIGNS, attr, h, put, svg, tone } from './dom.js';
 import { clock, micros, number } from './format.js';
 
-const SECONDS = 600;
+/** The axis grows with what there is to show: seconds. */
+const SPANS = [60, 120, 240, 600];
 
 /** Pixels: under the graph for its labels, and between the signs of two events. */
 const AXIS = 16;
 const MARK_GAP = 10;
 
-const KEY_STEPS = { ArrowLeft: 5, ArrowRight: -5, Home: SECONDS, End: -SECONDS };
+const KEY_STEPS = { ArrowLeft: 5, ArrowRight: -5, Home: Infinity, End: -Infinity };
 
 export function charts() {
   let data;
   /** How many seconds before the end the cursor is; null if there is none. */
   let cursor = null;
   const point = (ago) => {
-    cursor = ago == null ? null : Math.max(0, Math.min(SECONDS - 1, Math.round(ago)));
+    cursor = ago == null || !data ? null : Math.max(0, Math.min(data.span - 1, Math.round(ago)));
     draw();
   };
   const step = (by) => point((cursor ?? 0) + by);
@@ -31,7 +32,8 @@ export function charts() {
         const [answered, refused, p50, p99] = it ?? [];
         return { ago: history.points.length - 1 - at, answered, refused, p50, p99 };
       });
-      data = { endMs: history.end_ms, points, events };
+      const span = SPANS.find((seconds) => seconds >= points.length) ?? points.length;
+      data = { endMs: history.end_ms, span, points, events };
       draw();
     },
   };
@@ -39,15 +41,15 @@ export function charts() {
 
 function chart(title, kind, point, step) {
   const reading = h('span');
+  let seconds = 0;
   const canvas = svg('svg.chart', {
     tabindex: 0,
     role: 'slider',
-    'aria-label': `${title}, ten minutes`,
-    'aria-valuemin': 1 - SECONDS,
+    'aria-label': `${title} over time`,
     'aria-valuemax': 0,
     onpointermove(event) {
       const { right, width } = canvas.getBoundingClientRect();
-      point(((right - event.clientX) / width) * (SECONDS - 1));
+      point(((right - event.clientX) / width) * seconds);
     },
     onpointerleave: () => point(null),
     onblur: () => point(null),
@@ -59,21 +61,23 @@ function chart(title, kind, point, step) {
   });
   return {
     element: h('section.panel', {}, h('h2', {}, title, reading), canvas),
-    draw({ endMs, points, events }, cursor) {
+    draw({ endMs, span, points, events }, cursor) {
+      seconds = span - 1;
       const box = canvas.getBoundingClientRect();
       if (!box.width) return;
       const [width, height] = [box.width, box.height - AXIS];
-      const frame = { width, height, x: (ago) => width * (1 - ago / (SECONDS - 1)) };
+      const frame = { width, height, x: (ago) => width * (1 - ago / seconds) };
       const label = (x, anchor, text) => svg('text', { x, y: height + 14, 'text-anchor': anchor }, text);
       canvas.replaceChildren(
         ...kind.plot(points, frame),
         ...marks(events, endMs, frame),
         svg('path.cur', { d: cursor == null ? '' : `M${frame.x(cursor)} 0V${height}` }),
-        label(0, 'start', '10 min ago'), label(width / 2, 'middle', '5'), label(width, 'end', 'now'));
+        label(0, 'start', `${span / 60} min ago`), label(width / 2, 'middle', span > 60 ? span / 120 : '30 s'), label(width, 'end', 'now'));
       const at = points.at(-1 - (cursor ?? 0));
       const [time, text] = [clock(endMs - (cursor ?? 0) * 1000), at?.answered == null ? 'not known' : kind.read(at)];
       put(reading, cursor == null ? text : `${time}: ${text}`);
       attr(reading, 'class', kind === requests && at?.refused ? 'bad' : '');
+      attr(canvas, 'aria-valuemin', -seconds);
       attr(canvas, 'aria-valuenow', -(cursor ?? 0));
       attr(canvas, 'aria-valuetext', `${time}: ${text}`);
     },

@@ -21,7 +21,8 @@ export function headline(questions) {
     update(verdict, timeMs) {
       fill(mark, verdict.level, () => sign(verdict.level));
       put(text, verdict.headline);
-      put(since, verdict.since_ms == null ? null : `${age(timeMs - verdict.since_ms)} ago`);
+      const time = verdict.since_ms == null ? null : age(timeMs - verdict.since_ms);
+      put(since, time && (verdict.lasts ? `for ${time}` : `${time} ago`));
       title.classList.toggle('long', verdict.headline.length > SHORT_CHARS);
       answers.forEach((answer, at) => put(answer, verdict.answers[at]));
       showInTab(verdict.level, verdict.headline);

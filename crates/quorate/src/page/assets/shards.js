@@ -20,7 +20,7 @@ export function shards() {
       spaces.forEach((space, at) => bars[at].update(space, isAlone));
       const all = spaces.reduce((sum, space) => sum + space.shard_count, 0);
       const unserved = all - spaces.flatMap((space) => space.shards).filter((shard) => shard.is_served).length;
-      put(summary, unserved ? `${unserved} of ${all} are not served` : isAlone ? '' : 'and the node that leads each');
+      put(summary, unserved ? `${unserved} of ${all} are not served here` : isAlone ? '' : 'and the node that leads each');
       attr(summary, 'class', unserved ? 'bad' : 'soft');
     },
   };
@@ -51,6 +51,10 @@ function partsOf({ kind, shards, shard_count }, isAlone) {
   if (isWhole && (kind === 'eventual' || isAlone)) {
     const text = `${count(shard_count, 'shard')}, ${isAlone ? 'all on this node' : 'each copy answers by itself'}`;
     return [{ slots: SLOTS, text, title: text, isServed: true }];
+  }
+  if (!shards.some((shard) => shard.is_served)) {
+    const text = `${count(shard_count, 'shard')}, none served`;
+    return [{ slots: SLOTS, text, title: text, isServed: false }];
   }
   const parts = [];
   let next = 0;

@@ -1,6 +1,6 @@
 // What is around a view: the header, the colours, the login, and asking the node again and again.
 
-import { attr, h, post, put, sign } from './dom.js';
+import { attr, fill, h, post, put, sign } from './dom.js';
 import { age, clock } from './format.js';
 import { showInTab } from './headline.js';
 import { login } from './login.js';
@@ -11,13 +11,16 @@ const PATIENCE_MS = 5000;
 /** A hidden tab asks only often enough to keep its title and icon true. */
 const HIDDEN_MS = 10000;
 
+const GONE = 'This node does not answer. The page of another node may show more.';
+
 const $ = (selector) => document.querySelector(selector);
 
 /**
  * Runs the page. A view is `{title, url, everyMs, create({refresh}) → {elements, update(json)}}`,
  * and is chosen by the address: `#name`. With `from`, the reader chooses whose view it is.
+ * `gone` is said when nothing answers.
  */
-export function start({ views, first = Object.keys(views)[0], from }) {
+export function start({ views, first = Object.keys(views)[0], from, gone = GONE }) {
   const chooser = from && h('select', { onchange: () => refresh() }, from.map((name) => h('option', {}, name)));
   let view, shown, timer, request, answeredAt;
 
@@ -57,19 +60,24 @@ export function start({ views, first = Object.keys(views)[0], from }) {
   function showHeader({ cluster, from: seenFrom, time_ms, user }) {
     $('#outage').hidden = true;
     $('main').classList.remove('stale');
-    put($('#name'), cluster);
-    const who = chooser ? h('label', {}, 'Seen from ') : ['Seen from ', { b: seenFrom }];
-    put($('#seen'), seenFrom && seenFrom !== 'This node' ? who : null);
-    if (chooser && !chooser.isConnected) $('#seen label')?.append(chooser);
+    // A cluster that nobody has named is called as the product is.
+    put($('#name'), cluster === 'quorate' ? null : cluster);
+    showSeenFrom(seenFrom);
     put($('#clock'), time_ms == null ? null : `${clock(time_ms)} UTC`);
     $('#logout').hidden = !user;
     put($('#logout'), user && `Log out ${user}`);
   }
 
+  function showSeenFrom(node) {
+    if (chooser) fill($('#seen'), Boolean(node), () => (node ? h('label', {}, 'Seen from ', chooser) : null));
+    else put($('#seen'), node && ['Seen from ', { b: node }]);
+  }
+
   // What was last seen stays, and is marked as old: it may be all that is left to go by.
   function showOutage(why) {
     const old = shown ? ` What you see is ${age(Date.now() - answeredAt)} old.` : '';
-    const text = why ?? 'This node does not answer. The page of another node may show more.';
+    const text = why ?? gone;
+    if (why && chooser) showSeenFrom(true);
     // Its age is left out of what a screen reader announces, or it would never stop.
     if ($('#outage').hidden || $('#outage b').textContent !== text) {
       $('#outage').replaceChildren(sign('bad'), h('span', {}, h('b', {}, text), h('span', { 'aria-hidden': 'true' })));
