@@ -46,3 +46,19 @@ pub(crate) fn parse_id(text: &[u8]) -> Option<(ShardId, RequestId)> {
     let number = parts.next()?.parse().ok()?;
     parts.next().is_none().then_some((shard, RequestId { session, number }))
 }
+
+/// Whether a leader refuses a write for a state that may pass. It keeps no record of that, and may execute
+/// the same request when it comes again.
+pub(crate) fn is_passing_refusal(reply: &[u8]) -> bool {
+    const BEGINNINGS: [&str; 7] = [
+        "MISCONF ",
+        "OOM ",
+        "READONLY ",
+        "EXECABORT ",
+        "EVENTUAL The write was not executed",
+        "ERR The node is shutting down",
+        "ERR the store failed",
+    ];
+    let Some(text) = reply.strip_prefix(b"-") else { return false };
+    BEGINNINGS.iter().any(|beginning| text.starts_with(beginning.as_bytes()))
+}

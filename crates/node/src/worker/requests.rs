@@ -178,7 +178,7 @@ impl Worker {
         } else if reply.first() == Some(&MORE_KEYS) {
             self.widen_request(shard, ticket, &reply);
         } else {
-            self.shards.gateway(shard).on_answer(&mut self.turn, ticket, reply);
+            self.shards.gateway(shard).on_answer(&mut self.turn, shard, ticket, reply);
         }
         self.mark_ready(shard);
     }
