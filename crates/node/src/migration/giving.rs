@@ -43,12 +43,14 @@
 //! other requests go between. A value with more goes over in several, and what changes of it
 //! meanwhile follows element by element (`data/src/trail.rs`). What is left for the time behind the
 //! seal is what changed last. A value that is replaced as a whole again and again goes once behind
-//! the seal.
+//! the seal. Pieces grow only where a handover would not end otherwise (`giving/pace.rs`).
 
+mod pace;
 mod worker;
 
 use crate::protocol::peer::message::Body;
 use crate::protocol::request::PendingRequest;
+use pace::Pace;
 use quorate_base::{Index, Millis};
 use quorate_data::place::Handover;
 use quorate_resp::Proto;
@@ -82,6 +84,7 @@ pub(crate) struct Giving {
     begun: bool,
     /// The place from which keys are still to be sent.
     from: Option<u64>,
+    pace: Pace,
     /// Since all keys were sent and the other side has enough replicas: the fewest changes that a
     /// round has left, and the rounds that have left no fewer.
     least: usize,

@@ -1,6 +1,6 @@
 //! The worker's side of `giving.rs`.
 
-use super::{AGAIN, OPENED, READY, TAKEN};
+use super::{AGAIN, OPENED, Pace, READY, TAKEN};
 use crate::clients::job::Work;
 use crate::cluster::{Change, PIECES_LEVEL};
 use crate::membership::members::LOOK_MS;
@@ -125,6 +125,7 @@ impl Worker {
                 attempt,
                 begun: false,
                 from: None,
+                pace: Pace::new(),
                 least: usize::MAX,
                 rounds: 0,
                 waits: false,
@@ -207,7 +208,9 @@ impl Worker {
             return Ok(None);
         }
         let part = &giving.handover.part;
-        let limits = Limits { bytes: self.config.piece_bytes, loads: self.config.load_pairs };
+        let factor = giving.pace.next(self.turn.now.mono, giving.from, &part.places());
+        let limits =
+            Limits { bytes: factor * self.config.piece_bytes, loads: self.config.load_pairs };
         let mut items = Vec::new();
         let is_last =
             self.shards.db.migrate_piece(shard, part, &mut giving.from, limits, &mut items)?;
