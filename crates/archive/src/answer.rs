@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! about    ( field varint │ bytes ) …          unknown fields are skipped
-//! log      0 │ term │ commit │ count × ( moment │ index ) │ entries      1 gone      2 later      3 other
+//! log      0 │ term │ commit │ size + 1 │ count × ( moment │ index ) │ entries   1 gone  2 later  3 other
 //! table    0 │ applied │ term │ keys │ more u8 │ next key │ pairs     1 gone      2 later
 //! unshared copy │ more u8 │ batch …
 //! ```
@@ -64,6 +64,8 @@ pub enum LogAnswer {
         term: Term,
         /// How much is committed.
         commit: Index,
+        /// About how many bytes the shard would take in memory, if that is known.
+        size: Option<u64>,
         /// The last moments that it heard of while it led, ascending, and how far the log had come
         /// when it did.
         moments: Vec<(Millis, Index)>,
@@ -197,10 +199,11 @@ impl LogAnswer {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         match self {
-            Self::Here { term, commit, moments, entries } => {
+            Self::Here { term, commit, size, moments, entries } => {
                 out.push(0);
                 put_varint(&mut out, *term);
                 put_varint(&mut out, *commit);
+                put_varint(&mut out, size.map_or(0, |size| size.saturating_add(1)));
                 put_varint(&mut out, moments.len() as u64);
                 for (moment, index) in moments {
                     put_varint(&mut out, *moment);
@@ -222,10 +225,11 @@ impl LogAnswer {
             OTHER => Self::Other,
             0 => {
                 let (term, commit) = (reader.varint()?, reader.varint()?);
+                let size = reader.varint()?.checked_sub(1);
                 let moments =
                     (0..reader.varint()?).map(|_| Some((reader.varint()?, reader.varint()?)));
                 let moments = moments.collect::<Option<_>>()?;
-                Self::Here { term, commit, moments, entries: record::entries(&mut reader)? }
+                Self::Here { term, commit, size, moments, entries: record::entries(&mut reader)? }
             }
             GONE => Self::Gone,
             LATER => Self::Later,
@@ -296,6 +300,7 @@ mod tests {
     fn answers_come_as_they_were_sent() {
         let entries = vec![Entry { index: 300, term: 2, payload: b"p".to_vec() }];
         let here = LogAnswer::Here {
+            size: Some(0),
             term: 2,
             commit: 300,
             moments: vec![(1 << 41, 299), (1 << 42, 300)],

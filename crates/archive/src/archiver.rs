@@ -64,6 +64,9 @@ const CUT_MS: Millis = 5_000;
 /// The next one is tried so soon.
 const AGAIN_MS: Millis = 500;
 
+/// Copies of fewer bytes say little of how large other tables are.
+const SAMPLE_BYTES: f64 = 65_536.0;
+
 /// A question to the nodes, `QUORATE ARCHIVE …`. Whichever node is asked passes it on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ask {
@@ -142,6 +145,8 @@ pub struct Progress {
     pub shards: usize,
     /// Bytes of tables and logs so far.
     pub bytes: u64,
+    /// About how many bytes of tables are still to be copied, once the nodes have told their sizes.
+    pub bytes_left: Option<u64>,
     /// Shards that had to be copied anew, because their logs had gone on without the archiver.
     pub gaps: u64,
     /// These are not the logs that the archiver followed before: nothing may be added to that backup.
@@ -167,7 +172,9 @@ struct Shard {
     term: Term,
     /// One copy of it is complete.
     has_copy: bool,
-    /// When the last one was, and what it and the log behind it take.
+    /// What its leader says that it takes in memory.
+    size: Option<u64>,
+    /// When the last copy was, and what it and the log behind it take.
     copied_at: Millis,
     table_bytes: u64,
     log_bytes: u64,
@@ -267,7 +274,26 @@ impl Archiver {
     /// How far it is.
     pub fn progress(&self) -> Progress {
         let copied = self.shards.values().filter(|shard| shard.has_copy).count();
-        Progress { copied, shards: self.shards.len(), ..self.progress.clone() }
+        let (shards, bytes_left) = (self.shards.len(), self.bytes_left());
+        Progress { copied, shards, bytes_left, ..self.progress.clone() }
+    }
+
+    /// Tables are smaller or larger than shards are in memory. Those that are copied show by how much.
+    fn bytes_left(&self) -> Option<u64> {
+        let (mut tables, mut sizes) = (SAMPLE_BYTES, SAMPLE_BYTES);
+        for shard in self.shards.values().filter(|shard| shard.table == Table::Copied) {
+            // Of a backup that was resumed it is not known what they took.
+            if let Some(size) = shard.size.filter(|_| shard.table_bytes > 0) {
+                tables += shard.table_bytes as f64;
+                sizes += size as f64;
+            }
+        }
+        let left = |shard: &Shard| {
+            let whole = (shard.size? as f64 * tables / sizes) as u64;
+            Some(whole.saturating_sub(shard.table_bytes))
+        };
+        let mut missing = self.shards.values().filter(|shard| !shard.has_copy);
+        missing.try_fold(0, |sum: u64, shard| Some(sum.saturating_add(left(shard)?)))
     }
 
     /// What to ask now, one question after the other. Tables are left out while the archiver is not to
@@ -420,7 +446,8 @@ impl Archiver {
         let Some(shard) = self.shards.get_mut(&id) else { return };
         shard.log_asked = false;
         let (new_term, moments, entries) = match answer {
-            LogAnswer::Here { term, commit, moments, entries } => {
+            LogAnswer::Here { term, commit, size, moments, entries } => {
+                shard.size = size.or(shard.size);
                 if shard.since.is_none() {
                     (shard.since, shard.after) = (Some(commit), commit);
                 }
@@ -542,6 +569,23 @@ impl Archiver {
 mod tests {
     use super::*;
     use crate::Mark;
+
+    #[test]
+    fn what_is_left_goes_by_sizes_and_not_by_shards() {
+        const GB: u64 = 1 << 30;
+        let shard = |size| Shard { size, ..Shard::default() };
+        let shards = [(0, shard(Some(0))), (1, shard(Some(2 * GB))), (2, shard(None))].into();
+        let mut archiver = Archiver { shards, ..Archiver::new(1) };
+        let left = |archiver: &Archiver| archiver.progress().bytes_left.map(|left| left / GB);
+        assert_eq!(left(&archiver), None);
+        archiver.shards.insert(2, shard(Some(8 * GB)));
+        assert_eq!(left(&archiver), Some(10));
+        let copied = Shard { has_copy: true, table: Table::Copied, ..shard(Some(2 * GB)) };
+        archiver.shards.insert(1, Shard { table_bytes: GB, ..copied });
+        assert_eq!(left(&archiver), Some(4));
+        archiver.shards.insert(2, Shard { table_bytes: 3 * GB, ..shard(Some(8 * GB)) });
+        assert_eq!(left(&archiver), Some(1));
+    }
 
     #[test]
     fn each_shard_gets_its_turn_however_fast_logs_grow() {

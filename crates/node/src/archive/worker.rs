@@ -168,7 +168,9 @@ impl Worker {
             Entry { index, term, payload: payload.to_vec() }
         };
         let entries = entries.into_iter().map(entry).collect();
-        LogAnswer::Here { term, commit, moments: slot.archived.moments_in(term), entries }
+        let moments = slot.archived.moments_in(term);
+        let size = self.shards.db.shard(shard).data_bytes();
+        LogAnswer::Here { term, commit, size, moments, entries }
     }
 
     /// A piece of the table as it is when it has all up to `since`.
