@@ -21,7 +21,8 @@ use crate::look::Session;
 use crate::look::text::{age, bytes, count};
 use crate::restore;
 use crate::serve::signal;
-use archiving::{PATIENCE, Plan, about, archive, now, tell_nodes};
+pub(crate) use archiving::Host;
+use archiving::{Caller, PATIENCE, Plan, about, archive, now, tell_nodes};
 use quorate_base::Millis;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -51,12 +52,20 @@ pub(crate) fn backup(args: &BackupArgs) -> ExitCode {
     }
 }
 
+/// Has a node write a backup of its cluster to a directory, for its own use.
+pub(crate) fn create_for(host: &dyn Host, url: &str) -> Result<(), String> {
+    let (caller, every_ms, stop) = (Caller::Node(host), CREATE_CUT_MS, Arc::default());
+    let plan =
+        Plan { caller, url, key: None, follows: false, every_ms, rate: None, keep_ms: None, stop };
+    archive(plan).map(drop)
+}
+
 fn plan<'a>(at: &'a At, place: &'a Place, how: &How, follows: bool) -> Result<Plan<'a>, String> {
     let key = Key::find(place.key_file.as_deref()).map_err(|error| error.to_string())?;
     let every_ms = if follows { FOLLOW_CUT_MS } else { CREATE_CUT_MS };
     let stop = Arc::<AtomicBool>::default();
     let (url, rate, keep_ms) = (&place.url, how.rate, how.keep);
-    Ok(Plan { at, url, key, follows, every_ms, rate, keep_ms, stop })
+    Ok(Plan { caller: Caller::Command(at), url, key, follows, every_ms, rate, keep_ms, stop })
 }
 
 fn create(at: &At, place: &Place, how: &How) -> Result<String, String> {

@@ -589,9 +589,9 @@ pub(crate) struct ServeArgs {
         help_heading = "Cluster"
     )]
     pub(crate) stateless: bool,
-    /// End with the process that holds the other end of standard input
+    /// Serve only the connection that is standard input, and end with the parent process
     #[arg(long, hide = true)]
-    pub(crate) while_stdin: bool,
+    pub(crate) for_parent: bool,
 
     /// Let clients on this machine do everything without a password, to set one that was forgotten
     #[arg(long)]

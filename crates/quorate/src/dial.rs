@@ -129,6 +129,22 @@ fn in_turn(found: Vec<SocketAddr>) -> Vec<SocketAddr> {
     all
 }
 
+/// Both ends of a new connection on this machine.
+pub(crate) fn socket_pair() -> std::io::Result<(std::net::TcpStream, std::net::TcpStream)> {
+    let listener = std::net::TcpListener::bind((std::net::Ipv4Addr::LOCALHOST, 0))?;
+    let ours = std::net::TcpStream::connect(listener.local_addr()?)?;
+    // Somebody else may have found that port.
+    let theirs = loop {
+        let (stream, peer) = listener.accept()?;
+        if peer == ours.local_addr()? {
+            break stream;
+        }
+    };
+    ours.set_nodelay(true)?;
+    theirs.set_nodelay(true)?;
+    Ok((ours, theirs))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -16,7 +16,7 @@
 //! What else a node needs beside the tables is made in `serve/restored.rs`.
 
 mod into;
-mod rdb;
+pub(crate) mod rdb;
 pub(crate) mod source;
 mod tables;
 pub(crate) mod trial;
@@ -68,7 +68,8 @@ fn run(args: &RestoreArgs) -> Result<(String, ExitCode), String> {
     }
     match (&args.data, &args.into) {
         (Some(dir), _) => {
-            let (restored, keys) = restore_to(&moment, dir)?;
+            let mut progress = Progress::new(moment.bytes());
+            let (restored, keys) = restore_to(&moment, dir, &mut |bytes| progress.add(bytes))?;
             let next = what_next(dir, &moment.cut().about, &restored);
             Ok((
                 format!("restored {}: {what}\n\n{next}", count(keys as usize, "key")),
@@ -106,20 +107,25 @@ fn describe(moment: &Moment, now: Millis) -> String {
     format!("{name} as of {}, {} ago", when::show(cut.time), age(now.saturating_sub(cut.time)))
 }
 
+/// Hears how many further bytes were restored. An error ends the restore.
+type Watch<'a> = dyn FnMut(u64) -> Result<(), String> + 'a;
+
 /// Makes a data directory; what it is, and how many keys it has.
-fn restore_to(moment: &Moment, dir: &Path) -> Result<(Restored, u64), String> {
+fn restore_to(
+    moment: &Moment,
+    dir: &Path,
+    watch: &mut Watch<'_>,
+) -> Result<(Restored, u64), String> {
     let about = &moment.cut().about;
     let restoring = Restoring::begin(dir).map_err(|error| error.to_string())?;
     let store = restoring.store().map_err(|error| error.to_string())?;
     let mut tables = Tables::new(&store, moment.cut());
-    let mut progress = Progress::new(moment.bytes());
     for records in moment.records() {
         let (records, bytes) = records?;
         records.into_iter().try_for_each(|record| tables.add(record))?;
-        progress.add(bytes);
+        watch(bytes)?;
     }
     let marks = tables.finish()?;
-    drop(progress);
     let of_users = marks.iter().filter(|(shard, _)| Some(**shard) != about.meta);
     let keys = of_users.map(|(_, mark)| mark.keys).sum();
     let restored = restoring.finish(&store, about, &marks).map_err(|error| error.to_string())?;
@@ -191,7 +197,8 @@ impl Progress {
         Self { total, done: 0, begun: Instant::now(), shown: None, is_seen }
     }
 
-    fn add(&mut self, done: u64) {
+    /// A [`Watch`] that never ends the restore.
+    fn add(&mut self, done: u64) -> Result<(), String> {
         self.done += done;
         if self.is_seen && self.shown.unwrap_or(self.begun).elapsed() >= REFRESH {
             let part = self.done as f64 / self.total.max(1) as f64;
@@ -200,6 +207,7 @@ impl Progress {
             eprint!("\r\x1b[K{done} of {total} restored, {} left", age((left * 1e3) as u64));
             self.shown = Some(Instant::now());
         }
+        Ok(())
     }
 }
 

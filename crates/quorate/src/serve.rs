@@ -93,6 +93,9 @@ const TAIL_BYTES_MAX: u64 = 256 << 20;
 /// How long accepting pauses after it failed, usually for want of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
+/// How often a node that runs for its parent looks whether that is still there.
+const PARENT_PAUSE: Duration = Duration::from_millis(100);
+
 /// How often it is said again that clients are refused.
 const TELL_AGAIN: Duration = Duration::from_secs(10);
 
@@ -233,9 +236,7 @@ pub(crate) fn serve(args: &ServeArgs) -> Result<(), ServeError> {
     if config.trust_local {
         tracing::warn!("--trust-local: clients on this machine need no password");
     }
-    if args.while_stdin {
-        end_with_stdin()?;
-    }
+    let parent = args.for_parent.then(end_with_parent).transpose()?;
     let started = Instant::now();
     allow_files();
     let listener = TcpListener::bind(config.listen)
@@ -258,16 +259,32 @@ pub(crate) fn serve(args: &ServeArgs) -> Result<(), ServeError> {
     let config = Arc::new(config);
     let node = Node::start(&config, &dir, membership, http, (shown, brought))?;
     announce(&config, &dir, &node, started);
+    if let Some(parent) = parent {
+        // Whoever else is on this machine has no right to the data.
+        drop(listener);
+        node.inboxes.send(0, Input::Trusted(parent));
+        loop {
+            std::thread::park();
+        }
+    }
     node.wait(listener)
 }
 
-/// Has the process end, at once, with the one that started it: that holds the other end of a pipe.
-fn end_with_stdin() -> Result<(), ServeError> {
-    let watch = || {
-        let _ = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());
+/// Has the process end, at once, with the one that started it. Returns the connection with that one.
+fn end_with_parent() -> Result<std::net::TcpStream, ServeError> {
+    use std::os::{fd::AsFd as _, unix::process::parent_id};
+    let socket = std::io::stdin().as_fd().try_clone_to_owned().map_err(ServeError::Thread)?;
+    let socket = std::net::TcpStream::from(socket);
+    socket.set_nonblocking(true).map_err(ServeError::Thread)?;
+    let parent = parent_id();
+    let watch = move || {
+        while parent_id() == parent {
+            std::thread::sleep(PARENT_PAUSE);
+        }
         std::process::exit(0);
     };
-    spawn("stdin".into(), watch).map(drop)
+    spawn("parent".into(), watch)?;
+    Ok(socket)
 }
 
 /// What a node belongs to when it starts.

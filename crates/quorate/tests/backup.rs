@@ -165,6 +165,47 @@ fn backups_of_a_busy_cluster_have_whole_transactions() {
 }
 
 #[test]
+fn rdb_files_of_a_busy_cluster_have_whole_transactions() {
+    let place = Place::new();
+    let first = place.start("n1", &["--workers", "2"]);
+    let second = place.join("n2", &token(&first, ""), &["--workers", "1"]);
+    wait_until_healthy(&first);
+    let transfers = Transfers::begin(&[first.address, second.address]);
+    transfers.wait_for(100);
+
+    let mut client = second.client();
+    let info = |client: &mut Client| client.line("INFO persistence").text();
+    assert_eq!(client.line("BGSAVE").text(), "Background saving started");
+    eventually("the file is complete", || {
+        info(&mut client).contains("rdb_bgsave_in_progress:0").then_some(())
+    });
+    assert!(info(&mut client).contains("rdb_last_bgsave_status:ok"));
+    assert!(!place.data("n2").join("rdb.tmp").exists());
+    let Some(mut redis) = Redis::start() else { return transfers.end() };
+    let (port, fetched) = (first.address.port().to_string(), place.data("fetched.rdb"));
+    let done = Command::new("redis-cli").args(["-p", &port, "--rdb"]).arg(&fetched).output();
+    assert!(done.as_ref().is_ok_and(|done| done.status.success()), "{done:?}");
+    transfers.end();
+
+    for file in [place.data("n2").join("dump.rdb"), fetched] {
+        redis = redis.restart_with(&file);
+        let amount = |key| redis.client().line(&format!("INCRBY account:{key} 0")).number();
+        assert_eq!(redis.client().line("DBSIZE").number(), Some(ACCOUNTS as i64));
+        assert_eq!((0..ACCOUNTS).map(amount).sum::<Option<i64>>(), Some(0), "{}", file.display());
+    }
+
+    let status = run(&first, &["status"]);
+    assert!(
+        !String::from_utf8_lossy(&status.stdout).contains("backup"),
+        "none is kept: {status:?}"
+    );
+    // The node needs no password of its own.
+    assert_eq!(client.line("ACL SETUSER default resetpass >secret").text(), "OK");
+    assert_eq!(client.line("AUTH secret").text(), "OK");
+    assert_eq!(client.line("SAVE").text(), "OK");
+}
+
+#[test]
 fn a_backup_goes_on_after_a_restart_and_beside_one_that_follows() {
     let place = Place::new();
     let url = place.data("backup");

@@ -142,6 +142,8 @@ impl Worker {
         self.exchange.cuts = on;
         if !on {
             self.flush_more();
+        } else if self.id == 0 && self.in_cluster() {
+            self.turn.effects.push(Effect::CutByBackup);
         } else if self.id == 0 {
             let shards: Vec<ShardId> = self.shards.db.map().user_shards().collect();
             let job = self.new_job(Origin::Outside(0), Proto::Resp2, Work::Cut, &shards);
@@ -286,6 +288,15 @@ mod tests {
         for worker in 0..node.workers.len() as u16 {
             node.turn(worker, vec![Event::Following(facts.cloned().map(Box::new))]);
         }
+    }
+
+    #[test]
+    fn the_outside_keeps_its_rights_when_users_change() {
+        let mut node = Node::new(1);
+        let (client, outside) = (node.client(), node.client());
+        node.turn(0, vec![Event::Trusted { conn: outside }]);
+        node.check(client, "ACL SETUSER default resetpass >secret", "+OK|");
+        node.check(outside, "SET a 1", "+OK|");
     }
 
     #[test]

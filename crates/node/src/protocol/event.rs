@@ -38,7 +38,8 @@ pub enum Event<'a> {
     /// How it stands with the RDB file of this node. Every worker is told.
     Saving(SaveFacts),
     /// The tables of all shards are wanted as of one moment, or not any more. Every worker is told;
-    /// answered by an [`Effect::Cut`] for each shard with users' keys, or by [`Effect::NoCut`].
+    /// answered by an [`Effect::Cut`] for each shard with users' keys, by [`Effect::NoCut`], or by
+    /// [`Effect::CutByBackup`].
     Cut {
         /// Whether they are.
         on: bool,
@@ -308,6 +309,8 @@ pub enum Effect {
     Cut(CutTable),
     /// Why no tables can be had.
     NoCut(String),
+    /// The node is one of a cluster, of which only a backup has all tables as of one moment.
+    CutByBackup,
     /// Send all data as an RDB file to this client, whose connection is the outside's from here on.
     Replicate {
         /// Which client.

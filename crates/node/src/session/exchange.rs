@@ -92,9 +92,6 @@ fn role(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 
 // --- RDB files -------------------------------------------------------------------------------
 
-const NO_FILE: &str = "ERR A node of a cluster has only a part of the keys: `quorate backup create URL`, and \
-                       then `quorate restore URL --rdb FILE`, write an RDB file with all of them";
-
 const LASTSAVE: SessionSpec = command("lastsave", 1, QUICK, lastsave)
     .categories(&["admin", "dangerous"])
     .nondeterministic()
@@ -114,17 +111,11 @@ fn bgsave(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 fn save(worker: &mut Worker, conn: &mut Conn, waits: bool) {
-    if worker.in_cluster() {
-        return conn.error(NO_FILE);
-    }
     ask_outside(worker, conn, Errand::Save { waits });
 }
 
 /// From here on the connection is the outside's.
 fn replicate(worker: &mut Worker, conn: &mut Conn, names: bool) {
-    if worker.in_cluster() {
-        return conn.error(NO_FILE);
-    }
     worker.turn.effects.push(Effect::Replicate { conn: conn.id, names });
     conn.parked = Some(Parked::Closing);
 }

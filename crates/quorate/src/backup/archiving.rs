@@ -17,6 +17,7 @@ use quorate_base::Millis;
 use quorate_resp::{Value, write_request};
 use std::collections::VecDeque;
 use std::io::{IsTerminal as _, Write as _};
+use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
@@ -61,9 +62,36 @@ const LOOK_UP: Duration = Duration::from_millis(100);
 const SHOW: Duration = Duration::from_millis(500);
 const SHOW_IN_LOG: Duration = Duration::from_secs(60);
 
+/// For whom an archiver works.
+#[derive(Clone, Copy)]
+pub(super) enum Caller<'a> {
+    /// A command, which names nodes.
+    Command(&'a At),
+    /// A node that wants the data for a moment. That is no backup to rely on, and nobody is told of it.
+    Node(&'a dyn Host),
+}
+
+/// A node in which an archiver runs.
+pub(crate) trait Host {
+    /// A connection with it that needs no password.
+    fn connect(&self) -> Result<TcpStream, String>;
+
+    /// An error if nothing more may be written to its disk.
+    fn check_room(&self) -> Result<(), String>;
+}
+
+impl Caller<'_> {
+    fn session(self) -> Result<Session, String> {
+        match self {
+            Self::Command(at) => Session::open(at, PATIENCE),
+            Self::Node(host) => Session::over(host.connect()?, PATIENCE),
+        }
+    }
+}
+
 /// What an archiver is to do.
 pub(super) struct Plan<'a> {
-    pub(super) at: &'a At,
+    pub(super) caller: Caller<'a>,
     pub(super) url: &'a str,
     pub(super) key: Option<Key>,
     /// It goes on for ever.
@@ -120,7 +148,7 @@ struct Archiving<'a> {
 
 /// Makes a backup, or goes on with one until something fails for good.
 pub(super) fn archive(plan: Plan<'_>) -> Result<Done, String> {
-    let mut session = Session::open(plan.at, PATIENCE)?;
+    let mut session = plan.caller.session()?;
     let about = about(&mut session)?;
     // Only now: where no node answers there is nothing to keep.
     let vault = Vault::create(plan.url, plan.key.as_ref()).map_err(|error| error.to_string())?;
@@ -213,7 +241,10 @@ impl Archiving<'_> {
                 self.begin_anew()?;
             }
             self.retire();
-            self.show();
+            match self.plan.caller {
+                Caller::Command(_) => self.show(),
+                Caller::Node(host) => host.check_room()?,
+            }
             if self.session.is_none() && !self.reconnect()? {
                 std::thread::sleep(RECONNECT);
                 continue;
@@ -274,10 +305,12 @@ impl Archiving<'_> {
         records.iter().for_each(|record| self.collector.note(record));
         if let Some(cut) = records.iter().find_map(Record::cut) {
             self.trouble = None;
-            let (mut collector, is_last) =
-                (std::mem::take(&mut self.collector), !self.plan.follows);
-            self.keeping.keep(collector.collect(self.plan.at, cut, is_last, |text| self.say(text)));
-            self.collector = collector;
+            if let Caller::Command(at) = self.plan.caller {
+                let (mut collector, is_last) =
+                    (std::mem::take(&mut self.collector), !self.plan.follows);
+                self.keeping.keep(collector.collect(at, cut, is_last, |text| self.say(text)));
+                self.collector = collector;
+            }
         }
         self.keeping.keep(records);
         Ok(())
@@ -308,6 +341,7 @@ impl Archiving<'_> {
     fn hear_keepers(&mut self) -> Result<Option<Millis>, String> {
         for kept in self.keeping.news() {
             match kept {
+                Kept::Cut(_) if matches!(self.plan.caller, Caller::Node(_)) => {}
                 Kept::Cut(cut) => self.archiver.has_kept(cut),
                 Kept::TableBegun(shard) => self.collector.begin_again(shard),
                 Kept::TableLost(shard, why) => {
@@ -365,7 +399,9 @@ impl Archiving<'_> {
         self.end_line();
         // The answers to its last questions do not matter.
         self.session = None;
-        if let Ok(mut session) = Session::open(self.plan.at, PATIENCE) {
+        if let Caller::Command(at) = self.plan.caller
+            && let Ok(mut session) = Session::open(at, PATIENCE)
+        {
             tell_nodes(&mut session, cut, 0);
         }
         self.retired = None;
@@ -386,7 +422,7 @@ impl Archiving<'_> {
     }
 
     fn reconnect(&mut self) -> Result<bool, String> {
-        match Session::open(self.plan.at, PATIENCE) {
+        match self.plan.caller.session() {
             Ok(session) => {
                 (self.session, self.away_since) = (Some(session), None);
                 Ok(true)
@@ -443,12 +479,15 @@ impl Archiving<'_> {
 
     fn say(&self, text: &str) {
         self.end_line();
-        eprintln!("quorate: {text}");
+        match self.plan.caller {
+            Caller::Command(_) => eprintln!("quorate: {text}"),
+            Caller::Node(_) => tracing::info!("the RDB file takes longer: {text}"),
+        }
     }
 }
 
 fn progress_line(progress: &Progress, elapsed: Duration) -> String {
-    let Progress { copied, shards, bytes: read, cut, .. } = *progress;
+    let Progress { copied, shards, bytes: read, bytes_left, cut, .. } = *progress;
     let speed = (read as f64 / elapsed.as_secs_f64().max(0.001)) as u64;
     let mut line = if copied < shards {
         format!("copied {copied} of {}, {}", count(shards, "shard"), bytes(read))
@@ -458,9 +497,8 @@ fn progress_line(progress: &Progress, elapsed: Duration) -> String {
     if copied < shards {
         line += &format!(", {}/s", bytes(speed));
     }
-    if copied > 0 && copied < shards {
-        let left = elapsed.as_millis() as u64 / copied as u64 * (shards - copied) as u64;
-        line += &format!(", about {} left", age(left));
+    if let Some(left) = bytes_left.filter(|left| *left > 0 && speed > 0) {
+        line += &format!(", about {} left", age(left.saturating_mul(1_000) / speed));
     }
     if let Some(cut) = cut {
         line += &format!(", last cut {} ago", age(now().saturating_sub(cut)));

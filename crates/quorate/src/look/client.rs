@@ -182,6 +182,13 @@ impl Session {
         Ok(session)
     }
 
+    /// On a connection that needs neither TLS nor a login.
+    pub(crate) fn over(socket: TcpStream, patience: Duration) -> Result<Self, String> {
+        socket.set_read_timeout(Some(patience)).map_err(|error| error.to_string())?;
+        let replies = ReplyDecoder::new(ANSWER_BYTES_MAX);
+        Ok(Self { stream: Box::new(socket), replies, patience })
+    }
+
     /// Sends requests.
     pub(crate) fn send(&mut self, requests: &[u8]) -> Result<(), String> {
         let sent = self.stream.write_all(requests).and_then(|()| self.stream.flush());

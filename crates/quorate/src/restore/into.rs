@@ -29,8 +29,7 @@ pub(super) fn take_over(
     let mut report = Report::default();
     // Whoever cannot be reached need not be waited for.
     let mut writer = Writer::open(&at, (args.replace, false), &mut report)?;
-    let trial = Trial::start(moment)?;
-    let mut client = trial.client()?;
+    let (trial, mut client) = Trial::start(moment)?;
     let rename = args.rename.as_ref().map(|prefix| prefix.clone().into_bytes());
     let wanted = match &args.space {
         Some(name) => Wanted::of_space(&trial.restored.spaces, name)?,

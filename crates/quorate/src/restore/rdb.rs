@@ -1,27 +1,51 @@
 //! All keys of a moment as an RDB file, which Redis 7 and later servers load.
 
-use super::source::Moment;
-use super::trial::Trial;
+use super::source::{Moment, Source};
+use super::trial::{Client, Scratch, Trial};
 use super::walk::walk;
+use crate::backup::Host;
 use crate::look::text::count;
 use quorate_data::commands::read_libraries;
 use quorate_data::rdb::RdbWriter;
 use quorate_resp::Value;
 use std::fs::File;
-use std::io::{BufWriter, Write as _};
+use std::io::Write as _;
 use std::path::Path;
 
 /// Bytes that are collected for a write.
 const PIECE_BYTES: usize = 1 << 20;
+
+/// Takes the bytes of a file, piece by piece.
+pub(crate) type Sink<'a> = dyn FnMut(&[u8]) -> Result<(), String> + 'a;
 
 /// Restores a moment for a while, and writes what a node then has; what was written.
 pub(super) fn write(moment: &Moment, path: &Path) -> Result<String, String> {
     let failed = |error| format!("cannot write {}: {error}", path.display());
     // Whatever is there now is no worse than half a file.
     let unfinished = path.with_added_extension("part");
-    let mut file = BufWriter::new(File::create(&unfinished).map_err(failed)?);
+    let mut file = File::create(&unfinished).map_err(failed)?;
     let trial = Trial::start(moment)?;
-    let mut client = trial.client()?;
+    let keys = export(moment, trial, &mut |piece| file.write_all(piece).map_err(failed))?;
+    file.sync_all().and_then(|()| std::fs::rename(&unfinished, path)).map_err(failed)?;
+    Ok(format!("{} has {}", path.display(), count(keys as usize, "key")))
+}
+
+/// The same for a node that has made a backup at `url`, and has room below `scratch`; how many keys.
+pub(crate) fn write_for(
+    host: &dyn Host,
+    url: &str,
+    scratch: Scratch,
+    sink: &mut Sink<'_>,
+) -> Result<u64, String> {
+    let moment = Source::with_key(url, None, None)?.at(None)?;
+    export(&moment, Trial::start_in(scratch, &moment, &mut |_| host.check_room())?, sink)
+}
+
+fn export(
+    moment: &Moment,
+    (trial, mut client): (Trial, Client),
+    sink: &mut Sink<'_>,
+) -> Result<u64, String> {
     let ctime = (moment.cut().time / 1_000).to_string();
     let about = [("redis-ver", "7.2.5"), ("redis-bits", "64"), ("ctime", &ctime)];
     let mut writer = RdbWriter::new(&about);
@@ -44,11 +68,9 @@ pub(super) fn write(moment: &Moment, path: &Path) -> Result<String, String> {
             if writer.len() < PIECE_BYTES {
                 return Ok(());
             }
-            file.write_all(&writer.take()).map_err(failed)
+            sink(&writer.take())
         })?;
     }
-    file.write_all(&writer.finish()).map_err(failed)?;
-    let file = file.into_inner().map_err(|error| failed(error.into_error()))?;
-    file.sync_all().and_then(|()| std::fs::rename(&unfinished, path)).map_err(failed)?;
-    Ok(format!("{} has {}", path.display(), count(keys, "key")))
+    sink(&writer.finish())?;
+    Ok(keys)
 }

@@ -37,17 +37,26 @@ pub(crate) struct Moment {
 impl Source {
     /// Only this series counts, if one is named.
     pub(crate) fn open(place: &cli::Place, only: Option<&str>) -> Result<Self, String> {
+        let key = Key::find(place.key_file.as_deref()).map_err(|error| error.to_string())?;
+        Self::with_key(&place.url, key.as_ref(), only)
+    }
+
+    /// The same, whatever key the environment has.
+    pub(super) fn with_key(
+        url: &str,
+        key: Option<&Key>,
+        only: Option<&str>,
+    ) -> Result<Self, String> {
         let text = |error: VaultError| error.to_string();
-        let key = Key::find(place.key_file.as_deref()).map_err(text)?;
-        let vault = Vault::open(&place.url, key.as_ref()).map_err(text)?;
+        let vault = Vault::open(url, key).map_err(text)?;
         let mut series = vault.series().map_err(text)?;
         if let Some(name) = only {
             series.retain(|series| series.name() == name);
             if series.is_empty() {
-                return Err(format!("{} has no series '{name}': --list shows all", place.url));
+                return Err(format!("{url} has no series '{name}': --list shows all"));
             }
         }
-        Ok(Self { vault, url: place.url.clone(), series })
+        Ok(Self { vault, url: url.to_owned(), series })
     }
 
     /// What can be restored, for people.

@@ -1,7 +1,9 @@
-//! A node that runs for a while on this machine, with restored data.
+//! A node that runs for a while on this machine, with restored data. It serves one connection, which
+//! it inherits: others on the machine cannot read the data through it.
 
 use super::source::Moment;
-use super::{restore_to, spaces_file};
+use super::{Progress, Watch, restore_to, spaces_file};
+use crate::dial::socket_pair;
 use crate::serve::{Restored, random, signal};
 use quorate_data::database::{self, DATABASES};
 use quorate_resp::{ReplyDecoder, Value, write_request};
@@ -9,9 +11,10 @@ use std::fs::{DirBuilder, File};
 use std::future::poll_fn;
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -22,7 +25,7 @@ const MEMORY: &str = "512mb";
 /// At the bound: it is given up.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// How often it is asked whether it has started.
+/// How soon what has failed is tried again.
 const AGAIN: Duration = Duration::from_millis(20);
 
 /// How often it is started at other ports, because somebody else has taken its own.
@@ -41,26 +44,28 @@ const READ_BYTES: usize = 64 << 10;
 pub(super) struct Trial {
     pub(super) restored: Restored,
     // In this order.
-    process: Process,
+    _process: Process,
     _scratch: Scratch,
 }
 
 /// Ends when this is dropped.
-struct Process {
-    child: Child,
-    address: SocketAddr,
-}
+struct Process(Child);
 
 /// A directory that goes when this is dropped.
-struct Scratch(PathBuf);
+pub(crate) struct Scratch(PathBuf);
 
 impl Scratch {
     /// In the directory for temporary files, which `TMPDIR` names.
-    fn new() -> Result<Self, String> {
+    fn temporary() -> Result<Self, String> {
         let number = random().map_err(|error| format!("no random number: {error}"))?;
         let path = std::env::temp_dir().join(format!("quorate-restore-{number:016x}"));
         go_when_stopped(path.clone())
             .map_err(|error| format!("this program cannot listen for signals: {error}"))?;
+        Self::create(path)
+    }
+
+    /// Only this user can look into it.
+    pub(crate) fn create(path: PathBuf) -> Result<Self, String> {
         DirBuilder::new()
             .mode(0o700)
             .create(&path)
@@ -69,7 +74,7 @@ impl Scratch {
     }
 
     /// Starts a node with the data here.
-    fn serve(&self, program: &Path) -> std::io::Result<Process> {
+    fn serve(&self, program: &Path) -> std::io::Result<(Process, Client)> {
         let (address, peers) = free_addresses()?;
         let mut command = Command::new(program);
         for (name, _) in std::env::vars_os() {
@@ -77,13 +82,16 @@ impl Scratch {
                 command.env_remove(name);
             }
         }
-        command.args(["serve", "--trust-local", "--while-stdin", "--workers", "1"]);
+        command.args(["serve", "--for-parent", "--workers", "1"]);
         command.args(["--memory", MEMORY, "--listen", &address.to_string()]);
         command.args(["--peer-listen", &peers.to_string(), "--log", "warn", "--data"]);
         command.arg(self.0.join("data")).arg("--config").arg(self.0.join("spaces.toml"));
         let log = File::create(self.0.join("log"))?;
-        command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
-        Ok(Process { child: command.spawn()?, address })
+        let (stream, theirs) = socket_pair()?;
+        stream.set_read_timeout(Some(PATIENCE))?;
+        command.stdin(OwnedFd::from(theirs)).stdout(log.try_clone()?).stderr(log);
+        let client = Client { stream, replies: ReplyDecoder::new(ANSWER_BYTES_MAX) };
+        Ok((Process(command.spawn()?), client))
     }
 
     /// What the node has said.
@@ -128,29 +136,39 @@ impl Drop for Scratch {
 impl Drop for Process {
     fn drop(&mut self) {
         // Nothing of it is to last.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        let _ = self.0.kill();
+        let _ = self.0.wait();
     }
 }
 
 impl Trial {
     /// Restores a moment and starts a node with it.
-    pub(super) fn start(moment: &Moment) -> Result<Self, String> {
+    pub(super) fn start(moment: &Moment) -> Result<(Self, Client), String> {
+        let mut progress = Progress::new(moment.bytes());
+        Self::start_in(Scratch::temporary()?, moment, &mut |bytes| progress.add(bytes))
+    }
+
+    /// The same in a directory that is given.
+    pub(super) fn start_in(
+        scratch: Scratch,
+        moment: &Moment,
+        watch: &mut Watch<'_>,
+    ) -> Result<(Self, Client), String> {
         let program = std::env::current_exe()
             .map_err(|error| format!("this program does not find itself: {error}"))?;
-        let scratch = Scratch::new()?;
-        let (restored, _) = restore_to(moment, &scratch.0.join("data"))?;
+        let (restored, _) = restore_to(moment, &scratch.0.join("data"), watch)?;
         let failed = |error: std::io::Error| format!("no node can be started: {error}");
         std::fs::write(scratch.0.join("spaces.toml"), spaces_file(&moment.cut().about))
             .map_err(failed)?;
         for _ in 0..ATTEMPTS_MAX {
-            let mut process = scratch.serve(&program).map_err(failed)?;
-            if process.answers()? {
-                return Ok(Self { restored, process, _scratch: scratch });
-            }
+            let (process, mut client) = scratch.serve(&program).map_err(failed)?;
+            let Err(why) = client.ask(&["PING"]) else {
+                return Ok((Self { restored, _process: process, _scratch: scratch }, client));
+            };
             let log = scratch.log();
             if !log.contains("another server uses that port") {
-                return Err(format!("no node can serve what was restored: {log}"));
+                let why = if log.is_empty() { why } else { log };
+                return Err(format!("no node can serve what was restored: {why}"));
             }
         }
         Err("other programs take every port that was free".into())
@@ -163,42 +181,6 @@ impl Trial {
         }
         let prefixes = self.restored.spaces.iter().map(|(_, prefix)| prefix);
         [0].into_iter().chain(prefixes.filter_map(|prefix| database::of_prefix(prefix))).collect()
-    }
-
-    /// A connection with it.
-    pub(super) fn client(&self) -> Result<Client, String> {
-        self.process.client()
-    }
-}
-
-impl Process {
-    /// Waits until it serves; false if it has ended.
-    fn answers(&mut self) -> Result<bool, String> {
-        let begun = Instant::now();
-        loop {
-            let pong = self.client().and_then(|mut client| client.ask(&["PING"]));
-            if matches!(pong, Ok(Value::Simple(_))) {
-                return Ok(true);
-            } else if matches!(self.child.try_wait(), Ok(Some(_))) {
-                return Ok(false);
-            } else if begun.elapsed() > PATIENCE {
-                return Err(format!(
-                    "the node with the restored data does not answer within {} s",
-                    PATIENCE.as_secs()
-                ));
-            }
-            std::thread::sleep(AGAIN);
-        }
-    }
-
-    fn client(&self) -> Result<Client, String> {
-        let connected = TcpStream::connect(self.address).and_then(|stream| {
-            stream.set_nodelay(true)?;
-            stream.set_read_timeout(Some(PATIENCE))?;
-            Ok(stream)
-        });
-        let stream = connected.map_err(|error| lost(&error))?;
-        Ok(Client { stream, replies: ReplyDecoder::new(ANSWER_BYTES_MAX) })
     }
 }
 
@@ -215,8 +197,7 @@ fn lost(error: &std::io::Error) -> String {
 
 /// Restores a moment for a while and has a node serve it: how many keys it has.
 pub(crate) fn try_out(moment: &Moment) -> Result<u64, String> {
-    let trial = Trial::start(moment)?;
-    let mut client = trial.client()?;
+    let (trial, mut client) = Trial::start(moment)?;
     let mut keys = 0;
     for database in trial.databases() {
         client.ask(&["SELECT", &database.to_string()])?;

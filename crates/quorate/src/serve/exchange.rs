@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! exchange            takes what clients ask for; one file is written at a time
-//! save                writes a file from tables that the workers cut
+//! save                writes a file from tables that the workers cut, or from a backup of the cluster
 //! send                sends a file, then signs of life
 //! follow              reads from another server            ┐ commands
 //! follow: rounds      has them executed, in their order    ┘ ─▶ the node, as a client that is trusted
@@ -45,6 +45,8 @@ pub(crate) enum Request {
     Table(CutTable),
     /// Why there is none.
     NoCut(String),
+    /// The node has only a part of the tables.
+    CutByBackup,
     /// The cluster does not follow another server any more, or by another node.
     Unfollow,
     /// `SYNC` and `PSYNC`.
@@ -102,6 +104,7 @@ pub(crate) struct State {
 impl ExchangeThread {
     /// Serves until the process ends.
     pub(crate) fn run(mut self) {
+        save::remove_scratch(&self.dir);
         loop {
             match self.requests.recv_timeout(SIGN) {
                 Ok(request) => self.take(request),
@@ -135,6 +138,7 @@ impl ExchangeThread {
                 self.end_cut();
                 self.on_written(Err(why));
             }
+            Request::CutByBackup => self.write(save::Content::Cluster),
             Request::Unfollow => self.end_follower(),
             Request::Replicate(receiver) => {
                 let of_file =
@@ -203,13 +207,19 @@ impl ExchangeThread {
         }
         let mut tables = std::mem::take(&mut writing.tables);
         tables.sort_by_key(|table| (table.database, table.shard));
+        self.write(save::Content::Tables(tables));
+    }
+
+    fn write(&mut self, content: save::Content) {
+        let Some(writing) = &self.state.writing else { return };
         let keeps = matches!(writing.purpose, Purpose::Keep(_));
         self.end_cut();
-        let file = save::File { dir: self.dir.clone(), keeps, tables };
-        let (inboxes, observed) = (self.inboxes.clone(), Arc::clone(&self.observed));
+        let file = save::File { dir: self.dir.clone(), keeps, content };
+        let saver =
+            save::Saver { inboxes: self.inboxes.clone(), observed: Arc::clone(&self.observed) };
         let sender = self.sender.clone();
         let spawned = spawn("save".into(), move || {
-            let written = file.write(&inboxes, &observed);
+            let written = file.write(&saver);
             let _ = sender.send(Request::Written(written));
         });
         if let Err(error) = spawned {

@@ -310,6 +310,7 @@ impl Shared {
             Effect::Cut(table) => self.ask_exchange(exchange::Request::Table(table)),
             Effect::Unfollow => self.ask_exchange(exchange::Request::Unfollow),
             Effect::NoCut(why) => self.ask_exchange(exchange::Request::NoCut(why)),
+            Effect::CutByBackup => self.ask_exchange(exchange::Request::CutByBackup),
             Effect::Replicate { conn, names } => self.lend(conn, names),
             Effect::Observe { job } => {
                 let outside = Box::new(self.outlets.observed.facts());

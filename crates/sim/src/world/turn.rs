@@ -200,6 +200,7 @@ impl World {
             | Effect::UsesDatabases
             | Effect::Cut(_)
             | Effect::NoCut(_)
+            | Effect::CutByBackup
             | Effect::Unfollow => {}
             Effect::Log { .. } => {}
             Effect::Map(map) => self.on_map(node, &map),

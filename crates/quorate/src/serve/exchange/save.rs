@@ -1,6 +1,9 @@
-//! Writes the tables of a cut as an RDB file. It gets its name only once it is complete and on disk.
+//! Writes the data of one moment as an RDB file. It gets its name only once it is complete and on disk.
 
 use super::trusted::Trusted;
+use crate::backup::{self, Host};
+use crate::restore::rdb::{self, Sink};
+use crate::restore::trial::Scratch;
 use crate::serve::inbox::Inboxes;
 use crate::serve::observed::Observed;
 use quorate_data::commands::read_libraries;
@@ -10,7 +13,8 @@ use quorate_node::{CutTable, DISK_RESERVE_BYTES};
 use quorate_resp::Value;
 use std::fs;
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -18,6 +22,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 const NAME: &str = "dump.rdb";
 const NEW_NAME: &str = "dump.rdb.new";
 const PASSING_NAME: &str = "replica.rdb";
+
+/// The directory in which the data of a cluster is put together.
+const SCRATCH_NAME: &str = "rdb.tmp";
 
 /// How much is written at once.
 const PIECE_BYTES: usize = 1 << 20;
@@ -30,8 +37,15 @@ pub(super) struct File {
     pub(super) dir: PathBuf,
     /// It is to stay.
     pub(super) keeps: bool,
-    /// Of all shards, as of one moment, by database.
-    pub(super) tables: Vec<CutTable>,
+    pub(super) content: Content,
+}
+
+/// Where the keys of a file come from.
+pub(super) enum Content {
+    /// The tables of all shards, as of one moment, by database.
+    Tables(Vec<CutTable>),
+    /// A backup of the cluster, which is made and restored for it.
+    Cluster,
 }
 
 /// A file that is complete.
@@ -41,11 +55,38 @@ pub(crate) struct Written {
     pub(super) keys: u64,
 }
 
+/// The node whose file it is.
+pub(super) struct Saver {
+    pub(super) inboxes: Inboxes,
+    pub(super) observed: Arc<Observed>,
+}
+
+impl Host for Saver {
+    fn connect(&self) -> Result<TcpStream, String> {
+        Ok(Trusted::connect(&self.inboxes)?.socket)
+    }
+
+    fn check_room(&self) -> Result<(), String> {
+        if self.observed.free_bytes().is_some_and(|free| free < ROOM_BYTES_MIN) {
+            return Err("the disk is nearly full, and the node needs the rest".into());
+        }
+        Ok(())
+    }
+}
+
+/// Removes what a process has left that ended while it wrote the file of a cluster.
+pub(super) fn remove_scratch(dir: &Path) {
+    // Mostly there is none. What cannot be removed is reported when it is in the way.
+    let _ = fs::remove_dir_all(dir.join(SCRATCH_NAME));
+}
+
 impl File {
-    pub(super) fn write(self, inboxes: &Inboxes, observed: &Observed) -> Result<Written, String> {
-        let libraries = libraries(inboxes)?;
+    pub(super) fn write(self, saver: &Saver) -> Result<Written, String> {
         let path = self.dir.join(if self.keeps { NEW_NAME } else { PASSING_NAME });
-        let written = self.write_to(&path, &libraries, &|| observed.free_bytes());
+        let written = self.write_to(&path, saver, |sink| match &self.content {
+            Content::Tables(tables) => of_tables(tables, &libraries(&saver.inboxes)?, sink),
+            Content::Cluster => of_cluster(&self.dir, saver, sink),
+        });
         if written.is_err() {
             let _ = fs::remove_file(&path);
         }
@@ -62,11 +103,12 @@ impl File {
         Ok(written)
     }
 
+    /// `fill` returns how many keys it has written.
     fn write_to(
         &self,
-        path: &PathBuf,
-        libraries: &[Vec<u8>],
-        free_bytes: &dyn Fn() -> Option<u64>,
+        path: &Path,
+        host: &dyn Host,
+        fill: impl FnOnce(&mut Sink<'_>) -> Result<u64, String>,
     ) -> Result<Written, String> {
         let failed = |error| format!("cannot write {}: {error}", path.display());
         let mut file = fs::File::options()
@@ -80,43 +122,58 @@ impl File {
             // It lives as long as it is open.
             fs::remove_file(path).map_err(failed)?;
         }
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let ctime = now.as_secs().to_string();
-        let about = [("redis-ver", "7.2.5"), ("redis-bits", "64"), ("ctime", &ctime)];
-        let mut writer = RdbWriter::new(&about);
-        libraries.iter().for_each(|code| writer.library(code));
-        let (mut keys, mut bytes, mut error) = (0, 0, None);
-        let mut last = None;
-        for cut in &self.tables {
-            if last.replace(cut.database) != Some(cut.database) {
-                let same = self.tables.iter().filter(|other| other.database == cut.database);
-                writer.database(cut.database.into(), same.map(|t| t.table.mark().keys).sum());
-            }
-            let read = each_key(&*cut.table, now.as_millis() as u64, &mut |entry| {
-                writer.key(entry);
-                keys += 1;
-                if writer.len() < PIECE_BYTES {
-                    return true;
-                }
-                let piece = writer.take();
-                bytes += piece.len() as u64;
-                let has_room = free_bytes().is_none_or(|free| free >= ROOM_BYTES_MIN);
-                error = match file.write_all(&piece) {
-                    Ok(()) if has_room => None,
-                    Ok(()) => Some("the disk is nearly full, and the node needs the rest".into()),
-                    Err(error) => Some(failed(error)),
-                };
-                error.is_none()
-            });
-            read.map_err(|error| error.to_string())?;
-            if let Some(error) = error {
-                return Err(error);
-            }
-        }
-        let last = writer.finish();
-        file.write_all(&last).map_err(failed)?;
-        Ok(Written { file: Arc::new(file), bytes: bytes + last.len() as u64, keys })
+        let mut bytes = 0;
+        let keys = fill(&mut |piece| {
+            host.check_room()?;
+            bytes += piece.len() as u64;
+            file.write_all(piece).map_err(failed)
+        })?;
+        Ok(Written { file: Arc::new(file), bytes, keys })
     }
+}
+
+fn of_tables(
+    tables: &[CutTable],
+    libraries: &[Vec<u8>],
+    sink: &mut Sink<'_>,
+) -> Result<u64, String> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let ctime = now.as_secs().to_string();
+    let about = [("redis-ver", "7.2.5"), ("redis-bits", "64"), ("ctime", &ctime)];
+    let mut writer = RdbWriter::new(&about);
+    libraries.iter().for_each(|code| writer.library(code));
+    let (mut keys, mut last) = (0, None);
+    for cut in tables {
+        if last.replace(cut.database) != Some(cut.database) {
+            let same = tables.iter().filter(|other| other.database == cut.database);
+            writer.database(cut.database.into(), same.map(|t| t.table.mark().keys).sum());
+        }
+        let mut written = Ok(());
+        let read = each_key(&*cut.table, now.as_millis() as u64, &mut |entry| {
+            writer.key(entry);
+            keys += 1;
+            if writer.len() >= PIECE_BYTES {
+                written = sink(&writer.take());
+            }
+            written.is_ok()
+        });
+        read.map_err(|error| error.to_string())?;
+        written?;
+    }
+    sink(&writer.finish())?;
+    Ok(keys)
+}
+
+/// Transactions and moves that are under way at the moment of a backup are settled by a node that
+/// starts with it, so the keys are read from one.
+fn of_cluster(dir: &Path, host: &dyn Host, sink: &mut Sink<'_>) -> Result<u64, String> {
+    remove_scratch(dir);
+    let path = dir.join(SCRATCH_NAME);
+    let scratch = Scratch::create(path.clone())?;
+    let backup = path.join("backup");
+    let url = backup.to_str().ok_or("the name of the data directory is not UTF-8")?;
+    backup::create_for(host, url)?;
+    rdb::write_for(host, url, scratch, sink)
 }
 
 /// The code of all libraries of functions.
@@ -143,12 +200,29 @@ mod tests {
         vec![CutTable { shard: 0, database: 0, table: Box::new(table) }]
     }
 
+    /// A node that has room on its disk, or not.
+    struct Disk(Result<(), String>);
+
+    impl Host for Disk {
+        fn connect(&self) -> Result<TcpStream, String> {
+            Err("there is no node".into())
+        }
+
+        fn check_room(&self) -> Result<(), String> {
+            self.0.clone()
+        }
+    }
+
+    fn write(path: &Path, disk: &Disk) -> Result<Written, String> {
+        let file = File { dir: PathBuf::new(), keeps: true, content: Content::Tables(Vec::new()) };
+        file.write_to(path, disk, |sink| of_tables(&cut(), &[b"code".to_vec()], sink))
+    }
+
     #[test]
     fn a_file_has_all_keys() {
         let dir = tempfile::TempDir::new().unwrap();
-        let file = File { dir: dir.path().into(), keeps: true, tables: cut() };
         let path = dir.path().join("x");
-        let written = file.write_to(&path, &[b"code".to_vec()], &|| None).unwrap();
+        let written = write(&path, &Disk(Ok(()))).unwrap();
         assert_eq!(written.keys, 100);
         let bytes = fs::read(&path).unwrap();
         assert_eq!(bytes.len() as u64, written.bytes);
@@ -168,9 +242,8 @@ mod tests {
     #[test]
     fn a_nearly_full_disk_is_left_alone() {
         let dir = tempfile::TempDir::new().unwrap();
-        let file = File { dir: dir.path().into(), keeps: true, tables: cut() };
-        let written = file.write_to(&dir.path().join("x"), &[], &|| Some(ROOM_BYTES_MIN - 1));
+        let written = write(&dir.path().join("x"), &Disk(Err("nearly full".into())));
         assert!(written.is_err_and(|why| why.contains("nearly full")));
-        assert!(file.write_to(&dir.path().join("no/x"), &[], &|| None).is_err());
+        assert!(write(&dir.path().join("no/x"), &Disk(Ok(()))).is_err());
     }
 }

@@ -1,10 +1,11 @@
 //! A connection of the process with itself, as a client that the node trusts: whatever commands can do
 //! needs no second way into the workers, and a node that is behind does not read on.
 
+use crate::dial::socket_pair;
 use crate::serve::inbox::{Inboxes, Input};
 use quorate_resp::{ReplyDecoder, Value, write_request};
 use std::io::{ErrorKind, Read as _, Write as _};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::net::TcpStream;
 
 /// How much is read at once.
 const READ_BYTES: usize = 64 << 10;
@@ -29,17 +30,7 @@ impl Trusted {
     }
 
     fn open(inboxes: &Inboxes) -> std::io::Result<TcpStream> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        let ours = TcpStream::connect(listener.local_addr()?)?;
-        // Somebody else may have found that port.
-        let theirs = loop {
-            let (stream, peer) = listener.accept()?;
-            if peer == ours.local_addr()? {
-                break stream;
-            }
-        };
-        ours.set_nodelay(true)?;
-        theirs.set_nodelay(true)?;
+        let (ours, theirs) = socket_pair()?;
         theirs.set_nonblocking(true)?;
         inboxes.send(0, Input::Trusted(theirs));
         Ok(ours)
