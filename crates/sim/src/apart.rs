@@ -4,9 +4,10 @@
 //! copy has to turn from one side to the other. In some, nodes lose power with changes that the other side lacks.
 //!
 //! Days would take too long event by event. So in some partitions all wall clocks leap ahead together, which is
-//! what keys that expire and the names of batches go by.
+//! what keys that expire and the names of batches go by. In two seeds of five the monotonic clocks leap as well,
+//! in several steps, so that timers run out, and also those that were set because of that.
 
-use crate::chance::{between, magnitude, ppm};
+use crate::chance::{between, magnitude, part, ppm};
 use crate::fault::{Fault, Kind, Planned};
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::shape::Shape;
@@ -17,15 +18,22 @@ pub(crate) const SETUP_US: Micros = 2 * SECOND;
 
 const HOUR: Micros = 3_600 * SECOND;
 
+/// In how many steps days pass for timers, and how far these are apart.
+const STEPS: u64 = 6;
+const STEP_US: Micros = 150 * MILLISECOND;
+
 /// Draws such faults for a run that lasts until `end`.
-pub(crate) fn schedule(prng: &mut Prng, shape: &Shape, end: Micros) -> Vec<Planned> {
+pub(crate) fn schedule(seed: u64, shape: &Shape, end: Micros) -> Vec<Planned> {
+    let (prng, has_timers) = (&mut part(seed, 72), matches!(seed % 5, 2 | 4));
     let mut planned = Vec::new();
     let mut at = SETUP_US + between(prng, 0, 2 * SECOND);
     while at < end {
         let for_us = between(prng, 2 * SECOND, 7 * SECOND);
         let alone = prng.below(shape.nodes as u64) as usize;
         planned.extend(draw_cuts(prng, shape, alone, (at, for_us)));
-        if ppm(prng, 300_000) {
+        if has_timers && ppm(prng, 600_000) {
+            planned.extend(draw_days(prng, (at, for_us)));
+        } else if ppm(prng, 300_000) {
             let fault = Fault::TimePasses { by_us: magnitude(prng, HOUR, 30 * 24 * HOUR) };
             planned.push(Planned { at: at + prng.below(for_us), fault });
         }
@@ -58,6 +66,13 @@ fn draw_cuts(
         Planned { at: at + late_us, fault: Fault::Cut { pairs, for_us } }
     };
     pairs.filter(|(a, b)| a < b).map(cut).collect()
+}
+
+/// Up to thirty days pass in the middle of a partition.
+fn draw_days(prng: &mut Prng, (at, for_us): (Micros, Micros)) -> impl Iterator<Item = Planned> {
+    let (at, by_us) = (at + for_us / 3, magnitude(prng, HOUR, 30 * 24 * HOUR / STEPS));
+    (0..STEPS)
+        .map(move |step| Planned { at: at + step * STEP_US, fault: Fault::TimersRunOut { by_us } })
 }
 
 /// A node loses power in the second half of a partition; where disks fail, with writes that are not synced.

@@ -65,6 +65,12 @@ impl Clock {
         }
     }
 
+    /// Both clocks leap ahead.
+    pub(crate) fn leap(&mut self, now: Micros, by_us: Micros) {
+        self.settle(now);
+        (self.mono, self.wall) = (self.mono + by_us, self.wall + by_us);
+    }
+
     /// The monotonic clock stands still for a while.
     pub(crate) fn stand_still(&mut self, now: Micros, for_us: Micros) {
         self.settle(now);

@@ -179,6 +179,11 @@ pub enum Fault {
         /// By how much.
         by_us: Micros,
     },
+    /// So do the monotonic clocks, and every timer that would have run out meanwhile does.
+    TimersRunOut {
+        /// By how much.
+        by_us: Micros,
+    },
     /// A clock runs fast or slow from now on.
     ClockDrift {
         /// Whose.
@@ -288,6 +293,7 @@ impl Fault {
             Self::SlowLink { .. } => "slow link",
             Self::ClockJump { .. } => "clock jump",
             Self::TimePasses { .. } => "hours or days pass",
+            Self::TimersRunOut { .. } => "hours pass for timers too",
             Self::ClockDrift { .. } => "clock drift",
             Self::SlowLoop { .. } => "slow loop",
             Self::DiskStall { .. } => "disk stall",
@@ -348,7 +354,9 @@ impl fmt::Display for Planned {
             Fault::ClockJump { node, by_us } => {
                 write!(f, " of node {} by {:.0} ms", node + 1, *by_us as f64 / 1_000.0)
             }
-            Fault::TimePasses { by_us } => write!(f, ": {} hours", by_us / (3_600 * SECOND)),
+            Fault::TimePasses { by_us } | Fault::TimersRunOut { by_us } => {
+                write!(f, ": {} hours", by_us / (3_600 * SECOND))
+            }
             Fault::ClockDrift { node, parts } => {
                 write!(f, " of node {} by {parts} in a million", node + 1)
             }
@@ -385,7 +393,7 @@ pub(crate) fn schedule(seed: u64, shape: &Shape, end: Micros) -> Vec<Planned> {
     if shape.eventual.is_some() {
         planned.retain(|planned| planned.at >= apart::SETUP_US);
         if others.contains(&Kind::Partition) {
-            planned.extend(apart::schedule(&mut part(seed, 72), shape, end));
+            planned.extend(apart::schedule(seed, shape, end));
         }
     }
     planned.sort_by_key(|planned| planned.at);

@@ -191,10 +191,9 @@ fn run_once(seed: u64, shape: &Shape, faults: Vec<Planned>, options: &Options, s
     // afterwards but for what it has counted.
     let ended = catch_unwind(AssertUnwindSafe(|| {
         world.run(options.faults_us);
-        // Where shards keep changing, there may be no cut for long.
-        if !shape.reshapes && shape.eventual.is_none() {
-            world.restore_backup(!load::TIMED.contains(&draw_load(seed, shape, options)));
-        }
+        world.restore_backup(
+            options.eventual || !load::TIMED.contains(&draw_load(seed, shape, options)),
+        );
     }));
     if let Err(panic) = ended {
         let text = panic.downcast_ref::<String>().map(String::as_str);

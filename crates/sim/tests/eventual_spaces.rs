@@ -27,6 +27,8 @@ fn copies_keep_their_promises() {
     for name in [
         "replies of a node that is cut off",
         "hours or days pass",
+        "hours pass for timers too",
+        "backups restored after the run",
         "power loss",
         "copies removed",
         "copies to be retired",
@@ -44,4 +46,9 @@ fn new_copies_are_not_retired_one_after_the_other_for_a_full_backlog() {
 #[test]
 fn a_handover_ends_though_a_clock_is_far_ahead() {
     run_sound(111, &options());
+}
+
+#[test]
+fn a_write_that_went_out_twice_is_not_both_refused_and_executed() {
+    run_sound(208, &options());
 }

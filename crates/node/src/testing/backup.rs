@@ -6,7 +6,7 @@ use crate::config::{Cluster, Durability, Space};
 use quorate_archive::{Cut, Record as Kept, shards_at};
 use quorate_data::place::{SpaceMap, SpaceShards};
 use quorate_data::table::{Flush, Mark, TableOp};
-use quorate_log::{Body, Entry, Outputs, Record, Restored};
+use quorate_log::{Body, Entry, LocalLog, Outputs, Record, Restored};
 
 /// Settling what was in doubt takes simulated time: so many times 50 ms at most.
 const PATIENCE: usize = 400;
@@ -59,7 +59,12 @@ impl Node {
         records.for_each(|record| self.keep(record));
         let (applied, applied_term) = (mark.applied, mark.term);
         let restored = Restored { entries, applied, applied_term, ..Restored::default() };
-        let log = self.config.open_log(shard, restored, 1);
+        let cluster = self.config.cluster.as_ref().expect("a restored node is a cluster");
+        let copies = cluster.map.as_ref().and_then(|map| map.copies.get(&shard));
+        let log = match copies.and_then(|copies| copies.at(cluster.node)) {
+            Some(copy) => LocalLog::open(shard, copy.name, restored).map(|log| Box::new(log) as _),
+            None => self.config.open_log(shard, restored, 1),
+        };
         let mut outputs = Outputs::default();
         log.map_err(|error| format!("shard {shard}: {error}"))?.take(&mut outputs);
         outputs.persist.into_iter().for_each(|record| self.keep(record));

@@ -144,6 +144,13 @@ impl World {
             Fault::TimePasses { by_us } => {
                 self.machines.iter_mut().for_each(|it| it.clock.jump(now, by_us as i64));
             }
+            Fault::TimersRunOut { by_us } => {
+                for machine in &mut self.machines {
+                    machine.clock.leap(now, by_us);
+                    // What is under way has taken hours.
+                    machine.able_since = None;
+                }
+            }
             Fault::ClockDrift { node, parts } => self.machines[node].clock.drift(now, parts),
             Fault::SlowLoop { node, by_us, for_us } => {
                 let machine = &mut self.machines[node];
