@@ -4,7 +4,7 @@
 //! ```text
 //! main thread: sockets                    stage thread
 //! web.rs    the page and its API ─┐       pace.rs     keeps simulated time with the real one
-//! ports.rs  a port for a region ──┴─────▶ show.rs     all that goes on, without a clock:
+//! ports.rs  Redis clients ────────┴─────▶ show.rs     all that goes on, without a clock:
 //!                               Request     cluster.rs  nodes, regions, spaces
 //!                                           faults.rs   what a visitor can do to them
 //!                                           load.rs     the clients that write and read
@@ -31,8 +31,9 @@ mod view;
 mod watch;
 mod web;
 
-use cluster::{REGIONS, SPACES};
-use std::io::ErrorKind;
+use cluster::{NODES, Ports, REGIONS, SPACES};
+use ports::Target;
+use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode, Stdio};
@@ -86,18 +87,23 @@ async fn until_interrupted(args: &DemoArgs) -> Result<(), String> {
 /// Returns only if something fails.
 async fn run(args: &DemoArgs) -> Result<(), String> {
     let (http, http_port) = listen(args.http_port, HTTP_PORT, "--http-port")?;
-    let (mut listeners, mut ports) = (Vec::new(), [0; REGIONS.len()]);
-    for (nth, port) in (0..).zip(&mut ports) {
+    let (mut listeners, mut ports) = (Vec::new(), Ports::default());
+    for (region, nth) in (0..REGIONS.len()).zip(0..) {
         let named = args.port.map(|first| if first == 0 { 0 } else { first + nth });
-        let listener;
-        (listener, *port) = listen(named, FIRST_PORT + nth, "--port")?;
-        listeners.push(listener);
+        let (listener, port) = listen(named, FIRST_PORT + nth, "--port")?;
+        ports.regions[region] = port;
+        listeners.push((listener, Target::Region(region)));
+    }
+    for node in 0..NODES.len() {
+        let (listener, port) = bind(0).map_err(|error| cannot_listen(&error))?;
+        ports.nodes[node] = port;
+        listeners.push((listener, Target::Node(node)));
     }
 
     println!("Starting five nodes in three regions…");
     let (stage, ended) = pace::start(ports).await?;
-    for (region, listener) in listeners.into_iter().enumerate() {
-        tokio::spawn(ports::accept(listener, region, stage.clone()));
+    for (listener, target) in listeners {
+        tokio::spawn(ports::accept(listener, target, stage.clone()));
     }
     let url = format!("http://127.0.0.1:{http_port}/");
     print!("{}", banner(&url, ports));
@@ -112,16 +118,10 @@ async fn run(args: &DemoArgs) -> Result<(), String> {
 
 /// Listens on the port that the user has named, or else on the first free one from `usual` on.
 fn listen(named: Option<u16>, usual: u16, flag: &str) -> Result<(TcpListener, u16), String> {
-    let bind = |port| {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
-        listener.set_nonblocking(true)?;
-        let port = listener.local_addr()?.port();
-        std::io::Result::Ok((listener, port))
-    };
     let Some(port) = named else {
         let near = (usual..usual + PORTS_TRIED_MAX).find_map(|port| bind(port).ok());
         let found = near.map_or_else(|| bind(0), Ok);
-        return found.map_err(|error| format!("cannot listen on 127.0.0.1: {error}"));
+        return found.map_err(|error| cannot_listen(&error));
     };
     bind(port).map_err(|error| match error.kind() {
         ErrorKind::AddrInUse => {
@@ -131,9 +131,20 @@ fn listen(named: Option<u16>, usual: u16, flag: &str) -> Result<(TcpListener, u1
     })
 }
 
-fn banner(url: &str, ports: [u16; REGIONS.len()]) -> String {
+fn bind(port: u16) -> io::Result<(TcpListener, u16)> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
+    listener.set_nonblocking(true)?;
+    let port = listener.local_addr()?.port();
+    Ok((listener, port))
+}
+
+fn cannot_listen(error: &io::Error) -> String {
+    format!("cannot listen on 127.0.0.1: {error}")
+}
+
+fn banner(url: &str, ports: Ports) -> String {
     let mut text = format!("\n  Open {url} and break something.\n\n");
-    for (region, port) in REGIONS.iter().zip(ports) {
+    for (region, port) in REGIONS.iter().zip(ports.regions) {
         text += &format!("  {region:<10} redis-cli -p {port}\n");
     }
     let [strong, eventual] = SPACES.map(|space| space.prefix);

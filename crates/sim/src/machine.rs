@@ -27,7 +27,8 @@ const TIMER_US_MAX: Micros = SECOND;
 /// What reaches a worker.
 #[derive(Debug)]
 pub(crate) enum Input {
-    Connected(ConnId, usize),
+    /// By this client; at this address, if it matters.
+    Connected(ConnId, usize, Option<String>),
     Received(ConnId, Vec<u8>),
     Ended(ConnId),
     Disconnected(ConnId),

@@ -262,8 +262,22 @@ impl Shape {
             weight: if self.gateway == Some(node) { 0 } else { 100 },
             ..Member::default()
         };
-        let Some(Site { name, region }) = self.sites.get(node).cloned() else { return numbered };
-        Member { name, region, zone: String::new(), version: self.version().into(), ..numbered }
+        let Some(Site { name, region, client_address }) = self.sites.get(node).cloned() else {
+            return numbered;
+        };
+        let version = self.version().into();
+        // Nodes that clients reach on one host are on one host.
+        let peer_address = match client_address.rsplit_once(':') {
+            Some((host, _)) => format!("{host}:{}", 7_379 + node),
+            None => numbered.peer_address.clone(),
+        };
+        let zone = String::new();
+        Member { name, region, zone, peer_address, client_address, version, ..numbered }
+    }
+
+    /// Where a node on a stage is said to listen for clients.
+    pub(crate) fn site_address(&self, node: usize) -> Option<String> {
+        self.sites.get(node).map(|site| site.client_address.clone()).filter(|it| !it.is_empty())
     }
 
     /// What nodes call their release. A seed's run must not change with it.
@@ -319,7 +333,7 @@ impl Shape {
                 client_address: if self.follows {
                     format!("10.0.0.{node}:6379")
                 } else {
-                    String::new()
+                    self.site_address(node as usize - 1).unwrap_or_default()
                 },
             },
         }

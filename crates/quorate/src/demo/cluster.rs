@@ -1,5 +1,6 @@
 //! The demo's cluster: its regions, nodes and spaces, and who reaches whom.
 
+use quorate_base::ShardId;
 use quorate_node::cluster::Change;
 use quorate_sim::stage::{Distance, Setup, Site, Stage};
 use quorate_sim::{MILLISECOND, Micros, SECOND};
@@ -40,6 +41,14 @@ pub(super) struct Space {
     pub(super) consistency: &'static str,
 }
 
+/// The ports on which Redis clients are served.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Ports {
+    pub(super) regions: [u16; REGIONS.len()],
+    /// Those that nodes name to `quorate status` and to clients that know of clusters.
+    pub(super) nodes: [u16; NODES.len()],
+}
+
 impl Space {
     pub(super) fn key(&self, name: &str) -> String {
         format!("{}{name}", self.prefix)
@@ -47,10 +56,14 @@ impl Space {
 }
 
 /// Makes the cluster as an operator would. Then its clocks show `time_us` since 1970.
-pub(super) fn make(time_us: u64) -> Result<Stage, String> {
+pub(super) fn make(ports: Ports, time_us: u64) -> Result<Stage, String> {
+    let site = |((name, region), port): ((&str, usize), u16)| Site {
+        client_address: format!("127.0.0.1:{port}"),
+        ..Site::new(name, REGIONS[region])
+    };
     let mut stage = Stage::new(&Setup {
         name: "demo".into(),
-        nodes: NODES.map(|(name, region)| Site::new(name, REGIONS[region])).into(),
+        nodes: NODES.into_iter().zip(ports.nodes).map(site).collect(),
         distances: LINKS.map(|(a, b, us)| Distance::new(REGIONS[a], REGIONS[b], us)).into(),
         sync_us: SYNC_US,
         shards: 3,
@@ -67,7 +80,7 @@ pub(super) fn make(time_us: u64) -> Result<Stage, String> {
         )?;
     }
     // The first cut is to leave the leader with the majority: that is the simpler story.
-    let shard = stage.shard_of(SPACES[STRONG].key("count").as_bytes());
+    let shard = strong_shard(&stage);
     if let Some(far) = stage.leader(shard).filter(|leader| NODES[*leader].1 == FAR) {
         stage.freeze(far);
         stage.run_for(2 * SECOND);
@@ -76,6 +89,11 @@ pub(super) fn make(time_us: u64) -> Result<Stage, String> {
     }
     stage.set_time(time_us);
     Ok(stage)
+}
+
+/// The shard with the sample keys of the strong space.
+pub(super) fn strong_shard(stage: &Stage) -> ShardId {
+    stage.shard_of(SPACES[STRONG].key("count").as_bytes())
 }
 
 pub(super) fn nodes_in(region: usize) -> impl Iterator<Item = usize> + Clone {

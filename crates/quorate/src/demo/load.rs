@@ -64,6 +64,8 @@ pub(super) struct Counts {
 pub(super) struct Sample {
     pub(super) count: String,
     pub(super) items: BTreeSet<String>,
+    /// The ledger at the same moment.
+    pub(super) fields: Fields,
 }
 
 /// What the client in a region has seen.
@@ -119,7 +121,9 @@ impl Load {
         let (count, items) = (self.space.key("count"), self.space.key("items"));
         let ledger = self.ledger_key();
         for (region, own) in ITEMS.iter().enumerate() {
-            let draw = self.prng.below(4 * ITEM_EVERY) as usize;
+            // The first write adds an item, so that there is something to see.
+            let is_first = self.writers[region].tape.is_empty();
+            let draw = if is_first { 0 } else { self.prng.below(4 * ITEM_EVERY) as usize };
             let Some(node) = entrance(stage, region) else {
                 self.writers[region].begin(stage.now());
                 self.end_write(region, stage.now(), Outcome::Refused, "");
@@ -219,9 +223,9 @@ impl Load {
             && let [count, items, fields] = &values[..]
         {
             let items = members(items).iter().map(shown).collect();
-            reader.sample = Some(Sample { count: shown(count), items });
             let field = |at| members(fields).get(at).and_then(|it| shown(it).parse().ok());
             let found = std::array::from_fn(|at| field(at).unwrap_or(0));
+            reader.sample = Some(Sample { count: shown(count), items, fields: found });
             if read.ledger == self.ledgers {
                 self.ledger.on_read(node, reader.owed, found);
             }

@@ -1,6 +1,6 @@
 //! The stage's thread: it keeps simulated time with the real one, and serves the other thread.
 
-use super::cluster::REGIONS;
+use super::cluster::Ports;
 use super::faults::{Action, Node};
 use super::ports::{Socket, Visitors};
 use super::show::Show;
@@ -42,7 +42,7 @@ pub(super) enum Request {
     /// The cluster as a node sees it; `None` if that does not answer.
     Cluster(Node, oneshot::Sender<Option<page::View>>),
     Act(Action, oneshot::Sender<()>),
-    /// A client has connected to a region's port.
+    /// A client has connected to a port.
     Visit(Socket),
     /// One has sent something.
     Wake,
@@ -70,14 +70,12 @@ impl Handle {
 }
 
 /// Starts the thread, and waits until the cluster serves. The future says why it has ended.
-pub(super) async fn start(
-    ports: [u16; REGIONS.len()],
-) -> Result<(Handle, impl Future<Output = String>), String> {
+pub(super) async fn start(ports: Ports) -> Result<(Handle, impl Future<Output = String>), String> {
     let (handle, requests) = sync_channel(REQUESTS_MAX);
     let (tell_end, end) = oneshot::channel();
     let thread = std::thread::Builder::new().name("stage".into()).stack_size(STACK_BYTES);
     let spawned = thread.spawn(move || {
-        let failure = Show::new(wall_us()).map(|show| run(show, &requests, ports));
+        let failure = Show::new(ports, wall_us()).map(|show| run(show, &requests));
         tell_end.send(failure.unwrap_or_else(|why| why))
     });
     spawned.map_err(|error| format!("the demo cannot start a thread: {error}"))?;
@@ -93,7 +91,7 @@ pub(super) async fn start(
 }
 
 /// Returns only if a node does what must not be.
-fn run(mut show: Show, requests: &Receiver<Request>, ports: [u16; REGIONS.len()]) -> String {
+fn run(mut show: Show, requests: &Receiver<Request>) -> String {
     let (mut visitors, mut watch) = (Visitors::default(), Watch::default());
     let mut pace = Pace::new(Instant::now(), show.stage.now());
     loop {
@@ -113,7 +111,7 @@ fn run(mut show: Show, requests: &Receiver<Request>, ports: [u16; REGIONS.len()]
         for request in first.into_iter().chain(requests.try_iter().take(REQUESTS_MAX)) {
             // Whoever has asked may have gone.
             match request {
-                Request::View(to) => drop(to.send(View::of(&show, ports, pace.slow_percent))),
+                Request::View(to) => drop(to.send(View::of(&show, pace.slow_percent))),
                 Request::Cluster(from, to) => drop(to.send(watch.view(&show.stage, from))),
                 Request::Act(action, to) => {
                     show.act(action);

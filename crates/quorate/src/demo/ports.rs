@@ -1,9 +1,9 @@
-//! A real port for each region, whose clients become clients of a node on the stage.
+//! A real port for each region and each node, whose clients become clients of a node on the stage.
 //!
 //! Bytes are passed on as they are, so whatever a node can do works, blocking commands too. A task
 //! on the sockets' thread holds the stream, and [`Visitors`] on the stage's thread the connection.
 
-use super::cluster::{REGIONS, entrance};
+use super::cluster::{NODES, REGIONS, entrance};
 use super::pace::{Handle, Request};
 use super::show::Show;
 use quorate_sim::stage::{Conn, Stage};
@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
-/// Clients of one region's port.
+/// Clients of one port.
 /// At the bound: the next one gets an error, and is closed.
 const CLIENTS_MAX: usize = 128;
 
@@ -35,15 +35,22 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// Bytes with one of these words may change or delete a ledger.
 const MEDDLING: [&[u8]; 4] = [b"flush", b"swapdb", b"drop", b"ledger"];
 
+/// Where a port leads.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Target {
+    Region(usize),
+    Node(usize),
+}
+
 /// The stage's end of a client's stream.
 pub(super) struct Socket {
-    region: usize,
+    target: Target,
     input: Receiver<Vec<u8>>,
     output: Sender<Vec<u8>>,
 }
 
-/// Serves a region's port until the process ends.
-pub(super) async fn accept(listener: std::net::TcpListener, region: usize, stage: Handle) {
+/// Serves a port until the process ends.
+pub(super) async fn accept(listener: std::net::TcpListener, target: Target, stage: Handle) {
     let listener = TcpListener::from_std(listener).expect("a listening socket can be polled");
     let places = Arc::new(Semaphore::new(CLIENTS_MAX));
     loop {
@@ -55,17 +62,17 @@ pub(super) async fn accept(listener: std::net::TcpListener, region: usize, stage
         // A stream that fails is its client's trouble.
         tokio::spawn(async move {
             match place {
-                Ok(_place) => serve(&stream, region, &stage).await,
+                Ok(_place) => serve(&stream, target, &stage).await,
                 Err(_) => write(&stream, b"-ERR max number of clients reached\r\n").await,
             }
         });
     }
 }
 
-async fn serve(stream: &TcpStream, region: usize, stage: &Handle) -> io::Result<()> {
+async fn serve(stream: &TcpStream, target: Target, stage: &Handle) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let ((to_stage, input), (output, mut from_stage)) = (channel(PIECES_MAX), channel(PIECES_MAX));
-    stage.tell(Request::Visit(Socket { region, input, output }));
+    stage.tell(Request::Visit(Socket { target, input, output }));
     let requests = async {
         while let Some(bytes) = read(stream).await? {
             // Once the stage has hung up, what is left of its replies is still to be written.
@@ -126,14 +133,17 @@ impl Visitors {
         self.0.is_empty()
     }
 
-    /// Connects a client to a node of its region.
+    /// Connects a client to its node, or tells it that there is none.
     pub(super) fn admit(&mut self, stage: &mut Stage, socket: Socket) {
-        let Some(node) = entrance(stage, socket.region) else {
-            let region = REGIONS[socket.region];
-            let error = format!("-ERR No node runs in {region}: start one on the demo's page\r\n");
+        let (node, missing) = match socket.target {
+            Target::Region(at) => (entrance(stage, at), format!("No node runs in {}", REGIONS[at])),
+            Target::Node(at) => (Some(at), format!("{} does not run", NODES[at].0)),
+        };
+        let Some(node) = node.filter(|node| stage.condition(*node).runs) else {
+            let error = format!("-ERR {missing}; see the demo's page\r\n");
             return drop(socket.output.try_send(error.into_bytes()));
         };
-        let conn = stage.connect(socket.region, node);
+        let conn = stage.connect(node, node);
         self.0.push(Visitor { socket, conn, has_ended: false, unsent: Vec::new() });
     }
 

@@ -1,11 +1,10 @@
 //! All that goes on in the demo: the stage, the load on it, and what is worth telling. It reads no
 //! clock, so a test can let an hour pass.
 
-use super::cluster::{self, EVENTUAL, NODES, SPACES, STRONG, is_active, is_split};
+use super::cluster::{self, EVENTUAL, NODES, Ports, SPACES, STRONG, is_active, is_split};
 use super::faults::Action;
 use super::load::{Load, READ_AT_US, ROUND_US};
 use crate::page::Level;
-use quorate_base::ShardId;
 use quorate_sim::stage::Stage;
 use quorate_sim::{MILLISECOND, Micros};
 use serde::Serialize;
@@ -29,10 +28,11 @@ pub(super) struct Show {
     pub(super) faults: Vec<(Action, Micros)>,
     /// The kinds of faults that there have been.
     pub(super) tried: Vec<Discriminant<Action>>,
-    /// That of the strong space.
-    pub(super) shard: ShardId,
-    /// Who leads it, with a majority behind it.
+    pub(super) ports: Ports,
+    /// Who leads the strong space, with a majority behind it.
     pub(super) leader: Option<usize>,
+    /// By node: whom it takes for that leader, if it can hear that one.
+    pub(super) follows: [Option<usize>; NODES.len()],
     last_leader: Option<usize>,
     pub(super) merges: Merges,
     /// A visitor has sent something that may change or delete a ledger.
@@ -50,8 +50,6 @@ pub(super) struct Merges {
     untold: u64,
     /// When the last merge was complete, and of how many writes.
     pub(super) last: Option<(Micros, u64)>,
-    /// The counter when all copies last showed the same.
-    pub(super) agreed: Option<i64>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -63,16 +61,16 @@ pub(super) struct Event {
 
 impl Show {
     /// The cluster after its first rounds of load; its clocks then show about `time_us`.
-    pub(super) fn new(time_us: u64) -> Result<Self, String> {
-        let stage = cluster::make(time_us - 2 * ROUND_US)?;
-        let shard = stage.shard_of(SPACES[STRONG].key("count").as_bytes());
+    pub(super) fn new(ports: Ports, time_us: u64) -> Result<Self, String> {
+        let stage = cluster::make(ports, time_us.saturating_sub(2 * ROUND_US))?;
         let mut show = Self {
             loads: SPACES.map(Load::new),
             tick_at: stage.now().next_multiple_of(TICK_US),
             faults: Vec::new(),
             tried: Vec::new(),
-            shard,
+            ports,
             leader: None,
+            follows: Default::default(),
             last_leader: None,
             merges: Merges::default(),
             visitor_meddles: false,
@@ -174,14 +172,9 @@ impl Show {
         let merged = load.ledger.take_merged(&active);
         self.merges.all += merged;
         self.merges.untold += merged;
-        if load.ledger.apart() > 0 {
-            return;
-        }
-        let mut counts = load.samples.iter().flatten().map(|sample| &sample.count);
-        if let Some(first) = counts.next().filter(|first| counts.all(|count| count == *first)) {
-            self.merges.agreed = first.parse().ok();
-        }
-        if let writes @ 1.. = std::mem::take(&mut self.merges.untold) {
+        if load.ledger.apart() == 0
+            && let writes @ 1.. = std::mem::take(&mut self.merges.untold)
+        {
             self.merges.last = Some((self.stage.now(), writes));
             let name = SPACES[EVENTUAL].name;
             self.tell(
@@ -192,14 +185,15 @@ impl Show {
     }
 
     fn note_leader(&mut self) {
-        let stage = &self.stage;
-        let mut followers = [0; NODES.len()];
-        for node in (0..NODES.len()).filter(|node| is_active(stage, *node)) {
-            if let Some(leader) = self.leader_of(node) {
-                followers[leader] += 1;
-            }
-        }
-        self.leader = followers.iter().position(|count| *count >= cluster::MAJORITY);
+        let (stage, shard) = (&self.stage, cluster::strong_shard(&self.stage));
+        self.follows = std::array::from_fn(|node| {
+            let replica = stage.replicas(node).into_iter().find(|it| it.shard == shard)?;
+            let leader = replica.leader? as usize - 1;
+            let both_work = is_active(stage, node) && is_active(stage, leader);
+            (both_work && !stage.is_cut(leader, node)).then_some(leader)
+        });
+        let followers = |node| self.follows.iter().filter(|it| **it == Some(node)).count();
+        self.leader = (0..NODES.len()).find(|node| followers(*node) >= cluster::MAJORITY);
         if let Some(leader) = self.leader.filter(|_| self.leader != self.last_leader) {
             let (space, name) = (SPACES[STRONG].name, NODES[leader].0);
             let text = match self.last_leader.replace(leader) {
@@ -208,13 +202,6 @@ impl Show {
             };
             self.tell(Level::Quiet, text);
         }
-    }
-
-    /// Whom a node takes for the leader of the strong space, if it can hear that one.
-    pub(super) fn leader_of(&self, node: usize) -> Option<usize> {
-        let replica = self.stage.replicas(node).into_iter().find(|it| it.shard == self.shard)?;
-        let leader = replica.leader? as usize - 1;
-        (is_active(&self.stage, leader) && !self.stage.is_cut(leader, node)).then_some(leader)
     }
 
     fn tell(&mut self, level: Level, text: String) {

@@ -1,7 +1,8 @@
 //! The show in simulated time, as fast as it goes.
 
-use super::cluster::{EVENTUAL, NODES, REGIONS};
+use super::cluster::{EVENTUAL, NODES, Ports, REGIONS};
 use super::faults::{Action, Node, Region};
+use super::load::ROUND_US;
 use super::show::Show;
 use super::view::View;
 use quorate_base::Prng;
@@ -9,13 +10,13 @@ use quorate_sim::{MILLISECOND, Micros, SECOND};
 use serde_json::Value;
 
 fn show() -> Show {
-    Show::new(1_800_000_000 * SECOND).unwrap()
+    Show::new(Ports::default(), 1_800_000_000 * SECOND).unwrap()
 }
 
 fn after(show: &mut Show, us: Micros) -> Value {
     show.run_until(show.stage.now() + us);
     assert_eq!(show.stage.failure(), None);
-    serde_json::to_value(View::of(show, [0; 3], None)).unwrap()
+    serde_json::to_value(View::of(show, None)).unwrap()
 }
 
 /// `QUORATE_DEMO_MINUTES=60` for more.
@@ -41,6 +42,23 @@ fn random_faults_lose_nothing() {
     for load in &show.loads {
         assert!(load.samples.iter().all(|it| it.is_some() && *it == load.samples[0]));
     }
+}
+
+#[test]
+fn the_parts_of_the_counter_add_up_to_all_writes() {
+    let mut show = show();
+    // Writes are on their way then.
+    let round = show.stage.now().next_multiple_of(ROUND_US);
+    show.run_until(round + 60 * MILLISECOND);
+    show.act(Action::CutOff { region: Region(2) });
+    let view = after(&mut show, 5 * ROUND_US + 350 * MILLISECOND);
+    let parts = |region: usize| {
+        let parts = &view["spaces"][EVENTUAL]["clients"][region]["values"]["parts"];
+        (parts[0].as_u64().unwrap(), parts[1].as_u64().unwrap())
+    };
+    let ((common, near), (also_common, far)) = (parts(0), parts(2));
+    assert_eq!(common, also_common);
+    assert_eq!(common + near + far, show.loads[EVENTUAL].counts.acknowledged);
 }
 
 #[test]

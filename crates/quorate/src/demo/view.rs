@@ -122,7 +122,7 @@ pub(super) enum Cause {
 #[derive(Debug, Serialize)]
 struct Values {
     count: String,
-    /// While the copies are apart: the counter when they last agreed, and what was added here since.
+    /// While the copies are apart: what all sides have of the counter, and what only this one has.
     parts: Option<(i64, i64)>,
     /// Each with whether another region lacks it while they are apart.
     items: Vec<(String, bool)>,
@@ -142,11 +142,11 @@ struct Counts {
 }
 
 impl View {
-    pub(super) fn of(show: &Show, ports: [u16; REGIONS.len()], slow_percent: Option<u64>) -> Self {
+    pub(super) fn of(show: &Show, slow_percent: Option<u64>) -> Self {
         let stage = &show.stage;
         let column = |(region, side)| Column {
             name: Region(region),
-            port: ports[region],
+            port: show.ports.regions[region],
             side,
             is_cut_off: is_cut_off(stage, region),
             nodes: nodes_in(region).map(|node| station(show, node)).collect(),
@@ -194,7 +194,7 @@ impl Service {
             _ if space == EVENTUAL => {
                 Self::Waits { on: if is_slow(node) { Cause::SlowDisk } else { Cause::Other } }
             }
-            _ if show.leader.is_none() || show.leader_of(node).is_none() => {
+            _ if show.leader.is_none() || show.follows[node].is_none() => {
                 Self::Waits { on: Cause::Leader }
             }
             _ if (0..NODES.len()).any(is_slow) => Self::Waits { on: Cause::SlowDisk },
@@ -209,7 +209,7 @@ fn station(show: &Show, node: usize) -> Station {
         _ if !condition.runs => Role::Killed,
         _ if condition.frozen => Role::Frozen,
         Some(leader) if leader == node => Role::Leader,
-        Some(leader) if show.leader_of(node) == Some(leader) => Role::Follower,
+        Some(leader) if show.follows[node] == Some(leader) => Role::Follower,
         _ => Role::Leaderless,
     };
     Station {
@@ -225,13 +225,13 @@ fn space(show: &Show, space: usize) -> Space {
     let sample = |region| load.samples[entrance(&show.stage, region)?].as_ref();
     let all: Vec<&Sample> = (0..REGIONS.len()).filter_map(sample).collect();
     let is_apart = space == EVENTUAL && show.is_apart();
+    let common = common_count(&all).filter(|_| is_apart);
     let values = |sample: &Sample| {
-        let agreed = show.merges.agreed.filter(|_| is_apart);
-        let since = |agreed| sample.count.parse::<i64>().ok()?.checked_sub(agreed);
+        let own = |common| sample.count.parse::<i64>().ok()?.checked_sub(common);
         let is_own = |item| is_apart && !all.iter().all(|other| other.items.contains(item));
         Values {
             count: sample.count.clone(),
-            parts: agreed.zip(agreed.and_then(since).filter(|since| *since > 0)),
+            parts: common.zip(common.and_then(own).filter(|own| *own > 0)),
             items: sample.items.iter().map(|item| (item.clone(), is_own(item))).collect(),
         }
     };
@@ -252,4 +252,14 @@ fn space(show: &Show, space: usize) -> Space {
         is_equal: !all.is_empty() && all.windows(2).all(|pair| pair[0] == pair[1]),
         clients: (0..REGIONS.len()).map(client).collect(),
     }
+}
+
+/// The counter without the writes that some of these samples lack.
+fn common_count(samples: &[&Sample]) -> Option<i64> {
+    let shared = |field: usize| samples.iter().map(|it| it.fields[field]).min().unwrap_or(0);
+    let without_own = |sample: &&Sample| {
+        let mut own = sample.fields.iter().enumerate().map(|(field, has)| has - shared(field));
+        own.try_fold(sample.count.parse().ok()?, i64::checked_sub_unsigned)
+    };
+    samples.iter().map(without_own).min()?
 }

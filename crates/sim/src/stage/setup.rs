@@ -38,7 +38,8 @@ pub struct Setup {
     pub elections: ElectionRule,
     /// The default space acknowledges writes that are not on disk.
     pub relaxed: bool,
-    /// What wall clocks show in the beginning, in microseconds since 1970; at least a day in 2023.
+    /// What wall clocks show in the beginning, in microseconds since 1970. Times before the
+    /// simulator's own beginning, in 2023, stand for that.
     pub time_us: u64,
     /// A story is kept, from when the cluster is ready.
     pub story: bool,
@@ -51,6 +52,8 @@ pub struct Site {
     pub name: String,
     /// What its region is called.
     pub region: String,
+    /// Where it tells clients that they reach it; may be empty.
+    pub client_address: String,
 }
 
 /// How far two regions are apart.
@@ -86,7 +89,7 @@ impl Default for Setup {
 impl Site {
     /// A node of this name in that region.
     pub fn new(name: impl Into<String>, region: impl Into<String>) -> Self {
-        Self { name: name.into(), region: region.into() }
+        Self { name: name.into(), region: region.into(), client_address: String::new() }
     }
 }
 

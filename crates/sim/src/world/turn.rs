@@ -247,9 +247,9 @@ impl World {
 
 fn step(worker: &mut quorate_node::Worker, time: Time, input: Input, effects: &mut Vec<Effect>) {
     let event = match input {
-        Input::Connected(conn, client) => {
+        Input::Connected(conn, client, local) => {
             let peer = format!("10.0.0.{}:{}", client % 256, 10_000 + conn % 50_000);
-            Event::Connected { conn, peer, local: "10.0.1.1:6379".into() }
+            Event::Connected { conn, peer, local: local.unwrap_or_else(|| "10.0.1.1:6379".into()) }
         }
         Input::Received(conn, bytes) => {
             return worker.step(time, Event::Received { conn, bytes: &bytes }, effects);
@@ -283,7 +283,7 @@ fn step(worker: &mut quorate_node::Worker, time: Time, input: Input, effects: &m
 
 fn trace_input(trace: &mut crate::trace::Trace, input: &Input) {
     match input {
-        Input::Connected(conn, client) => trace.add([1, *conn, *client as u64]),
+        Input::Connected(conn, client, _) => trace.add([1, *conn, *client as u64]),
         Input::Received(conn, bytes) => {
             trace.add([2, *conn]);
             trace.add_bytes(bytes);

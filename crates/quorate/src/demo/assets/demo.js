@@ -17,6 +17,7 @@ export const demoView = {
   create({ refresh }) {
     const act = (action) => post('api/demo/act', action).then(refresh, refresh);
     const verdict = headline(['Strong', 'Eventual', 'Next']);
+    verdict.element.classList.add('steady');
     const left = [lag(), tools(act), regions(act)];
     const side = [counts(), joinIn(), events()];
     const elementsOf = (parts) => parts.map(({ element }) => element);
@@ -36,7 +37,7 @@ function lag() {
     element,
     update({ slow_percent: percent }) {
       element.hidden = percent == null;
-      put(element, `This machine cannot keep up: the demo runs at ${percent} % of real time. Its latencies are still right.`);
+      put(element, `This machine cannot keep up: the demo runs at ${percent} % of real time. Latencies are in simulated time.`);
     },
   };
 }
@@ -128,8 +129,8 @@ function compare(space, { is_apart, is_equal, clients }) {
 function counts() {
   const all = [
     ['Acknowledged', ({ acknowledged }) => [acknowledged, 'writes that were answered']],
-    ['Lost', ({ lost }) => [lost, 'of these, checked at every node']],
-    ['Refused', ({ refused, unknown }) => [refused, `and not written${unknown ? `; ${number(unknown)} more had no answer` : ''}`]],
+    ['Lost', ({ lost }) => [lost, 'of these, at any node']],
+    ['Refused', ({ refused, unknown }) => [refused, `and not written${unknown ? `; ${number(unknown)} unknown` : ''}`]],
     ['Merged', ({ merged, apart }) => [merged, apart ? `${number(apart)} more are still apart` : 'made apart, now together']],
   ].map(([name, read]) => ({ name, read, value: h('span'), note: h('small') }));
   const list = all.map(({ name, value, note }) => h('div', {}, h('dt', {}, name), h('dd', {}, value, note)));
