@@ -12,7 +12,7 @@ COPY --from=build /source/target/release/quorate /usr/local/bin/quorate
 USER quorate
 VOLUME /data
 ENV QUORATE_DATA=/data QUORATE_LOG_FORMAT=json
-# Clients, other nodes, metrics and health.
+# Clients; other nodes; the page, metrics and health.
 EXPOSE 6379 7379 9121
 # Of the container's own network only: publish the port where none but your clients reach it.
 ENTRYPOINT ["quorate"]
