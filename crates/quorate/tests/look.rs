@@ -262,7 +262,7 @@ fn bad_requests_and_slow_clients_hold_nothing_up() {
     let (code, head, body) = get(http, "/health");
     assert_eq!((code, body.contains("\"status\":\"ok\"")), (200, true), "{head} {body}");
     assert_eq!(get(http, "/health/live").0, 200);
-    assert_eq!(get(http, "/").0, 404);
+    assert_eq!(get(http, "/nothing").0, 404);
     let post =
         b"POST /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
     let answer = rest(send(http, post));

@@ -64,6 +64,7 @@ procedures! {
         "docs/clusters.md": "Clusters of fixed nodes", "docs/recovery.md": "The data directory is lost");
     nodes_are_watched(
         "docs/monitoring.md": "quorate status", "docs/monitoring.md": "Metrics and health over HTTP");
+    a_page_has_its_own_user("docs/page.md": "The page", "docs/page.md": "Login");
     clients_speak_tls(
         "docs/tls.md": "Certificates of your own", "docs/tls.md": "TLS for clients",
         "docs/tls.md": "Commands that ask a node");
@@ -400,10 +401,24 @@ mod follow {
         let names = words.filter(|word| word.starts_with("quorate_"));
         // Only nodes with certificates of their own, or that were told of a backup, have these.
         let rare = ["quorate_certificate", "quorate_backup"];
-        let is_rare = |name: &str| rare.iter().any(|prefix| name.starts_with(prefix));
+        let source = text("crates/quorate/src/serve/http/metrics.rs");
+        let is_rare = |name: &str| {
+            rare.iter().any(|prefix| name.starts_with(prefix))
+                && source.contains(&format!("\"{}\"", &name["quorate_".len()..]))
+        };
         let unknown: BTreeSet<_> =
             names.filter(|name| !served.contains(name) && !is_rare(name)).collect();
         assert!(unknown.is_empty(), "{unknown:#?} are not among\n{served}");
+    }
+
+    pub(super) fn a_page_has_its_own_user(start: &[String], login: &[String]) {
+        let ([serve], [viewer, password]) = (lines(start), lines(login));
+        let mut machine = Machine::new("");
+        machine.run(serve);
+        let look = "curl --silent 127.0.0.1:9121/api/cluster";
+        machine.repeat(look, |said| said.contains("All is well"));
+        assert_eq!([machine.run(viewer), machine.run(password)], ["OK", "OK"]);
+        machine.repeat(look, |said| said.starts_with("Log in"));
     }
 
     pub(super) fn clients_speak_tls(certificates: &[String], serve: &[String], ask: &[String]) {

@@ -106,7 +106,7 @@ pub(super) fn verdict(
 
 fn trouble(scene: &Scene, problem: &Problem) -> Trouble {
     let node = problem.nodes.first().copied().or((scene.from == 0).then_some(0));
-    let for_ms = problem.for_ms.or_else(|| scene.troubled_ms.get(&node?).copied());
+    let for_ms = problem.for_ms.or_else(|| scene.reports.get(&node?)?.troubled_ms);
     let end = if problem.commands.is_empty() { '.' } else { ':' };
     Trouble {
         level: level(problem),
@@ -186,6 +186,7 @@ fn in_short(scene: &Scene, problem: &Problem) -> News {
         short.advice.truncate(problem.advice.find(';').unwrap_or(problem.advice.len()));
         short.commands.clear();
     }
+    short.commands.truncate(1);
     let Trouble { what, since_ms, advice, commands, .. } = trouble(scene, &short);
     News { headline: what, since_ms, lasts: true, advice, commands }
 }
@@ -220,14 +221,13 @@ fn all_served(scene: &Scene, spaces: &[Space]) -> Text {
     let cells = spaces.iter().flat_map(|space| &space.cells);
     let refused: f64 = cells.map(|cell| cell.refused_per_second).sum();
     let is_down = scene.problems.iter().any(|problem| problem.health == Health::Down);
-    let is_complete = scene.survey.nodes.iter().all(|asked| scene.runs(asked.node));
     Text::default().say(if scene.is_electing {
         "Some wait a moment, while leaders are elected.".into()
     } else if refused >= 1.0 {
         format!("Some are refused: {} a second.", count(refused.round() as usize, "request"))
     } else if is_down {
         "Some are not served.".into()
-    } else if is_complete {
+    } else if scene.all_run() {
         "All are served.".into()
     } else {
         "All are served by the nodes that answer.".to_owned()
@@ -246,10 +246,10 @@ fn data(scene: &Scene, spaces: &[Space], margin: Margin) -> Text {
     let text = Text::default();
     let text = if damaged.any(|shard| !is_whole(shard.shard)) {
         text.say("Some is damaged, and no other copy is in reach.")
-    } else if !out_of_reach.is_empty() {
+    } else if !out_of_reach.is_empty() && !scene.all_run() {
         let text = text.say("Safe if the silent nodes keep their disks: the newest writes to ");
         text.names(out_of_reach).say(" may be only there.")
-    } else if !apart.is_empty() {
+    } else if !apart.is_empty() && !scene.all_run() {
         let text =
             text.say(if apart.len() < spaces.len() { "Strong spaces lost nothing. " } else { "" });
         text.names(apart).say(" will merge when all copies are back.")

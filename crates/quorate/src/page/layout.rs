@@ -133,7 +133,7 @@ fn node(scene: &Scene, asked: &Asked, leads: usize) -> Node {
         state,
         reason: asked.answer.as_ref().err().map(ToString::to_string),
         since_ms: scene.unlinked_since(node),
-        requests_per_second: status.map(|status| status.load.commands_per_second),
+        requests_per_second: scene.reports.get(&node).map(|report| report.requests_per_second),
         sync_us: syncs.and_then(|syncs| syncs.sum_us.checked_div(syncs.count)),
     }
 }

@@ -16,7 +16,7 @@ pub(super) const SAMPLES_MAX: usize = 600;
 /// At the bound: the oldest goes.
 pub(super) const EVENTS_MAX: usize = 100;
 
-/// Over so many samples the rates of spaces are taken.
+/// Over so many samples rates are taken.
 const RATE_SAMPLES: usize = 3;
 
 /// Makes samples and events of a node's successive statuses.
@@ -69,6 +69,8 @@ pub(crate) struct Report {
     /// What the one who asked did not have of it.
     pub(super) samples: Vec<Sample>,
     pub(super) events: Vec<Event>,
+    /// Of the last seconds: all commands, and those of each space.
+    pub(super) requests_per_second: f64,
     pub(super) spaces: BTreeMap<SpaceId, Recent>,
     /// For how long its disk or its replicas have been in trouble.
     pub(super) troubled_ms: Option<Millis>,
@@ -99,6 +101,7 @@ impl Recorder {
             cursor: Cursor { run, uptime_ms: self.last.as_ref().map(|last| last.uptime_ms) },
             samples: self.samples.iter().filter(|it| is_new(it.uptime_ms)).copied().collect(),
             events: self.events.iter().filter(|it| is_new(it.uptime_ms)).cloned().collect(),
+            requests_per_second: self.rate(),
             spaces: self.recent(),
             troubled_ms: self
                 .changes
@@ -106,6 +109,12 @@ impl Recorder {
                 .map(|at| status.uptime_ms.saturating_sub(at)),
             status,
         }
+    }
+
+    fn rate(&self) -> f64 {
+        let last = self.samples.iter().rev().take(RATE_SAMPLES);
+        let seconds = last.len().max(1) as f64;
+        last.map(|sample| sample.answered + sample.refused).sum::<u64>() as f64 / seconds
     }
 
     fn recent(&self) -> BTreeMap<SpaceId, Recent> {

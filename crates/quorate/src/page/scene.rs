@@ -1,12 +1,12 @@
 //! What one node knows at one moment: a survey, judged as `quorate status` judges it.
 
-use super::recorder::{Recent, Report};
+use super::recorder::Report;
 use super::separators;
 use crate::cli::{At, Secured};
 use crate::look::survey::Survey;
 use crate::look::verdict::{self, Health, Problem};
+use quorate_base::Millis;
 use quorate_base::ids::NodeId;
-use quorate_base::{Millis, SpaceId};
 use quorate_node::status::{ClusterStatus, NodeStatus};
 use std::collections::BTreeMap;
 
@@ -19,24 +19,23 @@ pub(super) struct Scene {
     pub(super) problems: Vec<Problem>,
     /// Shards without a leader are about to get one.
     pub(super) is_electing: bool,
-    pub(super) recent: BTreeMap<NodeId, BTreeMap<SpaceId, Recent>>,
-    /// See [`Report::troubled_ms`].
-    pub(super) troubled_ms: BTreeMap<NodeId, Millis>,
+    /// What the nodes reported beside their statuses, which the survey has.
+    pub(super) reports: BTreeMap<NodeId, Report>,
 }
 
 impl Scene {
     pub(super) fn new(now_ms: Millis, own: Report, others: Vec<Report>) -> Self {
         let (from, at) = (own.status.node, reached_at(&own.status));
-        let (mut recent, mut troubled_ms) = (BTreeMap::new(), BTreeMap::new());
-        let mut take = |report: Report| {
-            recent.insert(report.status.node, report.spaces);
-            troubled_ms.extend(report.troubled_ms.map(|ms| (report.status.node, ms)));
-            report.status
+        let mut reports = BTreeMap::new();
+        let mut take = |mut report: Report| {
+            let status = std::mem::take(&mut report.status);
+            reports.insert(status.node, report);
+            status
         };
         let survey = Survey::by_node(take(own), others.into_iter().map(take));
         let mut problems = verdict::problems(&survey);
         problems.iter_mut().for_each(|problem| problem.ask_as(&at));
-        Self { now_ms, from, survey, problems, is_electing: false, recent, troubled_ms }
+        Self { now_ms, from, survey, problems, is_electing: false, reports }
     }
 
     /// Whether shards are not served for no reason that would last.
@@ -58,6 +57,11 @@ impl Scene {
     /// Whether a node is known to run: it answered, or one that did has a link with it.
     pub(super) fn runs(&self, node: NodeId) -> bool {
         self.status(node).is_some() || self.survey.is_linked(node)
+    }
+
+    /// Whether all nodes are known to run.
+    pub(super) fn all_run(&self) -> bool {
+        self.survey.nodes.iter().all(|asked| self.runs(asked.node))
     }
 
     /// Whether two nodes have a link, if one of them has said.

@@ -139,7 +139,7 @@ fn space(scene: &Scene, status: &SpaceStatus, shards: Vec<Shard>) -> Space {
             (Level::Bad, format!("{served} of {shard_count} shards served"))
         }
         0 => (Level::Well, "holds".into()),
-        _ if is_eventual => (Level::Warn, "apart, will merge".into()),
+        _ if is_eventual && !scene.all_run() => (Level::Warn, "apart, will merge".into()),
         1 => (Level::Warn, "holds, a copy short".into()),
         short => (Level::Warn, format!("holds, {short} copies short")),
     };
@@ -223,7 +223,9 @@ fn unseen(
 
 fn load(scene: &Scene, nodes: &[&NodeStatus], space: SpaceId) -> Cell {
     let (mut cell, mut all) = (Cell::default(), TrafficStatus::default());
-    for recent in nodes.iter().filter_map(|status| scene.recent.get(&status.node)?.get(&space)) {
+    for recent in
+        nodes.iter().filter_map(|status| scene.reports.get(&status.node)?.spaces.get(&space))
+    {
         let seconds = recent.span_ms.max(1) as f64 / 1_000.0;
         cell.requests_per_second += recent.traffic.answered as f64 / seconds;
         cell.refused_per_second += recent.traffic.refused as f64 / seconds;

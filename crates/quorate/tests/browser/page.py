@@ -90,7 +90,9 @@ def login(chromium, machines):
 
     def log_in(password):
         expect(page.get_by_label("User")).to_be_focused()
-        page.keyboard.type(f"ann\t{password}\n")
+        page.keyboard.type("ann")
+        page.keyboard.press("Tab")
+        page.keyboard.type(f"{password}\n")
 
     log_in("wrong")
     expect(page.get_by_role("alert")).to_contain_text("Wrong user or password")

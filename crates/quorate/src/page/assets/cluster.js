@@ -127,7 +127,7 @@ function problems() {
       problems.forEach(({ what, since_ms, advice, commands }, at) => {
         const [title, help] = list.children[at].lastChild.children;
         put(title.firstChild, what);
-        put(title.lastChild, since_ms && ` for ${age(time_ms - since_ms)}`);
+        put(title.lastChild, since_ms && ` (for ${age(time_ms - since_ms)})`);
         put(help, [advice, commands.map(command)]);
       });
     },
