@@ -1,52 +1,44 @@
-//! A run as a page, with a space-time diagram: a lane for each node, time from top to bottom,
-//! packets as arrows from lane to lane. Of a failed run it shows the promise that was broken, the
-//! faults that were enough, and the end; of another one what somebody asks for.
+//! Pages that need nothing but a browser, and among them that of a seed. Of a failed run it shows the
+//! promise that was broken, the faults that were enough, and the end; of another one what somebody
+//! asks for.
+
+pub(crate) mod diagram;
 
 use crate::queue::Micros;
 use crate::run::{Failure, Outcome};
-use crate::trace::{Note, Story, Told};
-use std::fmt::Write as _;
+use crate::trace::{FRAME_HEAD_BYTES, Note, Story, Told};
+use diagram::{Arrow, Band, Diagram, Drawn, Mark, Party, Tone};
+use quorate_node::peer::{Gist, Says};
+use std::collections::BTreeSet;
 
 /// Notes shown: more could not be told apart.
 const NOTES_MAX: usize = 600;
 /// Faults shown before those, the last of them: they may have come long before a promise was broken.
 const FAULTS_MAX: usize = 100;
-/// Pixels between two lanes.
-const LANE: usize = 180;
-/// Pixels from one note to the next: order is to scale, time is not.
-const STEP: usize = 14;
-/// Room for the times.
-const LEFT: usize = 130;
-/// The bytes of a frame that carries nothing.
-const FRAME_HEAD_BYTES: usize = 32;
-/// Where the first note stands.
-const TOP: usize = 45;
-
-const STYLE: &str = "
-:root{color-scheme:light dark;--ink:#1b1f24;--paper:#fff;--soft:#8b949e;--bad:#c62828;--ok:#1565c0}
-@media(prefers-color-scheme:dark){:root{--ink:#e6edf3;--paper:#0d1117;--bad:#ff7b72;--ok:#79c0ff}}
-body{font:14px/1.5 system-ui,sans-serif;color:var(--ink);background:var(--paper);margin:2em}
-h1{font-size:1.3em}.bad{color:var(--bad);font-weight:600;white-space:pre-wrap}code,pre{font-size:12px}
-svg text{font:11px ui-monospace,monospace;fill:var(--ink)}.lane{stroke:var(--soft)}
-.packet{stroke:var(--soft)}.lost{stroke:var(--bad);stroke-dasharray:3 3}.damaged{stroke:var(--bad)}
-svg .fault{fill:var(--bad)}svg .client{fill:var(--ok)}svg .time{fill:var(--soft)}
-";
-
-const ARROW: &str = "<defs><marker id=\"tip\" viewBox=\"0 0 6 6\" refX=\"6\" refY=\"3\" \
-    markerWidth=\"6\" markerHeight=\"6\" orient=\"auto\"><path d=\"M0 0L6 3L0 6z\" \
-    fill=\"#8b949e\"/></marker></defs>";
-
 /// How many of the notes shown of a sound run come before the moment that is asked for.
 const BEFORE: usize = 100;
 
 /// The page of a run, which this command repeats. Of one that kept its promises it shows what
 /// happened from `from` on, or from its last fault; there is none if that was not to be told.
 pub fn page(outcome: &Outcome, command: &str, from: Option<Micros>) -> Option<String> {
-    match (&outcome.failure, &outcome.story) {
-        (Some(failure), _) => Some(failed(outcome, failure, command)),
-        (None, Some(story)) => Some(sound(outcome, story, command, from)),
-        (None, None) => None,
-    }
+    let (verdict, body) = match (&outcome.failure, &outcome.story) {
+        (Some(failure), _) => ("breaks a promise", failed(outcome, failure, command)),
+        (None, Some(story)) => ("keeps every promise", sound(outcome, story, command, from)),
+        (None, None) => return None,
+    };
+    let seed = outcome.seed;
+    Some(document(&format!("seed {seed}"), &format!("<h1>Seed {seed} {verdict}</h1>{body}")))
+}
+
+/// A whole page around some HTML.
+pub(crate) fn document(title: &str, body: &str) -> String {
+    format!(
+        "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"/><meta name=\"viewport\" \
+         content=\"width=device-width,initial-scale=1\"/><title>Quorate: {}</title><link \
+         rel=\"icon\" href=\"data:,\"/><style>\n{}</style></head><body>\n{body}</body></html>\n",
+        escape(title),
+        include_str!("html/style.css")
+    )
 }
 
 fn sound(outcome: &Outcome, story: &Story, command: &str, from: Option<Micros>) -> String {
@@ -57,37 +49,20 @@ fn sound(outcome: &Outcome, story: &Story, command: &str, from: Option<Micros>) 
     let first = notes.partition_point(|note| note.at < from).saturating_sub(BEFORE);
     let shown = &notes[first.min(notes.len().saturating_sub(NOTES_MAX))..];
     let shown = &shown[..shown.len().min(NOTES_MAX)];
-    let shape = &outcome.shape;
-    let mut out = head(outcome.seed, "keeps every promise");
-    let _ = write!(
-        out,
-        "<p>{} nodes of {} workers, {} shards, {} clients; {} requests in {:.0} s. Run it again: \
-         <code>{}</code>. Below are {} notes from second {:.3} on, from top to bottom; hover over one \
-         for its words.</p>",
-        shape.nodes,
-        shape.workers,
-        shape.shards,
-        shape.clients,
+    format!(
+        "<p>{}; {} requests in {:.0} s. Run it again: <code>{}</code></p><p>Below are {} events from \
+         second {:.3} on. <code>--at SECONDS</code> draws another part.</p>{}",
+        cluster(outcome),
         outcome.stats.requests,
         outcome.stats.simulated_us as f64 / 1e6,
         escape(command),
         shown.len(),
         shown.first().map_or(0.0, |note| note.at as f64 / 1e6),
-    );
-    diagram(&mut out, shape.nodes, shown);
-    out.push_str("</body></html>\n");
-    out
-}
-
-fn head(seed: u64, verdict: &str) -> String {
-    format!(
-        "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"/><title>Quorate: seed \
-         {seed}</title><style>{STYLE}</style></head><body><h1>Seed {seed} {verdict}</h1>"
+        draw(outcome, shown)
     )
 }
 
 fn failed(outcome: &Outcome, failure: &Failure, command: &str) -> String {
-    let (seed, shape) = (outcome.seed, &outcome.shape);
     let notes: Vec<&Note> = failure.story.notes.iter().filter(|note| says(note)).collect();
     let (before, last) = notes.split_at(notes.len().saturating_sub(NOTES_MAX));
     let before = before.iter().filter(|note| matches!(note.what, Told::Fault { .. }));
@@ -95,32 +70,25 @@ fn failed(outcome: &Outcome, failure: &Failure, command: &str) -> String {
     let mut shown: Vec<&Note> = faults.rev().take(FAULTS_MAX).collect();
     shown.reverse();
     shown.extend(last);
-    let mut out = head(seed, "breaks a promise");
-    let _ = write!(
-        out,
-        "<p class=\"bad\">{}</p><p>{} nodes of {} workers, {} shards, {} clients. {} of {} planned \
-         faults are enough:</p><pre>",
+    let faults: String = failure.faults.iter().map(|fault| format!("{fault}\n")).collect();
+    format!(
+        "<p class=\"broken\">{}</p><p>{}. {} of {} planned faults are enough:</p><pre>{}</pre><p>Run \
+         it again: <code>{}</code></p><p>Below are the last {} events, and the faults before \
+         them.</p>{}",
         escape(&failure.shrunk_what),
-        shape.nodes,
-        shape.workers,
-        shape.shards,
-        shape.clients,
+        cluster(outcome),
         failure.faults.len(),
-        failure.faults_planned
-    );
-    for fault in &failure.faults {
-        out += &format!("{}\n", escape(&fault.to_string()));
-    }
-    out += &format!(
-        "</pre><p>Run it again: <code>{}</code>. Below are the last {} of {} notes, from top to bottom, \
-         and the faults before them; hover over one for its words.</p>",
+        failure.faults_planned,
+        escape(&faults),
         escape(command),
         last.len(),
-        notes.len()
-    );
-    diagram(&mut out, shape.nodes, &shown);
-    out.push_str("</body></html>\n");
-    out
+        draw(outcome, &shown)
+    )
+}
+
+fn cluster(outcome: &Outcome) -> String {
+    let crate::Shape { nodes, workers, shards, clients, .. } = outcome.shape;
+    format!("Nodes: {nodes}, workers of each: {workers}, shards: {shards}, clients: {clients}")
 }
 
 impl Failure {
@@ -139,80 +107,64 @@ fn says(note: &Note) -> bool {
     !matches!(&note.what, Told::Packet { arrives: Some(_), bytes, damaged: false, .. } if idle(*bytes))
 }
 
-fn lane(node: usize) -> usize {
-    LEFT + LANE / 2 + node * LANE
-}
-
-fn diagram(out: &mut String, nodes: usize, notes: &[&Note]) {
-    let (width, height) = (LEFT + LANE * (nodes + 1), TOP + STEP * (notes.len() + 2));
-    *out += &format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{width}\" height=\"{height}\">{ARROW}"
-    );
-    for node in 0..nodes {
-        let x = lane(node);
-        *out += &format!(
-            "<text x=\"{}\" y=\"20\">node {}</text><line class=\"lane\" x1=\"{x}\" y1=\"30\" \
-             x2=\"{x}\" y2=\"{height}\"/>",
-            x - 20,
-            node + 1
-        );
-    }
-    for (at, note) in notes.iter().enumerate() {
-        let y = TOP + at * STEP;
-        let seconds = note.at as f64 / 1e6;
-        *out += &format!("<text class=\"time\" x=\"4\" y=\"{y}\">{seconds:.6} s</text>");
-        draw(out, notes, note, y);
-    }
-    out.push_str("</svg>");
-}
-
-fn draw(out: &mut String, notes: &[&Note], note: &Note, y: usize) {
-    let mut word = |class: &str, x: usize, text: &str, title: &str| {
-        let (text, title) = (escape(text), escape(title));
-        // Writing to a string does not fail.
-        let _ = write!(
-            out,
-            "<text class=\"{class}\" x=\"{x}\" y=\"{y}\">{text}<title>{title}</title></text>"
-        );
+fn draw(outcome: &Outcome, notes: &[&Note]) -> String {
+    // A copy of a node runs on one more machine.
+    let machines = outcome.shape.nodes + usize::from(outcome.shape.copies);
+    let lanes: Vec<Party> = (0..machines).map(Party::Node).collect();
+    let marks = |note: &&Note| {
+        let at = note.at;
+        drawn(&note.what).into_iter().map(move |what| Mark { at, what })
     };
-    match &note.what {
-        Told::Packet { from, to, arrives, bytes, damaged } => {
-            let (from, to) = (lane(*from), lane(*to));
-            let (class, x2, y2) = match (arrives, damaged) {
-                (None, _) => ("packet lost", usize::midpoint(from, to), y + STEP),
-                (Some(at), damaged) => {
-                    // It arrives where the first note of that time or a later one stands.
-                    let end = TOP + STEP * notes.partition_point(|other| other.at < *at);
-                    (if *damaged { "packet damaged" } else { "packet" }, to, end)
-                }
+    let marks: Vec<Mark> = notes.iter().flat_map(marks).collect();
+    let mut diagram = Diagram::new(&lanes, 6);
+    let legend = diagram::legend(&marks.iter().collect::<Vec<_>>());
+    format!("{legend}<div class=\"fine\">{}{}</div>", diagram.head(), diagram.slice(&marks))
+}
+
+fn drawn(told: &Told) -> Vec<Drawn> {
+    let note =
+        |node: usize, text: &str, tone| Drawn::Note(Some(Party::Node(node)), text.into(), tone);
+    match told {
+        Told::Packet { from, to, arrives, bytes, damaged, gists } => {
+            let (label, tone) = match (damaged, summary(gists)) {
+                (true, _) => ("damaged".into(), Tone::Bad),
+                (false, Some(summary)) => summary,
+                (false, None) => (format!("{bytes} bytes"), Tone::Plain),
             };
-            let _ = write!(
-                out,
-                "<line class=\"{class}\" x1=\"{from}\" y1=\"{y}\" x2=\"{x2}\" y2=\"{y2}\" \
-                 marker-end=\"url(#tip)\"><title>{bytes} bytes</title></line>"
-            );
+            let (from, to) = (Party::Node(*from), Party::Node(*to));
+            vec![Drawn::Arrow(Arrow { from, to, arrives: *arrives, label, tone })]
         }
         Told::Client { client, node, reply, said } => {
-            let sign = if *reply { '◂' } else { '▸' };
-            let short: String = said.chars().take(18).collect();
-            word("client", lane(*node) + 6, &format!("{sign}{client} {short}"), said);
+            let way = if *reply { "to" } else { "from" };
+            vec![note(*node, &format!("{way} client {client}: {said}"), Tone::Client)]
         }
         Told::Fault { node, what } => {
-            let x = node.map_or(LEFT, |node| lane(node) - 60);
-            word("fault", x, &format!("⚡ {}", what.trim()), what);
+            vec![Drawn::Note(node.map(Party::Node), format!("✖ {}", what.trim()), Tone::Bad)]
         }
-        Told::Running { node, runs } => {
-            let text = if *runs { "starts" } else { "stops" };
-            word("fault", lane(*node) - 50, text, text);
+        Told::Running { node, runs: true } => {
+            vec![note(*node, "starts", Tone::Strong), Drawn::End(Band::Down(*node))]
         }
-        Told::Node { node, what } => {
-            let short: String = what.chars().take(60).collect();
-            word("fault", lane(*node) + 6, &short, what);
+        Told::Running { node, runs: false } => {
+            vec![note(*node, "stops", Tone::Bad), Drawn::Begin(Band::Down(*node))]
         }
+        Told::Shard { node, event } => {
+            let text = format!("shard {}: {}", event.shard, event.kind.name().replace('_', " "));
+            vec![note(*node, &text, Tone::Strong)]
+        }
+        Told::Node { node, what } => vec![note(*node, what, Tone::Strong)],
     }
 }
 
-fn escape(text: &str) -> String {
+/// One label for all the messages of a packet.
+fn summary(gists: &[Gist]) -> Option<(String, Tone)> {
+    let kinds: BTreeSet<Says> = gists.iter().map(|gist| gist.says).collect();
+    kinds.into_iter().map(diagram::label).reduce(|(all, tone), (label, other)| {
+        (format!("{all}, {label}"), if other == Tone::Plain { tone } else { other })
+    })
+}
+
+/// Text as HTML.
+pub(crate) fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
         match c {
@@ -235,8 +187,14 @@ mod tests {
 
     fn outcome() -> Outcome {
         let options = Options { nodes: Some(3), ..Options::default() };
-        let packet =
-            |arrives, bytes, damaged| Told::Packet { from: 0, to: 2, arrives, bytes, damaged };
+        let packet = |arrives, bytes, damaged| Told::Packet {
+            from: 0,
+            to: 2,
+            arrives,
+            bytes,
+            damaged,
+            gists: Vec::new(),
+        };
         let told = [
             packet(Some(30), 100, false),
             packet(Some(40), FRAME_HEAD_BYTES, false),
@@ -303,12 +261,14 @@ mod tests {
     fn a_page_is_well_formed_whatever_is_told() {
         let page = page(&outcome(), "quorate sim --seed 7 --grow", None).unwrap();
         let elements = elements(&page).unwrap_or_else(|problem| panic!("{problem}\n{page}"));
+        assert!(elements.iter().any(|name| name == "svg"));
         // Three lanes and three packets; the one that says nothing is left out.
-        assert_eq!(elements.iter().filter(|name| *name == "line").count(), 6);
+        assert_eq!(page.matches("class=\"lane\"").count(), 3);
+        assert_eq!(page.split("class=\"fine\"").last().unwrap().matches("\"arrow ").count(), 3);
         for text in [
             "1 &lt; 2 &amp; &quot;so on&quot;",
             "seed 42",
-            "node 3",
+            "node </tspan>3",
             "kill",
             "stops",
             "an early fault",

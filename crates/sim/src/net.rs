@@ -128,8 +128,10 @@ impl Net {
         self.sent += 1;
         let noise = self.noise_now();
         let (from, to) = (packet.from, packet.to);
-        let bytes = if let Payload::Frame(bytes) = &packet.payload { bytes.len() } else { 0 };
-        let told = |arrives, damaged| move || Told::Packet { from, to, arrives, bytes, damaged };
+        let frame = if let Payload::Frame(frame) = &packet.payload { &frame[..] } else { &[] };
+        let (bytes, gists) = (frame.len(), trace.gists(frame));
+        let told =
+            |arrives, damaged| move || Told::Packet { from, to, arrives, bytes, damaged, gists };
         let base = self.latency_us[from * self.nodes + to];
         let jitter = self.prng.below(base * self.jitter / 1_000 + 1);
         let lane = &mut self.lanes[from * self.nodes + to];

@@ -2,11 +2,16 @@
 
 use crate::queue::Micros;
 use quorate_base::hash::checksum;
+use quorate_node::ShardEvent;
+use quorate_node::peer::{Gist, gists};
 use std::collections::VecDeque;
 use std::fmt;
 
 /// How many notes a story keeps.
 const NOTES_MAX: usize = 60_000;
+
+/// The bytes of a link's frame before its parcel.
+pub(crate) const FRAME_HEAD_BYTES: usize = 32;
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -50,6 +55,8 @@ pub enum Told {
         bytes: usize,
         /// It was damaged on its way.
         damaged: bool,
+        /// What it says.
+        gists: Vec<Gist>,
     },
     /// A client and its node exchanged bytes.
     Client {
@@ -76,6 +83,13 @@ pub enum Told {
         /// Whether it runs.
         runs: bool,
     },
+    /// Something happened to a replica.
+    Shard {
+        /// On which node.
+        node: usize,
+        /// What.
+        event: ShardEvent,
+    },
     /// A node did something worth a word.
     Node {
         /// Which.
@@ -89,7 +103,7 @@ impl fmt::Display for Note {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:11.6} s  ", self.at as f64 / 1e6)?;
         match &self.what {
-            Told::Packet { from, to, arrives, bytes, damaged } => {
+            Told::Packet { from, to, arrives, bytes, damaged, .. } => {
                 let fate = match arrives {
                     None => ", lost",
                     Some(_) if *damaged => ", damaged",
@@ -107,6 +121,9 @@ impl fmt::Display for Note {
             Told::Fault { node: None, what } => f.write_str(what),
             Told::Running { node, runs } => {
                 write!(f, "node {} {}", node + 1, if *runs { "starts" } else { "stops" })
+            }
+            Told::Shard { node, event } => {
+                write!(f, "node {}, shard {}: {}", node + 1, event.shard, event.kind.text())
             }
             Told::Node { node, what } => write!(f, "node {}: {what}", node + 1),
         }
@@ -145,6 +162,12 @@ impl Trace {
             }
             story.notes.push_back(Note { at, what: what() });
         }
+    }
+
+    /// What a link's frame says, if a story is wanted.
+    pub(crate) fn gists(&self, frame: &[u8]) -> Vec<Gist> {
+        let parcel = frame.get(FRAME_HEAD_BYTES..).filter(|_| self.story.is_some());
+        parcel.map(gists).unwrap_or_default()
     }
 
     /// The story so far, if one is kept.

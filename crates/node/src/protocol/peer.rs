@@ -16,8 +16,11 @@
 pub(crate) mod answer;
 pub(crate) mod copies;
 pub(crate) mod delivery;
+mod gist;
 pub(crate) mod message;
 pub(crate) mod placement;
+
+pub use gist::{Gist, Says, gists};
 
 use crate::protocol::ids::{WorkerId, home};
 use quorate_base::codec::{Reader, put_bytes, put_varint};

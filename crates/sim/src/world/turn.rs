@@ -178,9 +178,12 @@ impl World {
                     self.violate(format!("node {} has sound disks and says: {what}", node + 1));
                 }
             }
+            Effect::Shard(event) => {
+                self.trace.tell(now, || Told::Shard { node, event });
+                self.cue(Cue::Effect { node, worker, effect });
+            }
             // Only on a stage does anybody listen, or ask for what takes these.
             Effect::Notice(_)
-            | Effect::Shard(_)
             | Effect::Shutdown
             | Effect::Observe { .. }
             | Effect::RoundTrip { .. }

@@ -1,0 +1,103 @@
+//! What a parcel says, in a word for each message: the labels of the simulator's diagrams.
+
+use super::copies::CopyMessage;
+use super::message::{Body, PeerMessage};
+use super::{Address, next};
+use quorate_base::codec::Reader;
+use quorate_base::{ShardId, Term};
+
+/// One message of a parcel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Gist {
+    /// The shard that it is about, if it names one.
+    pub shard: Option<ShardId>,
+    /// What it says.
+    pub says: Says,
+}
+
+/// The messages by which a protocol can be followed. All others are left out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Says {
+    /// A leader is still there.
+    Heartbeat,
+    /// A leader sends entries of its log.
+    Entries,
+    /// A follower has the leader's log on disk so far, or lacks what comes before it.
+    Appended(bool),
+    /// Would the receiver vote for the sender?
+    PreVote,
+    /// The answer.
+    PreVoted(bool),
+    /// The sender wants to lead in this term.
+    Vote(Term),
+    /// The answer.
+    Voted(bool),
+    /// A voter hands its newer log to a candidate, as Paxos has it.
+    NewerLog,
+    /// A leader asks the receiver to take over.
+    TakeOver,
+    /// A piece of a shard's whole state.
+    Snapshot,
+    /// A client's command, for the leader.
+    Request,
+    /// What became of a request?
+    Outcome,
+    /// The answer to a request.
+    Answer,
+    /// Changes of a copy of an eventual shard.
+    Changes,
+}
+
+/// See the module. What makes no sense says nothing.
+pub fn gists(parcel: &[u8]) -> Vec<Gist> {
+    let mut reader = Reader::new(parcel);
+    let gist = |(address, body)| {
+        let shard = match address {
+            Address::Shard(shard) => Some(shard),
+            Address::Worker(_) => None,
+        };
+        Some(Gist { shard, says: says(&PeerMessage::decode(body)?)? })
+    };
+    std::iter::from_fn(|| next(&mut reader)).filter_map(gist).collect()
+}
+
+fn says(message: &PeerMessage) -> Option<Says> {
+    Some(match message {
+        PeerMessage::Log(bytes) => log_says(bytes)?,
+        PeerMessage::Request(request) if matches!(request.body, Body::Outcome(_)) => Says::Outcome,
+        PeerMessage::Request(_) => Says::Request,
+        PeerMessage::Answer { .. } => Says::Answer,
+        PeerMessage::Chunk(_) => Says::Snapshot,
+        PeerMessage::Copies(CopyMessage::Batches { batches, .. }) if !batches.is_empty() => {
+            Says::Changes
+        }
+        _ => return None,
+    })
+}
+
+/// Reads the head of a message between replicas; `log/src/raft/wire.rs` has its layout.
+fn log_says(bytes: &[u8]) -> Option<Says> {
+    const NEWER_LOG: u8 = 35;
+    let mut reader = Reader::new(bytes);
+    let kind = reader.u8()?;
+    if kind == NEWER_LOG {
+        return Some(Says::NewerLog);
+    }
+    let (agrees, term) = (reader.u8()? == 0, reader.varint()?);
+    Some(match kind {
+        1 => {
+            // Six positions and the context come before the number of entries.
+            (0..6).try_for_each(|_| reader.varint().map(drop))?;
+            reader.bytes()?;
+            if reader.varint()? > 0 { Says::Entries } else { Says::Heartbeat }
+        }
+        2 => Says::Appended(agrees),
+        3 => Says::Vote(term),
+        4 => Says::Voted(agrees),
+        5 => Says::PreVote,
+        6 => Says::PreVoted(agrees),
+        7 => Says::Heartbeat,
+        9 => Says::TakeOver,
+        _ => return None,
+    })
+}
