@@ -58,6 +58,8 @@ pub(crate) enum Command {
     Restore(RestoreArgs),
     /// Find out in simulation whether a cluster survives
     Sim(SimArgs),
+    /// Watch the classic problems of distributed systems happen, step by step
+    Lab(crate::lab::LabArgs),
 }
 
 const STATUS_HELP: &str = "\

@@ -13,6 +13,7 @@ mod config;
 mod demo;
 mod dial;
 mod import;
+mod lab;
 mod logging;
 mod look;
 mod page;
@@ -37,6 +38,7 @@ fn main() -> ExitCode {
         cli::Command::Import(args) => return import::import(&args),
         cli::Command::Restore(args) => return restore::restore(&args),
         cli::Command::Sim(args) => return sim_command::sim(&args),
+        cli::Command::Lab(args) => return lab::lab(&args),
         cli::Command::Drill(args) => serve::drill(&args).map(|said| println!("{said}")),
     };
     match result {

@@ -30,6 +30,7 @@ mod clock;
 pub mod fault;
 mod html;
 mod journal;
+pub mod lab;
 pub mod load;
 mod machine;
 mod net;

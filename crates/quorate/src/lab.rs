@@ -1,0 +1,202 @@
+//! `quorate lab`: runs an experiment of `quorate_sim::lab` and tells it.
+
+mod text;
+
+use crate::cli::Consensus;
+use clap::Args;
+use quorate_node::cluster::elections::name_of;
+use quorate_sim::Micros;
+use quorate_sim::lab::{EXPERIMENTS, Error, Experiment, Settings, Who, page};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use text::Text;
+
+/// From here on a name is taken for one that was misspelt (Jaro and Winkler's measure).
+const ALIKE: f64 = 0.75;
+
+const ABOUT: &str = "\
+Runs one of the classic problems of distributed systems as an experiment, and tells step by step what
+happened. The nodes are the real code; time, network and disks are simulated, so the same command always
+tells the same story. Without a name, it lists the experiments and the options that each takes.";
+
+const HELP: &str = "\
+Examples:
+  quorate lab                                          list the experiments
+  quorate lab election                                 run one
+  quorate lab split-brain --html split-brain.html      with a space-time diagram
+  quorate lab cap --nodes 5 --cut leader,follower --for 8s
+  quorate lab cap --cut 1 --cut 2                      three sides: 1 | 2 | 3
+
+Exit code: 0 all promises were kept, 1 one was broken, 2 the options are invalid or the page cannot be
+written.";
+
+/// What `quorate lab` takes.
+#[derive(Debug, Args)]
+#[command(long_about = ABOUT, after_long_help = HELP)]
+pub(crate) struct LabArgs {
+    /// Which experiment; without one, all are listed
+    experiment: Option<String>,
+    /// Decides all delays and timeouts that vary [default: 1]
+    #[arg(long, requires = "experiment")]
+    seed: Option<u64>,
+    /// How many nodes
+    #[arg(long, requires = "experiment")]
+    nodes: Option<usize>,
+    /// The nodes to cut off (in election: from power), separated by commas: leader, follower or
+    /// numbers. Repeat it for further sides
+    #[arg(long, value_name = "NODES", value_parser = group, requires = "experiment")]
+    cut: Vec<Group>,
+    /// The nodes whose disks become slow, named in the same way
+    #[arg(long, value_name = "NODES", value_parser = group, requires = "experiment")]
+    slow: Option<Group>,
+    /// How long the fault lasts, as in 3s
+    #[arg(long = "for", value_name = "TIME", value_parser = time, requires = "experiment")]
+    lasts: Option<Time>,
+    /// How long a message takes from node to node, as in 20ms
+    #[arg(long, value_name = "TIME", value_parser = time, requires = "experiment")]
+    latency: Option<Time>,
+    /// How long the disk (in gray: the slow one) takes for a sync
+    #[arg(long, value_name = "TIME", value_parser = time, requires = "experiment")]
+    sync: Option<Time>,
+    /// How leaders are elected [default: raft]
+    #[arg(long, value_enum, requires = "experiment")]
+    consensus: Option<Consensus>,
+    /// How many shards
+    #[arg(long, requires = "experiment")]
+    shards: Option<u32>,
+    /// Also write the story as a page with a space-time diagram
+    #[arg(long, value_name = "FILE", requires = "experiment")]
+    html: Option<PathBuf>,
+}
+
+#[derive(Clone, Debug)]
+struct Group(Vec<Who>);
+
+#[derive(Clone, Copy, Debug)]
+struct Time(Micros);
+
+/// Runs an experiment, or lists them; the exit code says whether its promises were kept.
+pub(crate) fn lab(args: &LabArgs) -> ExitCode {
+    let text = Text::for_stdout();
+    let Some(name) = &args.experiment else {
+        print!("{}", text.list(&EXPERIMENTS));
+        return ExitCode::SUCCESS;
+    };
+    match find(name).and_then(|experiment| run(experiment, args, &text)) {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(problem) => {
+            eprintln!("quorate: {problem}");
+            ExitCode::from(2)
+        }
+    }
+}
+
+/// Whether all promises were kept.
+fn run(experiment: &Experiment, args: &LabArgs, text: &Text) -> Result<bool, String> {
+    let with =
+        |options: &str| format!("quorate lab {} {options}", experiment.name).trim().to_owned();
+    let command = with(&options(args));
+    let please_report =
+        || eprintln!("Please report it, with the release and this command: {command}");
+    let report = match experiment.run(&settings(args)) {
+        Ok(report) => report,
+        Err(Error::Settings(problem)) => return Err(problem),
+        Err(Error::Stopped(why)) => {
+            eprintln!("quorate: a promise was broken, and the experiment stopped: {why}");
+            please_report();
+            return Ok(false);
+        }
+    };
+    let variations = experiment.variations.iter().map(|(options, why)| (with(options), *why));
+    let variations: Vec<_> = variations.filter(|(other, _)| *other != command).collect();
+    print!("{}", text.report(experiment, &report, &variations));
+    if !report.is_sound() {
+        please_report();
+    }
+    match &args.html {
+        None => println!("\nFor a space-time diagram, add --html {}.html", experiment.name),
+        Some(path) => {
+            std::fs::write(path, page(experiment, &report, &command, &variations))
+                .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+            println!("\nThe space-time diagram is in {}; open it in a browser.", path.display());
+        }
+    }
+    Ok(report.is_sound())
+}
+
+fn find(name: &str) -> Result<&'static Experiment, String> {
+    if let Some(experiment) = EXPERIMENTS.into_iter().find(|it| it.name == name) {
+        return Ok(experiment);
+    }
+    // People also ask by a word of the title, such as "paxos" or "generals".
+    let asked = name.to_lowercase();
+    let alike = |experiment: &Experiment| {
+        let title = experiment.title.to_lowercase();
+        let words = title.split(|c: char| !c.is_alphabetic()).filter(|word| word.len() > 3);
+        let is_topic = words.into_iter().any(|word| asked.split('-').any(|part| part == word));
+        strsim::jaro_winkler(&asked, experiment.name).max(if is_topic { ALIKE } else { 0.0 })
+    };
+    let ranked = EXPERIMENTS.into_iter().map(|it| (alike(it), it.name));
+    let meant = ranked.filter(|(alike, _)| *alike >= ALIKE).max_by(|a, b| a.0.total_cmp(&b.0));
+    let hint = match meant {
+        Some((_, meant)) => format!("did you mean {meant}?"),
+        None => format!("there are {}", EXPERIMENTS.map(|it| it.name).join(", ")),
+    };
+    Err(format!("there is no experiment {name:?}; {hint}"))
+}
+
+fn settings(args: &LabArgs) -> Settings {
+    let us = |time: Option<Time>| time.map(|Time(us)| us);
+    Settings {
+        seed: args.seed.unwrap_or(1),
+        nodes: args.nodes,
+        cut: args.cut.iter().map(|Group(nodes)| nodes.clone()).collect(),
+        slow: args.slow.clone().map(|Group(nodes)| nodes).unwrap_or_default(),
+        lasts: us(args.lasts),
+        latency: us(args.latency),
+        sync: us(args.sync),
+        consensus: args.consensus.map(Consensus::rule),
+        shards: args.shards,
+    }
+}
+
+/// The options that repeat this run.
+fn options(args: &LabArgs) -> String {
+    let mut options: Vec<String> = Vec::new();
+    options.extend(args.seed.map(|seed| format!("--seed {seed}")));
+    options.extend(args.nodes.map(|nodes| format!("--nodes {nodes}")));
+    options.extend(args.shards.map(|shards| format!("--shards {shards}")));
+    options.extend(args.cut.iter().map(|group| format!("--cut {group}")));
+    options.extend(args.slow.iter().map(|group| format!("--slow {group}")));
+    options.extend(args.lasts.map(|time| format!("--for {time}")));
+    options.extend(args.latency.map(|time| format!("--latency {time}")));
+    options.extend(args.sync.map(|time| format!("--sync {time}")));
+    options.extend(args.consensus.map(|it| format!("--consensus {}", name_of(it.rule()))));
+    options.join(" ")
+}
+
+fn group(text: &str) -> Result<Group, String> {
+    text.split(',').map(str::parse).collect::<Result<_, _>>().map(Group)
+}
+
+fn time(text: &str) -> Result<Time, String> {
+    let duration = text.trim().parse::<jiff::SignedDuration>().ok();
+    let us = duration.and_then(|duration| Micros::try_from(duration.as_micros()).ok());
+    us.map(Time).ok_or_else(|| "write a time with its unit, such as 20ms or 1.5s".into())
+}
+
+impl std::fmt::Display for Group {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0.iter().map(Who::to_string).collect::<Vec<_>>().join(","))
+    }
+}
+
+impl std::fmt::Display for Time {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.0 as f64 {
+            us @ ..1e6 => write!(f, "{}ms", us / 1e3),
+            us => write!(f, "{}s", us / 1e6),
+        }
+    }
+}

@@ -1,0 +1,481 @@
+//! What an experiment works with: a stage, clients that keep it busy, and a record of what happens.
+//!
+//! Times count from the moment at which the cluster is ready.
+
+use super::Error;
+use super::calls::{Call, Calls, Client};
+use super::record::{Event, Message, Record};
+use super::report::Run;
+use super::settings::Roles;
+use super::words::{self, capital, nodes, span};
+use crate::html::diagram::{Arrow, Band, Drawn, Mark, Party, Tone};
+use crate::queue::{MILLISECOND, Micros, SECOND};
+use crate::stage::{Conn, Setup, Stage};
+use crate::trace::{Note, Told};
+use quorate_base::{ShardId, Term};
+use quorate_node::ReplicaView;
+use quorate_node::peer::Says;
+use quorate_resp::Value;
+
+/// How long an experiment waits for what has to happen.
+/// At the bound: it stops, and says what did not happen.
+const PATIENCE_US: Micros = 60 * SECOND;
+
+/// Clients look at their connections this often.
+const TICK_US: Micros = MILLISECOND;
+
+/// The prefix of the keys in the eventual space, where there is one.
+pub(super) const EVENTUAL: &str = "ev:";
+
+/// See the module.
+pub(super) struct Bench {
+    pub(super) stage: Stage,
+    pub(super) record: Record,
+    setup: Setup,
+    began: Micros,
+    /// The shards whose messages and events are recorded. Where one is spoken of, it is the first.
+    shards: Vec<ShardId>,
+    /// Its leader and term when the run began.
+    pub(super) first_leader: Option<(usize, Term)>,
+    /// The order of the nodes' lanes.
+    order: Vec<usize>,
+    loads: Vec<Load>,
+    /// The calls that wait for a reply, by their place in the record.
+    waiting: Vec<(usize, Conn)>,
+    idle: Vec<(Client, Conn)>,
+}
+
+/// A client that sends some commands in turn.
+struct Load {
+    client: Client,
+    commands: Vec<String>,
+    every: Micros,
+    /// It pauses while so many have no reply.
+    waiting_max: usize,
+    sent: usize,
+    next_at: Micros,
+}
+
+/// Which spaces an experiment uses. Keys without a prefix are in the strong one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Spaces {
+    Strong,
+    Eventual,
+    Both,
+}
+
+impl Bench {
+    pub(super) fn new(setup: Setup, spaces: Spaces) -> Result<Self, Error> {
+        let mut stage = Stage::new(&setup).map_err(Error::Stopped)?;
+        let mut shards: Vec<ShardId> = Vec::new();
+        if spaces != Spaces::Eventual {
+            shards.extend(0..setup.shards);
+        }
+        if spaces != Spaces::Strong {
+            let args = ["ev", "PREFIX", EVENTUAL, "CONSISTENCY", "eventual", "SHARDS", "1"];
+            stage.create_space(&args).map_err(Error::Stopped)?;
+            shards.push(stage.shard_of(EVENTUAL.as_bytes()));
+        }
+        let mut bench = Self {
+            record: Record::default(),
+            began: 0,
+            shards,
+            first_leader: None,
+            order: (0..stage.nodes()).collect(),
+            loads: Vec::new(),
+            waiting: Vec::new(),
+            idle: Vec::new(),
+            stage,
+            setup,
+        };
+        // A node's first write to a shard opens a session, which would be a story of its own.
+        for node in 0..bench.setup.nodes.len() - bench.setup.spare {
+            bench.peek(node, "SET warm up")?;
+        }
+        bench.run_for(100 * MILLISECOND);
+        (bench.record, bench.began) = (Record::default(), bench.stage.now());
+        if let Some(leader) = bench.leader().filter(|_| bench.setup.nodes.len() > 1) {
+            bench.first_leader = bench.view(leader).map(|view| (leader, view.term));
+            if bench.setup.shards == 1 {
+                bench.draw(Drawn::Begin(Band::Leads(leader)));
+            }
+        }
+        Ok(bench)
+    }
+
+    /// Ends the run.
+    pub(super) fn finish(self, title: &str, scene: String) -> Result<Run, Error> {
+        if let Some(failure) = self.stage.failure() {
+            return Err(Error::Stopped(failure.into()));
+        }
+        let lane = |name| {
+            let calls = self.record.calls.iter().any(|call| call.client.name == name);
+            calls.then_some(Party::Client(name))
+        };
+        let nodes = self.order.iter().copied().map(Party::Node);
+        let lanes = lane("Alice").into_iter().chain(nodes).chain(lane("Bob")).collect();
+        let steps = self.record.into_steps(self.setup.client_us, self.setup.shards == 1);
+        Ok(Run { title: title.into(), scene, steps, lanes })
+    }
+
+    // --- time --------------------------------------------------------------------------------
+
+    pub(super) fn now(&self) -> Micros {
+        self.stage.now() - self.began
+    }
+
+    pub(super) fn run_for(&mut self, us: Micros) {
+        self.run_until(self.now() + us);
+    }
+
+    pub(super) fn run_until(&mut self, end: Micros) {
+        while self.now() < end {
+            self.tick(TICK_US.min(end - self.now()));
+        }
+    }
+
+    /// Lets time pass until something has happened, which `what` names.
+    pub(super) fn wait_until(
+        &mut self,
+        what: &str,
+        has_happened: impl Fn(&Self) -> bool,
+    ) -> Result<(), Error> {
+        let end = self.now() + PATIENCE_US;
+        while !has_happened(self) {
+            if let Some(failure) = self.stage.failure() {
+                return Err(Error::Stopped(failure.into()));
+            } else if self.now() >= end {
+                return Err(Error::Stopped(format!("waited {} for {what}", span(PATIENCE_US))));
+            }
+            self.tick(TICK_US);
+        }
+        Ok(())
+    }
+
+    fn tick(&mut self, us: Micros) {
+        for load in 0..self.loads.len() {
+            self.feed(load);
+        }
+        self.stage.run_for(us);
+        self.take_replies();
+        self.take_notes();
+    }
+
+    // --- clients -----------------------------------------------------------------------------
+
+    /// Sends a command and waits for its reply.
+    pub(super) fn ask(&mut self, client: Client, command: &str) -> Result<Call, Error> {
+        let call = self.send(client, command);
+        self.wait_for(call)
+    }
+
+    /// Sends a command; returns its place in the record.
+    pub(super) fn send(&mut self, client: Client, command: &str) -> usize {
+        self.send_as(client, &command.split(' ').collect::<Vec<_>>(), command)
+    }
+
+    /// The same for a command that is shown otherwise than it is sent.
+    pub(super) fn send_as(&mut self, client: Client, words: &[&str], shown: &str) -> usize {
+        self.idle.retain(|(_, conn)| self.stage.is_open(*conn));
+        let conn = match self.idle.iter().position(|(whose, _)| *whose == client) {
+            Some(at) => self.idle.remove(at).1,
+            None => self.stage.connect(0, client.node),
+        };
+        self.stage.send(conn, words);
+        let (command, sent, place) = (shown.into(), self.now(), self.record.calls.len());
+        let call = Call { client, command, load: None, sent, ended: Micros::MAX, reply: None };
+        self.record.calls.push(call);
+        self.waiting.push((place, conn));
+        place
+    }
+
+    pub(super) fn wait_for(&mut self, call: usize) -> Result<Call, Error> {
+        let what = format!("a reply to {}", self.record.calls[call].command);
+        self.wait_until(&what, |bench| bench.record.calls[call].ended != Micros::MAX)?;
+        Ok(self.record.calls[call].clone())
+    }
+
+    /// The reply to a call is lost between the node and the client, who then hangs up.
+    pub(super) fn lose_reply(&mut self, call: usize) -> Result<(), Error> {
+        let Call { client, .. } = self.wait_for(call)?;
+        let lost = &mut self.record.calls[call];
+        let (at, label) = (lost.ended - self.setup.client_us, lost.said());
+        lost.reply = None;
+        let (from, to) = (Party::Node(client.node), Party::Client(client.name));
+        let arrow = Arrow { from, to, arrives: None, label, tone: Tone::Bad };
+        self.record.marks.push(Mark { at, what: Drawn::Arrow(arrow) });
+        let (_, conn) = self.idle.pop().expect("its connection has just become idle");
+        self.stage.close(conn);
+        Ok(())
+    }
+
+    /// From now on a client sends these commands in turn; returns the number of this load.
+    pub(super) fn load(
+        &mut self,
+        client: Client,
+        commands: &[impl ToString],
+        every: Micros,
+        waiting_max: usize,
+    ) -> usize {
+        let (commands, next_at) = (commands.iter().map(ToString::to_string).collect(), self.now());
+        self.loads.push(Load { client, commands, every, waiting_max, sent: 0, next_at });
+        self.loads.len() - 1
+    }
+
+    /// Waits until a call of a load is acknowledged.
+    pub(super) fn wait_for_first(&mut self, load: usize) -> Result<Call, Error> {
+        let first = |bench: &Self| {
+            let mut calls = bench.record.calls.iter().filter(|call| call.load == Some(load));
+            calls.find(|call| call.is_acknowledged()).cloned()
+        };
+        self.wait_until("a first reply", |bench| first(bench).is_some())?;
+        Ok(first(self).expect("it was waited for"))
+    }
+
+    /// The loads send nothing more.
+    pub(super) fn stop_loads(&mut self) {
+        self.loads.iter_mut().for_each(|load| load.next_at = Micros::MAX);
+    }
+
+    /// The same, and waits for the last replies.
+    pub(super) fn end_loads(&mut self) -> Result<(), Error> {
+        self.stop_loads();
+        self.wait_until("the last replies", |bench| bench.waiting.is_empty())
+    }
+
+    /// The calls of these loads.
+    pub(super) fn calls(&self, loads: &[usize]) -> Calls {
+        let is_wanted = |call: &&Call| call.load.is_some_and(|load| loads.contains(&load));
+        Calls(self.record.calls.iter().filter(is_wanted).cloned().collect())
+    }
+
+    /// Asks a node behind the scenes until it answers without an error. No load may be running.
+    pub(super) fn peek(&mut self, node: usize, command: &str) -> Result<Value, Error> {
+        let (words, end) = (command.split(' ').collect::<Vec<_>>(), self.now() + PATIENCE_US);
+        loop {
+            let told = self.record.messages.len();
+            let reply = self.stage.ask(node, &words);
+            self.take_notes();
+            // What others said meanwhile stays in the record.
+            let since = self.record.messages.split_off(told).into_iter();
+            let may_be_ours = |says| {
+                matches!(says, Says::Request | Says::Answer | Says::Entries | Says::Appended(_))
+            };
+            self.record.messages.extend(since.filter(|message| !may_be_ours(message.says)));
+            match reply {
+                Some(Value::Error(_)) | None if self.now() < end => self.run_for(10 * TICK_US),
+                Some(Value::Error(_)) | None => {
+                    let why = self.stage.failure().map_or(format!("{reply:?}"), str::to_owned);
+                    return Err(Error::Stopped(format!("node {}: {command}: {why}", node + 1)));
+                }
+                Some(value) => return Ok(value),
+            }
+        }
+    }
+
+    /// Looks behind the scenes until something is true; false if it does not become so.
+    pub(super) fn peek_until(
+        &mut self,
+        is_true: impl Fn(&mut Self) -> Result<bool, Error>,
+    ) -> Result<bool, Error> {
+        let end = self.now() + PATIENCE_US;
+        while !is_true(self)? {
+            if self.now() >= end {
+                return Ok(false);
+            }
+            self.run_for(10 * TICK_US);
+        }
+        Ok(true)
+    }
+
+    /// The value of a counter, read behind the scenes.
+    pub(super) fn counter(&mut self, node: usize, key: &str) -> Result<usize, Error> {
+        match self.peek(node, &format!("GET {key}"))? {
+            Value::Null => Ok(0),
+            value => words::reply(&value)
+                .parse()
+                .map_err(|_| Error::Stopped(format!("the counter {key} is {value:?}"))),
+        }
+    }
+
+    fn feed(&mut self, number: usize) {
+        let (now, load) = (self.now(), &mut self.loads[number]);
+        let is_of_load = |(call, _): &&(usize, Conn)| self.record.calls[*call].load == Some(number);
+        if now < load.next_at || self.waiting.iter().filter(is_of_load).count() >= load.waiting_max
+        {
+            return;
+        }
+        let (client, command) =
+            (load.client, load.commands[load.sent % load.commands.len()].clone());
+        (load.sent, load.next_at) = (load.sent + 1, now + load.every);
+        let call = self.send(client, &command);
+        self.record.calls[call].load = Some(number);
+    }
+
+    fn take_replies(&mut self) {
+        for (place, conn) in std::mem::take(&mut self.waiting) {
+            let (now, call) = (self.now(), &mut self.record.calls[place]);
+            if let Some(reply) = self.stage.reply(conn) {
+                (call.ended, call.reply) = (reply.at - self.began, Some(reply.value));
+                self.idle.push((call.client, conn));
+            } else if self.stage.is_open(conn) {
+                self.waiting.push((place, conn));
+            } else {
+                call.ended = now;
+                self.stage.close(conn);
+            }
+        }
+    }
+
+    // --- faults ------------------------------------------------------------------------------
+
+    /// Puts the lanes of each side next to each other, so that a cut can be drawn between them.
+    pub(super) fn arrange(&mut self, sides: &[Vec<usize>]) {
+        self.order = sides.concat();
+    }
+
+    /// From now on these are the links that lose every packet.
+    pub(super) fn cut_links(&mut self, note: &str, is_cut: impl Fn(usize, usize) -> bool) {
+        let all = self.stage.nodes();
+        self.stage.heal_links();
+        for (a, b) in (0..all).flat_map(|a| (0..a).map(move |b| (a, b))) {
+            if is_cut(a, b) {
+                self.stage.cut(a, b);
+            }
+        }
+        self.lose_in_flight(|message| is_cut(message.from, message.to));
+        let cuts = (0..all).any(|a| (0..a).any(|b| is_cut(a, b)));
+        self.draw(Drawn::Note(None, note.into(), if cuts { Tone::Bad } else { Tone::Strong }));
+        for place in 1..all {
+            let (left, right) = self.order.split_at(place);
+            let is_wall = left.iter().all(|a| right.iter().all(|b| is_cut(*a, *b)));
+            let band = Band::Cut(left[place - 1]);
+            self.draw(if is_wall { Drawn::Begin(band) } else { Drawn::End(band) });
+        }
+    }
+
+    /// Cuts each side off from the others.
+    pub(super) fn split(&mut self, sides: &[Vec<usize>]) {
+        let side = |node| sides.iter().position(|side| side.contains(&node));
+        self.cut_links("the network is cut", |a, b| side(a) != side(b));
+    }
+
+    pub(super) fn heal(&mut self) {
+        self.cut_links("the network heals", |_, _| false);
+    }
+
+    pub(super) fn power_off(&mut self, node: usize) {
+        self.stage.power_off(node);
+        self.lose_in_flight(|message| message.to == node);
+        self.draw(Drawn::Note(Some(Party::Node(node)), "power fails".into(), Tone::Bad));
+        self.draw(Drawn::End(Band::Leads(node)));
+        self.draw(Drawn::Begin(Band::Down(node)));
+    }
+
+    pub(super) fn start(&mut self, node: usize) {
+        self.stage.start(node);
+        self.draw(Drawn::Note(Some(Party::Node(node)), "starts".into(), Tone::Strong));
+        self.draw(Drawn::End(Band::Down(node)));
+    }
+
+    pub(super) fn slow_disk(&mut self, node: usize, sync_us: Micros) {
+        self.stage.slow_disk(node, sync_us / self.setup.sync_us);
+        self.draw(Drawn::Note(Some(Party::Node(node)), "disk slows down".into(), Tone::Bad));
+        self.draw(Drawn::Begin(Band::Slow(node)));
+    }
+
+    fn lose_in_flight(&mut self, is_hit: impl Fn(&Message) -> bool) {
+        let now = self.now();
+        for message in self.record.messages.iter_mut().filter(|message| is_hit(message)) {
+            message.arrives.take_if(|at| *at > now);
+        }
+    }
+
+    // --- looking and telling -----------------------------------------------------------------
+
+    pub(super) fn leader(&self) -> Option<usize> {
+        self.stage.leader(self.shards[0])
+    }
+
+    /// How the replica of a node stands.
+    pub(super) fn view(&self, node: usize) -> Option<ReplicaView> {
+        self.stage.replicas(node).into_iter().find(|view| view.shard == self.shards[0])
+    }
+
+    pub(super) fn roles(&self) -> Roles {
+        let nodes = self.stage.nodes();
+        let voters = (0..nodes).filter(|node| self.view(*node).is_some()).collect();
+        Roles { nodes, leader: self.leader(), voters }
+    }
+
+    /// One way between two nodes.
+    pub(super) fn latency(&self) -> Micros {
+        self.setup.local_us
+    }
+
+    /// How many nodes there are and how far apart, for a heading.
+    pub(super) fn title(&self) -> String {
+        let nodes = self.setup.nodes.len() - self.setup.spare;
+        format!("{nodes} nodes, {} apart", span(self.setup.local_us))
+    }
+
+    /// Who has the strong shard and who leads it, in words.
+    pub(super) fn scene(&self, roles: &Roles) -> String {
+        let others: Vec<_> = (0..roles.nodes).filter(|it| !roles.voters.contains(it)).collect();
+        let mut scene = format!(
+            "{} each have a replica, and {} are a majority.",
+            capital(&nodes(&roles.voters)),
+            roles.majority()
+        );
+        if !others.is_empty() {
+            scene += &format!(
+                " {} only passes requests on: an even number of replicas would survive no more \
+                 failures.",
+                capital(&nodes(&others))
+            );
+        }
+        if let Some((leader, term)) = self.first_leader {
+            scene += &format!(" Node {} leads, in term {term}.", leader + 1);
+        }
+        scene
+    }
+
+    /// Adds a step that ends now.
+    pub(super) fn tell(&mut self, text: impl Into<String>) {
+        self.tell_at(self.now(), text);
+    }
+
+    pub(super) fn tell_at(&mut self, at: Micros, text: impl Into<String>) {
+        self.record.steps.push((at, text.into()));
+    }
+
+    fn draw(&mut self, what: Drawn) {
+        self.record.marks.push(Mark { at: self.now(), what });
+    }
+
+    fn take_notes(&mut self) {
+        for Note { at, what } in self.stage.take_story().unwrap_or_default().notes {
+            let at = at - self.began;
+            match what {
+                Told::Packet { from, to, arrives, gists, .. } => {
+                    let arrives = arrives.filter(|_| self.stage.condition(to).runs);
+                    let arrives = arrives.map(|at| at - self.began);
+                    for gist in gists {
+                        if gist.shard.is_none_or(|shard| self.shards.contains(&shard)) {
+                            let says = gist.says;
+                            self.record.messages.push(Message { at, from, to, arrives, says });
+                        }
+                    }
+                }
+                Told::Shard { node, event } if self.shards.contains(&event.shard) => {
+                    let (shard, kind) = (event.shard, event.kind);
+                    let view = self.stage.replicas(node).into_iter().find(|it| it.shard == shard);
+                    let term = view.map_or(0, |view| view.term);
+                    let peer = event.peer.map(|id| id as usize - 1);
+                    self.record.events.push(Event { at, node, shard, kind, peer, term });
+                }
+                _ => {}
+            }
+        }
+    }
+}

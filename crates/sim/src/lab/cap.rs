@@ -1,0 +1,197 @@
+//! One partition, and the same load on a strong and on an eventual space.
+
+use super::bench::{Bench, EVENTUAL, Spaces};
+use super::calls::{Call, Calls, Client};
+use super::report::{Check, Report, row};
+use super::settings::{Settings, Who};
+use super::words::{count, span};
+use super::{Error, Experiment, leaders};
+use crate::queue::{MILLISECOND, Micros, SECOND};
+
+pub(super) const EXPERIMENT: Experiment = Experiment {
+    name: "cap",
+    title: "A partition, and CAP's two answers side by side",
+    watch: "A node that is cut off can refuse, and stay consistent, or answer, and risk being wrong: \
+            the CAP theorem says that it cannot avoid both. Alice and Bob each add to two counters, \
+            `n` in a strong space and `ev:n` in an eventual one. Watch who is served during the \
+            cut, what they read, and what a write takes while nothing is broken.",
+    options: &["--nodes", "--cut", "--for", "--latency", "--consensus"],
+    variations: &[
+        ("--cut leader", "What if the strong space's leader is the one that is cut off?"),
+        ("--cut 1 --cut 2", "What if every node is alone?"),
+        ("--latency 50ms", "What does each answer cost across an ocean?"),
+    ],
+    nodes: 3..=7,
+    play,
+};
+
+/// Between two writes of a client to a counter.
+const EVERY_US: Micros = 100 * MILLISECOND;
+
+/// A client does not wait for replies: none takes as long as so many writes.
+const WAITING_MAX: usize = 64;
+
+/// One counter. What there are two of is Alice's and Bob's.
+struct Counter {
+    key: String,
+    loads: [usize; 2],
+    /// Those that were sent during the cut.
+    writes: [Calls; 2],
+    reads: [Call; 2],
+    /// When all is over.
+    values: [usize; 2],
+}
+
+fn play(settings: &Settings) -> Result<Report, Error> {
+    let mut bench = Bench::new(settings.cluster(3, 20 * MILLISECOND), Spaces::Both)?;
+    let roles = bench.roles();
+    let sides = roles.sides("--cut", &settings.cut_or(&[Who::Follower]))?;
+    let seats = [&sides[0], &sides[sides.len() - 1]];
+    let clients = [Client::alice(roles.seat(seats[0])), Client::bob(roles.seat(seats[1]))];
+    bench.arrange(&sides);
+
+    let keys = ["n".to_owned(), format!("{EVENTUAL}n")];
+    let whys = [
+        leaders::way_of_a_write(&roles, clients[0]),
+        "Her node answers once its own disk has the write, and tells the others afterwards. From \
+         now on both clients add to both counters, ten times a second."
+            .into(),
+    ];
+    let mut firsts = Vec::new();
+    for (key, why) in keys.iter().zip(whys) {
+        let first = bench.ask(clients[0], &format!("INCR {key}"))?;
+        bench.run_for(3 * bench.latency());
+        bench.tell(format!("{}. {why}", first.story()));
+        firsts.push(first);
+    }
+    let loads = keys.each_ref().map(|key| {
+        clients.map(|client| bench.load(client, &[format!("INCR {key}")], EVERY_US, WAITING_MAX))
+    });
+    bench.run_for(5 * EVERY_US - MILLISECOND);
+
+    bench.split(&sides);
+    bench.tell(leaders::sides(&roles, &sides));
+    let cut = bench.now();
+    let healed = cut + settings.lasts.unwrap_or(3 * SECOND);
+    let read_at = healed - 250 * MILLISECOND;
+    bench.run_until(read_at);
+    bench.stop_loads();
+    bench.run_for(50 * MILLISECOND);
+    let reads = keys.each_ref().map(|key| clients.map(|it| bench.send(it, &format!("GET {key}"))));
+    bench.run_until(healed);
+    bench.heal();
+    bench.end_loads()?;
+    let merged = wait_for_merge(&mut bench, clients, &keys[1])?;
+
+    let mut counter = |nth: usize| -> Result<Counter, Error> {
+        let key = keys[nth].clone();
+        Ok(Counter {
+            values: [bench.counter(clients[0].node, &key)?, bench.counter(clients[1].node, &key)?],
+            writes: loads[nth].map(|load| bench.calls(&[load]).only(|call| call.sent >= cut)),
+            reads: reads[nth].map(|call| bench.record.calls[call].clone()),
+            loads: loads[nth],
+            key,
+        })
+    };
+    let (strong, eventual) = (counter(0)?, counter(1)?);
+    let all = |counter: &Counter, first: &Call| {
+        Calls([std::slice::from_ref(first), &bench.calls(&counter.loads).0].concat())
+    };
+    let (all_strong, all_eventual) = (all(&strong, &firsts[0]), all(&eventual, &firsts[1]));
+
+    let (of_strong, of_eventual) = (strong.tell_writes(read_at), eventual.tell_writes(read_at));
+    bench.tell_at(read_at, format!("The writes since the cut. {of_strong} {of_eventual}"));
+    let (of_strong, of_eventual) = (strong.tell_reads(healed), eventual.tell_reads(healed));
+    bench.tell_at(healed - 1, format!("Both stop writing, and read. {of_strong} {of_eventual}"));
+    bench.tell_at(healed, "The network heals.");
+    bench.tell_at(
+        merged,
+        format!(
+            "The copies have exchanged what each lacked, and `{}` is {} on both sides. `n` is {}.",
+            eventual.key, eventual.values[0], strong.values[0]
+        ),
+    );
+    leaders::tell(&mut bench, &roles);
+
+    let both =
+        |name: &str, cell: &dyn Fn(&Counter) -> String| row![name, cell(&strong), cell(&eventual)];
+    let table = vec![
+        row!["", "strong", "eventual"],
+        row!["Alice's write, before the cut", span(firsts[0].took()), span(firsts[1].took())],
+        both("Alice's writes served in the cut", &|it| it.served(0, healed)),
+        both("Bob's writes served in the cut", &|it| it.served(1, healed)),
+        both("Alice reads", &|it| it.read(0, healed)),
+        both("Bob reads", &|it| it.read(1, healed)),
+        both("both read in the end", &|it| it.values[0].to_string()),
+    ];
+    let served = |counter: &Counter, nth: usize| counter.served_by(nth, healed);
+    let in_minority = |nth: &usize| !roles.has_majority(seats[*nth]);
+    let wrongly: usize = (0..2).filter(in_minority).map(|nth| served(&strong, nth)).sum();
+    let sent = eventual.writes[0].len() + eventual.writes[1].len();
+    let available = served(&eventual, 0) + served(&eventual, 1);
+    let checks = vec![
+        Check::new(
+            wrongly == 0,
+            format!("A side without a majority acknowledges no strong write: it did {wrongly}."),
+        ),
+        Check::new(
+            available == sent,
+            format!("Each side acknowledges every eventual write: {available} of {sent}."),
+        ),
+        all_strong.check_counter(&strong.key, strong.values[0]),
+        all_eventual.check_counter(&eventual.key, eventual.values[0]),
+    ];
+    let unserved: usize = (0..2).map(|nth| strong.writes[nth].len() - served(&strong, nth)).sum();
+    let seen = eventual.reads[0].said().parse().unwrap_or(0);
+    let cost = format!(
+        "Consistency cost {} that the cut left unserved, and {} for a write instead of {} even \
+         without one. Availability cost the truth: Alice read {seen} when {} had been acknowledged.",
+        count(unserved, "write"),
+        span(firsts[0].took()),
+        span(firsts[1].took()),
+        all_eventual.only(|call| call.ended <= eventual.reads[0].sent).acknowledged()
+    );
+    let scene = format!(
+        "{} Every node has a copy of the eventual space. Alice uses node {}, and Bob node {}.",
+        bench.scene(&roles),
+        clients[0].node + 1,
+        clients[1].node + 1
+    );
+    let title = bench.title();
+    Ok(Report { runs: vec![bench.finish(&title, scene)?], table: Some(table), checks, cost })
+}
+
+/// Returns when both clients' nodes have every increment, or have had long enough for that.
+fn wait_for_merge(bench: &mut Bench, clients: [Client; 2], key: &str) -> Result<Micros, Error> {
+    let command = format!("INCR {key}");
+    let written = bench.record.calls.iter().filter(|call| call.command == command).count();
+    bench.peek_until(|bench| {
+        Ok(bench.counter(clients[0].node, key)? == written
+            && bench.counter(clients[1].node, key)? == written)
+    })?;
+    Ok(bench.now())
+}
+
+impl Counter {
+    fn served_by(&self, nth: usize, at: Micros) -> usize {
+        self.writes[nth].only(|call| call.ended <= at).acknowledged()
+    }
+
+    fn served(&self, nth: usize, at: Micros) -> String {
+        format!("{} of {}", self.served_by(nth, at), self.writes[nth].len())
+    }
+
+    fn read(&self, nth: usize, at: Micros) -> String {
+        let read = &self.reads[nth];
+        if read.ended <= at { format!("`{}`", read.said()) } else { "no answer yet".into() }
+    }
+
+    fn tell_writes(&self, at: Micros) -> String {
+        let [alice, bob] = self.writes.each_ref().map(|writes| writes.tally(at));
+        format!("To `{}`, Alice has {alice}; Bob has {bob}.", self.key)
+    }
+
+    fn tell_reads(&self, at: Micros) -> String {
+        format!("For `{}`, Alice gets {} and Bob {}.", self.key, self.read(0, at), self.read(1, at))
+    }
+}

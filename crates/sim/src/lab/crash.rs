@@ -1,0 +1,130 @@
+//! A lone node loses power in the middle of a stream of writes: once with each durability.
+
+use super::bench::{Bench, Spaces};
+use super::calls::{Calls, Client};
+use super::report::{Check, Report, Run, row};
+use super::settings::{Settings, within};
+use super::words::{count, span};
+use super::{Error, Experiment};
+use crate::chance::{between, part};
+use crate::queue::{MILLISECOND, Micros, SECOND};
+use crate::stage::Setup;
+
+pub(super) const EXPERIMENT: Experiment = Experiment {
+    name: "crash",
+    title: "A lone node crashes: what is an acknowledgement worth?",
+    watch: "Memory is gone when the power fails, and a disk keeps only what it was told to sync. One \
+            node counts visits and loses power, twice: first it answers after the sync, then \
+            before. Watch the last number that Alice was told, and the one she finds afterwards.",
+    options: &["--sync", "--for"],
+    variations: &[
+        ("--sync 30ms", "What does durability cost on a slow disk?"),
+        ("--seed 2", "Does another moment lose more, or less?"),
+    ],
+    nodes: 1..=1,
+    play,
+};
+
+/// What a `relaxed` space may lose.
+const RELAXED_US: Micros = SECOND;
+
+/// With a slower disk, hardly anything is written before the crash.
+const SYNC_US_MAX: Micros = 100 * MILLISECOND;
+
+struct Outcome {
+    run: Run,
+    writes: Calls,
+    crashed: Micros,
+    down_us: Micros,
+    found: usize,
+}
+
+impl Outcome {
+    fn lost(&self) -> usize {
+        self.writes.acknowledged().saturating_sub(self.found)
+    }
+}
+
+fn play(settings: &Settings) -> Result<Report, Error> {
+    within("--sync", settings.sync, MILLISECOND..=SYNC_US_MAX).map_err(Error::Settings)?;
+    let (sync, relaxed) = (crash(settings, false)?, crash(settings, true)?);
+    let table = vec![
+        row!["", "`sync`", "`relaxed`"],
+        row!["a write takes", sync.writes.median(), relaxed.writes.median()],
+        row!["acknowledged", sync.writes.acknowledged(), relaxed.writes.acknowledged()],
+        row!["found afterwards", sync.found, relaxed.found],
+        row!["acknowledged and lost", sync.lost(), relaxed.lost()],
+    ];
+    let old = relaxed.writes.only(|call| call.ended + RELAXED_US <= relaxed.crashed).acknowledged();
+    let checks = vec![
+        sync.writes.check_counter("visits", sync.found),
+        Check::new(
+            (old..=relaxed.writes.len()).contains(&relaxed.found),
+            format!(
+                "`relaxed` loses at most the last second: {} older than that, and {} survived.",
+                count(old, "write") + if old == 1 { " was" } else { " were" },
+                relaxed.found
+            ),
+        ),
+    ];
+    let cost = format!(
+        "Waiting for the disk made a write take {} instead of {}; not waiting cost {}. And with no \
+         second node, nobody was served for {}.",
+        sync.writes.median(),
+        relaxed.writes.median(),
+        match relaxed.lost() {
+            0 => "nothing this time, by luck".into(),
+            lost => count(lost, "acknowledged write"),
+        },
+        span(sync.down_us)
+    );
+    Ok(Report { runs: vec![sync.run, relaxed.run], table: Some(table), checks, cost })
+}
+
+fn crash(settings: &Settings, relaxed: bool) -> Result<Outcome, Error> {
+    let sync_us = settings.sync.unwrap_or(5 * MILLISECOND);
+    let setup = Setup { relaxed, sync_us, ..settings.cluster(1, MILLISECOND) };
+    let mut bench = Bench::new(setup, Spaces::Strong)?;
+    let alice = Client::alice(0);
+
+    let load = bench.load(alice, &["INCR visits"], 5 * MILLISECOND, 1);
+    let first = bench.wait_for_first(load)?;
+    let why = match relaxed {
+        false => "The node has appended the write to its journal and waited for the sync.",
+        true => "The node answers from memory, and syncs its journal now and then.",
+    };
+    bench.tell_at(first.ended, format!("{}. {why} She goes on counting.", first.story()));
+
+    bench.run_until(between(&mut part(settings.seed, 1), 1_200, 1_800) * MILLISECOND);
+    bench.stop_loads();
+    bench.power_off(0);
+    let crashed = bench.now();
+    bench.end_loads()?;
+    let writes = bench.calls(&[load]);
+    let told = writes.acknowledged();
+    let under_way = match writes.in_doubt() {
+        0 => "",
+        _ => " One more write is under way, and will never get a reply.",
+    };
+    bench.tell_at(crashed, format!("The power fails. Alice has been told `{told}`.{under_way}"));
+
+    bench.run_until(crashed + settings.lasts.unwrap_or(SECOND));
+    bench.start(0);
+    bench.tell("The power is back. The node replays the journal that it finds on its disk.");
+    let found = bench.counter(0, "visits")?;
+    let read = bench.ask(alice, "GET visits")?;
+    let verdict = match told.checked_sub(found) {
+        Some(0) => "Everything that was acknowledged is there.".into(),
+        Some(lost) => format!("The crash took {}.", count(lost, "acknowledged write")),
+        None => "The write without a reply had reached the disk: no reply does not mean no effect."
+            .to_owned(),
+    };
+    bench.tell(format!("{}. {verdict}", read.story()));
+
+    let title = match relaxed {
+        false => "Durability `sync`: disk first, then the answer",
+        true => "Durability `relaxed`: the answer first",
+    };
+    let run = bench.finish(title, format!("A sync of the disk takes about {}.", span(sync_us)))?;
+    Ok(Outcome { run, writes, crashed, down_us: read.ended - crashed, found })
+}

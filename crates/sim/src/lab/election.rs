@@ -1,0 +1,183 @@
+//! Nodes lose power while a client writes, and the others elect a leader if they need one and can.
+
+use super::bench::{Bench, Spaces};
+use super::calls::Client;
+use super::report::{Check, Report};
+use super::settings::{Settings, Who};
+use super::words::{capital, form, nodes, span};
+use super::{Error, Experiment, leaders};
+use crate::queue::{MILLISECOND, Micros, SECOND};
+use quorate_node::peer::Says;
+use std::collections::BTreeSet;
+
+pub(super) const EXPERIMENT: Experiment = Experiment {
+    name: "election",
+    title: "An election: who leads when the leader is gone?",
+    watch: "A leader orders all writes, and one counts when a majority has it on disk. When the \
+            leader dies nobody is told: the others notice only that its heartbeats have stopped. \
+            Watch how long they wait, who asks for votes, and how long Alice's writes pause.",
+    options: &["--nodes", "--cut", "--for", "--latency", "--consensus"],
+    variations: &[
+        ("--cut leader,follower", "What if a majority loses power?"),
+        ("--nodes 5 --cut leader,follower", "Do five nodes survive the loss of two?"),
+        ("--cut follower", "Does anybody notice the loss of a follower?"),
+    ],
+    nodes: 3..=7,
+    play,
+};
+
+fn play(settings: &Settings) -> Result<Report, Error> {
+    let mut bench = Bench::new(settings.cluster(3, MILLISECOND), Spaces::Strong)?;
+    let roles = bench.roles();
+    let sides = roles.sides("--cut", &[settings.cut_or(&[Who::Leader]).concat()])?;
+    let (down, left) = (&sides[0], &sides[1]);
+    let alice = Client::alice(roles.seat(left));
+    bench.arrange(&[left.clone(), down.clone()]);
+
+    let load = bench.load(alice, &["INCR orders"], 20 * MILLISECOND, 1);
+    let first = bench.wait_for_first(load)?;
+    let way = leaders::way_of_a_write(&roles, alice);
+    bench.tell_at(first.ended, format!("{}. {way} She goes on writing.", first.story()));
+
+    bench.run_until(300 * MILLISECOND);
+    down.iter().for_each(|node| bench.power_off(*node));
+    let (failed, has_majority) = (bench.now(), roles.has_majority(left));
+    let hits_leader = roles.leader.is_some_and(|leader| down.contains(&leader));
+    bench.tell(format!(
+        "{} {} power. That leaves {} of {} replicas, {}.",
+        capital(&nodes(down)),
+        form(down, "loses", "lose"),
+        roles.votes(left),
+        roles.voters.len(),
+        match (has_majority, hits_leader) {
+            (true, true) => "a majority without a leader",
+            (true, false) => "a majority with its leader",
+            (false, _) => "which is no majority",
+        }
+    ));
+
+    bench.run_for(settings.lasts.unwrap_or(2 * SECOND));
+    if has_majority {
+        // An election takes as long as it takes: `--for` does not cut it short.
+        let is_served = |bench: &Bench| served_after(bench, load, failed).is_some();
+        bench.wait_until("a majority to serve a write", is_served)?;
+    }
+    let back = bench.now();
+    let meanwhile = bench.calls(&[load]).only(|call| call.sent > failed);
+    down.iter().for_each(|node| bench.start(*node));
+    bench.tell(format!(
+        "{} {} again. Alice's writes since the failure: {}.",
+        capital(&nodes(down)),
+        form(down, "starts", "start"),
+        meanwhile.tally(back)
+    ));
+    bench.wait_until("a write to be served", |bench| served_after(bench, load, back).is_some())?;
+    tell_return(&mut bench, down)?;
+    bench.end_loads()?;
+
+    let writes = bench.calls(&[load]);
+    let resumed = served_after(&bench, load, failed).expect("it was waited for");
+    let pause_us = writes.longest_pause();
+    tell_campaigns(&mut bench, failed);
+    leaders::tell(&mut bench, &roles);
+    bench.tell_at(
+        resumed,
+        format!(
+            "The first write that Alice sent after the failure is acknowledged, {} after it.",
+            span(resumed - failed)
+        ),
+    );
+
+    let mut checks =
+        vec![leaders::check(&bench), writes.check_counter("orders", bench.counter(0, "orders")?)];
+    let cost = if !has_majority {
+        let acknowledged = meanwhile.only(|call| call.ended <= back).acknowledged();
+        let text = format!("A minority acknowledges no write: it acknowledged {acknowledged}.");
+        checks.push(Check::new(acknowledged == 0, text));
+        format!(
+            "Without a majority no write was acknowledged for {}. The nodes that were left cannot \
+             tell a crash from a cut, behind which the others might go on.",
+            span(pause_us)
+        )
+    } else if let Some(won) = leaders::elected_after(&bench, failed).filter(|won| won.at <= resumed)
+    {
+        let noticed = first_campaign(&bench, failed).map_or(won.at, |(at, _)| at);
+        format!(
+            "Writes paused for {}: {} to notice the silence, and {} to elect. A shorter timeout \
+             would notice sooner, and depose more leaders that are only slow.",
+            span(pause_us),
+            span(noticed - failed),
+            span(won.at - noticed)
+        )
+    } else {
+        format!(
+            "No election was needed, and the longest time between two of Alice's replies was {}. \
+             The price is paid in advance: {} disks write everything.",
+            span(pause_us),
+            roles.voters.len()
+        )
+    };
+    let (title, scene) = (bench.title(), bench.scene(&roles));
+    Ok(Report { runs: vec![bench.finish(&title, scene)?], table: None, checks, cost })
+}
+
+/// When a write that was sent after some time was first acknowledged.
+fn served_after(bench: &Bench, load: usize, at: Micros) -> Option<Micros> {
+    let calls = bench.record.calls.iter().filter(|call| call.load == Some(load));
+    calls.filter(|call| call.sent > at).find(|call| call.is_acknowledged()).map(|call| call.ended)
+}
+
+/// When who first asked for pre-votes after some time.
+fn first_campaign(bench: &Bench, since: Micros) -> Option<(Micros, usize)> {
+    let mut messages = bench.record.messages.iter().filter(|it| it.at >= since);
+    messages.find(|it| it.says == Says::PreVote).map(|it| (it.at, it.from))
+}
+
+fn tell_campaigns(bench: &mut Bench, failed: Micros) {
+    if let Some((at, node)) = first_campaign(bench, failed) {
+        let text = format!(
+            "{} after the failure, node {} gives up waiting for a leader. It asks whether the \
+             others would vote for it. This pre-vote binds nobody, so a node that is merely cut \
+             off disturbs no leader.",
+            span(at - failed),
+            node + 1
+        );
+        bench.tell_at(at, text);
+    }
+    let mut told = BTreeSet::new();
+    for message in bench.record.messages.clone() {
+        if let Says::Vote(term) = message.says
+            && told.insert((message.from, term))
+        {
+            let rule = match told.len() {
+                1 => {
+                    " A node has one vote in a term, and denies it to a candidate whose log is \
+                      older than its own."
+                }
+                _ => "",
+            };
+            let node = message.from + 1;
+            bench.tell_at(message.at, format!("Node {node} asks for votes in term {term}.{rule}"));
+        }
+    }
+}
+
+/// Waits until the replicas that were down have what was committed by now.
+fn tell_return(bench: &mut Bench, down: &[usize]) -> Result<(), Error> {
+    let commit = |bench: &Bench, node| bench.view(node).map(|view| view.commit);
+    let goal = bench.leader().and_then(|leader| commit(bench, leader)).unwrap_or(0);
+    let replicas: Vec<usize> =
+        down.iter().copied().filter(|it| bench.view(*it).is_some()).collect();
+    bench.wait_until("the nodes that were down to catch up", |bench| {
+        replicas.iter().all(|node| commit(bench, *node) >= Some(goal))
+    })?;
+    if let Some(leader) = bench.leader().filter(|_| !replicas.is_empty()) {
+        bench.tell(format!(
+            "{} {} the log up to entry {goal}, and node {} leads.",
+            capital(&nodes(&replicas)),
+            form(&replicas, "has", "have"),
+            leader + 1
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,118 @@
+//! Changes of leader in words, for the experiments with one strong shard.
+
+use super::bench::Bench;
+use super::calls::Client;
+use super::record::{Event, Message, Record};
+use super::report::Check;
+use super::settings::Roles;
+use super::words::{capital, count, form, list, nodes};
+use crate::queue::Micros;
+use quorate_node::ShardEventKind as Kind;
+use quorate_node::peer::Says;
+use std::collections::BTreeSet;
+
+/// Adds a step for each change of leader so far.
+pub(super) fn tell(bench: &mut Bench, roles: &Roles) {
+    let record = &bench.record;
+    let step = |event: &Event| Some((event.at, text(record, roles, event)?));
+    let steps: Vec<_> = record.events.iter().filter_map(step).collect();
+    bench.record.steps.extend(steps);
+}
+
+/// When a node was first elected after some time.
+pub(super) fn elected_after(bench: &Bench, at: Micros) -> Option<Event> {
+    let is_it = |event: &&Event| event.kind == Kind::LeadershipGained && event.at >= at;
+    bench.record.events.iter().find(is_it).copied()
+}
+
+/// The promise that everything else rests on.
+pub(super) fn check(bench: &Bench) -> Check {
+    let elected = bench.record.events.iter().filter(|event| event.kind == Kind::LeadershipGained);
+    let leaders: BTreeSet<_> =
+        elected.map(|it| (it.node, it.term)).chain(bench.first_leader).collect();
+    let mut leaders = Vec::from_iter(leaders);
+    leaders.sort_by_key(|(_, term)| *term);
+    let told =
+        list(leaders.iter().map(|(node, term)| format!("node {} led term {term}", node + 1)));
+    let kept = leaders.windows(2).all(|pair| pair[0].1 != pair[1].1);
+    Check::new(kept, format!("No term has two leaders: {told}."))
+}
+
+/// What happens to a client's write while all is well, in words.
+pub(super) fn way_of_a_write(roles: &Roles, client: Client) -> String {
+    let (node, majority) = (client.node + 1, roles.majority());
+    let who = match roles.leader == Some(client.node) {
+        true => format!("Node {node}, the leader,"),
+        false => format!("Node {node} passes it to the leader, which"),
+    };
+    format!("{who} appends it to the log and answers once {majority} replicas have it on disk.")
+}
+
+/// How a network that is cut into these sides stands, in words.
+pub(super) fn sides(roles: &Roles, sides: &[Vec<usize>]) -> String {
+    let parts: Vec<String> = sides.iter().map(|side| nodes(side)).collect();
+    let has_leader = |side: &[usize]| roles.leader.is_some_and(|leader| side.contains(&leader));
+    let majority = match sides.iter().find(|side| roles.has_majority(side)) {
+        None => "No side has a majority.".into(),
+        Some(side) => format!(
+            "{} {} a majority, {} the leader.",
+            capital(&nodes(side)),
+            form(side, "is", "are"),
+            if has_leader(side) { "with" } else { "without" }
+        ),
+    };
+    format!("The network splits: {}. {majority}", parts.join(" | "))
+}
+
+fn text(record: &Record, roles: &Roles, event: &Event) -> Option<String> {
+    let node = event.node + 1;
+    // What last happened to this replica, of these kinds.
+    let last = |kinds: &[Kind]| {
+        let is_before = |it: &&Event| it.node == event.node && it.at <= event.at;
+        record.events.iter().filter(is_before).map(|it| it.kind).rfind(|it| kinds.contains(it))
+    };
+    Some(match event.kind {
+        Kind::LeadershipGained => {
+            let mut voters = voters(record, event);
+            voters.insert(event.node);
+            format!(
+                "Node {node} leads term {}. It has {} of {}, from {}.",
+                event.term,
+                count(voters.len(), "vote"),
+                roles.voters.len(),
+                nodes(&Vec::from_iter(voters))
+            )
+        }
+        Kind::LeadershipHandedOver => {
+            format!("Node {node} asks node {} to take over as leader.", event.peer? + 1)
+        }
+        Kind::LeadershipLost => {
+            let asked = [Kind::LeadershipGained, Kind::LeadershipHandedOver];
+            if last(&asked) == Some(Kind::LeadershipHandedOver) {
+                return None;
+            }
+            match last(&[Kind::MajorityLost, Kind::MajorityReached]) {
+                Some(Kind::MajorityLost) => {
+                    format!("Node {node} no longer hears from a majority, and steps down.")
+                }
+                _ => format!("Node {node} steps down as leader."),
+            }
+        }
+        Kind::Rebuilt => format!(
+            "Node {node} rolls its memory back: it had executed writes that no majority has \
+             confirmed. It has shown them to nobody."
+        ),
+        _ => return None,
+    })
+}
+
+/// The nodes whose votes had reached the winner of an election.
+fn voters(record: &Record, won: &Event) -> BTreeSet<usize> {
+    let is_call = |it: &&Message| it.from == won.node && it.says == Says::Vote(won.term);
+    let since = record.messages.iter().find(is_call).map_or(0, |call| call.at);
+    let is_vote = |it: &&Message| {
+        let in_time = it.at >= since && it.arrives.is_some_and(|at| at <= won.at);
+        it.to == won.node && it.says == Says::Voted(true) && in_time
+    };
+    record.messages.iter().filter(is_vote).map(|vote| vote.from).collect()
+}

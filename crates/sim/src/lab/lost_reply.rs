@@ -1,0 +1,232 @@
+//! The Two Generals' problem: requests and replies are lost between nodes, and on the way to a client.
+
+use super::bench::{Bench, Spaces};
+use super::calls::{Call, Client};
+use super::report::{Check, Report, row};
+use super::settings::{Settings, Who};
+use super::words::{count, span};
+use super::{Error, Experiment, leaders};
+use crate::queue::{MILLISECOND, Micros, SECOND};
+use quorate_node::peer::Says;
+
+pub(super) const EXPERIMENT: Experiment = Experiment {
+    name: "lost-reply",
+    title: "A lost reply: the Two Generals, and exactly once",
+    watch: "Whoever gets no reply cannot know whether the request was lost or only the reply, and no \
+            further message settles that for sure: the Two Generals' problem. Giving up may lose a \
+            write, and repeating it may double it. Alice adds 1 to a counter four times, and each \
+            time something is lost. Watch what she is told, and how often each write counts.",
+    options: &["--nodes", "--for", "--latency"],
+    variations: &[
+        ("--for 2s", "Does Alice notice anything if the link is back soon?"),
+        ("--nodes 5 --latency 30ms", "Does distance change any of it?"),
+    ],
+    nodes: 3..=7,
+    play,
+};
+
+/// The script of `docs/exactly-once.md`, for `INCR`.
+const ONCE: &str = "local kept = redis.call('GET', KEYS[1]) if kept then return tonumber(kept) end \
+                    local reply = redis.call('INCR', KEYS[2]) \
+                    redis.call('SET', KEYS[1], reply, 'EX', 600) return reply";
+
+/// One increment that Alice wants.
+struct Attempt {
+    lost: &'static str,
+    /// Her first try.
+    first: Call,
+    remedy: String,
+    /// How long until she knew that it counted.
+    took: Micros,
+    counted: usize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Lost {
+    Request,
+    Answer,
+}
+
+fn play(settings: &Settings) -> Result<Report, Error> {
+    let mut bench = Bench::new(settings.cluster(3, MILLISECOND), Spaces::Strong)?;
+    let roles = bench.roles();
+    let sides = roles.sides("--nodes", &[vec![Who::Follower]])?;
+    let alice = Client::alice(sides[0][0]);
+    bench.arrange(&sides);
+    let lasts = settings.lasts.unwrap_or(6 * SECOND);
+
+    let attempts = [
+        between_nodes(&mut bench, alice, &sides, Lost::Answer, lasts)?,
+        between_nodes(&mut bench, alice, &sides, Lost::Request, lasts)?,
+        to_the_client(&mut bench, alice, false)?,
+        to_the_client(&mut bench, alice, true)?,
+    ];
+    leaders::tell(&mut bench, &roles);
+
+    let mut table = vec![row!["lost", "Alice is told", "she then", "it counts"]];
+    let times = |attempt: &Attempt| count(attempt.counted, "time");
+    table.extend(attempts.iter().map(|it| row![it.lost, it.first.said(), it.remedy, times(it)]));
+    let [answer, request, blind, named] = &attempts;
+    let checks = vec![
+        Check::new(
+            answer.counted == 1 && request.counted == 1,
+            format!(
+                "Whatever is lost between nodes, a write counts once: these counted {} and {}.",
+                times(answer),
+                times(request)
+            ),
+        ),
+        Check::new(
+            named.counted == 1,
+            format!("A request that its client names counts once: it counted {}.", times(named)),
+        ),
+    ];
+    let cost = format!(
+        "Nothing makes a lost message arrive: Alice was in doubt for {} and for {}. Exactly once \
+         costs a name for each write and a stored reply; without them, her blind retry counted {}.",
+        span(answer.took),
+        span(request.took),
+        times(blind)
+    );
+    let scene = format!(
+        "{} Alice talks to node {}, which passes her writes on to the leader.",
+        bench.scene(&roles),
+        alice.node + 1
+    );
+    let title = bench.title();
+    Ok(Report { runs: vec![bench.finish(&title, scene)?], table: Some(table), checks, cost })
+}
+
+/// Alice's node is cut off, just before it passes her write on or just after.
+fn between_nodes(
+    bench: &mut Bench,
+    alice: Client,
+    sides: &[Vec<usize>],
+    lost: Lost,
+    lasts: Micros,
+) -> Result<Attempt, Error> {
+    let (node, elsewhere) = (alice.node + 1, sides[1][0]);
+    let before = begin(bench, alice)?;
+    let began = bench.now();
+    let call = bench.send(alice, "INCR n");
+    if lost == Lost::Answer {
+        bench.wait_until("the request to arrive", |bench| {
+            let requests = bench.record.messages.iter().filter(|it| it.says == Says::Request);
+            requests.filter_map(|it| it.arrives).any(|at| (began..=bench.now()).contains(&at))
+        })?;
+    }
+    bench.split(sides);
+    let healed = bench.now() + lasts;
+    bench.tell(match lost {
+        Lost::Answer => format!(
+            "`n` is {before}, and Alice sends `INCR n`. Node {node} gives the write a name and \
+             passes it on. It reaches the leader, and then node {node} is cut off."
+        ),
+        Lost::Request => format!(
+            "Alice sends a second `INCR n`. This time node {node} is cut off before it can pass \
+             the write on, and does not know it yet."
+        ),
+    });
+    bench.run_for(100 * MILLISECOND + 4 * bench.latency());
+    let meanwhile = bench.counter(elsewhere, "n")?;
+    let executed = if meanwhile > before { "has executed the write" } else { "has seen nothing" };
+    bench.tell(format!(
+        "The leader {executed}: `n` is {meanwhile}. Node {node} knows only that no answer has come."
+    ));
+
+    bench.run_until(healed);
+    bench.heal();
+    bench.tell("The network heals.");
+    let first = bench.wait_for(call)?;
+    let remedy = resolve(bench, &first, meanwhile > before)?;
+    let took = bench.record.calls.last().map_or(0, |last| last.ended) - first.sent;
+    let counted = bench.counter(elsewhere, "n")?.saturating_sub(before);
+    let lost = if lost == Lost::Answer { "the leader's answer" } else { "the request to it" };
+    Ok(Attempt { lost, first, remedy, took, counted })
+}
+
+/// Alice makes sure that her write counts; returns what she did for that.
+fn resolve(bench: &mut Bench, first: &Call, was_executed: bool) -> Result<String, Error> {
+    let (alice, node) = (first.client, first.client.node + 1);
+    if first.is_acknowledged() {
+        let how = match was_executed {
+            true => "The leader knew that name, and repeated the reply it had stored",
+            false => "The leader did not know that name, and executed it",
+        };
+        let text = format!("{}. Node {node} sent it again, under its name. {how}.", first.story());
+        bench.tell_at(first.ended, text);
+        return Ok("does nothing".into());
+    }
+    let mut remedy = "repeats it";
+    if let Some(id) = first.unknown_id() {
+        let text = format!("{}, with the write's name. Node {node} does not guess.", first.story());
+        bench.tell_at(first.ended, text);
+        bench.peek(alice.node, "GET n")?;
+        let asked = bench.send_as(alice, &["QUORATE", "OUTCOME", id], "QUORATE OUTCOME name");
+        let outcome = bench.wait_for(asked)?;
+        if outcome.said().starts_with("EXECUTED") {
+            bench.tell(format!("{}: the stored reply. She must not repeat it.", outcome.story()));
+            return Ok("asks for the outcome".into());
+        }
+        bench.tell(format!("{}. Now it never will be, so she can repeat it.", outcome.story()));
+        remedy = "asks, and repeats it";
+    } else {
+        bench.tell_at(first.ended, format!("{}: it was not executed.", first.story()));
+        bench.peek(alice.node, "GET n")?;
+    }
+    let again = bench.ask(alice, "INCR n")?;
+    bench.tell(format!("{}.", again.story()));
+    Ok(remedy.into())
+}
+
+/// The reply is lost on its last hop, and Alice sends the same again.
+fn to_the_client(bench: &mut Bench, alice: Client, is_named: bool) -> Result<Attempt, Error> {
+    let before = begin(bench, alice)?;
+    let send = |bench: &mut Bench| match is_named {
+        true => bench.send_as(alice, &["EVAL", ONCE, "2", "{n}:4711", "n"], "once 4711: INCR n"),
+        false => bench.send(alice, "INCR n"),
+    };
+    let call = send(bench);
+    bench.lose_reply(call)?;
+    let first = bench.record.calls[call].clone();
+    bench.tell(match is_named {
+        false => {
+            "A third `INCR n` goes well, but the reply is lost between the node and Alice. No \
+                  node can help here: none knows that it was lost."
+        }
+        true => {
+            "The same once more, but Alice names the request herself: a script executes `INCR \
+                 n` only if it has no reply stored under 4711."
+        }
+    });
+    bench.run_for(SECOND);
+    let again = send(bench);
+    let again = bench.wait_for(again)?;
+    let counted = bench.counter(alice.node, "n")?.saturating_sub(before);
+    bench.tell_at(
+        again.ended,
+        format!(
+            "After a second she sends the same again, as many client libraries do, and is \
+             answered `{}`. `n` was {before}, so her one increment has counted {}.",
+            again.said(),
+            count(counted, "time")
+        ),
+    );
+    let remedy = if is_named { "repeats it, with a name" } else { "repeats it blindly" }.into();
+    Ok(Attempt {
+        lost: "the reply to Alice",
+        took: again.ended - first.sent,
+        first,
+        remedy,
+        counted,
+    })
+}
+
+/// Lets things calm down; returns the counter.
+fn begin(bench: &mut Bench, alice: Client) -> Result<usize, Error> {
+    // After `UNKNOWN` a node opens another session, and sends no write before that is done.
+    bench.peek(alice.node, "SET warm up")?;
+    let counter = bench.counter(alice.node, "n")?;
+    bench.run_for(200 * MILLISECOND);
+    Ok(counter)
+}

@@ -1,0 +1,191 @@
+//! A partial partition in which only a node with an old log reaches a majority: once with each rule
+//! of elections. `crate::partial` draws the same faults at random.
+
+use super::bench::{Bench, Spaces};
+use super::calls::{Calls, Client};
+use super::report::{Check, Report, Run, row};
+use super::settings::{Settings, Who};
+use super::words::{count, nodes, span};
+use super::{Error, Experiment, leaders};
+use crate::queue::{MILLISECOND, Micros, SECOND};
+use crate::stage::Setup;
+use quorate_log::ElectionRule;
+use quorate_node::peer::Says;
+use std::collections::BTreeSet;
+
+pub(super) const EXPERIMENT: Experiment = Experiment {
+    name: "partial",
+    title: "A partial partition, with Raft and with Paxos",
+    watch: "Networks also fail in part. Here all links break but those of one node, the hub, which \
+            has missed some writes. It alone reaches a majority. By Raft's rule nobody votes for a \
+            node with an old log; by Paxos' rule a candidate gets what it lacks from its voters. \
+            Watch the answers to the hub's call for votes, in two runs with the same faults.",
+    options: &["--nodes", "--cut", "--for", "--latency"],
+    variations: &[
+        ("--nodes 3", "Why does Raft get through this with three nodes?"),
+        ("--for 10s", "Does Raft find a leader if it is given more time?"),
+    ],
+    nodes: 3..=7,
+    play,
+};
+
+/// Long enough for every leader to step down.
+const ALONE_US: Micros = 1_500 * MILLISECOND;
+
+/// Paxos is promised to have a leader within so long: links must come up, and it takes two terms.
+const ELECTED_US: Micros = 3 * SECOND;
+
+struct Outcome {
+    run: Run,
+    checks: Vec<Check>,
+    /// Alice's, during the partial partition.
+    writes: Calls,
+    began: Micros,
+    healed: Micros,
+    /// Who was elected in it, and after how long.
+    elected: Option<(usize, Micros)>,
+}
+
+impl Outcome {
+    fn served(&self) -> usize {
+        self.writes.only(|call| call.ended <= self.healed).acknowledged()
+    }
+
+    fn leader(&self) -> String {
+        let elected = |(node, us): (usize, _)| format!("node {}, after {}", node + 1, span(us));
+        self.elected.map_or_else(|| "none".into(), elected)
+    }
+
+    fn leaderless_us(&self) -> Micros {
+        self.elected.map_or(self.healed - self.began, |(_, us)| us)
+    }
+}
+
+fn play(settings: &Settings) -> Result<Report, Error> {
+    if settings.cut.concat().len() > 1 {
+        return Err(Error::Settings("--cut names one node here: the hub".into()));
+    }
+    let (raft, paxos) = (star(settings, ElectionRule::Raft)?, star(settings, ElectionRule::Paxos)?);
+    let served = |it: &Outcome| format!("{} of {}", it.served(), it.writes.len());
+    let table = vec![
+        row!["in the partial partition", "Raft", "Paxos"],
+        row!["leader", raft.leader(), paxos.leader()],
+        row!["Alice's writes served", served(&raft), served(&paxos)],
+    ];
+    let lasted = paxos.healed - paxos.began;
+    let cost = format!(
+        "Of {} with a majority in reach, Raft spent {} without a leader and Paxos {}. {}",
+        span(lasted),
+        span(raft.leaderless_us()),
+        span(paxos.leaderless_us()),
+        match (raft.elected, paxos.elected) {
+            (Some(_), _) =>
+                "Here the hub and one node with a new log are a majority, so Raft's \
+                             simpler rule is enough.",
+            (None, Some(_)) =>
+                "Paxos pays with an election that moves log entries, and is harder \
+                                to get right.",
+            (None, None) => "It ended before either had finished an election.",
+        }
+    );
+    let mut checks = Vec::new();
+    for (rule, outcome) in [("Raft", &raft), ("Paxos", &paxos)] {
+        let named = |check: &Check| Check::new(check.kept, format!("{rule}: {}", check.text));
+        checks.extend(outcome.checks.iter().map(named));
+    }
+    if lasted >= ELECTED_US {
+        let text =
+            format!("Paxos finds a leader if any node reaches a majority: {}.", paxos.leader());
+        checks.push(Check::new(paxos.elected.is_some(), text));
+    }
+    Ok(Report { runs: vec![raft.run, paxos.run], table: Some(table), checks, cost })
+}
+
+fn star(settings: &Settings, elections: ElectionRule) -> Result<Outcome, Error> {
+    let setup = Setup { elections, ..settings.cluster(5, MILLISECOND) };
+    let mut bench = Bench::new(setup, Spaces::Strong)?;
+    let roles = bench.roles();
+    let sides = roles.sides("--cut", &settings.cut_or(&[Who::Follower]))?;
+    let hub = sides[0][0];
+    if !roles.voters.contains(&hub) {
+        return Err(Error::Settings(format!("--cut: node {} has no replica here", hub + 1)));
+    }
+    let (alice, bob) = (Client::alice(hub), Client::bob(roles.seat(&sides[1])));
+    bench.arrange(&sides);
+
+    bench.split(&sides);
+    let early = bench.load(bob, &["INCR n"], 100 * MILLISECOND, 1);
+    bench.run_for(SECOND);
+    bench.wait_for_first(early)?;
+    bench.end_loads()?;
+    bench.run_for(100 * MILLISECOND);
+    bench.tell(format!(
+        "Node {} is cut off, and misses {} of Bob.",
+        hub + 1,
+        count(bench.calls(&[early]).acknowledged(), "write")
+    ));
+    bench.cut_links("all links fail", |_, _| true);
+    bench.tell("All other links fail too.");
+    bench.run_for(ALONE_US);
+    bench.cut_links(&format!("only links to node {} work", hub + 1), |a, b| a != hub && b != hub);
+    let began = bench.now();
+    bench.tell(format!(
+        "The links of node {} come back: it is the hub. It reaches all {} replicas; any other node \
+         reaches only the hub. Alice writes at the hub, ten times a second.",
+        hub + 1,
+        roles.voters.len()
+    ));
+
+    let late = bench.load(alice, &["INCR n"], 100 * MILLISECOND, 64);
+    bench.run_for(settings.lasts.unwrap_or(ELECTED_US));
+    bench.stop_loads();
+    let healed = bench.now();
+    tell_campaign(&mut bench, hub, began);
+    bench.heal();
+    bench.tell(format!(
+        "The network heals. Alice's writes: {}.",
+        bench.calls(&[late]).tally(healed)
+    ));
+    bench.end_loads()?;
+    let value = bench.counter(hub, "n")?;
+    leaders::tell(&mut bench, &roles);
+
+    let checks =
+        vec![bench.calls(&[early, late]).check_counter("n", value), leaders::check(&bench)];
+    let elected = leaders::elected_after(&bench, began).filter(|won| won.at <= healed);
+    let elected = elected.map(|won| (won.node, won.at - began));
+    let rule = if elections == ElectionRule::Raft { "Raft" } else { "Paxos" };
+    let (title, scene) = (format!("{rule}: {}", bench.title()), bench.scene(&roles));
+    let writes = bench.calls(&[late]);
+    Ok(Outcome { run: bench.finish(&title, scene)?, checks, writes, began, healed, elected })
+}
+
+/// Tells what the hub has heard from its voters since the partial partition began.
+fn tell_campaign(bench: &mut Bench, hub: usize, began: Micros) {
+    let heard = |says: Says| {
+        let messages = bench.record.messages.iter().filter(|it| it.at >= began && it.to == hub);
+        let mut heard =
+            messages.filter(|it| it.says == says).filter_map(|it| Some((it.arrives?, it.from)));
+        let (first, from) = heard.next()?;
+        // The answers to one call come within a round trip of each other.
+        let round: Vec<_> =
+            heard.take_while(|(at, _)| *at <= first + 2 * bench.latency()).collect();
+        let senders: BTreeSet<usize> = round.iter().map(|(_, from)| *from).chain([from]).collect();
+        Some((round.last().map_or(first, |(at, _)| *at), nodes(&Vec::from_iter(senders))))
+    };
+    let (refused, helped) = (heard(Says::PreVoted(false)), heard(Says::NewerLog));
+    let won = leaders::elected_after(bench, began).map_or(Micros::MAX, |won| won.at);
+    if let Some((at, voters)) = refused.filter(|(at, _)| *at < won && helped.is_none()) {
+        let text = format!(
+            "The hub asks who would vote for it, and gets a no from {voters}: its log is older."
+        );
+        bench.tell_at(at, text);
+    }
+    if let Some((at, voters)) = helped {
+        let text = format!(
+            "The hub asks for votes. Its log is too old for that, but it gets the entries that it \
+             lacks from {voters}."
+        );
+        bench.tell_at(at, text);
+    }
+}

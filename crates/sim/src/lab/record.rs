@@ -1,0 +1,182 @@
+//! What happened in a run, and what of it is drawn.
+//!
+//! A steady load repeats the same few messages thousands of times. So after each turning point (a
+//! fault, a new leader, a command that the story tells of) a kind of message is drawn once on each
+//! link, and its repetitions are counted. Heartbeats are drawn only when they are lost.
+
+use super::calls::Call;
+use super::report::Step;
+use super::words::{count, span};
+use crate::html::diagram::{self, Arrow, Band, Drawn, Mark, Party, Tone};
+use crate::queue::{MILLISECOND, Micros};
+use quorate_base::{ShardId, Term};
+use quorate_node::ShardEventKind;
+use quorate_node::peer::Says;
+use std::collections::BTreeSet;
+
+/// A longer time in which nothing is drawn gets a row that says so.
+const GAP_US: Micros = 40 * MILLISECOND;
+
+/// See the module. Times count from the beginning of the run.
+#[derive(Debug, Default)]
+pub(super) struct Record {
+    pub(super) calls: Vec<Call>,
+    pub(super) messages: Vec<Message>,
+    pub(super) events: Vec<Event>,
+    /// Faults, and their ends.
+    pub(super) marks: Vec<Mark>,
+    pub(super) steps: Vec<(Micros, String)>,
+}
+
+/// A message from one node to another.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Message {
+    pub(super) at: Micros,
+    pub(super) from: usize,
+    pub(super) to: usize,
+    /// `None` if it is lost.
+    pub(super) arrives: Option<Micros>,
+    pub(super) says: Says,
+}
+
+/// Something happened to a replica.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Event {
+    pub(super) at: Micros,
+    pub(super) node: usize,
+    pub(super) shard: ShardId,
+    pub(super) kind: ShardEventKind,
+    /// The other node that has to do with it.
+    pub(super) peer: Option<usize>,
+    /// The replica's term then.
+    pub(super) term: Term,
+}
+
+/// How a mark stands to the others.
+enum Weight {
+    TurningPoint,
+    Always,
+    /// Once for each link and each of these words.
+    Routine(String),
+}
+
+impl Record {
+    /// The steps, each with what is drawn of the time that leads up to it. Leaders are drawn as
+    /// bands if there is one shard, and named with their shards otherwise.
+    pub(super) fn into_steps(mut self, client_us: Micros, has_one_shard: bool) -> Vec<Step> {
+        let mut marks: Vec<(Mark, Weight)> =
+            self.marks.drain(..).map(|mark| (mark, Weight::TurningPoint)).collect();
+        marks.extend(self.calls.iter().flat_map(|call| call_marks(call, client_us)));
+        marks.extend(self.events.iter().flat_map(|event| event_marks(event, has_one_shard)));
+        marks.extend(self.messages.iter().filter_map(message_mark));
+        marks.sort_by_key(|(mark, _)| mark.at);
+        self.steps.sort_by_key(|(at, _)| *at);
+
+        let mut marks = marks.into_iter().peekable();
+        let mut folder = Folder::default();
+        let step = |(at, text)| {
+            while let Some((mark, weight)) = marks.next_if(|(mark, _)| mark.at <= at) {
+                folder.add(mark, weight);
+            }
+            folder.close_gap(at);
+            Step { at, text, marks: std::mem::take(&mut folder.shown) }
+        };
+        self.steps.into_iter().map(step).collect()
+    }
+}
+
+/// Leaves out repetitions.
+#[derive(Default)]
+struct Folder {
+    shown: Vec<Mark>,
+    seen: BTreeSet<(Party, Party, bool, String)>,
+    /// When the last mark was that is shown, and how many were left out since.
+    last_at: Micros,
+    left_out: usize,
+}
+
+impl Folder {
+    fn add(&mut self, mark: Mark, weight: Weight) {
+        match (weight, &mark.what) {
+            (Weight::TurningPoint, _) => self.seen.clear(),
+            (Weight::Routine(kind), Drawn::Arrow(Arrow { from, to, arrives, .. })) => {
+                if !self.seen.insert((*from, *to, arrives.is_some(), kind)) {
+                    self.left_out += 1;
+                    return;
+                }
+            }
+            _ => {}
+        }
+        self.close_gap(mark.at);
+        self.shown.push(mark);
+    }
+
+    fn close_gap(&mut self, at: Micros) {
+        let (since, left_out) = (self.last_at, self.left_out);
+        (self.last_at, self.left_out) = (at, 0);
+        if at - since >= GAP_US {
+            let text = match left_out {
+                0 => format!("⋮ {}", span(at - since)),
+                _ => format!("⋮ {}, {}", span(at - since), count(left_out, "more message")),
+            };
+            self.shown.push(Mark { at, what: Drawn::Gap(text) });
+        }
+    }
+}
+
+fn call_marks(call: &Call, client_us: Micros) -> Vec<(Mark, Weight)> {
+    let (client, node) = (Party::Client(call.client.name), Party::Node(call.client.node));
+    let arrow = |at: Micros, from, to, label, tone| {
+        let arrives = Some(at + client_us);
+        Mark { at, what: Drawn::Arrow(Arrow { from, to, arrives, label, tone }) }
+    };
+    let routine = |kind: &str| call.load.map(|load| Weight::Routine(format!("{load} {kind}")));
+    let request = arrow(call.sent, client, node, call.command.clone(), Tone::Client);
+    let mut marks = vec![(request, routine("").unwrap_or(Weight::TurningPoint))];
+    if call.reply.is_some() {
+        let (tone, kind) = match call.is_acknowledged() {
+            true => (Tone::Client, String::new()),
+            false => (Tone::Bad, call.said()),
+        };
+        let reply = arrow(call.ended - client_us, node, client, call.said(), tone);
+        marks.push((reply, routine(&kind).unwrap_or(Weight::Always)));
+    }
+    marks
+}
+
+fn event_marks(event: &Event, has_one_shard: bool) -> Vec<(Mark, Weight)> {
+    use ShardEventKind as Kind;
+    let Event { at, node, shard, kind, term, .. } = *event;
+    let note = |text: String, weight| {
+        (Mark { at, what: Drawn::Note(Some(Party::Node(node)), text, Tone::Strong) }, weight)
+    };
+    let band = |what| (Mark { at, what }, Weight::Always);
+    match (kind, has_one_shard) {
+        (Kind::LeadershipGained, true) => vec![
+            note(format!("leads, term {term}"), Weight::TurningPoint),
+            band(Drawn::Begin(Band::Leads(node))),
+        ],
+        (Kind::LeadershipLost, true) => {
+            vec![note("steps down".into(), Weight::Always), band(Drawn::End(Band::Leads(node)))]
+        }
+        (Kind::Rebuilt, true) => vec![note("rolls back".into(), Weight::Always)],
+        (Kind::LeadershipGained, false) => {
+            vec![note(format!("leads shard {shard}"), Weight::TurningPoint)]
+        }
+        (Kind::ReplicaBegun, false) => {
+            vec![note(format!("gets shard {shard}"), Weight::TurningPoint)]
+        }
+        (Kind::ReplicaRemoved, false) => vec![note(format!("drops shard {shard}"), Weight::Always)],
+        _ => Vec::new(),
+    }
+}
+
+fn message_mark(message: &Message) -> Option<(Mark, Weight)> {
+    let Message { at, from, to, arrives, says } = *message;
+    if says == Says::Heartbeat && arrives.is_some() {
+        return None;
+    }
+    let (label, tone) = diagram::label(says);
+    let arrow = Arrow { from: Party::Node(from), to: Party::Node(to), arrives, label, tone };
+    Some((Mark { at, what: Drawn::Arrow(arrow) }, Weight::Routine(format!("{says:?}"))))
+}

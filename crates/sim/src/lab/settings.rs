@@ -1,0 +1,211 @@
+//! What a user can change about an experiment.
+
+use super::words::{list, span};
+use super::{Error, Experiment};
+use crate::queue::{MILLISECOND, Micros, SECOND};
+use crate::stage::{Setup, Site};
+use quorate_log::ElectionRule;
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::str::FromStr;
+
+/// Long enough for an election, and too short for replicas to be replaced.
+const LASTS: RangeInclusive<Micros> = SECOND..=20 * SECOND;
+
+/// Beyond this, a round trip would come near the time after which a node counts as dead.
+const LATENCY: RangeInclusive<Micros> = MILLISECOND..=50 * MILLISECOND;
+
+const SYNC: RangeInclusive<Micros> = MILLISECOND..=2 * SECOND;
+const SHARDS: RangeInclusive<u32> = 1..=12;
+
+/// What is left out, each experiment decides.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Settings {
+    /// Decides all delays and timeouts that vary.
+    pub seed: u64,
+    /// How many nodes.
+    pub nodes: Option<usize>,
+    /// The groups of nodes that are cut off, each from all others.
+    pub cut: Vec<Vec<Who>>,
+    /// The nodes whose disks become slow.
+    pub slow: Vec<Who>,
+    /// How long the fault lasts.
+    pub lasts: Option<Micros>,
+    /// One way between two nodes.
+    pub latency: Option<Micros>,
+    /// How long the disk in question takes for a sync.
+    pub sync: Option<Micros>,
+    /// How leaders are elected.
+    pub consensus: Option<ElectionRule>,
+    /// How many shards.
+    pub shards: Option<u32>,
+}
+
+/// A node, by its number or by its role when the experiment begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Who {
+    /// The leader.
+    Leader,
+    /// A follower that is not named otherwise.
+    Follower,
+    /// This one, counted from 0.
+    Node(usize),
+}
+
+impl FromStr for Who {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.trim().to_ascii_lowercase().as_str() {
+            "leader" => Ok(Self::Leader),
+            "follower" => Ok(Self::Follower),
+            other => match other.parse::<usize>() {
+                Ok(number @ 1..) => Ok(Self::Node(number - 1)),
+                _ => Err(format!(
+                    "{text:?} is no node: write leader, follower or a number from 1 on"
+                )),
+            },
+        }
+    }
+}
+
+impl fmt::Display for Who {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Leader => f.write_str("leader"),
+            Self::Follower => f.write_str("follower"),
+            Self::Node(node) => write!(f, "{}", node + 1),
+        }
+    }
+}
+
+impl Settings {
+    pub(super) fn check(&self, experiment: &Experiment) -> Result<(), String> {
+        let Experiment { name, options, nodes, .. } = experiment;
+        let given = [
+            ("--nodes", self.nodes.is_some()),
+            ("--cut", !self.cut.is_empty()),
+            ("--slow", !self.slow.is_empty()),
+            ("--for", self.lasts.is_some()),
+            ("--latency", self.latency.is_some()),
+            ("--sync", self.sync.is_some()),
+            ("--consensus", self.consensus.is_some()),
+            ("--shards", self.shards.is_some()),
+        ];
+        if let Some((option, _)) = given.iter().find(|(it, given)| *given && !options.contains(it))
+        {
+            let options = list(options.iter().chain(&["--seed"]));
+            return Err(format!("{option} changes nothing in {name}, which takes {options}"));
+        }
+        if let Some(given) = self.nodes.filter(|given| !nodes.contains(given)) {
+            let (least, most) = (nodes.start(), nodes.end());
+            return Err(format!("--nodes {given}: {name} takes {least} to {most} nodes"));
+        }
+        if let Some(given) = self.shards.filter(|given| !SHARDS.contains(given)) {
+            let (least, most) = SHARDS.into_inner();
+            return Err(format!("--shards {given}: {name} takes {least} to {most} shards"));
+        }
+        within("--for", self.lasts, LASTS)?;
+        within("--latency", self.latency, LATENCY)?;
+        within("--sync", self.sync, SYNC)
+    }
+
+    /// A cluster with one shard that all nodes have, unless the settings say otherwise.
+    pub(super) fn cluster(&self, nodes: usize, latency: Micros) -> Setup {
+        let nodes = self.nodes.unwrap_or(nodes);
+        Setup {
+            seed: self.seed,
+            nodes: (1..=nodes).map(|n| Site::new(format!("node-{n}"), "lab")).collect(),
+            local_us: self.latency.unwrap_or(latency),
+            replicas: nodes as u8,
+            elections: self.consensus.unwrap_or(ElectionRule::Raft),
+            story: true,
+            ..Setup::default()
+        }
+    }
+
+    /// The groups of `--cut`, or this one.
+    pub(super) fn cut_or(&self, group: &[Who]) -> Vec<Vec<Who>> {
+        if self.cut.is_empty() { vec![group.to_vec()] } else { self.cut.clone() }
+    }
+}
+
+pub(super) fn within(
+    option: &str,
+    given: Option<Micros>,
+    range: RangeInclusive<Micros>,
+) -> Result<(), String> {
+    let Some(given) = given.filter(|given| !range.contains(given)) else { return Ok(()) };
+    let (least, most) = range.into_inner();
+    Err(format!("{option} is {} to {} here, not {}", span(least), span(most), span(given)))
+}
+
+/// Who is who when an experiment begins.
+#[derive(Clone, Debug)]
+pub(super) struct Roles {
+    pub(super) nodes: usize,
+    /// There is none in an eventual space.
+    pub(super) leader: Option<usize>,
+    /// The nodes with a replica.
+    pub(super) voters: Vec<usize>,
+}
+
+impl Roles {
+    /// The nodes of each group that `option` names, and as the last group all others.
+    pub(super) fn sides(
+        &self,
+        option: &str,
+        groups: &[Vec<Who>],
+    ) -> Result<Vec<Vec<usize>>, Error> {
+        let refuse = |why: String| Error::Settings(format!("{option}: {why}"));
+        let is_numbered = |node: &usize| groups.iter().flatten().any(|it| *it == Who::Node(*node));
+        let followers = self.voters.iter().filter(|node| Some(**node) != self.leader);
+        let mut followers = followers.copied().filter(|node| !is_numbered(node));
+        let mut rest: Vec<usize> = (0..self.nodes).collect();
+        let mut take = |who: &Who| {
+            let node = match (*who, self.leader) {
+                (Who::Node(node), _) if node < self.nodes => node,
+                (Who::Node(node), _) => {
+                    return Err(format!("there is no node {} among {}", node + 1, self.nodes));
+                }
+                (_, None) => return Err("an eventual space has no leader: use numbers".into()),
+                (Who::Leader, Some(leader)) => leader,
+                (Who::Follower, _) => followers.next().ok_or("there are not so many followers")?,
+            };
+            let role = if Some(node) == self.leader { ", the leader," } else { "" };
+            let twice = || format!("node {}{role} is named twice", node + 1);
+            Ok(rest.remove(rest.iter().position(|it| *it == node).ok_or_else(twice)?))
+        };
+        let sides = groups.iter().map(|group| group.iter().map(&mut take).collect());
+        let mut sides: Vec<Vec<usize>> = sides.collect::<Result<_, String>>().map_err(refuse)?;
+        if rest.is_empty() {
+            return Err(refuse(format!(
+                "that is all {} nodes: leave at least one out",
+                self.nodes
+            )));
+        }
+        sides.push(rest);
+        sides.iter_mut().for_each(|side| side.sort_unstable());
+        Ok(sides)
+    }
+
+    /// How many replicas are a majority.
+    pub(super) fn majority(&self) -> usize {
+        self.voters.len() / 2 + 1
+    }
+
+    /// How many replicas these nodes have.
+    pub(super) fn votes(&self, side: &[usize]) -> usize {
+        side.iter().filter(|node| self.voters.contains(node)).count()
+    }
+
+    pub(super) fn has_majority(&self, side: &[usize]) -> bool {
+        self.votes(side) >= self.majority()
+    }
+
+    /// Where a client of these nodes connects: to the leader, or else to a replica.
+    pub(super) fn seat(&self, side: &[usize]) -> usize {
+        let rank = |node: &&usize| (Some(**node) != self.leader, !self.voters.contains(node));
+        *side.iter().min_by_key(rank).expect("a side has a node")
+    }
+}

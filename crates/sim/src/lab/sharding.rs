@@ -1,0 +1,183 @@
+//! A node joins a cluster under load, and gets its share of the shards.
+
+use super::bench::{Bench, Spaces};
+use super::calls::Client;
+use super::record::Event;
+use super::report::{Check, Report, row};
+use super::settings::Settings;
+use super::words::{count, list, span};
+use super::{Error, Experiment};
+use crate::queue::{MILLISECOND, Micros, SECOND};
+use crate::stage::{Setup, Site};
+use quorate_base::ShardId;
+use quorate_base::slot::slot_of;
+use quorate_node::ShardEventKind as Kind;
+
+pub(super) const EXPERIMENT: Experiment = Experiment {
+    name: "sharding",
+    title: "Sharding, and a move under load",
+    watch: "Replicas make data safe, but each still does all the work. To spread it, keys are hashed \
+            to 16,384 slots, and ranges of slots form shards, each with a log and a leader of its \
+            own. A node joins while Alice writes to all shards. Watch the order in which a replica \
+            moves, and whether she notices.",
+    options: &["--nodes", "--shards", "--latency", "--consensus"],
+    variations: &[
+        ("--shards 1", "What does another node bring if there is only one shard?"),
+        ("--shards 8 --latency 20ms", "What does a move cost between regions?"),
+    ],
+    nodes: 3..=6,
+    play,
+};
+
+const REPLICAS: u8 = 3;
+
+/// When nothing has moved for so long, nothing will.
+const QUIET_US: Micros = 4 * SECOND;
+
+fn play(settings: &Settings) -> Result<Report, Error> {
+    let shards = settings.shards.unwrap_or(4);
+    let mut setup =
+        Setup { shards, replicas: REPLICAS, spare: 1, ..settings.cluster(3, MILLISECOND) };
+    let newcomer = setup.nodes.len();
+    setup.nodes.push(Site { name: format!("node-{}", newcomer + 1), ..setup.nodes[0].clone() });
+    let mut bench = Bench::new(setup, Spaces::Strong)?;
+    let (alice, title) = (Client::alice(0), bench.title());
+    let keys: Vec<String> = (0..shards).map(|shard| key_in(&bench, shard)).collect();
+    let before = holdings(&bench, shards);
+
+    let commands: Vec<String> = keys.iter().map(|key| format!("INCR {key}")).collect();
+    let load = bench.load(alice, &commands, 20 * MILLISECOND, 64);
+    let first = bench.wait_for_first(load)?;
+    let key = first.command.trim_start_matches("INCR ");
+    let shard = bench.stage.shard_of(key.as_bytes());
+    bench.tell_at(
+        first.ended,
+        format!(
+            "{}. The key hashes to slot {}, which belongs to shard {shard}, which node {} leads. \
+             She goes on, 50 times a second, with one key of each shard in turn.",
+            first.story(),
+            slot_of(key.as_bytes()),
+            bench.stage.leader(shard).map_or(0, |node| node + 1)
+        ),
+    );
+    bench.run_until(SECOND);
+    bench.stage.join().map_err(Error::Stopped)?;
+    let joined = bench.now();
+    bench.tell(format!("Node {} asks to join. It has no data.", newcomer + 1));
+    let last_move = |bench: &Bench| bench.record.events.last().map_or(0, |it| it.at).max(joined);
+    bench.wait_until("the shards to come to rest", |it| it.now() >= last_move(it) + QUIET_US)?;
+    bench.end_loads()?;
+
+    let events = bench.record.events.clone();
+    for (nth, event) in events.iter().enumerate() {
+        let is_first = events[..nth].iter().all(|earlier| earlier.kind != event.kind);
+        if let Some(text) = tell(event, is_first) {
+            bench.tell_at(event.at, text);
+        }
+    }
+    let (writes, after) = (bench.calls(&[load]), holdings(&bench, shards));
+    bench.tell(format!(
+        "Nothing has moved for {}. Alice's writes: {}.",
+        span(QUIET_US),
+        writes.tally(bench.now())
+    ));
+
+    let mut table = vec![row!["", "had shards", "led", "has shards", "leads"]];
+    for (node, ((had, led), (has, leads))) in before.iter().zip(&after).enumerate() {
+        let [had, led, has, leads] = [had, led, has, leads].map(|shards| numbers(shards));
+        table.push(row![format!("node {}", node + 1), had, led, has, leads]);
+    }
+    let mut exact = 0;
+    for (key, command) in keys.iter().zip(&commands) {
+        let value = bench.counter(newcomer, key)?;
+        exact += u32::from(writes.only(|call| call.command == *command).add_up_to(value));
+    }
+    let holders = |shard: &ShardId| after.iter().filter(|(has, _)| has.contains(shard)).count();
+    let whole = (0..shards).filter(|shard| holders(shard) == usize::from(REPLICAS)).count();
+    let checks = vec![
+        Check::new(
+            writes.acknowledged() == writes.len(),
+            format!(
+                "No request fails: {} of {} were acknowledged.",
+                writes.acknowledged(),
+                writes.len()
+            ),
+        ),
+        Check::new(
+            exact == shards,
+            format!("No write is lost or doubled: {exact} of {shards} counters are exact."),
+        ),
+        Check::new(
+            whole == shards as usize,
+            format!("Each shard ends with {REPLICAS} replicas: {whole} of {shards} do."),
+        ),
+    ];
+    let moved = events.iter().filter(|event| event.kind == Kind::ReplicaBegun).count();
+    let (calm, moving) =
+        (writes.only(|it| it.ended <= joined), writes.only(|it| it.ended > joined));
+    let cost = match moved {
+        0 => {
+            "Nothing moved, and nothing was gained: a shard is the unit of work, and there are too \
+              few to share with another node."
+                .into()
+        }
+        _ => format!(
+            "Moving {} took {}. Meanwhile the slowest write took {}; before, it was {}. These shards \
+             are tiny: a real one takes as long as its bytes need to cross the network.",
+            count(moved, "replica"),
+            span(last_move(&bench) - joined),
+            moving.slowest(),
+            calm.slowest()
+        ),
+    };
+    let scene = format!(
+        "The keys are in {} with {REPLICAS} replicas each. Alice uses node 1.",
+        count(shards as usize, "shard")
+    );
+    Ok(Report { runs: vec![bench.finish(&title, scene)?], table: Some(table), checks, cost })
+}
+
+fn key_in(bench: &Bench, shard: ShardId) -> String {
+    let mut keys = (1..).map(|number| format!("user:{number}"));
+    keys.find(|key| bench.stage.shard_of(key.as_bytes()) == shard).expect("each shard has slots")
+}
+
+/// For each node: the shards that it has, and those that it leads.
+fn holdings(bench: &Bench, shards: u32) -> Vec<(Vec<ShardId>, Vec<ShardId>)> {
+    let of_node = |node| {
+        let views = bench.stage.replicas(node);
+        let has = (0..shards).filter(|shard| views.iter().any(|view| view.shard == *shard));
+        let leads = (0..shards).filter(|shard| bench.stage.leader(*shard) == Some(node));
+        (has.collect(), leads.collect())
+    };
+    (0..bench.stage.nodes()).map(of_node).collect()
+}
+
+fn numbers(shards: &[ShardId]) -> String {
+    if shards.is_empty() { "–".into() } else { list(shards) }
+}
+
+/// An event in words; the first of its kind is explained.
+fn tell(event: &Event, is_first: bool) -> Option<String> {
+    let (node, shard) = (event.node + 1, event.shard);
+    let (what, why) = match event.kind {
+        Kind::ReplicaBegun => (
+            format!("Node {node} begins a replica of shard {shard}."),
+            "It is a learner first: it has no vote, so no write waits for it to catch up.",
+        ),
+        Kind::SnapshotInstalled => (
+            format!("Node {node} has a snapshot of shard {shard}."),
+            "The log brings what was written since.",
+        ),
+        Kind::LeadershipGained => (
+            format!("Node {node} takes over as leader of shard {shard}."),
+            "Writes that were on their way go to the new leader, and count once.",
+        ),
+        Kind::ReplicaRemoved => (
+            format!("Node {node} drops its replica of shard {shard}."),
+            "The old one goes last, so the shard never has fewer replicas than it should.",
+        ),
+        _ => return None,
+    };
+    Some(if is_first { format!("{what} {why}") } else { what })
+}

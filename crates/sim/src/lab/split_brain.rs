@@ -1,0 +1,146 @@
+//! Clients on two sides of a partition both try to take a lock.
+
+use super::bench::{Bench, Spaces};
+use super::calls::{Call, Client};
+use super::report::{Check, Report};
+use super::settings::{Roles, Settings, Who};
+use super::words::{self, list, span};
+use super::{Error, Experiment, leaders};
+use crate::queue::{MILLISECOND, Micros, SECOND};
+use std::collections::BTreeSet;
+
+pub(super) const EXPERIMENT: Experiment = Experiment {
+    name: "split-brain",
+    title: "Split brain, and why it does not happen",
+    watch: "A leader that is cut off does not know it at first, and the other side may elect its own. \
+            If both acknowledged writes, there would be two truths. Alice and Bob, on different \
+            sides, try to take the same lock just as the network splits. Watch the old leader: \
+            what it does with the request, and what it does not say.",
+    options: &["--nodes", "--cut", "--for", "--latency", "--consensus"],
+    variations: &[
+        ("--cut follower,follower", "What if the leader is on the larger side?"),
+        ("--cut leader,follower --cut follower,follower", "What if no side has a majority?"),
+        ("--for 8s", "What is Alice told if the cut lasts longer than her node waits?"),
+    ],
+    nodes: 3..=7,
+    play,
+};
+
+fn play(settings: &Settings) -> Result<Report, Error> {
+    let mut bench = Bench::new(settings.cluster(5, MILLISECOND), Spaces::Strong)?;
+    let roles = bench.roles();
+    let mut minority = vec![Who::Follower; roles.voters.len() / 2];
+    minority[0] = Who::Leader;
+    let sides = roles.sides("--cut", &settings.cut_or(&minority))?;
+    let seats = [&sides[0], &sides[sides.len() - 1]];
+    let clients = [Client::alice(roles.seat(seats[0])), Client::bob(roles.seat(seats[1]))];
+    bench.arrange(&sides);
+
+    bench.split(&sides);
+    bench.tell(leaders::sides(&roles, &sides));
+    bench.run_for(MILLISECOND);
+    let tries = clients.map(|client| bench.send(client, &format!("SET lock {} NX", client.name)));
+    bench.run_for(2 * MILLISECOND);
+    bench.tell(clients.map(|client| ask_for_lock(&roles, &sides, client)).join(" "));
+
+    let healed = settings.lasts.unwrap_or(2 * SECOND);
+    bench.run_until(healed - 300 * MILLISECOND);
+    let reads = clients.map(|client| bench.send(client, "GET lock"));
+    bench.run_until(healed);
+    bench.heal();
+    bench.tell("The network heals.");
+
+    let tries = [bench.wait_for(tries[0])?, bench.wait_for(tries[1])?];
+    let reads = [bench.wait_for(reads[0])?, bench.wait_for(reads[1])?];
+    let mut holders = Vec::new();
+    for call in &tries {
+        if has_lock(&mut bench, call)? {
+            holders.push(call.client.name);
+        }
+    }
+    for read in &reads {
+        let why = match read.is_acknowledged() {
+            true => "",
+            false => " That node could answer from its own replica, but it might be out of date.",
+        };
+        bench.tell_at(read.ended, format!("{}.{why}", read.story()));
+    }
+    let read_at = |node| bench.peek(node, "GET lock").map(|value| words::reply(&value));
+    let values = (0..roles.nodes).map(read_at).collect::<Result<BTreeSet<_>, _>>()?;
+    let values = list(values.iter().map(|value| format!("`{value}`")));
+    bench.tell(format!("`GET lock` at each of the {} nodes gives {values}.", roles.nodes));
+    leaders::tell(&mut bench, &roles);
+
+    let is_minority = |call: &&Call| {
+        sides.iter().any(|side| side.contains(&call.client.node) && !roles.has_majority(side))
+    };
+    let early = |call: &&Call| call.is_acknowledged() && call.ended <= healed;
+    let answered = tries.iter().chain(&reads).filter(is_minority).filter(early).count();
+    let checks = vec![
+        Check::new(
+            holders.len() <= 1 && values == format!("`{}`", holders.first().unwrap_or(&"nil")),
+            format!(
+                "At most one client gets the lock, and all nodes agree: it went to {}, and they \
+                 say {values}.",
+                if holders.is_empty() { "nobody".into() } else { list(&holders) }
+            ),
+        ),
+        Check::new(
+            answered == 0,
+            format!("A side without a majority serves no write and no read: it served {answered}."),
+        ),
+        leaders::check(&bench),
+    ];
+    let cost = cost(&tries, healed);
+    let (title, scene) = (bench.title(), bench.scene(&roles));
+    Ok(Report { runs: vec![bench.finish(&title, scene)?], table: None, checks, cost })
+}
+
+fn ask_for_lock(roles: &Roles, sides: &[Vec<usize>], client: Client) -> String {
+    let side = sides.iter().find(|side| side.contains(&client.node)).expect("each node has a side");
+    let then = match (roles.leader == Some(client.node), roles.has_majority(side)) {
+        (true, true) => "which leads, and sends the write to its followers".into(),
+        (true, false) => format!(
+            "which believes that it leads. It executes the write, but answers only when {} \
+             replicas have it, and it reaches {}",
+            roles.majority(),
+            roles.votes(side)
+        ),
+        (false, _) => "whose way to the leader is cut".to_owned(),
+    };
+    format!("{} asks for the lock at node {}, {then}.", client.name, client.node + 1)
+}
+
+/// Tells how a try ended. After `UNKNOWN` its client asks.
+fn has_lock(bench: &mut Bench, call: &Call) -> Result<bool, Error> {
+    let name = call.client.name;
+    let meaning = match call.said().as_str() {
+        "OK" => format!("{name} has the lock"),
+        "nil" => "the lock is taken".into(),
+        "UNKNOWN" => "the node cannot tell whether it will count".into(),
+        _ => "it was not executed".into(),
+    };
+    bench.tell_at(call.ended, format!("{}: {meaning}.", call.story()));
+    let Some(id) = call.unknown_id() else { return Ok(call.said() == "OK") };
+    bench.peek(call.client.node, "GET lock")?;
+    let asked = bench.send_as(call.client, &["QUORATE", "OUTCOME", id], "QUORATE OUTCOME name");
+    let outcome = bench.wait_for(asked)?;
+    bench.tell(format!("{}.", outcome.story()));
+    Ok(outcome.said() == "EXECUTED OK")
+}
+
+fn cost(tries: &[Call; 2], healed: Micros) -> String {
+    let waits = tries.iter().map(|call| {
+        let how = match call.is_acknowledged() {
+            true if call.ended > healed => "until the network had healed",
+            true => "for an answer",
+            false => "for an error",
+        };
+        format!("{} waited {} {how}", call.client.name, span(call.took()))
+    });
+    format!(
+        "{}. Any two majorities share a node, so there is only one truth; the price is that a \
+         side without a majority serves nobody, though all its machines are well.",
+        list(waits)
+    )
+}
