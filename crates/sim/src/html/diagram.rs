@@ -9,7 +9,10 @@ use quorate_node::peer::Says;
 use std::collections::BTreeMap;
 
 /// Pixels from one row to the next.
-const ROW: usize = 20;
+const ROW: usize = 26;
+
+/// How far above a row an arrow ends, so that the row's label does not hide its tip.
+const ABOVE: usize = 14;
 
 /// Labels up to this length fit between two lanes; longer ones are turned towards the middle.
 const SHORT_LABEL: usize = 8;
@@ -58,7 +61,7 @@ pub(crate) struct Arrow {
     pub(crate) tone: Tone,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Tone {
     Plain,
     Strong,
@@ -113,7 +116,7 @@ impl<'a> Diagram<'a> {
     /// The next slice. The marks are in the order of time.
     pub(crate) fn slice(&mut self, marks: &[Mark]) -> String {
         let rows = rows(marks);
-        let height = rows.last().map_or(0, |y| y + ROW);
+        let height = rows.last().map_or(0, |y| y + ROW - ABOVE + 4);
         // Lines first, so that no line runs through a word.
         let (mut lines, mut words) = (String::new(), String::new());
         for lane in self.lanes {
@@ -126,7 +129,7 @@ impl<'a> Diagram<'a> {
                 Drawn::Arrow(arrow) => {
                     // It arrives just above the first row that is not earlier.
                     let next = |at| rows.get(marks.partition_point(|mark| mark.at < at));
-                    let end = arrow.arrives.map(|at| next(at).map_or(height, |y| y - 2));
+                    let end = arrow.arrives.map(|at| next(at).map_or(height, |y| y - ABOVE));
                     arrows += &self.arrow(arrow, y, end);
                     if last_label.replace(y) != Some(y) {
                         words += &self.label(arrow, y);
@@ -136,7 +139,7 @@ impl<'a> Diagram<'a> {
                     words += &self.note(*party, text, tone.class(), y)
                 }
                 Drawn::Gap(text) => {
-                    words += &self.note(None, text, "gap", y);
+                    words += &self::words("x=\"-40\"", y, "gap", text);
                     continue;
                 }
                 Drawn::Step(number) => {
@@ -196,11 +199,23 @@ impl<'a> Diagram<'a> {
         let (from, to) = (self.x(arrow.from), self.x(arrow.to));
         let (class, to, end) = match end {
             Some(end) => (arrow.tone.class(), to, end.max(y)),
-            None => ("lost", to - (to - from).signum() * self.lane_width() / 2.0, y + ROW / 2),
+            None => ("lost", self.lost_at(from, to), y + ROW - ABOVE),
         };
         format!(
             "<line class=\"arrow {class}\" x1=\"{from:.1}%\" y1=\"{y}\" x2=\"{to:.1}%\" y2=\"{end}\"/>"
         )
+    }
+
+    /// Where a lost message ends: at the first cut on its way, or else short of its receiver.
+    fn lost_at(&self, from: f64, to: f64) -> f64 {
+        let half = self.lane_width() / 2.0;
+        let cuts = self.bands.keys().filter_map(|band| match band {
+            Band::Cut(node) => Some(self.x(Party::Node(*node)) + half),
+            _ => None,
+        });
+        let on_the_way = cuts.filter(|x| (from.min(to)..from.max(to)).contains(x));
+        let first = on_the_way.min_by(|a, b| (a - from).abs().total_cmp(&(b - from).abs()));
+        first.unwrap_or(to - (to - from).signum() * half)
     }
 
     fn label(&self, arrow: &Arrow, y: usize) -> String {

@@ -7,7 +7,7 @@ use super::calls::{Call, Calls, Client};
 use super::record::{Event, Message, Record};
 use super::report::Run;
 use super::settings::Roles;
-use super::words::{self, capital, nodes, span};
+use super::words::{self, span};
 use crate::html::diagram::{Arrow, Band, Drawn, Mark, Party, Tone};
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::stage::{Conn, Setup, Stage};
@@ -403,9 +403,7 @@ impl Bench {
     }
 
     pub(super) fn roles(&self) -> Roles {
-        let nodes = self.stage.nodes();
-        let voters = (0..nodes).filter(|node| self.view(*node).is_some()).collect();
-        Roles { nodes, leader: self.leader(), voters }
+        Roles { nodes: self.stage.nodes(), leader: self.leader() }
     }
 
     /// One way between two nodes.
@@ -420,20 +418,10 @@ impl Bench {
     }
 
     /// Who has the strong shard and who leads it, in words.
-    pub(super) fn scene(&self, roles: &Roles) -> String {
-        let others: Vec<_> = (0..roles.nodes).filter(|it| !roles.voters.contains(it)).collect();
-        let mut scene = format!(
-            "{} each have a replica, and {} are a majority.",
-            capital(&nodes(&roles.voters)),
-            roles.majority()
-        );
-        if !others.is_empty() {
-            scene += &format!(
-                " {} only passes requests on: an even number of replicas would survive no more \
-                 failures.",
-                capital(&nodes(&others))
-            );
-        }
+    pub(super) fn scene(&self) -> String {
+        let (nodes, majority) = (self.stage.nodes(), self.roles().majority());
+        let mut scene =
+            format!("Each of the {nodes} has a replica, and {majority} are a majority.");
         if let Some((leader, term)) = self.first_leader {
             scene += &format!(" Node {} leads, in term {term}.", leader + 1);
         }
@@ -472,7 +460,10 @@ impl Bench {
                     let view = self.stage.replicas(node).into_iter().find(|it| it.shard == shard);
                     let term = view.map_or(0, |view| view.term);
                     let peer = event.peer.map(|id| id as usize - 1);
-                    self.record.events.push(Event { at, node, shard, kind, peer, term });
+                    let leads =
+                        |it: &usize| *it != node && self.view(*it).is_some_and(|view| view.leads);
+                    let rival = (0..self.stage.nodes()).find(leads);
+                    self.record.events.push(Event { at, node, shard, kind, peer, term, rival });
                 }
                 _ => {}
             }

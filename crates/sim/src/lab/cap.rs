@@ -25,8 +25,8 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
     play,
 };
 
-/// Between two writes of a client to a counter.
-const EVERY_US: Micros = 100 * MILLISECOND;
+/// Between two writes to a counter, of Alice and of Bob.
+const EVERY_US: [Micros; 2] = [100 * MILLISECOND, 200 * MILLISECOND];
 
 /// A client does not wait for replies: none takes as long as so many writes.
 const WAITING_MAX: usize = 64;
@@ -54,20 +54,25 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let whys = [
         leaders::way_of_a_write(&roles, clients[0]),
         "Her node answers once its own disk has the write, and tells the others afterwards. From \
-         now on both clients add to both counters, ten times a second."
+         now on Alice adds to both counters ten times a second, and Bob five times."
             .into(),
     ];
     let mut firsts = Vec::new();
     for (key, why) in keys.iter().zip(whys) {
         let first = bench.ask(clients[0], &format!("INCR {key}"))?;
-        bench.run_for(3 * bench.latency());
+        // A copy passes a write on when its journal has it, as it answers.
+        bench.run_for(MILLISECOND);
         bench.tell(format!("{}. {why}", first.story()));
+        bench.run_for(3 * bench.latency());
         firsts.push(first);
     }
+    bench.run_for(MILLISECOND);
     let loads = keys.each_ref().map(|key| {
-        clients.map(|client| bench.load(client, &[format!("INCR {key}")], EVERY_US, WAITING_MAX))
+        [0, 1].map(|nth| {
+            bench.load(clients[nth], &[format!("INCR {key}")], EVERY_US[nth], WAITING_MAX)
+        })
     });
-    bench.run_for(5 * EVERY_US - MILLISECOND);
+    bench.run_for(595 * MILLISECOND);
 
     bench.split(&sides);
     bench.tell(leaders::sides(&roles, &sides));
@@ -104,11 +109,17 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let (of_strong, of_eventual) = (strong.tell_reads(healed), eventual.tell_reads(healed));
     bench.tell_at(healed - 1, format!("Both stop writing, and read. {of_strong} {of_eventual}"));
     bench.tell_at(healed, "The network heals.");
+    let late = Calls([&strong.writes[0].0[..], &strong.writes[1].0].concat());
+    let late = match late.only(|call| call.ended > healed) {
+        late if late.len() == 0 => String::new(),
+        late => format!("; of the writes that waited, {}", late.tally(merged)),
+    };
     bench.tell_at(
         merged,
         format!(
-            "The copies have exchanged what each lacked, and `{}` is {} on both sides. `n` is {}.",
-            eventual.key, eventual.values[0], strong.values[0]
+            "The copies have exchanged what each lacked: Alice reads {} in `{}`, and Bob {}. `n` \
+             is {}{late}.",
+            eventual.values[0], eventual.key, eventual.values[1], strong.values[0]
         ),
     );
     leaders::tell(&mut bench, &roles);
@@ -122,7 +133,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
         both("Bob's writes served in the cut", &|it| it.served(1, healed)),
         both("Alice reads", &|it| it.read(0, healed)),
         both("Bob reads", &|it| it.read(1, healed)),
-        both("both read in the end", &|it| it.values[0].to_string()),
+        both("in the end", &|it| it.values[0].to_string()),
     ];
     let served = |counter: &Counter, nth: usize| counter.served_by(nth, healed);
     let in_minority = |nth: &usize| !roles.has_majority(seats[*nth]);
@@ -132,7 +143,9 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let checks = vec![
         Check::new(
             wrongly == 0,
-            format!("A side without a majority acknowledges no strong write: it did {wrongly}."),
+            format!(
+                "A side without a majority acknowledges no strong write: it acknowledged {wrongly}."
+            ),
         ),
         Check::new(
             available == sent,
@@ -140,6 +153,10 @@ fn play(settings: &Settings) -> Result<Report, Error> {
         ),
         all_strong.check_counter(&strong.key, strong.values[0]),
         all_eventual.check_counter(&eventual.key, eventual.values[0]),
+        Check::new(
+            [&strong, &eventual].iter().all(|it| it.values[0] == it.values[1]),
+            "In the end Alice and Bob read the same, in both spaces.",
+        ),
     ];
     let unserved: usize = (0..2).map(|nth| strong.writes[nth].len() - served(&strong, nth)).sum();
     let seen = eventual.reads[0].said().parse().unwrap_or(0);
@@ -153,7 +170,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     );
     let scene = format!(
         "{} Every node has a copy of the eventual space. Alice uses node {}, and Bob node {}.",
-        bench.scene(&roles),
+        bench.scene(),
         clients[0].node + 1,
         clients[1].node + 1
     );

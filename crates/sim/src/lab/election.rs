@@ -39,16 +39,16 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let way = leaders::way_of_a_write(&roles, alice);
     bench.tell_at(first.ended, format!("{}. {way} She goes on writing.", first.story()));
 
-    bench.run_until(300 * MILLISECOND);
+    bench.run_until(315 * MILLISECOND);
     down.iter().for_each(|node| bench.power_off(*node));
     let (failed, has_majority) = (bench.now(), roles.has_majority(left));
-    let hits_leader = roles.leader.is_some_and(|leader| down.contains(&leader));
+    let hits_leader = roles.has_leader(down);
     bench.tell(format!(
         "{} {} power. That leaves {} of {} replicas, {}.",
         capital(&nodes(down)),
         form(down, "loses", "lose"),
-        roles.votes(left),
-        roles.voters.len(),
+        left.len(),
+        roles.nodes,
         match (has_majority, hits_leader) {
             (true, true) => "a majority without a leader",
             (true, false) => "a majority with its leader",
@@ -83,7 +83,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     bench.tell_at(
         resumed,
         format!(
-            "The first write that Alice sent after the failure is acknowledged, {} after it.",
+            "{} after the failure, a write that Alice has sent since is acknowledged.",
             span(resumed - failed)
         ),
     );
@@ -103,8 +103,8 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     {
         let noticed = first_campaign(&bench, failed).map_or(won.at, |(at, _)| at);
         format!(
-            "Writes paused for {}: {} to notice the silence, and {} to elect. A shorter timeout \
-             would notice sooner, and depose more leaders that are only slow.",
+            "Writes paused for {}. It took {} to notice the silence, and {} to elect. A shorter \
+             timeout would notice sooner, and depose more leaders that are only slow.",
             span(pause_us),
             span(noticed - failed),
             span(won.at - noticed)
@@ -114,10 +114,10 @@ fn play(settings: &Settings) -> Result<Report, Error> {
             "No election was needed, and the longest time between two of Alice's replies was {}. \
              The price is paid in advance: {} disks write everything.",
             span(pause_us),
-            roles.voters.len()
+            roles.nodes
         )
     };
-    let (title, scene) = (bench.title(), bench.scene(&roles));
+    let (title, scene) = (bench.title(), bench.scene());
     Ok(Report { runs: vec![bench.finish(&title, scene)?], table: None, checks, cost })
 }
 
@@ -166,16 +166,14 @@ fn tell_campaigns(bench: &mut Bench, failed: Micros) {
 fn tell_return(bench: &mut Bench, down: &[usize]) -> Result<(), Error> {
     let commit = |bench: &Bench, node| bench.view(node).map(|view| view.commit);
     let goal = bench.leader().and_then(|leader| commit(bench, leader)).unwrap_or(0);
-    let replicas: Vec<usize> =
-        down.iter().copied().filter(|it| bench.view(*it).is_some()).collect();
     bench.wait_until("the nodes that were down to catch up", |bench| {
-        replicas.iter().all(|node| commit(bench, *node) >= Some(goal))
+        down.iter().all(|node| commit(bench, *node) >= Some(goal))
     })?;
-    if let Some(leader) = bench.leader().filter(|_| !replicas.is_empty()) {
+    if let Some(leader) = bench.leader() {
         bench.tell(format!(
-            "{} {} the log up to entry {goal}, and node {} leads.",
-            capital(&nodes(&replicas)),
-            form(&replicas, "has", "have"),
+            "{} {} caught up with the log, to entry {goal}. Node {} leads.",
+            capital(&nodes(down)),
+            form(down, "has", "have"),
             leader + 1
         ));
     }

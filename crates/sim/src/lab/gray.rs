@@ -44,7 +44,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let first = bench.wait_for_first(load)?;
     let way = leaders::way_of_a_write(&roles, alice);
     bench.tell_at(first.ended, format!("{}. {way} She goes on writing.", first.story()));
-    bench.run_until(500 * MILLISECOND - MILLISECOND);
+    bench.run_until(495 * MILLISECOND);
 
     let sync_us = settings.sync.unwrap_or(NOTICED_US);
     slow.iter().for_each(|node| bench.slow_disk(*node, sync_us));
@@ -71,13 +71,13 @@ fn play(settings: &Settings) -> Result<Report, Error> {
         let beats = bench.record.messages.iter().filter(is_beat);
         let beats = beats.filter(|it| (began..asked.at).contains(&it.at)).count();
         let text = format!(
-            "For {} node {} has looked well to the others: it has sent them {}. Only it can see how \
-             long its journal waits.",
+            "For {} node {} has looked well to the others: it has sent them {}. Only the node \
+             itself sees how long it has been waiting for its disk.",
             span(asked.at - began),
             asked.node + 1,
             count(beats, "heartbeat")
         );
-        bench.tell_at(asked.at, text);
+        bench.tell_at(asked.at - 1, text);
     }
     leaders::tell(&mut bench, &roles);
     let leader = bench.leader();
@@ -107,7 +107,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
             "A node whose disk takes a second does not lead while a majority is well.",
         ));
     }
-    let hit_leader = roles.leader.is_some_and(|node| slow.contains(&node));
+    let hit_leader = roles.has_leader(slow);
     let (usual, all) = (before.median(), writes.only(|call| call.ended > began));
     let cost = match moved {
         _ if !has_way_out => format!(
@@ -132,6 +132,6 @@ fn play(settings: &Settings) -> Result<Report, Error> {
             all.median()
         ),
     };
-    let (title, scene) = (bench.title(), bench.scene(&roles));
+    let (title, scene) = (bench.title(), bench.scene());
     Ok(Report { runs: vec![bench.finish(&title, scene)?], table: Some(table), checks, cost })
 }

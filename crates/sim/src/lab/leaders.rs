@@ -5,7 +5,7 @@ use super::calls::Client;
 use super::record::{Event, Message, Record};
 use super::report::Check;
 use super::settings::Roles;
-use super::words::{capital, count, form, list, nodes};
+use super::words::{capital, list, nodes};
 use crate::queue::Micros;
 use quorate_node::ShardEventKind as Kind;
 use quorate_node::peer::Says;
@@ -51,14 +51,12 @@ pub(super) fn way_of_a_write(roles: &Roles, client: Client) -> String {
 /// How a network that is cut into these sides stands, in words.
 pub(super) fn sides(roles: &Roles, sides: &[Vec<usize>]) -> String {
     let parts: Vec<String> = sides.iter().map(|side| nodes(side)).collect();
-    let has_leader = |side: &[usize]| roles.leader.is_some_and(|leader| side.contains(&leader));
     let majority = match sides.iter().find(|side| roles.has_majority(side)) {
         None => "No side has a majority.".into(),
         Some(side) => format!(
-            "{} {} a majority, {} the leader.",
+            "{} are a majority, {} the leader.",
             capital(&nodes(side)),
-            form(side, "is", "are"),
-            if has_leader(side) { "with" } else { "without" }
+            if roles.has_leader(side) { "with" } else { "without" }
         ),
     };
     format!("The network splits: {}. {majority}", parts.join(" | "))
@@ -75,11 +73,14 @@ fn text(record: &Record, roles: &Roles, event: &Event) -> Option<String> {
         Kind::LeadershipGained => {
             let mut voters = voters(record, event);
             voters.insert(event.node);
+            let rival = event.rival.map_or(String::new(), |rival| {
+                format!(" Node {} still believes that it leads, in an older term.", rival + 1)
+            });
             format!(
-                "Node {node} leads term {}. It has {} of {}, from {}.",
+                "Node {node} leads term {}, with {} of {} votes: those of {}.{rival}",
                 event.term,
-                count(voters.len(), "vote"),
-                roles.voters.len(),
+                voters.len(),
+                roles.nodes,
                 nodes(&Vec::from_iter(voters))
             )
         }
@@ -87,21 +88,23 @@ fn text(record: &Record, roles: &Roles, event: &Event) -> Option<String> {
             format!("Node {node} asks node {} to take over as leader.", event.peer? + 1)
         }
         Kind::LeadershipLost => {
-            let asked = [Kind::LeadershipGained, Kind::LeadershipHandedOver];
-            if last(&asked) == Some(Kind::LeadershipHandedOver) {
-                return None;
-            }
-            match last(&[Kind::MajorityLost, Kind::MajorityReached]) {
-                Some(Kind::MajorityLost) => {
-                    format!("Node {node} no longer hears from a majority, and steps down.")
+            let why = match last(&[Kind::MajorityLost, Kind::MajorityReached]) {
+                Some(Kind::MajorityLost) => "no longer hears from a majority, and ",
+                _ => "",
+            };
+            let rollback = match last(&[
+                Kind::LeadershipGained,
+                Kind::Rebuilt,
+                Kind::LeadershipLost,
+            ]) {
+                Some(Kind::Rebuilt) => {
+                    " It takes back what it had executed without knowing it to be committed, and \
+                     has shown to nobody."
                 }
-                _ => format!("Node {node} steps down as leader."),
-            }
+                _ => "",
+            };
+            format!("Node {node} {why}steps down.{rollback}")
         }
-        Kind::Rebuilt => format!(
-            "Node {node} rolls its memory back: it had executed writes that no majority has \
-             confirmed. It has shown them to nobody."
-        ),
         _ => return None,
     })
 }

@@ -4,7 +4,7 @@ use super::bench::{Bench, Spaces};
 use super::calls::{Call, Client};
 use super::report::{Check, Report, row};
 use super::settings::{Settings, Who};
-use super::words::{count, span};
+use super::words::{self, span};
 use super::{Error, Experiment, leaders};
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use quorate_node::peer::Says;
@@ -64,14 +64,14 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     leaders::tell(&mut bench, &roles);
 
     let mut table = vec![row!["lost", "Alice is told", "she then", "it counts"]];
-    let times = |attempt: &Attempt| count(attempt.counted, "time");
+    let times = |attempt: &Attempt| words::times(attempt.counted);
     table.extend(attempts.iter().map(|it| row![it.lost, it.first.said(), it.remedy, times(it)]));
     let [answer, request, blind, named] = &attempts;
     let checks = vec![
         Check::new(
             answer.counted == 1 && request.counted == 1,
             format!(
-                "Whatever is lost between nodes, a write counts once: these counted {} and {}.",
+                "Whatever is lost between nodes, a write counts once: the first counted {}, the second {}.",
                 times(answer),
                 times(request)
             ),
@@ -90,7 +90,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     );
     let scene = format!(
         "{} Alice talks to node {}, which passes her writes on to the leader.",
-        bench.scene(&roles),
+        bench.scene(),
         alice.node + 1
     );
     let title = bench.title();
@@ -209,7 +209,7 @@ fn to_the_client(bench: &mut Bench, alice: Client, is_named: bool) -> Result<Att
             "After a second she sends the same again, as many client libraries do, and is \
              answered `{}`. `n` was {before}, so her one increment has counted {}.",
             again.said(),
-            count(counted, "time")
+            words::times(counted)
         ),
     );
     let remedy = if is_named { "repeats it, with a name" } else { "repeats it blindly" }.into();

@@ -133,12 +133,14 @@ fn play(settings: &Settings) -> Result<Report, Error> {
 
     let mergeable = EDITS.iter().filter(|edit| edit.both.is_some()).count();
     let checks = vec![
-        Check::new(agree, format!("All {} copies end up with the same values.", roles.nodes)),
+        Check::new(agree, format!("The {} copies end up with the same values.", roles.nodes)),
         Check::new(
             lost_here == 0,
             format!(
-                "No update to a counter or a set is lost: Quorate lost one in {lost_here} of \
-                 {mergeable} keys, the model in {lost_in_model}."
+                "No update to a counter or a set is lost: {} of {mergeable} keys have both changes, \
+                 and in the model {}.",
+                mergeable - lost_here,
+                mergeable - lost_in_model
             ),
         ),
         conflict,
@@ -242,7 +244,7 @@ impl Edit {
                  one has to win, here too."
             );
         };
-        let judge = |value| if value == both { "both changes" } else { "an update is lost" };
+        let judge = |value| if value == both { "it has both changes" } else { "an update is lost" };
         format!(
             "`{key}` is `{here}`: {}. In the model it is `{model}`: {}.",
             judge(here),

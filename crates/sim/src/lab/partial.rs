@@ -79,9 +79,10 @@ fn play(settings: &Settings) -> Result<Report, Error> {
         span(raft.leaderless_us()),
         span(paxos.leaderless_us()),
         match (raft.elected, paxos.elected) {
-            (Some(_), _) =>
-                "Here the hub and one node with a new log are a majority, so Raft's \
-                             simpler rule is enough.",
+            (Some(_), _) if settings.nodes == Some(3) => {
+                "Of three nodes, the hub and any other are a majority, so one with a new log can win."
+            }
+            (Some(_), _) => "Raft's simpler rule was enough this time.",
             (None, Some(_)) =>
                 "Paxos pays with an election that moves log entries, and is harder \
                                 to get right.",
@@ -107,25 +108,23 @@ fn star(settings: &Settings, elections: ElectionRule) -> Result<Outcome, Error> 
     let roles = bench.roles();
     let sides = roles.sides("--cut", &settings.cut_or(&[Who::Follower]))?;
     let hub = sides[0][0];
-    if !roles.voters.contains(&hub) {
-        return Err(Error::Settings(format!("--cut: node {} has no replica here", hub + 1)));
-    }
     let (alice, bob) = (Client::alice(hub), Client::bob(roles.seat(&sides[1])));
     bench.arrange(&sides);
 
     bench.split(&sides);
+    bench.tell(format!("Node {} is cut off. Bob writes at node {}.", hub + 1, bob.node + 1));
+    bench.run_for(MILLISECOND);
     let early = bench.load(bob, &["INCR n"], 100 * MILLISECOND, 1);
     bench.run_for(SECOND);
     bench.wait_for_first(early)?;
     bench.end_loads()?;
     bench.run_for(100 * MILLISECOND);
+    bench.cut_links("all links fail", |_, _| true);
     bench.tell(format!(
-        "Node {} is cut off, and misses {} of Bob.",
+        "Node {} has missed {}. Now all other links fail too.",
         hub + 1,
         count(bench.calls(&[early]).acknowledged(), "write")
     ));
-    bench.cut_links("all links fail", |_, _| true);
-    bench.tell("All other links fail too.");
     bench.run_for(ALONE_US);
     bench.cut_links(&format!("only links to node {} work", hub + 1), |a, b| a != hub && b != hub);
     let began = bench.now();
@@ -133,11 +132,12 @@ fn star(settings: &Settings, elections: ElectionRule) -> Result<Outcome, Error> 
         "The links of node {} come back: it is the hub. It reaches all {} replicas; any other node \
          reaches only the hub. Alice writes at the hub, ten times a second.",
         hub + 1,
-        roles.voters.len()
+        roles.nodes
     ));
 
+    bench.run_for(MILLISECOND);
     let late = bench.load(alice, &["INCR n"], 100 * MILLISECOND, 64);
-    bench.run_for(settings.lasts.unwrap_or(ELECTED_US));
+    bench.run_until(began + settings.lasts.unwrap_or(ELECTED_US));
     bench.stop_loads();
     let healed = bench.now();
     tell_campaign(&mut bench, hub, began);
@@ -155,7 +155,7 @@ fn star(settings: &Settings, elections: ElectionRule) -> Result<Outcome, Error> 
     let elected = leaders::elected_after(&bench, began).filter(|won| won.at <= healed);
     let elected = elected.map(|won| (won.node, won.at - began));
     let rule = if elections == ElectionRule::Raft { "Raft" } else { "Paxos" };
-    let (title, scene) = (format!("{rule}: {}", bench.title()), bench.scene(&roles));
+    let (title, scene) = (format!("{rule}: {}", bench.title()), bench.scene());
     let writes = bench.calls(&[late]);
     Ok(Outcome { run: bench.finish(&title, scene)?, checks, writes, began, healed, elected })
 }

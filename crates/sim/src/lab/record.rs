@@ -15,7 +15,7 @@ use quorate_node::peer::Says;
 use std::collections::BTreeSet;
 
 /// A longer time in which nothing is drawn gets a row that says so.
-const GAP_US: Micros = 40 * MILLISECOND;
+const GAP_US: Micros = 100 * MILLISECOND;
 
 /// See the module. Times count from the beginning of the run.
 #[derive(Debug, Default)]
@@ -50,11 +50,15 @@ pub(super) struct Event {
     pub(super) peer: Option<usize>,
     /// The replica's term then.
     pub(super) term: Term,
+    /// Another node that took itself for the leader then.
+    pub(super) rival: Option<usize>,
 }
 
 /// How a mark stands to the others.
 enum Weight {
     TurningPoint,
+    /// A turning point for all but elections, which have nothing to do with it.
+    Command,
     Always,
     /// Once for each link and each of these words.
     Routine(String),
@@ -89,7 +93,7 @@ impl Record {
 #[derive(Default)]
 struct Folder {
     shown: Vec<Mark>,
-    seen: BTreeSet<(Party, Party, bool, String)>,
+    seen: BTreeSet<(Tone, Party, Party, bool, String)>,
     /// When the last mark was that is shown, and how many were left out since.
     last_at: Micros,
     left_out: usize,
@@ -99,8 +103,9 @@ impl Folder {
     fn add(&mut self, mark: Mark, weight: Weight) {
         match (weight, &mark.what) {
             (Weight::TurningPoint, _) => self.seen.clear(),
-            (Weight::Routine(kind), Drawn::Arrow(Arrow { from, to, arrives, .. })) => {
-                if !self.seen.insert((*from, *to, arrives.is_some(), kind)) {
+            (Weight::Command, _) => self.seen.retain(|(tone, ..)| *tone == Tone::Strong),
+            (Weight::Routine(kind), Drawn::Arrow(Arrow { from, to, arrives, tone, .. })) => {
+                if !self.seen.insert((*tone, *from, *to, arrives.is_some(), kind)) {
                     self.left_out += 1;
                     return;
                 }
@@ -116,8 +121,8 @@ impl Folder {
         (self.last_at, self.left_out) = (at, 0);
         if at - since >= GAP_US {
             let text = match left_out {
-                0 => format!("⋮ {}", span(at - since)),
-                _ => format!("⋮ {}, {}", span(at - since), count(left_out, "more message")),
+                0 => format!("⋮ {} later", span(at - since)),
+                _ => format!("⋮ {} and {} later", span(at - since), count(left_out, "message")),
             };
             self.shown.push(Mark { at, what: Drawn::Gap(text) });
         }
@@ -132,7 +137,7 @@ fn call_marks(call: &Call, client_us: Micros) -> Vec<(Mark, Weight)> {
     };
     let routine = |kind: &str| call.load.map(|load| Weight::Routine(format!("{load} {kind}")));
     let request = arrow(call.sent, client, node, call.command.clone(), Tone::Client);
-    let mut marks = vec![(request, routine("").unwrap_or(Weight::TurningPoint))];
+    let mut marks = vec![(request, routine("").unwrap_or(Weight::Command))];
     if call.reply.is_some() {
         let (tone, kind) = match call.is_acknowledged() {
             true => (Tone::Client, String::new()),

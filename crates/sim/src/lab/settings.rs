@@ -140,14 +140,12 @@ pub(super) fn within(
     Err(format!("{option} is {} to {} here, not {}", span(least), span(most), span(given)))
 }
 
-/// Who is who when an experiment begins.
+/// Who is who when an experiment begins. Every node has a replica.
 #[derive(Clone, Debug)]
 pub(super) struct Roles {
     pub(super) nodes: usize,
     /// There is none in an eventual space.
     pub(super) leader: Option<usize>,
-    /// The nodes with a replica.
-    pub(super) voters: Vec<usize>,
 }
 
 impl Roles {
@@ -159,8 +157,8 @@ impl Roles {
     ) -> Result<Vec<Vec<usize>>, Error> {
         let refuse = |why: String| Error::Settings(format!("{option}: {why}"));
         let is_numbered = |node: &usize| groups.iter().flatten().any(|it| *it == Who::Node(*node));
-        let followers = self.voters.iter().filter(|node| Some(**node) != self.leader);
-        let mut followers = followers.copied().filter(|node| !is_numbered(node));
+        let mut followers =
+            (0..self.nodes).filter(|node| Some(*node) != self.leader && !is_numbered(node));
         let mut rest: Vec<usize> = (0..self.nodes).collect();
         let mut take = |who: &Who| {
             let node = match (*who, self.leader) {
@@ -168,7 +166,12 @@ impl Roles {
                 (Who::Node(node), _) => {
                     return Err(format!("there is no node {} among {}", node + 1, self.nodes));
                 }
-                (_, None) => return Err("an eventual space has no leader: use numbers".into()),
+                (_, None) => {
+                    return Err(
+                        "an eventual space has no leader or follower: name nodes by their numbers"
+                            .into(),
+                    );
+                }
                 (Who::Leader, Some(leader)) => leader,
                 (Who::Follower, _) => followers.next().ok_or("there are not so many followers")?,
             };
@@ -191,21 +194,19 @@ impl Roles {
 
     /// How many replicas are a majority.
     pub(super) fn majority(&self) -> usize {
-        self.voters.len() / 2 + 1
-    }
-
-    /// How many replicas these nodes have.
-    pub(super) fn votes(&self, side: &[usize]) -> usize {
-        side.iter().filter(|node| self.voters.contains(node)).count()
+        self.nodes / 2 + 1
     }
 
     pub(super) fn has_majority(&self, side: &[usize]) -> bool {
-        self.votes(side) >= self.majority()
+        side.len() >= self.majority()
     }
 
-    /// Where a client of these nodes connects: to the leader, or else to a replica.
+    pub(super) fn has_leader(&self, side: &[usize]) -> bool {
+        self.leader.is_some_and(|leader| side.contains(&leader))
+    }
+
+    /// Where a client of these nodes connects: to the leader, if that is one of them.
     pub(super) fn seat(&self, side: &[usize]) -> usize {
-        let rank = |node: &&usize| (Some(**node) != self.leader, !self.voters.contains(node));
-        *side.iter().min_by_key(rank).expect("a side has a node")
+        self.leader.filter(|leader| side.contains(leader)).unwrap_or(side[0])
     }
 }

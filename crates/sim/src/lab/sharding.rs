@@ -43,6 +43,10 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let mut bench = Bench::new(setup, Spaces::Strong)?;
     let (alice, title) = (Client::alice(0), bench.title());
     let keys: Vec<String> = (0..shards).map(|shard| key_in(&bench, shard)).collect();
+    for key in &keys {
+        bench.peek(alice.node, &format!("SET {{{key}}}:warm up"))?;
+    }
+    bench.run_for(100 * MILLISECOND);
     let before = holdings(&bench, shards);
 
     let commands: Vec<String> = keys.iter().map(|key| format!("INCR {key}")).collect();

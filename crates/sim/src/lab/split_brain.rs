@@ -19,7 +19,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
     options: &["--nodes", "--cut", "--for", "--latency", "--consensus"],
     variations: &[
         ("--cut follower,follower", "What if the leader is on the larger side?"),
-        ("--cut leader,follower --cut follower,follower", "What if no side has a majority?"),
+        ("--nodes 4 --cut leader,follower", "What if no side has a majority?"),
         ("--for 8s", "What is Alice told if the cut lasts longer than her node waits?"),
     ],
     nodes: 3..=7,
@@ -29,7 +29,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 fn play(settings: &Settings) -> Result<Report, Error> {
     let mut bench = Bench::new(settings.cluster(5, MILLISECOND), Spaces::Strong)?;
     let roles = bench.roles();
-    let mut minority = vec![Who::Follower; roles.voters.len() / 2];
+    let mut minority = vec![Who::Follower; (roles.nodes - 1) / 2];
     minority[0] = Who::Leader;
     let sides = roles.sides("--cut", &settings.cut_or(&minority))?;
     let seats = [&sides[0], &sides[sides.len() - 1]];
@@ -92,7 +92,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
         leaders::check(&bench),
     ];
     let cost = cost(&tries, healed);
-    let (title, scene) = (bench.title(), bench.scene(&roles));
+    let (title, scene) = (bench.title(), bench.scene());
     Ok(Report { runs: vec![bench.finish(&title, scene)?], table: None, checks, cost })
 }
 
@@ -104,7 +104,7 @@ fn ask_for_lock(roles: &Roles, sides: &[Vec<usize>], client: Client) -> String {
             "which believes that it leads. It executes the write, but answers only when {} \
              replicas have it, and it reaches {}",
             roles.majority(),
-            roles.votes(side)
+            side.len()
         ),
         (false, _) => "whose way to the leader is cut".to_owned(),
     };
@@ -132,7 +132,7 @@ fn has_lock(bench: &mut Bench, call: &Call) -> Result<bool, Error> {
 fn cost(tries: &[Call; 2], healed: Micros) -> String {
     let waits = tries.iter().map(|call| {
         let how = match call.is_acknowledged() {
-            true if call.ended > healed => "until the network had healed",
+            true if call.ended > healed => "for an answer, which came after the cut",
             true => "for an answer",
             false => "for an error",
         };
@@ -141,6 +141,6 @@ fn cost(tries: &[Call; 2], healed: Micros) -> String {
     format!(
         "{}. Any two majorities share a node, so there is only one truth; the price is that a \
          side without a majority serves nobody, though all its machines are well.",
-        list(waits)
+        waits.collect::<Vec<_>>().join("; ")
     )
 }

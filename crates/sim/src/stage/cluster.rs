@@ -225,6 +225,6 @@ fn replicas_wanted(map: &ClusterMap, shard: ShardId) -> Option<usize> {
         !member.draining && (space.regions.is_empty() || space.regions.contains(&member.region))
     };
     let most = map.nodes.values().filter(may_hold).count().min(space.replicas.into());
-    let needs_odd = space.kind == SpaceKind::Strong;
+    let needs_odd = space.kind == SpaceKind::Strong && most < space.replicas.into();
     Some(most.saturating_sub(usize::from(needs_odd && most.is_multiple_of(2))))
 }
