@@ -66,8 +66,14 @@ pub(crate) struct Watch {
     /// The last report of each other node, and when it came.
     reports: Mutex<BTreeMap<NodeId, (Instant, Report)>>,
     reported: Notify,
-    /// With the last view, and when it was begun.
-    observer: tokio::sync::Mutex<(Observer, Option<(Instant, Arc<View>)>)>,
+    views: tokio::sync::Mutex<Views>,
+}
+
+#[derive(Default)]
+struct Views {
+    observer: Observer,
+    /// The last one, and when it was made.
+    last: Option<(Instant, Arc<View>)>,
 }
 
 impl Watch {
@@ -78,7 +84,7 @@ impl Watch {
             recorder: Mutex::default(),
             reports: Mutex::default(),
             reported: Notify::new(),
-            observer: tokio::sync::Mutex::default(),
+            views: tokio::sync::Mutex::default(),
         }
     }
 
@@ -174,7 +180,7 @@ impl Watch {
 
     /// The cluster as this node sees it.
     pub(crate) async fn view(&self) -> Result<Arc<View>, String> {
-        let (observer, last) = &mut *self.observer.lock().await;
+        let Views { observer, last } = &mut *self.views.lock().await;
         if let Some((_, view)) = last.as_ref().filter(|(at, _)| at.elapsed() < VIEW_FRESH) {
             return Ok(Arc::clone(view));
         }
