@@ -21,9 +21,8 @@ class Node:
         self.start()
 
     def start(self):
-        # With the pipe it ends when this script does, however that happens.
-        command = [BINARY, "serve", "--while-stdin", "--log", "error", *self.args]
-        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL)
+        command = [BINARY, "serve", "--log", "error", *self.args]
+        self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL)
         eventually("the node answers", self.answers)
 
     def answers(self):
