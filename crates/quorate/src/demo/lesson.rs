@@ -146,6 +146,9 @@ fn strong(show: &Show) -> String {
         _ if !has_majority(show) => {
             format!("Refuses everywhere: no side has {MAJORITY} of {nodes} nodes.")
         }
+        None if is_too_slow_to_elect(show) => {
+            "No leader: it takes the vote of a slow disk, which comes too late.".into()
+        }
         None => "Writes wait a moment while a new leader is chosen.".into(),
         Some(name) if !refused.is_empty() && !is_split(&show.stage) => {
             format!("Refuses in {}, which does not reach the leader, {name}.", list(&refused))
@@ -194,8 +197,12 @@ fn eventual(show: &Show) -> String {
 /// Where a space does not answer, if there is such a region.
 fn unserved(show: &Show, space: usize) -> Option<String> {
     let silent = regions_where(show, space, |it| !matches!(it, Service::Answered { .. }));
+    let empty = regions_where(show, space, |it| *it == Service::NoNode);
     match silent.len() {
         0 => None,
+        all if all == empty.len() && all < REGIONS.len() => {
+            Some(format!("Answers wherever a node runs. None does in {}.", list(&empty)))
+        }
         all if all == REGIONS.len() => Some("No write is answered at the moment.".into()),
         _ => Some(format!("Answers, but not in {} at the moment.", list(&silent))),
     }
@@ -220,7 +227,9 @@ fn next(show: &Show) -> (Step, String) {
     };
     let nodes = NODES.len();
     let advice = match gravest {
-        _ if !has_majority(show) => "Heal everything, and see that nothing was lost.",
+        _ if !has_majority(show) || is_too_slow_to_elect(show) => {
+            "Heal everything, and see that nothing was lost."
+        }
         Action::CutOff { .. } => "Heal the cut, and watch them merge.",
         Action::Kill { .. } => {
             let advice = format!("Kill the next leader too. It takes {MAJORITY} of {nodes} nodes.");
@@ -241,9 +250,19 @@ fn regions_where(show: &Show, space: usize, is_so: fn(&Service) -> bool) -> Vec<
 
 /// Whether enough nodes for a majority are at work on one side.
 fn has_majority(show: &Show) -> bool {
+    has_majority_of(show, |_| true)
+}
+
+/// Whether there is no leader, and no majority without a node whose disk is slow.
+fn is_too_slow_to_elect(show: &Show) -> bool {
+    let is_fast = |node| !show.has(Action::SlowDisk { node: Node(node) });
+    show.leader.is_none() && !has_majority_of(show, is_fast)
+}
+
+fn has_majority_of(show: &Show, counts: impl Fn(usize) -> bool) -> bool {
     let sides = sides(&show.stage);
-    let active = || (0..NODES.len()).filter(|node| is_active(&show.stage, *node));
-    sides.iter().any(|side| active().filter(|it| sides[NODES[*it].1] == *side).count() >= MAJORITY)
+    let nodes = || (0..NODES.len()).filter(|node| is_active(&show.stage, *node) && counts(*node));
+    sides.iter().any(|side| nodes().filter(|it| sides[NODES[*it].1] == *side).count() >= MAJORITY)
 }
 
 /// The writes of a merge that has just ended.

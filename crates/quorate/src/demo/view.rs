@@ -249,7 +249,7 @@ fn space(show: &Show, space: usize) -> Space {
     Space {
         prefix: load.space.prefix,
         is_apart,
-        is_equal: !all.is_empty() && all.windows(2).all(|pair| pair[0] == pair[1]),
+        is_equal: all.windows(2).all(|pair| pair[0] == pair[1]),
         clients: (0..REGIONS.len()).map(client).collect(),
     }
 }

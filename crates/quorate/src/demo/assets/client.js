@@ -10,7 +10,7 @@ const PITCH = 6;
 /** A bar grows by a pixel for so many microseconds, up to the top. */
 const US_A_PIXEL = 15000;
 
-const CAUSES = { 'frozen-node': 'its node is frozen', 'slow-disk': 'for a disk', leader: 'for a leader', other: '' };
+const CAUSES = { 'frozen-node': 'frozen node', 'slow-disk': 'for a disk', leader: 'for a leader', other: '' };
 
 export function client(space, region) {
   const [result, why, count, items] = [big(), h('span.soft'), h('dd'), h('dd')];

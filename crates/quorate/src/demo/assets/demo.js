@@ -123,7 +123,7 @@ function compare(space, { is_apart, is_equal, clients }) {
   if (is_apart) return 'Apart: + is not everywhere yet.';
   if (is_equal && clients.every(({ values }) => values)) return 'Equal everywhere.';
   if (space === STRONG) return is_equal ? 'Never two versions.' : 'One version, read at different moments.';
-  return is_equal ? 'Equal where it answers.' : 'Changes are on their way.';
+  return is_equal ? 'Equal wherever it answers.' : 'Changes are on their way.';
 }
 
 function counts() {
