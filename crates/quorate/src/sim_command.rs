@@ -77,8 +77,14 @@ pub(crate) fn sim(args: &SimArgs) -> ExitCode {
         Some(outcome) => failed(args, &outcome),
         None => {
             say("1;32", &format!("Sound: {done} of {done} seeds kept every promise."));
-            if let Some(outcome) = shared.drawn.into_inner().expect("no thread panics meanwhile") {
-                draw(args, &outcome, &command(args, outcome.seed));
+            match shared.drawn.into_inner().expect("no thread panics meanwhile") {
+                Some(outcome) if !draw(args, &outcome, &command(args, outcome.seed)) => {
+                    return ExitCode::from(2);
+                }
+                None if args.html.is_some() => {
+                    println!("No failure, so no diagram; with --seed N, any run is drawn.");
+                }
+                _ => {}
             }
             ExitCode::SUCCESS
         }
@@ -275,19 +281,21 @@ fn failed(args: &SimArgs, outcome: &Outcome) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Writes the diagram of a run.
-fn draw(args: &SimArgs, outcome: &Outcome, command: &str) {
+/// Writes the diagram of a run; false if that fails.
+fn draw(args: &SimArgs, outcome: &Outcome, command: &str) -> bool {
     let path = || format!("quorate-sim-{}.html", outcome.seed).into();
     let path = args.html.clone().unwrap_or_else(path);
     let from = args.at.map(|seconds| (seconds * SECOND as f64) as u64);
     let page = page(outcome, command, from).unwrap_or_default();
     let shown = path.display();
-    match std::fs::write(&path, page) {
+    let written = std::fs::write(&path, page);
+    match &written {
         Ok(()) => println!("\nThe space-time diagram is in {shown}; open it in a browser."),
         Err(error) => {
             eprintln!("quorate: cannot write {shown}: {error}; name another file with --html");
         }
     }
+    written.is_ok()
 }
 
 /// Prints a line in colour where there are colours.

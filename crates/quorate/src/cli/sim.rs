@@ -30,9 +30,11 @@ Examples:
   quorate sim                                          100 seeds of all shapes and faults
   quorate sim --nodes 5 --seeds 1000 --faults partition,crash,disk --minutes 10
   quorate sim --nodes 3 --load transfers --seeds 500
-  quorate sim --seed 2000 --html run.html              one seed again, as a picture if it fails
+  quorate sim --seed 2000 --html run.html              one seed again, as a space-time diagram
+  quorate sim --seed 2000 --html run.html --at 3.5     … of what happens from second 3.5 on
 
-Exit code: 0 all promises were kept, 1 one was broken, 2 the options are invalid.";
+Exit code: 0 all promises were kept, 1 one was broken, 2 the options are invalid or the diagram
+of a sound run cannot be written.";
 
 /// What `quorate sim` takes.
 #[derive(Debug, Args)]
@@ -88,10 +90,11 @@ pub(crate) struct SimArgs {
     /// Seeds run side by side; as many as there are cores if it is not given
     #[arg(long)]
     pub(crate) jobs: Option<usize>,
-    /// Where to write the space-time diagram: of a failure, or, with --seed, of the run in any case
+    /// Where to write a space-time diagram: with --seed of that run, otherwise of a failure
+    /// [default: a failure goes to quorate-sim-SEED.html]
     #[arg(long, value_name = "FILE")]
     pub(crate) html: Option<PathBuf>,
     /// From which second on to draw a run that keeps its promises [default: its last fault]
-    #[arg(long, value_name = "SECONDS", requires = "html")]
+    #[arg(long, value_name = "SECONDS", requires_all = ["html", "seed"])]
     pub(crate) at: Option<f64>,
 }

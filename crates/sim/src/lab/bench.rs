@@ -21,6 +21,10 @@ use quorate_resp::Value;
 /// At the bound: it stops, and says what did not happen.
 const PATIENCE_US: Micros = 60 * SECOND;
 
+/// Commands of a steady load that have no reply yet.
+/// At the bound: it pauses.
+const WAITING_MAX: usize = 256;
+
 /// Clients look at their connections this often.
 const TICK_US: Micros = MILLISECOND;
 
@@ -50,10 +54,16 @@ struct Load {
     client: Client,
     commands: Vec<String>,
     every: Micros,
-    /// It pauses while so many have no reply.
-    waiting_max: usize,
+    pace: Pace,
     sent: usize,
     next_at: Micros,
+}
+
+/// Whether a load waits for its replies.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pace {
+    OneAtATime,
+    Steady,
 }
 
 /// Which spaces an experiment uses. Keys without a prefix are in the strong one.
@@ -215,10 +225,10 @@ impl Bench {
         client: Client,
         commands: &[impl ToString],
         every: Micros,
-        waiting_max: usize,
+        pace: Pace,
     ) -> usize {
         let (commands, next_at) = (commands.iter().map(ToString::to_string).collect(), self.now());
-        self.loads.push(Load { client, commands, every, waiting_max, sent: 0, next_at });
+        self.loads.push(Load { client, commands, every, pace, sent: 0, next_at });
         self.loads.len() - 1
     }
 
@@ -301,8 +311,8 @@ impl Bench {
     fn feed(&mut self, number: usize) {
         let (now, load) = (self.now(), &mut self.loads[number]);
         let is_of_load = |(call, _): &&(usize, Conn)| self.record.calls[*call].load == Some(number);
-        if now < load.next_at || self.waiting.iter().filter(is_of_load).count() >= load.waiting_max
-        {
+        let waiting_max = if load.pace == Pace::Steady { WAITING_MAX } else { 1 };
+        if now < load.next_at || self.waiting.iter().filter(is_of_load).count() >= waiting_max {
             return;
         }
         let (client, command) =
@@ -384,6 +394,12 @@ impl Bench {
         self.draw(Drawn::Begin(Band::Slow(node)));
     }
 
+    pub(super) fn mend_disk(&mut self, node: usize) {
+        self.stage.slow_disk(node, 1);
+        self.draw(Drawn::Note(Some(Party::Node(node)), "disk recovers".into(), Tone::Strong));
+        self.draw(Drawn::End(Band::Slow(node)));
+    }
+
     fn lose_in_flight(&mut self, is_hit: impl Fn(&Message) -> bool) {
         let now = self.now();
         for message in self.record.messages.iter_mut().filter(|message| is_hit(message)) {
@@ -419,9 +435,8 @@ impl Bench {
 
     /// Who has the strong shard and who leads it, in words.
     pub(super) fn scene(&self) -> String {
-        let (nodes, majority) = (self.stage.nodes(), self.roles().majority());
-        let mut scene =
-            format!("Each of the {nodes} has a replica, and {majority} are a majority.");
+        let majority = self.roles().majority();
+        let mut scene = format!("Each node has a replica, and {majority} are a majority.");
         if let Some((leader, term)) = self.first_leader {
             scene += &format!(" Node {} leads, in term {term}.", leader + 1);
         }

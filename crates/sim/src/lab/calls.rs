@@ -95,10 +95,12 @@ impl Calls {
         self.0.iter().filter(|call| call.is_in_doubt()).count()
     }
 
-    /// The longest time between two acknowledgements, of calls that were sent one after the other.
+    /// The longest time between two acknowledgements.
     pub(super) fn longest_pause(&self) -> Micros {
-        let acknowledged = self.only(Call::is_acknowledged).0;
-        acknowledged.windows(2).map(|pair| pair[1].ended - pair[0].ended).max().unwrap_or(0)
+        let mut ends: Vec<Micros> =
+            self.only(Call::is_acknowledged).0.iter().map(|it| it.ended).collect();
+        ends.sort_unstable();
+        ends.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(0)
     }
 
     /// The median time of those that were acknowledged, in words.

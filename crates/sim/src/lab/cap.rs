@@ -1,6 +1,6 @@
 //! One partition, and the same load on a strong and on an eventual space.
 
-use super::bench::{Bench, EVENTUAL, Spaces};
+use super::bench::{Bench, EVENTUAL, Pace, Spaces};
 use super::calls::{Call, Calls, Client};
 use super::report::{Check, Report, row};
 use super::settings::{Settings, Who};
@@ -27,9 +27,6 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 
 /// Between two writes to a counter, of Alice and of Bob.
 const EVERY_US: [Micros; 2] = [100 * MILLISECOND, 200 * MILLISECOND];
-
-/// A client does not wait for replies: none takes as long as so many writes.
-const WAITING_MAX: usize = 64;
 
 /// One counter. What there are two of is Alice's and Bob's.
 struct Counter {
@@ -69,7 +66,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     bench.run_for(MILLISECOND);
     let loads = keys.each_ref().map(|key| {
         [0, 1].map(|nth| {
-            bench.load(clients[nth], &[format!("INCR {key}")], EVERY_US[nth], WAITING_MAX)
+            bench.load(clients[nth], &[format!("INCR {key}")], EVERY_US[nth], Pace::Steady)
         })
     });
     bench.run_for(595 * MILLISECOND);
@@ -85,8 +82,8 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let reads = keys.each_ref().map(|key| clients.map(|it| bench.send(it, &format!("GET {key}"))));
     bench.run_until(healed);
     bench.heal();
-    bench.end_loads()?;
     let merged = wait_for_merge(&mut bench, clients, &keys[1])?;
+    bench.end_loads()?;
 
     let mut counter = |nth: usize| -> Result<Counter, Error> {
         let key = keys[nth].clone();
@@ -109,19 +106,21 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let (of_strong, of_eventual) = (strong.tell_reads(healed), eventual.tell_reads(healed));
     bench.tell_at(healed - 1, format!("Both stop writing, and read. {of_strong} {of_eventual}"));
     bench.tell_at(healed, "The network heals.");
-    let late = Calls([&strong.writes[0].0[..], &strong.writes[1].0].concat());
-    let late = match late.only(|call| call.ended > healed) {
-        late if late.len() == 0 => String::new(),
-        late => format!("; of the writes that waited, {}", late.tally(merged)),
-    };
-    bench.tell_at(
-        merged,
-        format!(
-            "The copies have exchanged what each lacked: Alice reads {} in `{}`, and Bob {}. `n` \
-             is {}{late}.",
-            eventual.values[0], eventual.key, eventual.values[1], strong.values[0]
-        ),
+    let [alice, bob] = eventual.values;
+    let text = format!(
+        "The copies have exchanged what each lacked: `{}` is {alice} for Alice and {bob} for Bob.",
+        eventual.key
     );
+    bench.tell_at(merged, text);
+    let waited = bench.calls(&strong.loads).only(|call| call.ended > healed);
+    bench.tell(match waited.len() {
+        0 => format!("`n` is {}.", strong.values[0]),
+        _ => format!(
+            "`n` is {}. Of its writes that were waiting when the network healed: {}.",
+            strong.values[0],
+            waited.tally(bench.now())
+        ),
+    });
     leaders::tell(&mut bench, &roles);
 
     let both =

@@ -1,6 +1,6 @@
 //! A lone node loses power in the middle of a stream of writes: once with each durability.
 
-use super::bench::{Bench, Spaces};
+use super::bench::{Bench, Pace, Spaces};
 use super::calls::{Calls, Client};
 use super::report::{Check, Report, Run, row};
 use super::settings::{Settings, within};
@@ -87,7 +87,7 @@ fn crash(settings: &Settings, relaxed: bool) -> Result<Outcome, Error> {
     let mut bench = Bench::new(setup, Spaces::Strong)?;
     let alice = Client::alice(0);
 
-    let load = bench.load(alice, &["INCR visits"], 5 * MILLISECOND, 1);
+    let load = bench.load(alice, &["INCR visits"], 5 * MILLISECOND, Pace::OneAtATime);
     let first = bench.wait_for_first(load)?;
     let why = match relaxed {
         false => "The node has appended the write to its journal and waited for the sync.",

@@ -1,6 +1,6 @@
 //! Nodes lose power while a client writes, and the others elect a leader if they need one and can.
 
-use super::bench::{Bench, Spaces};
+use super::bench::{Bench, Pace, Spaces};
 use super::calls::Client;
 use super::report::{Check, Report};
 use super::settings::{Settings, Who};
@@ -34,10 +34,10 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let alice = Client::alice(roles.seat(left));
     bench.arrange(&[left.clone(), down.clone()]);
 
-    let load = bench.load(alice, &["INCR orders"], 20 * MILLISECOND, 1);
+    let load = bench.load(alice, &["INCR orders"], 20 * MILLISECOND, Pace::Steady);
     let first = bench.wait_for_first(load)?;
     let way = leaders::way_of_a_write(&roles, alice);
-    bench.tell_at(first.ended, format!("{}. {way} She goes on writing.", first.story()));
+    bench.tell_at(first.ended, format!("{}. {way} She goes on, 50 times a second.", first.story()));
 
     bench.run_until(315 * MILLISECOND);
     down.iter().for_each(|node| bench.power_off(*node));
@@ -124,7 +124,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
 /// When a write that was sent after some time was first acknowledged.
 fn served_after(bench: &Bench, load: usize, at: Micros) -> Option<Micros> {
     let calls = bench.record.calls.iter().filter(|call| call.load == Some(load));
-    calls.filter(|call| call.sent > at).find(|call| call.is_acknowledged()).map(|call| call.ended)
+    calls.filter(|call| call.sent > at && call.is_acknowledged()).map(|call| call.ended).min()
 }
 
 /// When who first asked for pre-votes after some time.
@@ -136,9 +136,8 @@ fn first_campaign(bench: &Bench, since: Micros) -> Option<(Micros, usize)> {
 fn tell_campaigns(bench: &mut Bench, failed: Micros) {
     if let Some((at, node)) = first_campaign(bench, failed) {
         let text = format!(
-            "{} after the failure, node {} gives up waiting for a leader. It asks whether the \
-             others would vote for it. This pre-vote binds nobody, so a node that is merely cut \
-             off disturbs no leader.",
+            "{} after the failure, node {} hears no leader, and asks whether the others would vote \
+             for it. This pre-vote binds nobody, so a node that is merely cut off disturbs no leader.",
             span(at - failed),
             node + 1
         );

@@ -1,6 +1,6 @@
 //! Disks become slow while their nodes stay alive.
 
-use super::bench::{Bench, Spaces};
+use super::bench::{Bench, Pace, Spaces};
 use super::calls::{Calls, Client};
 use super::record::Message;
 use super::report::{Check, Report, row};
@@ -40,7 +40,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let alice = Client::alice(roles.seat(well));
     bench.arrange(&[well.clone(), slow.clone()]);
 
-    let load = bench.load(alice, &["INCR n"], 20 * MILLISECOND, 1);
+    let load = bench.load(alice, &["INCR n"], 20 * MILLISECOND, Pace::OneAtATime);
     let first = bench.wait_for_first(load)?;
     let way = leaders::way_of_a_write(&roles, alice);
     bench.tell_at(first.ended, format!("{}. {way} She goes on writing.", first.story()));
@@ -56,82 +56,83 @@ fn play(settings: &Settings) -> Result<Report, Error> {
         span(sync_us)
     ));
     bench.run_for(settings.lasts.unwrap_or(4 * SECOND));
+    bench.stop_loads();
+    let (ended, leader) = (bench.now(), bench.leader());
+    tell_suspicion(&mut bench, began);
+    slow.iter().for_each(|node| bench.mend_disk(*node));
+    bench.tell(format!(
+        "{} leads when the {}. Alice's writes meanwhile: {}.",
+        leader.map_or("Nobody".into(), |node| format!("Node {}", node + 1)),
+        form(slow, "disk recovers", "disks recover"),
+        bench.calls(&[load]).only(|call| call.ended > began).tally(ended)
+    ));
     bench.end_loads()?;
+    let value = bench.counter(alice.node, "n")?;
+    leaders::tell(&mut bench, &roles);
 
     let writes = bench.calls(&[load]);
+    let moved = leaders::elected_after(&bench, began).map(|won| won.at).filter(|at| *at <= ended);
     let before = writes.only(|call| call.ended <= began);
-    let asked =
-        bench.record.events.iter().find(|it| it.kind == ShardEventKind::LeadershipHandedOver);
-    let asked = asked.copied();
-    let moved = leaders::elected_after(&bench, began).map(|won| won.at);
-    let during = writes.only(|call| call.ended > began && moved.is_none_or(|at| call.sent < at));
-    let after = writes.only(|call| moved.is_some_and(|at| call.sent >= at));
-    if let Some(asked) = asked {
-        let is_beat = |it: &&Message| it.from == asked.node && it.says == Says::Heartbeat;
-        let beats = bench.record.messages.iter().filter(is_beat);
-        let beats = beats.filter(|it| (began..asked.at).contains(&it.at)).count();
-        let text = format!(
-            "For {} node {} has looked well to the others: it has sent them {}. Only the node \
-             itself sees how long it has been waiting for its disk.",
-            span(asked.at - began),
-            asked.node + 1,
-            count(beats, "heartbeat")
-        );
-        bench.tell_at(asked.at - 1, text);
-    }
-    leaders::tell(&mut bench, &roles);
-    let leader = bench.leader();
-    bench.tell(format!(
-        "The {} as slow as before, and {}. Alice's last write: {}.",
-        form(slow, "disk is", "disks are"),
-        leader.map_or("nobody leads".into(), |node| format!("node {} leads", node + 1)),
-        writes.0.last().map_or_else(String::new, |it| format!(
-            "`{}` after {}",
-            it.said(),
-            span(it.took())
-        ))
-    ));
-
+    let hit = writes.only(|call| call.ended > began);
     let phase = |name: &str, calls: &Calls| {
         row![name, calls.acknowledged(), calls.median(), calls.slowest()]
     };
-    let mut table = vec![row!["", "writes", "median", "slowest"], phase("all disks well", &before)];
-    table.push(phase("slow, under the first leader", &during));
-    table.extend(moved.map(|_| phase("after the change of leader", &after)));
-    let value = bench.counter(alice.node, "n")?;
+    let mut table =
+        vec![row!["sent", "acknowledged", "median", "slowest"], phase("before", &before)];
+    table.push(phase("with a slow disk", &hit.only(|call| moved.is_none_or(|at| call.sent < at))));
+    table.extend(moved.map(|at| phase("under a new leader", &hit.only(|call| call.sent >= at))));
+
     let mut checks = vec![writes.check_counter("n", value), leaders::check(&bench)];
     let has_way_out = roles.has_majority(well);
-    if has_way_out && sync_us >= NOTICED_US && bench.now() - began >= 2 * SECOND {
+    if has_way_out && sync_us >= NOTICED_US && ended - began >= 2 * SECOND {
         checks.push(Check::new(
             leader.is_some_and(|node| well.contains(&node)),
-            "A node whose disk takes a second does not lead while a majority is well.",
+            "A node whose syncs take a second does not lead while a majority is well.",
         ));
     }
-    let hit_leader = roles.has_leader(slow);
-    let (usual, all) = (before.median(), writes.only(|call| call.ended > began));
+    let (usual, median, slowest) = (before.median(), hit.median(), hit.slowest());
     let cost = match moved {
         _ if !has_way_out => format!(
-            "Every majority has a slow disk, so no choice of leader helps: the slowest write took \
-             {} instead of {usual}.",
-            all.slowest()
+            "Every majority has a slow disk, so no choice of leader helps: {} in {}.{}",
+            count(hit.only(|call| call.ended <= ended).acknowledged(), "acknowledged write"),
+            span(ended - began),
+            match leader {
+                None => " A vote has to be synced too, so the nodes were left without a leader.",
+                Some(_) => "",
+            }
         ),
         Some(at) => format!(
-            "It took {} to get another leader, and the slowest write took {} instead of {usual}. \
-             A lower threshold would act sooner, and also on every hiccup of a healthy disk.",
-            span(at - began),
-            all.slowest()
+            "It took {} to get another leader, and the slowest write took {slowest} instead of \
+             {usual}. A lower threshold would act sooner, and also on every hiccup of a healthy disk.",
+            span(at - began)
         ),
-        None if hit_leader => format!(
-            "The slow node went on leading, and a write took {} instead of {usual}. Any threshold \
-             leaves a gray zone below it.",
-            all.median()
+        None if roles.has_leader(slow) => format!(
+            "No other node took over, and a write took {median} instead of {usual}. Any threshold \
+             leaves a gray zone below it."
         ),
         None => format!(
-            "A write took {}, and {usual} before: the leader waits for the fastest majority. What \
-             is lost is the reserve for the next failure.",
-            all.median()
+            "A write took {median}, and {usual} before: the leader waits only for the fastest \
+             followers. What is lost is the reserve for the next failure."
         ),
     };
     let (title, scene) = (bench.title(), bench.scene());
     Ok(Report { runs: vec![bench.finish(&title, scene)?], table: Some(table), checks, cost })
+}
+
+/// If a leader has noticed its slow disk: what the others had seen of it until then.
+fn tell_suspicion(bench: &mut Bench, began: Micros) {
+    let mut events = bench.record.events.iter();
+    let Some(asked) = events.find(|it| it.kind == ShardEventKind::LeadershipHandedOver) else {
+        return;
+    };
+    let is_beat = |it: &&Message| it.from == asked.node && it.says == Says::Heartbeat;
+    let beats = bench.record.messages.iter().filter(is_beat);
+    let text = format!(
+        "For {} node {} has looked well to the others: it has sent them {}. Only the node itself \
+         sees how long it has been waiting for its disk.",
+        span(asked.at - began),
+        asked.node + 1,
+        count(beats.filter(|it| (began..asked.at).contains(&it.at)).count(), "heartbeat")
+    );
+    bench.tell_at(asked.at - 1, text);
 }

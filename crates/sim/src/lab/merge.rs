@@ -23,7 +23,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
             is given the same commands. Watch whose changes survive.",
     options: &["--nodes", "--cut", "--for", "--latency"],
     variations: &[
-        ("--seed 3", "The seed decides who writes last. Which results depend on that?"),
+        ("--seed 2", "The seed decides who writes last. Which results depend on that?"),
         ("--nodes 5 --cut 1,2", "Does it matter which side is larger?"),
     ],
     nodes: 2..=7,

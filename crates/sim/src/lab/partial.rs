@@ -1,7 +1,7 @@
 //! A partial partition in which only a node with an old log reaches a majority: once with each rule
 //! of elections. `crate::partial` draws the same faults at random.
 
-use super::bench::{Bench, Spaces};
+use super::bench::{Bench, Pace, Spaces};
 use super::calls::{Calls, Client};
 use super::report::{Check, Report, Run, row};
 use super::settings::{Settings, Who};
@@ -114,7 +114,7 @@ fn star(settings: &Settings, elections: ElectionRule) -> Result<Outcome, Error> 
     bench.split(&sides);
     bench.tell(format!("Node {} is cut off. Bob writes at node {}.", hub + 1, bob.node + 1));
     bench.run_for(MILLISECOND);
-    let early = bench.load(bob, &["INCR n"], 100 * MILLISECOND, 1);
+    let early = bench.load(bob, &["INCR n"], 100 * MILLISECOND, Pace::OneAtATime);
     bench.run_for(SECOND);
     bench.wait_for_first(early)?;
     bench.end_loads()?;
@@ -136,7 +136,7 @@ fn star(settings: &Settings, elections: ElectionRule) -> Result<Outcome, Error> 
     ));
 
     bench.run_for(MILLISECOND);
-    let late = bench.load(alice, &["INCR n"], 100 * MILLISECOND, 64);
+    let late = bench.load(alice, &["INCR n"], 100 * MILLISECOND, Pace::Steady);
     bench.run_until(began + settings.lasts.unwrap_or(ELECTED_US));
     bench.stop_loads();
     let healed = bench.now();

@@ -1,11 +1,11 @@
 //! A node joins a cluster under load, and gets its share of the shards.
 
-use super::bench::{Bench, Spaces};
+use super::bench::{Bench, Pace, Spaces};
 use super::calls::Client;
 use super::record::Event;
 use super::report::{Check, Report, row};
 use super::settings::Settings;
-use super::words::{count, list, span};
+use super::words::{count, span};
 use super::{Error, Experiment};
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::stage::{Setup, Site};
@@ -50,7 +50,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let before = holdings(&bench, shards);
 
     let commands: Vec<String> = keys.iter().map(|key| format!("INCR {key}")).collect();
-    let load = bench.load(alice, &commands, 20 * MILLISECOND, 64);
+    let load = bench.load(alice, &commands, 20 * MILLISECOND, Pace::Steady);
     let first = bench.wait_for_first(load)?;
     let key = first.command.trim_start_matches("INCR ");
     let shard = bench.stage.shard_of(key.as_bytes());
@@ -158,7 +158,8 @@ fn holdings(bench: &Bench, shards: u32) -> Vec<(Vec<ShardId>, Vec<ShardId>)> {
 }
 
 fn numbers(shards: &[ShardId]) -> String {
-    if shards.is_empty() { "–".into() } else { list(shards) }
+    let numbers: Vec<_> = shards.iter().map(|shard| format!("#{shard}")).collect();
+    if shards.is_empty() { "–".into() } else { numbers.join(" ") }
 }
 
 /// An event in words; the first of its kind is explained.

@@ -1,0 +1,199 @@
+//! The experiments tell what their settings make happen, and notice a node that breaks a promise.
+
+use quorate_base::mutation::{self, Mutation};
+use quorate_log::ElectionRule;
+use quorate_sim::lab::{EXPERIMENTS, Error, Report, Settings, Step, Who};
+use quorate_sim::{MILLISECOND, SECOND};
+
+fn play(name: &str, settings: &Settings) -> Result<Report, Error> {
+    EXPERIMENTS.iter().find(|it| it.name == name).expect("it exists").run(settings)
+}
+
+/// The reports of some seeds, in each of which all promises were kept.
+fn reports(name: &str, settings: &Settings) -> Vec<Report> {
+    let report = |seed| {
+        let report = play(name, &Settings { seed, ..settings.clone() });
+        let report = report.unwrap_or_else(|error| panic!("{name}, seed {seed}: {error:?}"));
+        assert!(report.is_sound(), "{name}, seed {seed}: {:#?}", report.checks);
+        report
+    };
+    (1..=3).map(report).collect()
+}
+
+fn plain() -> Settings {
+    Settings::default()
+}
+
+fn cut(nodes: usize, groups: &[&[Who]]) -> Settings {
+    Settings { nodes: Some(nodes), cut: groups.iter().map(|it| it.to_vec()).collect(), ..plain() }
+}
+
+/// The steps that say this, of all runs.
+fn steps<'a>(report: &'a Report, says: &str) -> Vec<&'a Step> {
+    report.runs.iter().flat_map(|run| &run.steps).filter(|it| it.text.contains(says)).collect()
+}
+
+/// When this is told; it must be, once.
+fn when(report: &Report, says: &str) -> u64 {
+    match steps(report, says)[..] {
+        [step] => step.at,
+        _ => panic!(
+            "{says:?} is not told once: {:#?}",
+            steps(report, "").iter().map(|it| &it.text).collect::<Vec<_>>()
+        ),
+    }
+}
+
+/// The cells of the row with this heading.
+fn row<'a>(report: &'a Report, heading: &str) -> &'a [String] {
+    let row = report.table.iter().flatten().find(|row| row[0] == heading);
+    &row.unwrap_or_else(|| panic!("no {heading:?} in {:?}", report.table))[1..]
+}
+
+fn column<'a>(report: &'a Report, heading: &str) -> Vec<&'a str> {
+    let table = report.table.as_ref().expect("it has a table");
+    let nth = table[0].iter().position(|cell| cell == heading).expect("the column exists");
+    table[1..].iter().map(|row| row[nth].as_str()).collect()
+}
+
+#[test]
+fn only_relaxed_durability_loses_writes_in_a_crash() {
+    let reports = reports("crash", &plain());
+    let lost: Vec<_> = reports.iter().map(|it| row(it, "acknowledged and lost")).collect();
+    assert!(lost.iter().all(|lost| lost[0] == "0"), "{lost:?}");
+    assert!(lost.iter().any(|lost| lost[1] != "0"), "{lost:?}");
+}
+
+#[test]
+fn there_is_an_election_if_one_is_needed_and_possible() {
+    for consensus in [ElectionRule::Raft, ElectionRule::Paxos].map(Some) {
+        for report in reports("election", &Settings { consensus, ..plain() }) {
+            assert!(when(&report, "loses power") < when(&report, "pre-vote"));
+            assert!(when(&report, "with 2 of 3 votes") < when(&report, "starts again"));
+        }
+    }
+    for report in reports("election", &cut(3, &[&[Who::Follower]])) {
+        assert!(steps(&report, "vote").is_empty());
+        assert!(report.cost.starts_with("No election"), "{}", report.cost);
+    }
+    for report in reports("election", &cut(4, &[&[Who::Leader, Who::Follower]])) {
+        assert!(when(&report, "no majority") < when(&report, "start again"));
+        assert!(when(&report, "start again") < when(&report, "of 4 votes"));
+    }
+}
+
+#[test]
+fn only_a_blind_retry_doubles_a_write() {
+    for report in reports("lost-reply", &plain()) {
+        assert_eq!(
+            column(&report, "Alice is told"),
+            ["UNKNOWN", "UNKNOWN", "no reply", "no reply"]
+        );
+        assert_eq!(column(&report, "it counts"), ["once", "once", "twice", "once"]);
+        assert!(when(&report, "`EXECUTED 1`") < when(&report, "`NOT-EXECUTED`"));
+    }
+    for report in reports("lost-reply", &Settings { lasts: Some(SECOND), ..plain() }) {
+        assert_eq!(column(&report, "Alice is told")[..2], ["1", "2"]);
+        assert!(when(&report, "knew that name") < when(&report, "did not know that name"));
+    }
+}
+
+#[test]
+fn the_lock_goes_to_the_side_with_a_majority() {
+    for report in reports("split-brain", &plain()) {
+        assert!(when(&report, "Bob has the lock") < when(&report, "heals"));
+        assert!(when(&report, "takes back") < when(&report, "the lock is taken"));
+    }
+    for report in reports("split-brain", &cut(3, &[&[Who::Leader, Who::Follower]])) {
+        assert!(when(&report, "Alice has the lock") < when(&report, "heals"));
+        assert!(steps(&report, "steps down").is_empty());
+    }
+    for report in reports("split-brain", &cut(3, &[&[Who::Node(0)], &[Who::Node(1)]])) {
+        when(&report, "No side has a majority");
+        assert!(when(&report, "heals") < when(&report, "has the lock"));
+    }
+}
+
+#[test]
+fn a_minority_serves_the_eventual_space_only() {
+    for report in reports("cap", &plain()) {
+        assert_eq!(row(&report, "Alice's writes served in the cut"), ["0 of 28", "28 of 28"]);
+        assert_eq!(row(&report, "Bob's writes served in the cut"), ["14 of 14", "14 of 14"]);
+        let (alice, bob) = (row(&report, "Alice reads"), row(&report, "Bob reads"));
+        assert_eq!(alice[0], "`NOQUORUM`");
+        assert_ne!(alice[1], bob[1]);
+    }
+    for report in reports("cap", &cut(4, &[&[Who::Node(0), Who::Node(1)]])) {
+        assert_eq!(row(&report, "Bob's writes served in the cut"), ["0 of 14", "14 of 14"]);
+    }
+}
+
+#[test]
+fn the_naive_model_loses_the_updates_that_copies_merge() {
+    let reports = reports("merge", &plain());
+    for report in &reports {
+        let (model, here) = (column(report, "naive model"), column(report, "Quorate"));
+        assert_eq!(here[..3], ["16", "eggs milk tea", "shop"]);
+        assert!(["11", "15"].contains(&model[0]) && ["eggs tea", "milk tea"].contains(&model[1]));
+        assert_eq!(model[3], here[3], "both keep the later string");
+    }
+    assert_ne!(row(&reports[0], "colour"), row(&reports[1], "colour"));
+}
+
+#[test]
+fn only_paxos_elects_a_hub_with_an_old_log() {
+    for report in reports("partial", &plain()) {
+        let leader = row(&report, "leader");
+        assert!(leader[0] == "none" && leader[1].starts_with("node "), "{leader:?}");
+        when(&report, "its log is older");
+        when(&report, "gets the entries that it lacks");
+    }
+    for report in reports("partial", &Settings { nodes: Some(3), ..plain() }) {
+        assert!(row(&report, "leader").iter().all(|leader| leader.starts_with("node ")));
+    }
+}
+
+#[test]
+fn a_leader_hands_over_if_its_disk_is_slow_enough() {
+    for report in reports("gray", &plain()) {
+        assert!(when(&report, "heartbeats") < when(&report, "to take over"));
+        assert!(when(&report, "leads term") < when(&report, "recovers"));
+    }
+    let below_the_threshold = Settings { sync: Some(200 * MILLISECOND), ..plain() };
+    for settings in [below_the_threshold, Settings { slow: vec![Who::Follower], ..plain() }] {
+        assert!(reports("gray", &settings).iter().all(|it| steps(it, "take over").is_empty()));
+    }
+}
+
+#[test]
+fn a_new_node_gets_replicas_if_there_are_shards_to_share() {
+    for report in reports("sharding", &plain()) {
+        assert_eq!(row(&report, "node 4")[2].split(' ').count(), 3);
+        assert!(
+            steps(&report, "begins a replica")[0].at < steps(&report, "drops its replica")[0].at
+        );
+    }
+    let report = play("sharding", &Settings { shards: Some(1), ..plain() }).expect("it runs");
+    assert!(report.cost.starts_with("Nothing moved"), "{}", report.cost);
+}
+
+#[test]
+fn the_seed_decides_the_report() {
+    for name in ["crash", "election", "cap"] {
+        let [first, again, other] = [7, 7, 8].map(|seed| play(name, &Settings { seed, ..plain() }));
+        assert!(first == again && first != other, "{name}");
+    }
+}
+
+#[test]
+fn a_bug_in_the_nodes_breaks_a_promise() {
+    for (name, bug) in [
+        ("lost-reply", Mutation::DenySent),
+        ("split-brain", Mutation::SkipQuorum),
+        ("cap", Mutation::SkipQuorum),
+    ] {
+        mutation::set(Some(bug));
+        let report = play(name, &plain()).expect("it runs to its end");
+        assert!(!report.is_sound(), "{name} does not notice {bug:?}");
+    }
+}
