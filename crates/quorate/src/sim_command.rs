@@ -141,6 +141,7 @@ fn options(args: &SimArgs) -> Result<Options, String> {
         elections: args.consensus.map(Consensus::rule),
         load,
         tells: args.seed.is_some() && args.html.is_some(),
+        focus: args.at.map(|seconds| (seconds * SECOND as f64) as u64),
         ..Options::default()
     })
 }
@@ -285,8 +286,7 @@ fn failed(args: &SimArgs, outcome: &Outcome) -> ExitCode {
 fn draw(args: &SimArgs, outcome: &Outcome, command: &str) -> bool {
     let path = || format!("quorate-sim-{}.html", outcome.seed).into();
     let path = args.html.clone().unwrap_or_else(path);
-    let from = args.at.map(|seconds| (seconds * SECOND as f64) as u64);
-    let page = page(outcome, command, from).unwrap_or_default();
+    let page = page(outcome, command).unwrap_or_default();
     let shown = path.display();
     let written = std::fs::write(&path, page);
     match &written {

@@ -4,7 +4,6 @@
 
 pub(crate) mod diagram;
 
-use crate::queue::Micros;
 use crate::run::{Failure, Outcome};
 use crate::trace::{FRAME_HEAD_BYTES, Note, Story, Told};
 use diagram::{Arrow, Band, Diagram, Drawn, Mark, Party, Tone};
@@ -19,11 +18,11 @@ const FAULTS_MAX: usize = 100;
 const BEFORE: usize = 100;
 
 /// The page of a run, which this command repeats. Of one that kept its promises it shows what
-/// happened from `from` on, or from its last fault; there is none if that was not to be told.
-pub fn page(outcome: &Outcome, command: &str, from: Option<Micros>) -> Option<String> {
+/// happened from the focus of its story on; there is none if that was not to be told.
+pub fn page(outcome: &Outcome, command: &str) -> Option<String> {
     let (verdict, body) = match (&outcome.failure, &outcome.story) {
         (Some(failure), _) => ("breaks a promise", failed(outcome, failure, command)),
-        (None, Some(story)) => ("keeps every promise", sound(outcome, story, command, from)),
+        (None, Some(story)) => ("keeps every promise", sound(outcome, story, command)),
         (None, None) => return None,
     };
     let seed = outcome.seed;
@@ -41,11 +40,9 @@ pub(crate) fn document(title: &str, body: &str) -> String {
     )
 }
 
-fn sound(outcome: &Outcome, story: &Story, command: &str, from: Option<Micros>) -> String {
+fn sound(outcome: &Outcome, story: &Story, command: &str) -> String {
     let notes: Vec<&Note> = story.notes.iter().filter(|note| says(note)).collect();
-    let is_fault = |note: &&&Note| matches!(note.what, Told::Fault { .. });
-    let last_fault = || notes.iter().rev().find(is_fault).map_or(0, |note| note.at);
-    let from = from.unwrap_or_else(last_fault);
+    let from = story.focus.unwrap_or(0);
     let first = notes.partition_point(|note| note.at < from).saturating_sub(BEFORE);
     let shown = &notes[first.min(notes.len().saturating_sub(NOTES_MAX))..];
     let shown = &shown[..shown.len().min(NOTES_MAX)];
@@ -183,7 +180,6 @@ pub(crate) fn escape(text: &str) -> String {
 mod tests {
     use super::*;
     use crate::{Fault, Options, Planned, Shape, Stats, Story};
-    use std::collections::VecDeque;
 
     fn outcome() -> Outcome {
         let options = Options { nodes: Some(3), ..Options::default() };
@@ -218,6 +214,7 @@ mod tests {
                     at: 1,
                     what: Told::Fault { node: None, what: "an early fault".into() },
                 }],
+                focus: None,
             },
             ended_us: 100,
         };
@@ -259,7 +256,7 @@ mod tests {
 
     #[test]
     fn a_page_is_well_formed_whatever_is_told() {
-        let page = page(&outcome(), "quorate sim --seed 7 --grow", None).unwrap();
+        let page = page(&outcome(), "quorate sim --seed 7 --grow").unwrap();
         let elements = elements(&page).unwrap_or_else(|problem| panic!("{problem}\n{page}"));
         assert!(elements.iter().any(|name| name == "svg"));
         // Three lanes and three packets; the one that says nothing is left out.
@@ -293,18 +290,16 @@ mod tests {
     #[test]
     fn a_sound_run_is_shown_where_somebody_looks() {
         let sound = |story| Outcome { failure: None, story, ..outcome() };
-        assert_eq!(page(&sound(None), "", None), None);
+        assert_eq!(page(&sound(None), ""), None);
         let note = |at| Note { at, what: Told::Node { node: 0, what: format!("<{at}>") } };
-        let mut notes: VecDeque<Note> = (0..2_000).map(note).collect();
-        notes[300].what = Told::Fault { node: None, what: "the last fault".into() };
-        let outcome = sound(Some(Story { notes, faults: Vec::new() }));
-        let shown = |from| {
-            let page = page(&outcome, "quorate sim --seed 42", from).unwrap();
+        let shown = |focus| {
+            let story = Story { notes: (0..2_000).map(note).collect(), faults: Vec::new(), focus };
+            let page = page(&sound(Some(story)), "quorate sim --seed 42").unwrap();
             elements(&page).unwrap_or_else(|problem| panic!("{problem}\n{page}"));
-            let has = |at: u64| page.contains(&format!("&lt;{at}&gt;"));
-            (page.contains("the last fault"), [199, 200, 799, 800, 1_399, 1_400, 1_999].map(has))
+            [199, 200, 799, 800, 1_399, 1_400, 1_999]
+                .map(|at| page.contains(&format!("&lt;{at}&gt;")))
         };
-        assert_eq!(shown(None), (true, [false, true, true, false, false, false, false]));
-        assert_eq!(shown(Some(1_900)).1, [false, false, false, false, false, true, true]);
+        assert_eq!(shown(Some(300)), [false, true, true, false, false, false, false]);
+        assert_eq!(shown(Some(1_900)), [false, false, false, false, false, true, true]);
     }
 }

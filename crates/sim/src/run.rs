@@ -46,6 +46,8 @@ pub struct Options {
     pub shrink_max: usize,
     /// A run that keeps its promises is told as well.
     pub tells: bool,
+    /// Around which moment; that of its last fault if none is given.
+    pub focus: Option<Micros>,
 }
 
 impl Default for Options {
@@ -66,6 +68,7 @@ impl Default for Options {
             load: None,
             shrink_max: 60,
             tells: false,
+            focus: None,
         }
     }
 }
@@ -141,7 +144,7 @@ pub struct Outcome {
     pub stats: Stats,
     /// The promise that was broken.
     pub failure: Option<Failure>,
-    /// Where all were kept: the last part of the run, if it was to be told.
+    /// Where all were kept: the part of the run around its focus, if it was to be told.
     pub story: Option<Story>,
 }
 
@@ -169,7 +172,9 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
         shape.fit_big_values(seed);
     }
     let faults = schedule(seed, &shape, options.faults_us);
-    let run = run_once(seed, &shape, faults.clone(), options, options.tells);
+    let focus = options.focus.or_else(|| faults.iter().map(|it| it.at).max()).unwrap_or(0);
+    let trace = if options.tells { Trace::with_story_around(focus) } else { Trace::default() };
+    let run = run_once(seed, &shape, faults.clone(), options, trace);
     let failure = run.violation.clone().map(|what| explain(seed, &shape, faults, options, what));
     let story = run.story.filter(|_| failure.is_none());
     Outcome { seed, shape, trace_hash: run.trace_hash, stats: run.stats, failure, story }
@@ -183,8 +188,13 @@ struct Run {
     story: Option<Story>,
 }
 
-fn run_once(seed: u64, shape: &Shape, faults: Vec<Planned>, options: &Options, story: bool) -> Run {
-    let trace = if story { Trace::with_story() } else { Trace::default() };
+fn run_once(
+    seed: u64,
+    shape: &Shape,
+    faults: Vec<Planned>,
+    options: &Options,
+    trace: Trace,
+) -> Run {
     let load = make_load(seed, shape, options);
     let mut world = World::new(seed, shape.clone(), faults, load, trace);
     // An assertion of the node is a broken promise like any other. The world is not used
@@ -280,10 +290,10 @@ fn explain(
 ) -> Failure {
     let faults_planned = planned.len();
     let fails = |faults: &[Planned]| {
-        run_once(seed, shape, faults.to_vec(), options, false).violation.is_some()
+        run_once(seed, shape, faults.to_vec(), options, Trace::default()).violation.is_some()
     };
     let faults = shrink(planned, options.shrink_max, fails);
-    let run = run_once(seed, shape, faults.clone(), options, true);
+    let run = run_once(seed, shape, faults.clone(), options, Trace::with_story());
     let ended_us = run.stats.simulated_us;
     Failure {
         shrunk_what: run.violation.unwrap_or_else(|| what.clone()),

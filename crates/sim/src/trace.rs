@@ -1,4 +1,4 @@
-//! What happened: a hash over all of it, and the story of the last part for people.
+//! What happened: a hash over all of it, and the story of a part for people.
 
 use crate::queue::Micros;
 use quorate_base::hash::checksum;
@@ -10,6 +10,9 @@ use std::fmt;
 /// How many notes a story keeps.
 const NOTES_MAX: usize = 60_000;
 
+/// How many notes a story goes on for after the moment that somebody looks at.
+const NOTES_AFTER: usize = 10_000;
+
 /// The bytes of a link's frame before its parcel.
 pub(crate) const FRAME_HEAD_BYTES: usize = 32;
 
@@ -20,15 +23,19 @@ pub(crate) struct Trace {
     /// Events that reached a worker.
     pub(crate) events: u64,
     story: Option<Story>,
+    /// The notes of the story from its focus on.
+    since_focus: usize,
 }
 
-/// The last part of a run.
+/// The last part of a run, or the part around a moment.
 #[derive(Clone, Debug, Default)]
 pub struct Story {
     /// What happened, by the time at which it was known.
     pub notes: VecDeque<Note>,
     /// The faults before that.
     pub faults: Vec<Note>,
+    /// The moment that somebody looks at.
+    pub focus: Option<Micros>,
 }
 
 /// One thing that happened.
@@ -136,6 +143,11 @@ impl Trace {
         Self { story: Some(Story::default()), ..Self::default() }
     }
 
+    /// A trace whose story ends soon after `focus`, so that it still has that moment in the end.
+    pub(crate) fn with_story_around(focus: Micros) -> Self {
+        Self { story: Some(Story { focus: Some(focus), ..Story::default() }), ..Self::default() }
+    }
+
     /// The hash so far.
     pub(crate) fn hash(&self) -> u64 {
         self.hash
@@ -155,7 +167,8 @@ impl Trace {
 
     /// Tells the story, if it is wanted.
     pub(crate) fn tell(&mut self, at: Micros, what: impl FnOnce() -> Told) {
-        if let Some(story) = &mut self.story {
+        if let Some(story) = self.story.as_mut().filter(|_| self.since_focus < NOTES_AFTER) {
+            self.since_focus += usize::from(story.focus.is_some_and(|focus| at >= focus));
             if story.notes.len() >= NOTES_MAX {
                 let oldest = story.notes.pop_front();
                 story.faults.extend(oldest.filter(|note| matches!(note.what, Told::Fault { .. })));
@@ -176,9 +189,25 @@ impl Trace {
     }
 }
 
-/// The beginning of some bytes, for people.
+/// The beginning of some RESP, for people: without the lengths.
 pub(crate) fn shorten(bytes: &[u8]) -> String {
     const SHOWN: usize = 120;
-    let text = String::from_utf8_lossy(&bytes[..bytes.len().min(SHOWN)]).replace("\r\n", " ");
+    let is_length =
+        |line: &&str| line.strip_prefix(['*', '$']).is_some_and(|it| it.parse::<usize>().is_ok());
+    let text = String::from_utf8_lossy(&bytes[..bytes.len().min(SHOWN)]);
+    let text = text.lines().filter(|line| !is_length(line)).collect::<Vec<_>>().join(" ");
     if bytes.len() > SHOWN { format!("{text}…") } else { text }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_story_keeps_its_focus_however_long_the_run_goes_on() {
+        let mut trace = Trace::with_story_around(70_000);
+        (0..200_000).for_each(|at| trace.tell(at, || Told::Running { node: 0, runs: true }));
+        let notes = trace.take_story().unwrap().notes;
+        assert_eq!((notes[0].at, notes[notes.len() - 1].at), (20_000, 79_999));
+    }
 }
