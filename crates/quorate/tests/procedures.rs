@@ -22,12 +22,13 @@ use std::collections::BTreeSet;
 use std::fs;
 
 /// Commands that are not run: the page, the heading above them, and the reason.
-const NOT_RUN: [(&str, &str, &str); 7] = [
+const NOT_RUN: [(&str, &str, &str); 8] = [
     ("README.md", "Install", "takes minutes, and the tests are of a binary that was built before"),
     ("docs/installing.md", "Build", "the same"),
     ("docs/installing.md", "Docker", "no engine runs where the tests do"),
     ("docs/backups.md", "Any moment", "runs until it is stopped; backup.rs does the same"),
     ("docs/benchmarks.md", "Benchmarks", "takes up to an hour"),
+    ("docs/lab.md", "The lab", "lab.rs runs them"),
     ("docs/simulation.md", "The simulator", "takes minutes; the tests of quorate-sim do the same"),
     ("docs/simulation.md", "The same with real processes", "these are tests themselves"),
 ];

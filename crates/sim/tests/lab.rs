@@ -146,6 +146,7 @@ fn only_paxos_elects_a_hub_with_an_old_log() {
         let leader = row(&report, "leader");
         assert!(leader[0] == "none" && leader[1].starts_with("node "), "{leader:?}");
         when(&report, "its log is older");
+        when(&report, "that is 2 votes, and it needs 3");
         when(&report, "gets the entries that it lacks");
     }
     for report in reports("partial", &Settings { nodes: Some(3), ..plain() }) {
@@ -187,13 +188,14 @@ fn the_seed_decides_the_report() {
 
 #[test]
 fn a_bug_in_the_nodes_breaks_a_promise() {
-    for (name, bug) in [
-        ("lost-reply", Mutation::DenySent),
-        ("split-brain", Mutation::SkipQuorum),
-        ("cap", Mutation::SkipQuorum),
+    let without_leader = cut(3, &[&[Who::Leader]]);
+    for (name, bug, settings) in [
+        ("lost-reply", Mutation::DenySent, plain()),
+        ("split-brain", Mutation::SkipQuorum, plain()),
+        ("cap", Mutation::SkipQuorum, without_leader),
     ] {
         mutation::set(Some(bug));
-        let report = play(name, &plain()).expect("it runs to its end");
+        let report = play(name, &settings).expect("it runs to its end");
         assert!(!report.is_sound(), "{name} does not notice {bug:?}");
     }
 }

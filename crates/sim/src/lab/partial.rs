@@ -3,6 +3,7 @@
 
 use super::bench::{Bench, Pace, Spaces};
 use super::calls::{Calls, Client};
+use super::record::Message;
 use super::report::{Check, Report, Run, row};
 use super::settings::{Settings, Who};
 use super::words::{count, nodes, span};
@@ -180,6 +181,18 @@ fn tell_campaign(bench: &mut Bench, hub: usize, began: Micros) {
             "The hub asks who would vote for it, and gets a no from {voters}: its log is older."
         );
         bench.tell_at(at, text);
+    }
+    let is_stuck = won == Micros::MAX && bench.roles().majority() > 2;
+    let is_yes =
+        |it: &&Message| it.at >= began && it.from == hub && it.says == Says::PreVoted(true);
+    if let Some(yes) = bench.record.messages.iter().find(is_yes).filter(|_| is_stuck) {
+        let text = format!(
+            "Node {} asks too, and the hub would vote for it. But it reaches nobody else: that is 2 \
+             votes, and it needs {}.",
+            yes.to + 1,
+            bench.roles().majority()
+        );
+        bench.tell_at(yes.at, text);
     }
     if let Some((at, voters)) = helped {
         let text = format!(

@@ -119,7 +119,7 @@ impl Folder {
     fn close_gap(&mut self, at: Micros) {
         let (since, left_out) = (self.last_at, self.left_out);
         (self.last_at, self.left_out) = (at, 0);
-        if at - since >= GAP_US {
+        if at - since >= GAP_US && (since > 0 || left_out > 0) {
             let text = match left_out {
                 0 => format!("⋮ {} later", span(at - since)),
                 _ => format!("⋮ {} and {} later", span(at - since), count(left_out, "message")),
@@ -169,7 +169,7 @@ fn event_marks(event: &Event, has_one_shard: bool) -> Vec<(Mark, Weight)> {
             vec![note(format!("leads shard {shard}"), Weight::TurningPoint)]
         }
         (Kind::ReplicaBegun, false) => {
-            vec![note(format!("gets shard {shard}"), Weight::TurningPoint)]
+            vec![note(format!("gets shard {shard}"), Weight::Always)]
         }
         (Kind::ReplicaRemoved, false) => vec![note(format!("drops shard {shard}"), Weight::Always)],
         _ => Vec::new(),
@@ -183,5 +183,9 @@ fn message_mark(message: &Message) -> Option<(Mark, Weight)> {
     }
     let (label, tone) = diagram::label(says);
     let arrow = Arrow { from: Party::Node(from), to: Party::Node(to), arrives, label, tone };
-    Some((Mark { at, what: Drawn::Arrow(arrow) }, Weight::Routine(format!("{says:?}"))))
+    let weight = match says {
+        Says::Outcome => Weight::Command,
+        _ => Weight::Routine(format!("{says:?}")),
+    };
+    Some((Mark { at, what: Drawn::Arrow(arrow) }, weight))
 }
