@@ -6,6 +6,7 @@ use quorate_node::ShardEvent;
 use quorate_node::peer::{Gist, gists};
 use std::collections::VecDeque;
 use std::fmt;
+use std::num::NonZeroUsize;
 
 /// How many notes a story keeps.
 const NOTES_MAX: usize = 60_000;
@@ -192,8 +193,9 @@ impl Trace {
 /// The beginning of some RESP, for people: without the lengths.
 pub(crate) fn shorten(bytes: &[u8]) -> String {
     const SHOWN: usize = 120;
-    let is_length =
-        |line: &&str| line.strip_prefix(['*', '$']).is_some_and(|it| it.parse::<usize>().is_ok());
+    let is_length = |line: &&str| {
+        line.strip_prefix(['*', '$']).is_some_and(|it| it.parse::<NonZeroUsize>().is_ok())
+    };
     let text = String::from_utf8_lossy(&bytes[..bytes.len().min(SHOWN)]);
     let text = text.lines().filter(|line| !is_length(line)).collect::<Vec<_>>().join(" ");
     if bytes.len() > SHOWN { format!("{text}…") } else { text }
