@@ -132,6 +132,9 @@ fn the_ports_serve_redis_clients_and_ctrl_c_leaves_nothing() {
     assert!(near.line("INFO").text().contains("redis_version"));
     assert!(near.line("QUORATE SPACE LIST").items().len() >= 3);
 
+    assert!(near.line("BGSAVE").is_error());
+    assert_eq!(http::rest(http::send(demo.ports[VIRGINIA], b"SYNC\r\n")), "");
+
     // The shell commands find every node.
     let at = demo.ports[TOKYO].to_string();
     let status = quorate().args(["status", "--at", &at]).output().unwrap();
@@ -143,6 +146,11 @@ fn the_ports_serve_redis_clients_and_ctrl_c_leaves_nothing() {
     stream.shutdown(Shutdown::Write).unwrap();
     assert_eq!(http::rest(stream), ":1\r\n:2\r\n");
     assert!(http::rest(http::send(demo.ports[VIRGINIA], b"*x\r\n")).starts_with("-ERR Protocol"));
+
+    // A port takes so many clients, of which `far` is one.
+    let crowd: Vec<_> = (0..128).map(|_| demo.client(TOKYO)).collect();
+    assert!(http::rest(http::send(demo.ports[TOKYO], b"")).starts_with("-ERR max number"));
+    drop(crowd);
 
     // What a visitor deletes is not lost.
     assert!(!near.line("FLUSHALL").is_error());

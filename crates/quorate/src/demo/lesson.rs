@@ -131,7 +131,8 @@ fn headline(show: &Show) -> (Level, String, Option<Micros>) {
         Action::Freeze { .. } => format!("{} froze", list(&names)),
         _ => latest.told(),
     };
-    (if is_split(&show.stage) { Level::Bad } else { Level::Warn }, text, Some(since))
+    let is_bad = is_split(&show.stage) || is_too_slow_to_elect(show);
+    (if is_bad { Level::Bad } else { Level::Warn }, text, Some(since))
 }
 
 fn strong(show: &Show) -> String {
@@ -147,7 +148,7 @@ fn strong(show: &Show) -> String {
             format!("Refuses everywhere: no side has {MAJORITY} of {nodes} nodes.")
         }
         None if is_too_slow_to_elect(show) => {
-            "No leader: it takes the vote of a slow disk, which comes too late.".into()
+            "No leader: the election needs a node whose disk is too slow to vote in time.".into()
         }
         None => "Writes wait a moment while a new leader is chosen.".into(),
         Some(name) if !refused.is_empty() && !is_split(&show.stage) => {
@@ -184,7 +185,7 @@ fn eventual(show: &Show) -> String {
     } else if let Some(text) = unserved(show, EVENTUAL) {
         text
     } else if show.is_apart() {
-        "The copies exchange what they wrote apart.".into()
+        "Answers everywhere. Writes made apart are not at every node yet.".into()
     } else if let Some(writes) = fresh_merge(show).filter(|_| show.faults.is_empty()) {
         format!("Merged {writes} writes made apart. Every node has them all.")
     } else if show.faults.iter().any(|(fault, _)| matches!(fault, Action::Cut { .. })) {
