@@ -136,7 +136,7 @@ impl<'a> Diagram<'a> {
                     }
                 }
                 Drawn::Note(party, text, tone) => {
-                    words += &self.note(*party, text, tone.class(), y)
+                    words += &self.note(*party, text, tone.class(), y);
                 }
                 Drawn::Gap(text) => {
                     words += &self::words("x=\"-40\"", y, "gap", text);

@@ -175,6 +175,8 @@ impl Bench {
 
     /// Sends a command and waits for its reply.
     pub(super) fn ask(&mut self, client: Client, command: &str) -> Result<Call, Error> {
+        // At the same instant it would be drawn as part of the step before.
+        self.run_for(TICK_US);
         let call = self.send(client, command);
         self.wait_for(call)
     }

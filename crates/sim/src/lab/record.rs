@@ -105,7 +105,8 @@ impl Folder {
             (Weight::TurningPoint, _) => self.seen.clear(),
             (Weight::Command, _) => self.seen.retain(|(tone, ..)| *tone == Tone::Strong),
             (Weight::Routine(kind), Drawn::Arrow(Arrow { from, to, arrives, tone, .. })) => {
-                if !self.seen.insert((*tone, *from, *to, arrives.is_some(), kind)) {
+                let is_new = self.seen.insert((*tone, *from, *to, arrives.is_some(), kind));
+                if !is_new {
                     self.left_out += 1;
                     return;
                 }
