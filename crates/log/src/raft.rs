@@ -171,6 +171,8 @@ pub struct RaftLog {
     clock: Option<Millis>,
     prng: Prng,
     election_ticks: u64,
+    /// Terms that this replica has seen begin since it last knew of a leader.
+    leaderless_terms: u32,
     next_question: u64,
     lease: Lease,
     promise: Promise,
@@ -277,6 +279,7 @@ impl RaftLog {
             now: Time::default(),
             clock: None,
             election_ticks: ELECTION_TICKS,
+            leaderless_terms: 0,
             next_question: prng.next_u64(),
             prng,
             lease: Lease::default(),
@@ -468,7 +471,7 @@ impl Log for RaftLog {
         } else {
             raft.randomized_election_timeout().saturating_sub(raft.election_elapsed)
         };
-        let deadline = clock + ticks.max(1) as u64 * TICK_MS;
+        let deadline = clock + ticks.max(1) as u64 * self.tick_ms();
         let retry = self.reads.retry_at().map(|retry| retry.max(clock + TICK_MS));
         Some(retry.map_or(deadline, |retry| retry.min(deadline)))
     }

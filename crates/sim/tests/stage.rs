@@ -104,3 +104,14 @@ fn a_lone_node_executes_a_write_whose_reply_is_lost() {
     stage.start(0);
     assert_eq!(stage.ask(0, &["GET", "n"]), Some(Value::bulk("1")));
 }
+
+#[test]
+fn a_majority_that_needs_a_very_slow_disk_elects_a_leader() {
+    let mut stage = cluster(0);
+    let leader = stage.leader(stage.shard_of(b"n")).expect("it has settled");
+    let (slow, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    stage.slow_disk(slow, 900);
+    stage.kill(leader);
+    stage.run_for(40 * SECOND);
+    assert_eq!(stage.ask(other, &["GET", "n"]), Some(Value::Null));
+}

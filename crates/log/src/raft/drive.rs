@@ -16,7 +16,20 @@ use std::sync::Arc;
 const LINE_TICKS: (u64, u64) = (2, 12);
 const _: () = assert!(LINE_TICKS.0 + LINE_TICKS.1 < ELECTION_TICKS_MAX - ELECTION_TICKS);
 
+/// After so many terms without a leader each further one doubles the election timeout.
+const HASTY_TERMS: u32 = 5;
+
+/// The election timeout is doubled at most so often.
+/// At the bound: a majority that needs a voter whose disk is slower still elects nobody.
+const DOUBLINGS_MAX: u32 = 3;
+
 impl RaftLog {
+    /// How long a tick of the engine takes. A vote is sent once it is on disk, so where the majority
+    /// needs a slow disk every vote would come a term too late.
+    pub(super) fn tick_ms(&self) -> Millis {
+        TICK_MS << self.leaderless_terms.saturating_sub(HASTY_TERMS).min(DOUBLINGS_MAX)
+    }
+
     /// Another election timeout. Who follows a leader has a place in the line of its successors, so
     /// that no two of them campaign at the same moment, each vote for itself, and have to wait for
     /// another timeout. Where that did not bring about a leader, chance decides.
@@ -59,6 +72,10 @@ impl RaftLog {
         let now = (self.raft.term, self.raft.state, self.raft.leader_id);
         if now != self.seen {
             self.note_candidacy();
+            self.leaderless_terms = match self.raft.leader_id {
+                0 => self.leaderless_terms.saturating_add(u32::from(now.0 != self.seen.0)),
+                _ => 0,
+            };
             self.seen = now;
             self.patient_until = 0;
             self.reads.restart();
@@ -93,11 +110,11 @@ impl RaftLog {
         }
         self.promise.begin(now);
         let clock = *self.clock.get_or_insert(now);
-        let ticks = now.saturating_sub(clock) / TICK_MS;
+        let ticks = now.saturating_sub(clock) / self.tick_ms();
         if ticks == 0 {
             return;
         }
-        self.clock = Some(clock + ticks * TICK_MS);
+        self.clock = Some(clock + ticks * self.tick_ms());
         self.sleep.quiet_ticks += ticks;
         // Whoever slept through more than an election has nothing to gain from more ticks.
         for _ in 0..ticks.min(ELECTION_TICKS_MAX) {

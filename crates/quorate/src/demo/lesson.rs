@@ -131,7 +131,7 @@ fn headline(show: &Show) -> (Level, String, Option<Micros>) {
         Action::Freeze { .. } => format!("{} froze", list(&names)),
         _ => latest.told(),
     };
-    let is_bad = is_split(&show.stage) || is_too_slow_to_elect(show);
+    let is_bad = is_split(&show.stage) || waits_for_slow_vote(show);
     (if is_bad { Level::Bad } else { Level::Warn }, text, Some(since))
 }
 
@@ -147,8 +147,9 @@ fn strong(show: &Show) -> String {
         _ if !has_majority(show) => {
             format!("Refuses everywhere: no side has {MAJORITY} of {nodes} nodes.")
         }
-        None if is_too_slow_to_elect(show) => {
-            "No leader: the election needs a node whose disk is too slow to vote in time.".into()
+        None if waits_for_slow_vote(show) => {
+            "No leader yet: the election needs a slow disk, and allows it more time in each round."
+                .into()
         }
         None => "Writes wait a moment while a new leader is chosen.".into(),
         Some(name) if !refused.is_empty() && !is_split(&show.stage) => {
@@ -228,7 +229,7 @@ fn next(show: &Show) -> (Step, String) {
     };
     let nodes = NODES.len();
     let advice = match gravest {
-        _ if !has_majority(show) || is_too_slow_to_elect(show) => {
+        _ if !has_majority(show) || waits_for_slow_vote(show) => {
             "Heal everything, and see that nothing was lost."
         }
         Action::CutOff { .. } => "Heal the cut, and watch them merge.",
@@ -255,7 +256,7 @@ fn has_majority(show: &Show) -> bool {
 }
 
 /// Whether there is no leader, and no majority without a node whose disk is slow.
-fn is_too_slow_to_elect(show: &Show) -> bool {
+fn waits_for_slow_vote(show: &Show) -> bool {
     let is_fast = |node| !show.has(Action::SlowDisk { node: Node(node) });
     show.leader.is_none() && !has_majority_of(show, is_fast)
 }

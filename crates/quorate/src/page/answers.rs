@@ -209,7 +209,12 @@ fn clients(scene: &Scene, columns: &[Column], spaces: &[Space]) -> Text {
     if well.iter().any(|(_, column)| !column.is_away()) {
         let places = named(hurt.iter().map(|(_, column)| column.name.clone()).collect(), "place");
         let text = Text::default().say(format!("{what} in {places}: ")).names(names(failing));
-        return text.say(". Served everywhere else.");
+        let elsewhere = if scene.is_electing {
+            ". Elsewhere some wait for a leader."
+        } else {
+            ". Served everywhere else."
+        };
+        return text.say(elsewhere);
     }
     let here = if well.is_empty() { "" } else { " here" };
     let text = Text::default().say(format!("{what}{here}: ")).names(names(failing)).say(".");
