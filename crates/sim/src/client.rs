@@ -88,6 +88,8 @@ pub(crate) struct Clients {
     moves_ppm: u64,
     /// No client begins anything new.
     pub(crate) stopping: bool,
+    /// The run is judged, and they make the backup that follows it.
+    pub(crate) are_backing_up: bool,
     pub(crate) requests: u64,
     pub(crate) replies: u64,
     pub(crate) errors: u64,
@@ -122,6 +124,7 @@ impl Clients {
             moved: 0,
             moves_ppm: if shape.eventual.is_some() { MOVES_PPM } else { 0 },
             stopping: false,
+            are_backing_up: false,
             requests: 0,
             replies: 0,
             errors: 0,

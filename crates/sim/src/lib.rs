@@ -15,7 +15,7 @@
 //! agree.rs    what replicas agree on      html.rs     a run as a picture
 //! trace.rs    hash and story              targeted.rs faults at the protocols' weak moments
 //! stage.rs    a world without a plan      partial.rs  one node between all others
-//!                                         apart.rs    long partitions of eventual spaces
+//! lab.rs      experiments on a stage      apart.rs    long partitions of eventual spaces
 //! ```
 //!
 //! This crate reads no clock, starts no thread and opens no file; whoever calls it may run many

@@ -52,3 +52,9 @@ fn a_handover_ends_though_a_clock_is_far_ahead() {
 fn a_write_that_went_out_twice_is_not_both_refused_and_executed() {
     run_sound(208, &options());
 }
+
+#[test]
+fn a_backup_is_not_judged_by_the_clocks_or_the_promptness_of_the_run() {
+    run_sound(63, &options());
+    run_sound(95, &options());
+}

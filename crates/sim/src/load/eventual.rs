@@ -276,6 +276,11 @@ pub(crate) fn writes_in(bytes: &[u8]) -> impl Iterator<Item = u64> {
     })
 }
 
+/// Whether a request reads the key of a group that expires.
+pub(crate) fn reads_lease(request: &[u8]) -> bool {
+    request.windows(6).any(|bytes| bytes == b"}lease")
+}
+
 /// The keys that have the cells.
 const CHANGED: [&str; 5] = ["register", "counter", "hash", "set", "zset"];
 

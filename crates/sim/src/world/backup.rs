@@ -26,7 +26,11 @@ impl World {
         let Some(view) = self.clients.final_view().filter(|_| self.violation.is_none()) else {
             return;
         };
-        let left = if is_timeless { view.answers.clone() } else { Vec::new() };
+        let mut left = if is_timeless { view.answers.clone() } else { Vec::new() };
+        if self.shape.eventual.is_some() && self.mishaps().clocks_differ {
+            // A key stays until it has expired by all clocks, and each shows it by its own.
+            left.retain(|(request, _)| !load::eventual::reads_lease(request));
+        }
         // With a few pairs at a time, or logs that keep next to nothing, a backup takes minutes.
         self.shape.knobs.retained_bytes = RETAINED_BYTES_MAX;
         self.shape.knobs.load_pairs = LOAD_PAIRS;
@@ -37,7 +41,7 @@ impl World {
         self.run_until(self.now + NOTICED);
 
         self.clients.load = load::backup_after(self.clients.len(), left);
-        self.clients.stopping = false;
+        (self.clients.stopping, self.clients.are_backing_up) = (false, true);
         for client in 0..self.clients.len() {
             self.queue.push(self.now + 1, What::Look { client, look: 0 });
         }

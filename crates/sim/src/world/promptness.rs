@@ -17,7 +17,7 @@ const ANSWER_US_MAX: Micros = TOKEN_MS_MAX * MILLISECOND + 700 * MILLISECOND;
 impl World {
     /// From time to time: notes who is able, and looks for clients that wait there.
     pub(super) fn watch_promptness(&mut self) {
-        if self.shape.eventual.is_none() {
+        if !self.has_eventual_clients() {
             return;
         }
         for node in 0..self.shape.nodes {
@@ -38,7 +38,7 @@ impl World {
 
     /// A node sends these bytes to a client.
     pub(super) fn watch_replies(&mut self, node: usize, client: usize, bytes: &[u8]) {
-        if self.shape.eventual.is_none() || !self.is_owed(client) {
+        if !self.has_eventual_clients() || !self.is_owed(client) {
             return;
         }
         let is_bounded = self.shape.knobs.backlog_bytes < BACKLOG_BYTES;
@@ -57,6 +57,11 @@ impl World {
         } else if (0..self.shape.nodes).all(|peer| self.net.end_of(node, peer).is_none()) {
             *self.happened.entry("replies of a node that is cut off").or_default() += 1;
         }
+    }
+
+    /// Those of the backup after the run use strong shards.
+    fn has_eventual_clients(&self) -> bool {
+        self.shape.eventual.is_some() && !self.clients.are_backing_up
     }
 
     /// Whether a client's node has been able since well before its last request.

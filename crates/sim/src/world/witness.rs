@@ -5,7 +5,6 @@
 use super::World;
 use crate::check::merged::Mishaps;
 use crate::load::eventual::writes_in;
-use crate::trace::Told;
 use quorate_base::ShardId;
 use quorate_log::Body;
 use quorate_node::config::BACKLOG_BYTES;
@@ -83,7 +82,6 @@ impl World {
             let peer = peer.map_or(String::new(), |peer| format!(" (node {peer})"));
             format!("shard {shard}: {}{peer}", kind.text())
         };
-        self.trace.tell(self.now, || Told::Node { node, what: what() });
         let has_room = self.shape.knobs.backlog_bytes == BACKLOG_BYTES;
         let name = match kind {
             ShardEventKind::CopyDiffers => {
