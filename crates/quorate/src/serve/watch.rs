@@ -95,7 +95,8 @@ impl Watch {
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 ticks.tick().await;
-                if let Ok(status) = self.status().await {
+                // Not kept: whoever asks after a pause is told what is, not what was just before.
+                if let Ok(status) = self.take_snapshot(Instant::now() + ANSWER_PATIENCE).await {
                     locked(&self.recorder).note(&status);
                 }
             }
@@ -134,14 +135,19 @@ impl Watch {
         {
             return Ok(Arc::clone(status));
         }
+        // Who waited for a snapshot that failed does not wait as long again.
+        let status = Arc::new(self.take_snapshot(deadline.max(Instant::now() + FRESH)).await?);
+        *last = Some((Instant::now(), Arc::clone(&status)));
+        Ok(status)
+    }
+
+    async fn take_snapshot(&self, deadline: Instant) -> Result<NodeStatus, String> {
         let Around { inboxes, observed, .. } = &self.around;
         let ask = |worker| {
             let (sender, receiver) = oneshot::channel();
             inboxes.send(worker, Input::Status(sender));
             receiver
         };
-        // Who waited for a snapshot that failed does not wait as long again.
-        let deadline = deadline.max(Instant::now() + FRESH);
         let (mut workers, mut config) = (Vec::new(), None);
         for (worker, answer) in (0..inboxes.len()).map(ask).enumerate() {
             match timeout_at(deadline, answer).await {
@@ -155,9 +161,7 @@ impl Watch {
         }
         let status =
             config.and_then(|config| NodeStatus::new(&config, workers, Some(observed.facts())));
-        let status = Arc::new(status.expect("a node has a worker"));
-        *last = Some((Instant::now(), Arc::clone(&status)));
-        Ok(status)
+        Ok(status.expect("a node has a worker"))
     }
 
     /// The number of the node when it last told; 0 before.
