@@ -15,6 +15,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
+use std::sync::Mutex;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -101,6 +102,9 @@ impl Scratch {
     }
 }
 
+/// Held from a signal until the program ends.
+static STOPPING: Mutex<()> = Mutex::new(());
+
 /// Has a directory go when somebody stops this program.
 fn go_when_stopped(path: PathBuf) -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -114,6 +118,7 @@ fn go_when_stopped(path: PathBuf) -> std::io::Result<()> {
         if runtime.block_on(stopped).is_err() {
             return;
         }
+        let _stopping = STOPPING.lock();
         // Something may be written there at this moment.
         for _ in 0..REMOVALS_MAX {
             if std::fs::remove_dir_all(&path).is_ok() || !path.exists() {
@@ -128,6 +133,8 @@ fn go_when_stopped(path: PathBuf) -> std::io::Result<()> {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
+        // Work fails when a signal takes its directory away. That is no error to report.
+        let _stopping = STOPPING.lock();
         // What is left is in a directory for what nobody misses.
         let _ = std::fs::remove_dir_all(&self.0);
     }
