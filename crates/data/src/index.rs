@@ -2,16 +2,30 @@
 //!
 //! A key's *place hash* is its slot (14 bits) and then 49 bits of a keyed hash, below 2^63. The
 //! shard's range of place hashes is cut into segments, each a hash table of at most
-//! [`SEGMENT_KEYS_MAX`] keys; a full segment is split at its median. So a lookup costs one
-//! search among segment starts and one probe, growth never rehashes more than one segment, and
-//! iteration by place hash (SCAN cursors, range copies, flushes) resumes anywhere without state.
+//! [`SEGMENT_KEYS_MAX`] keys. So a lookup costs one search among segment starts and one probe, growth
+//! never rehashes more than a few segments, and iteration by place hash (SCAN cursors, range copies,
+//! flushes) resumes anywhere without state.
+//!
+//! A full segment and its two neighbours become four, as the nodes of a B*-tree do. That keeps tables
+//! about three quarters full. Halving would leave them less than half full, and all at the same time,
+//! since hashes fill them evenly.
 
 use crate::entry::Entry;
+use crate::place::place_hash;
+use crate::warm::WARM_MAX;
 use hashbrown::HashTable;
 use quorate_base::Prng;
+use smallvec::SmallVec;
+use std::hint::black_box;
 
 /// A segment splits when it reaches this many keys: seven eighths of 2,048 buckets.
 pub(crate) const SEGMENT_KEYS_MAX: usize = 1792;
+
+/// How many segments, a full one among them, have their keys shared out anew.
+const SHARING: usize = 3;
+
+/// The most keys that a segment gets then.
+const SHARE_KEYS_MAX: usize = 1500;
 
 /// Keys in segments, ordered by place hash between segments.
 #[derive(Debug)]
@@ -59,6 +73,13 @@ impl Index {
         self.segments[self.segment_of(place)].iter_hash(bucket_hash(place)).next()
     }
 
+    /// Brings the entries at these places into the processor's cache, side by side.
+    pub(crate) fn warm(&self, places: &[u64]) {
+        let entries: SmallVec<[&Entry; WARM_MAX]> =
+            places.iter().filter_map(|&place| self.first_at(place)).collect();
+        warm(entries);
+    }
+
     /// The seed of the place hash.
     pub fn seed(&self) -> u64 {
         self.seed
@@ -75,15 +96,24 @@ impl Index {
     /// Inserts an entry whose key is not present.
     pub fn insert(&mut self, place: u64, entry: Entry) {
         let mut at = self.segment_of(place);
-        if self.segments[at].len() >= SEGMENT_KEYS_MAX {
-            self.split(at);
+        if is_full(&self.segments[at]) {
+            self.share_out(at);
             at = self.segment_of(place);
         }
-        let seed = self.seed;
-        let _ = self.segments[at].insert_unique(bucket_hash(place), entry, |e| {
-            bucket_hash(crate::place::place_hash(seed, e.key()))
-        });
+        insert(&mut self.segments[at], self.seed, place, entry);
         self.len += 1;
+    }
+
+    /// The same for entries that come in the order of their places: they leave full segments behind.
+    pub(crate) fn insert_in_order(&mut self, place: u64, entry: Entry) {
+        let (at, seed) = (self.segment_of(place), self.seed);
+        let segment = &mut self.segments[at];
+        let is_later = |entry: &Entry| place_hash(seed, entry.key()) >= place;
+        if is_full(segment) && place > self.starts[at] && !segment.iter().any(is_later) {
+            self.segments.insert(at + 1, HashTable::with_capacity(SEGMENT_KEYS_MAX));
+            self.starts.insert(at + 1, place);
+        }
+        self.insert(place, entry);
     }
 
     /// Removes and returns the entry of `key`.
@@ -101,9 +131,7 @@ impl Index {
                 self.starts[0] = 0;
             }
         } else if segment.len() * 8 < segment.capacity() {
-            segment.shrink_to(segment.len() * 2, |e| {
-                bucket_hash(crate::place::place_hash(seed, e.key()))
-            });
+            segment.shrink_to(segment.len() * 2, |e| bucket_hash(place_hash(seed, e.key())));
         }
         Some(entry)
     }
@@ -114,7 +142,7 @@ impl Index {
         let seed = self.seed;
         self.segments[segment]
             .iter_hash_mut(bucket_hash(place))
-            .filter(move |e| crate::place::place_hash(seed, e.key()) == place)
+            .filter(move |e| place_hash(seed, e.key()) == place)
     }
 
     /// Appends to `out` the first entries with place hashes from `from` on, in place order: a few
@@ -131,7 +159,7 @@ impl Index {
         let next_segment = self.starts.get(at + 1).copied();
         let mut found: Vec<(u64, &Entry)> = self.segments[at]
             .iter()
-            .map(|e| (crate::place::place_hash(self.seed, e.key()), e))
+            .map(|e| (place_hash(self.seed, e.key()), e))
             .filter(|(place, _)| *place >= from)
             .collect();
         let mut next = next_segment;
@@ -202,28 +230,58 @@ impl Index {
         self.starts.partition_point(|&start| start <= place) - 1
     }
 
-    fn split(&mut self, at: usize) {
-        let seed = self.seed;
-        let place = |e: &Entry| crate::place::place_hash(seed, e.key());
-        let mut places: Vec<u64> = self.segments[at].iter().map(place).collect();
-        let half = places.len() / 2;
-        let (_, &mut median, _) = places.select_nth_unstable(half);
-        if median == self.starts[at] || places.iter().all(|&p| p >= median) {
-            return; // All collide: the segment stays one and grows.
+    /// Shares out the keys of a full segment and its neighbours among as many segments as they need.
+    fn share_out(&mut self, at: usize) {
+        let end = self.segments.len().min(at.saturating_sub(SHARING / 2) + SHARING);
+        let sharing = end.saturating_sub(SHARING)..end;
+        let old: Vec<Entry> = self.segments.drain(sharing.clone()).flatten().collect();
+        let mut places = Vec::with_capacity(old.len());
+        for some in old.chunks(WARM_MAX) {
+            warm(some);
+            places.extend(some.iter().map(|entry| place_hash(self.seed, entry.key())));
         }
-        let keep = places.iter().filter(|&&p| p < median).count();
-        let old = std::mem::take(&mut self.segments[at]);
-        let mut left = HashTable::with_capacity(keep);
-        let mut right = HashTable::with_capacity(old.len() - keep);
-        for entry in old {
-            let p = place(&entry);
-            let side = if p < median { &mut left } else { &mut right };
-            let _ = side.insert_unique(bucket_hash(p), entry, |e| bucket_hash(place(e)));
+        let mut starts = vec![self.starts[sharing.start]];
+        starts.extend(quantiles(places.clone(), old.len().div_ceil(SHARE_KEYS_MAX)));
+        // Keys with one place stay together, however many they are.
+        starts.dedup();
+        let mut segments: Vec<_> =
+            starts.iter().map(|_| HashTable::with_capacity(SEGMENT_KEYS_MAX)).collect();
+        for (place, entry) in places.into_iter().zip(old) {
+            let at = starts.partition_point(|&start| start <= place) - 1;
+            insert(&mut segments[at], self.seed, place, entry);
         }
-        self.segments[at] = left;
-        self.segments.insert(at + 1, right);
-        self.starts.insert(at + 1, median);
+        self.segments.splice(sharing.start..sharing.start, segments);
+        self.starts.splice(sharing, starts);
     }
+}
+
+/// Whether one more key would make a table larger than that of a segment may be. Removed keys use up
+/// its capacity, too; a table that is at most half full gets it back without growing.
+#[inline]
+fn is_full(segment: &HashTable<Entry>) -> bool {
+    segment.len() == segment.capacity() && segment.len() > SEGMENT_KEYS_MAX / 2
+}
+
+#[inline]
+fn insert(segment: &mut HashTable<Entry>, seed: u64, place: u64, entry: Entry) {
+    let rehash = |entry: &Entry| bucket_hash(place_hash(seed, entry.key()));
+    segment.insert_unique(bucket_hash(place), entry, rehash);
+}
+
+fn warm<'a>(entries: impl IntoIterator<Item = &'a Entry>) {
+    black_box(entries.into_iter().fold(0, |sum, entry| sum ^ entry.warm()));
+}
+
+/// The places that cut `places` into so many equal parts, ascending.
+fn quantiles(mut places: Vec<u64>, parts: usize) -> Vec<u64> {
+    let part_len = places.len() / parts;
+    let mut rest = &mut places[..];
+    let mut cuts = Vec::new();
+    for _ in 1..parts {
+        cuts.push(*rest.select_nth_unstable(part_len).1);
+        rest = &mut rest[part_len..];
+    }
+    cuts
 }
 
 /// Place hashes of one segment share their high bits; the table takes its tag from the top bits
@@ -236,7 +294,6 @@ pub(crate) fn bucket_hash(place: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::place::place_hash;
 
     fn entry(key: &[u8]) -> Entry {
         Entry::string(key, b"value", 1, None, false, 0)
@@ -280,6 +337,40 @@ mod tests {
             }
             assert_eq!(all.len(), 10_000);
             assert!(all.windows(2).all(|w| w[0].0 < w[1].0));
+        }
+    }
+
+    #[test]
+    fn tables_stay_well_filled_while_keys_come_and_go() {
+        let mut index = filled(20_000);
+        for n in 20_000..120_000 {
+            let key = format!("key:{n}");
+            index.insert(place_hash(7, key.as_bytes()), entry(key.as_bytes()));
+            if n >= 60_000 {
+                let old = format!("key:{}", n - 60_000);
+                assert!(index.remove(place_hash(7, old.as_bytes()), old.as_bytes()).is_some());
+            }
+            let bytes = index.table_bytes() / index.len();
+            assert!(bytes <= 28, "{bytes} bytes for each of {} keys", index.len());
+        }
+    }
+
+    #[test]
+    fn entries_in_order_fill_their_segments_also_among_others() {
+        let all = filled(20_000);
+        let mut keys: Vec<_> = all.iter().map(|e| (place_hash(7, e.key()), e.key())).collect();
+        keys.sort_unstable();
+        for (there_before, segments_max) in
+            [(0, 20_000_usize.div_ceil(SEGMENT_KEYS_MAX)), (500, 20)]
+        {
+            let mut index = filled(there_before);
+            for &(place, key) in &keys {
+                if index.get(place, key).is_none() {
+                    index.insert_in_order(place, entry(key));
+                }
+            }
+            assert!(index.segments.len() <= segments_max, "{}", index.segments.len());
+            assert!(keys.iter().all(|&(place, key)| index.get(place, key).is_some()));
         }
     }
 

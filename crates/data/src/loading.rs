@@ -181,7 +181,7 @@ impl Keyspace {
                 take_from(limit, value);
                 match value {
                     Some(record) if record.first() == Some(&(Kind::String as u8)) => {
-                        strings.push((place, name.to_vec(), record.to_vec()));
+                        strings.push((place, Sub::from_slice(name), decode_record(name, record)));
                     }
                     Some(_) => coll = Some((place, name.to_vec())),
                     None => {}
@@ -194,9 +194,10 @@ impl Keyspace {
             }
             _ => false,
         })?;
-        for (place, key, record) in strings {
+        for (place, key, entry) in strings {
             if self.index.get(place, &key).is_none() {
-                self.insert_record(place, &key, &record)?;
+                let entry = self.admit(place, &key, entry)?;
+                self.index.insert_in_order(place, entry);
             }
         }
         if let Some((place, key)) = coll {
@@ -215,18 +216,19 @@ impl Keyspace {
         if self.index.get(place, key).is_none()
             && let Some(record) = self.table.get(&record_key(place, key))?
         {
-            self.insert_record(place, key, &record)?;
+            let entry = self.admit(place, key, decode_record(key, &record))?;
+            self.index.insert(place, entry);
         }
         Ok(())
     }
 
-    fn insert_record(&mut self, place: u64, key: &[u8], record: &[u8]) -> Result<(), TableError> {
+    /// Checks and counts what a record was decoded to, on its way into the index.
+    fn admit(&mut self, place: u64, key: &[u8], entry: Option<Entry>) -> Result<Entry, TableError> {
         let is_sound = |entry: &Entry| {
             place == place_hash(self.index.seed(), key)
                 && entry.coll().is_none_or(|coll| is_aux(coll.kind, &coll.aux))
         };
-        let entry = decode_record(key, record).filter(is_sound);
-        let mut entry = entry.ok_or_else(|| self.damaged(key))?;
+        let mut entry = entry.filter(is_sound).ok_or_else(|| self.damaged(key))?;
         entry.set_flags(entry.flags() | STORED);
         entry.set_accessed(self.uses.changed(self.recorder.now(), 0));
         if let Some(at) = entry.expiry() {
@@ -234,8 +236,7 @@ impl Keyspace {
         }
         self.parts.add(&entry);
         self.entry_bytes += entry.bytes();
-        self.index.insert(place, entry);
-        Ok(())
+        Ok(entry)
     }
 
     /// Loads elements of a collection in memory that lacks some, about `limit` of them, which is
