@@ -26,6 +26,7 @@ use crate::sample::Sample;
 use crate::slot_ownership::SlotOwnership;
 use crate::sorted::{Sorted, Sub};
 use crate::table::{Flush, Mark, Run, TableError, TableOp};
+use crate::warm::WARM_MAX;
 use quorate_base::codec::Reader;
 use quorate_base::{Index, Millis, Term};
 
@@ -57,6 +58,9 @@ pub(crate) const KEPT_KEY: &[u8] = &[0x90];
 /// The most elements of a collection that are written in one go.
 const WHOLE_MAX: usize = 128;
 
+/// A longer string is not packed with others: it would be copied again whenever they need more room.
+const PACKED_BYTES_MAX: usize = 4 << 10;
+
 /// Removed keys that one look at the table's keys passes over.
 const REMOVED_MAX: usize = 2_000;
 
@@ -77,6 +81,11 @@ pub(crate) struct Cutting {
     /// What begins the keys of a collection's elements, and elements that were removed.
     removed: Vec<(Vec<u8>, Vec<Sub>)>,
     ops: Vec<TableOp>,
+    /// The records of short strings that it wrote in the order of `places`, and the last such place.
+    packed: Run,
+    packed_until: Option<u64>,
+    /// Room to put a record together in.
+    record: Vec<u8>,
     /// Tombstones that it makes unnecessary.
     tombs: Vec<u64>,
     mark: Mark,
@@ -122,12 +131,16 @@ impl Cutting {
     }
 
     fn write(&mut self, cycle: Cycle, place: u64, entry: &mut Entry) {
-        let key = record_key(place, entry.key());
-        let mut value = vec![entry.kind() as u8, entry.flags() & (RAW | EXPIRES)];
-        value.extend_from_slice(&entry.version().to_le_bytes());
-        if let Some(at) = entry.expiry() {
-            value.extend_from_slice(&at.to_le_bytes());
+        let is_next = self.places.get(self.next) == Some(&place) && self.packed_until < Some(place);
+        if let Some(value) = entry.value()
+            && is_next
+            && entry.bytes() <= PACKED_BYTES_MAX
+        {
+            return self.pack(place, entry, value);
         }
+        let key = record_key(place, entry.key());
+        let mut value = Vec::new();
+        put_head(&mut value, entry);
         match entry {
             Entry::Flat(_) => value.extend_from_slice(entry.value().expect("no tombstone here")),
             Entry::Coll(coll) => {
@@ -146,6 +159,18 @@ impl Cutting {
             }
         }
         self.ops.push(TableOp::Put(key, value));
+    }
+
+    /// Writes a string without an allocation of its own, which another thread would have to free.
+    fn pack(&mut self, place: u64, entry: &Entry, value: &[u8]) {
+        self.record.clear();
+        put_record_key(&mut self.record, place, entry.key());
+        let key_len = self.record.len();
+        put_head(&mut self.record, entry);
+        self.record.extend_from_slice(value);
+        let (key, value) = self.record.split_at(key_len);
+        self.packed.put(key, value);
+        self.packed_until = Some(place);
     }
 
     /// Writes elements of a collection that this flush still has to, about `limit` of them, which
@@ -205,6 +230,10 @@ impl Cutting {
             } else if !self.removed.is_empty() {
                 self.remove_some(&mut limit);
             } else {
+                if self.next.is_multiple_of(WARM_MAX) {
+                    index
+                        .warm(&self.places[self.next..self.places.len().min(self.next + WARM_MAX)]);
+                }
                 let place = self.places[self.next];
                 index.at_place_mut(place).for_each(|entry| self.settle(cycle, place, entry));
                 self.next += 1;
@@ -256,7 +285,7 @@ impl Keyspace {
         places.sort_unstable();
         places.dedup();
         let clear = self.is_emptied() | std::mem::take(&mut self.cleared);
-        let mut ops = Vec::with_capacity(places.len() + self.dead.len());
+        let mut ops = Vec::new();
         for (place, generation) in self.dead.drain(..).filter(|_| !clear) {
             ops.push(TableOp::DeletePrefix(element_key(place, generation, b"")));
         }
@@ -283,6 +312,9 @@ impl Keyspace {
             begun: Vec::new(),
             removed: Vec::new(),
             ops,
+            packed: Run::new(Vec::new()),
+            packed_until: None,
+            record: Vec::new(),
             tombs: Vec::new(),
             mark,
             clear,
@@ -296,7 +328,10 @@ impl Keyspace {
         if !cutting.write_some(self.cycle, &mut self.index, limit) {
             return None;
         }
-        let Cutting { ops, tombs, mark, clear, .. } = self.cutting.take()?;
+        let Cutting { mut ops, packed, tombs, mark, clear, .. } = self.cutting.take()?;
+        if !packed.is_empty() {
+            ops.push(TableOp::Run(packed));
+        }
         // A clear may have come in between: then nothing of these is left.
         self.flushing = Some(tombs);
         Some(Flush { shard: self.shard, mark, clear, durable: false, ops })
@@ -448,10 +483,23 @@ impl Keyspace {
 
 pub(crate) fn record_key(place: u64, key: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(9 + key.len());
+    put_record_key(&mut out, place, key);
+    out
+}
+
+fn put_record_key(out: &mut Vec<u8>, place: u64, key: &[u8]) {
     out.extend_from_slice(&place.to_be_bytes());
     out.push(RECORD);
     out.extend_from_slice(key);
-    out
+}
+
+/// What the records of all types begin with.
+fn put_head(out: &mut Vec<u8>, entry: &Entry) {
+    out.extend_from_slice(&[entry.kind() as u8, entry.flags() & (RAW | EXPIRES)]);
+    out.extend_from_slice(&entry.version().to_le_bytes());
+    if let Some(at) = entry.expiry() {
+        out.extend_from_slice(&at.to_le_bytes());
+    }
 }
 
 pub(crate) fn element_key(place: u64, generation: u64, sub: &[u8]) -> Vec<u8> {
