@@ -93,7 +93,7 @@ impl Cycle {
 }
 
 /// What the processor fetches from memory at once.
-const CACHE_LINE_BYTES: usize = 64;
+pub(crate) const CACHE_LINE_BYTES: usize = 64;
 
 const ACCESSED: usize = 1;
 const VERSION: usize = 5;

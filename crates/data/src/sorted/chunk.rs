@@ -10,6 +10,7 @@
 //! one element only. What was removed or replaced stays in `data` until it is a good part of it.
 
 use super::{Sub, Val};
+use crate::entry::CACHE_LINE_BYTES;
 use quorate_base::codec::{Reader, put_varint};
 use std::cmp::Ordering;
 use std::hint::black_box;
@@ -92,7 +93,7 @@ impl Chunk {
     /// Reads something of each cache line of the slots.
     #[inline]
     pub(super) fn warm_slots(&self) -> u32 {
-        const SLOTS_PER_LINE: usize = 64 / size_of::<Slot>();
+        const SLOTS_PER_LINE: usize = CACHE_LINE_BYTES / size_of::<Slot>();
         self.slots.iter().step_by(SLOTS_PER_LINE).fold(0, |sum, slot| sum ^ slot.head)
     }
 
@@ -100,7 +101,7 @@ impl Chunk {
     #[inline]
     pub(super) fn first_byte(&self, sub: &[u8]) -> Option<&u8> {
         let wanted = head(sub, self.shared.min(sub.len()));
-        let at = self.slots.iter().filter(|slot| slot.head < wanted).count();
+        let at = count_below(wanted, &self.slots, |slot| slot.head);
         self.data.get(self.slots.get(at)?.place())
     }
 
@@ -284,6 +285,18 @@ fn packed(data: &[u8], slots: &mut [Slot], room: usize) -> Vec<u8> {
     out
 }
 
+/// How many of the ascending heads are below `wanted`. It counts cache lines and then within one,
+/// instead of halving: the processor fetches all lines side by side, where each half would wait for
+/// the one before.
+#[inline]
+fn count_below<T>(wanted: u32, slots: &[T], head: impl Fn(&T) -> u32) -> usize {
+    let per_line = CACHE_LINE_BYTES / size_of::<T>();
+    let is_below = |slot: &T| head(slot) < wanted;
+    let lines = slots.chunks_exact(per_line).filter(|line| is_below(&line[per_line - 1])).count();
+    let line = slots[lines * per_line..].iter().take(per_line);
+    lines * per_line + line.filter(|slot| is_below(slot)).count()
+}
+
 /// Finds `sub`, whose head is `wanted`, among ascending names that begin alike: `Ok` with its
 /// number, or `Err` with the one it would get.
 #[inline]
@@ -294,9 +307,7 @@ pub(super) fn search<'a, T>(
     head: impl Fn(&T) -> u32,
     name: impl Fn(usize) -> &'a [u8],
 ) -> Result<usize, usize> {
-    // Counts all that are smaller instead of halving: the processor fetches them from memory side by
-    // side, where each half would wait for the one before.
-    let mut from = slots.iter().filter(|slot| head(slot) < wanted).count();
+    let mut from = count_below(wanted, slots, &head);
     let mut to = from + 1;
     if slots.get(from).is_none_or(|slot| head(slot) != wanted) {
         return Err(from);
