@@ -225,7 +225,10 @@ impl Calls {
     fn find(&mut self, name: &'static str, sub: &'static str) -> usize {
         self.near.resize(NEAR, 0);
         let at = (name.as_ptr() as usize >> 2 ^ sub.as_ptr() as usize) % NEAR;
-        let is_it = |row: &CommandCalls| (row.name, row.sub) == (name, sub);
+        // Comparing empty strings, whose addresses are invalid, stalls some processors for long.
+        let is_it = |row: &CommandCalls| {
+            row.name == name && row.sub.len() == sub.len() && (sub.is_empty() || row.sub == sub)
+        };
         if !self.counts.commands.get(self.near[at]).is_some_and(is_it) {
             self.near[at] = self.counts.row(name, sub);
         }
