@@ -239,6 +239,7 @@ pub(crate) fn serve(args: &ServeArgs) -> Result<(), ServeError> {
     let parent = args.for_parent.then(end_with_parent).transpose()?;
     let started = Instant::now();
     allow_files();
+    crate::allocator::avoid_huge_pages();
     let listener = TcpListener::bind(config.listen)
         .map_err(|source| ServeError::Listen { address: config.listen, source })?;
     let http = config.http.map(listen_http).transpose()?;
@@ -400,13 +401,9 @@ impl Node {
             observed: Arc::clone(&observed),
         });
         let (reader, stretches) = channel::<(WorkerId, ReadAhead)>();
-        let readers = inboxes.clone();
+        let (readers, tables) = (inboxes.clone(), Arc::clone(&found.store));
         // It ends with the process: it changes nothing.
-        spawn("ahead".into(), move || {
-            for (worker, stretch) in stretches {
-                readers.send(worker, Input::WasRead(stretch.read()));
-            }
-        })?;
+        spawn("ahead".into(), move || store::read_ahead(&stretches, &readers, &tables))?;
         let shown = shown.map(Arc::new);
         let renewed = shown.iter().map(|shown| shown.files());
         let renewed: Vec<_> = renewed.chain(brought.iter().filter_map(Tls::files)).collect();
@@ -562,27 +559,30 @@ impl Node {
         let (ready, replayed) = channel();
         for ((id, starts), inbox) in (0..config.workers).zip(starts).zip(inboxes) {
             let seed = datadir::random().map_err(ServeError::Thread)?;
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()
-                .map_err(ServeError::Thread)?;
             let (config, outlets, ready) = (Arc::clone(config), outlets.clone(), ready.clone());
             let (links, shortcut) = (links.take(), shortcut.take());
             let run = move || {
-                let worker = match Worker::new(id, config, starts, seed) {
-                    Ok(worker) => worker,
+                let start = || {
+                    let runtime = tokio::runtime::Builder::new_current_thread()
+                        .enable_all()
+                        .build_local(Default::default())
+                        .map_err(ServeError::Thread)?;
+                    Ok::<_, ServeError>((runtime, Worker::new(id, config, starts, seed)?))
+                };
+                let (runtime, worker) = match start() {
+                    Ok(started) => started,
                     // Whoever waits for this one ends the process.
                     Err(error) => return ready.send(Err(error)).unwrap_or_default(),
                 };
                 let (keys, is_open) = (worker.keys(), worker.needs_no_password());
                 // Nobody waits any more only if the process is ending.
                 let ready = move || drop(ready.send(Ok((keys, is_open))));
-                let local = tokio::task::LocalSet::new();
                 if let Some(links) = links {
-                    local.spawn_local(links.run());
+                    runtime.spawn_local(links.run());
                 }
+                // As a task, so that a turn ends behind the clients that are ready, however many.
                 let run = worker::run(id, worker, clock, outlets, (inbox, shortcut), ready);
-                runtime.block_on(local.run_until(run));
+                runtime.block_on(runtime.spawn_local(run)).expect("a panic ends the process");
             };
             self.workers.push(spawn(format!("worker {id}"), run)?);
         }

@@ -26,6 +26,7 @@
 //! - Every block read is checked against its checksum by `lsm-tree`; what `lsm-tree` does not check,
 //!   or only after it trusted it, is checked here before a tree is opened (`files::check_tree`).
 
+mod cache;
 mod error;
 mod files;
 mod gone;
@@ -190,6 +191,11 @@ impl Store {
     /// Bytes of the disk that are free for this process.
     pub fn free_bytes(&self) -> Result<u64, StoreError> {
         files::free_bytes(&self.dir)
+    }
+
+    /// Frees the memory of cached blocks, for a node that has what it needs in memory.
+    pub fn empty_cache(&self) {
+        cache::empty(&self.shared.cache);
     }
 
     /// Figures for INFO.

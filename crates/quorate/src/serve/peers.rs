@@ -194,7 +194,7 @@ impl Links {
         Ok(())
     }
 
-    /// Runs them on this thread, as tasks of its `LocalSet`; never ends.
+    /// Runs them on this thread, as local tasks; never ends.
     pub(crate) async fn run(self) {
         let shared = Rc::new(Shared {
             own: self.own,

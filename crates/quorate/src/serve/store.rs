@@ -1,4 +1,5 @@
-//! The thread that writes flushes to the store, and the one that tidies up behind it.
+//! The thread that writes flushes to the store, the one that tidies up behind it, and the one that
+//! reads ahead.
 //!
 //! What is written and persisted when is decided in `quorate_drivers::store`. Compactions take seconds
 //! where flushes take milliseconds, so they have a thread of their own. Nobody waits for them, so that
@@ -11,7 +12,7 @@ use quorate_base::ShardId;
 use quorate_drivers::Micros;
 pub(crate) use quorate_drivers::store::Request;
 use quorate_drivers::store::{Next, Notice, StoreDriver};
-use quorate_node::home;
+use quorate_node::{ReadAhead, WorkerId, home};
 use quorate_storage::store::{Store, StoreError};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -21,6 +22,9 @@ use std::time::{Duration, Instant};
 
 /// How long shards that could not be compacted for want of room wait for another attempt.
 const COMPACT_RETRY: Duration = Duration::from_secs(1);
+
+/// When nobody had a table read ahead for so long, the cache of blocks is emptied.
+const READING_OVER: Duration = Duration::from_secs(1);
 
 /// How nice the thread is that compacts. Where workers need all cores, one of these gives it about
 /// a quarter of its time.
@@ -38,6 +42,32 @@ pub(crate) struct StoreThread {
     pub(crate) fatal: Fatal,
     /// Told which shards may have something to tidy up.
     pub(crate) untidy: Sender<ShardId>,
+}
+
+/// Reads stretches of tables before workers go through them.
+///
+/// Workers keep asking while any shard is not in memory. When they have stopped, as they do soon after
+/// a start, the cache is full of blocks that nobody needs again.
+pub(crate) fn read_ahead(
+    stretches: &Receiver<(WorkerId, ReadAhead)>,
+    inboxes: &Inboxes,
+    store: &Store,
+) {
+    let read = |(worker, stretch): (WorkerId, ReadAhead)| {
+        inboxes.send(worker, Input::WasRead(stretch.read()));
+    };
+    let mut first = stretches.recv().ok();
+    while let Some(stretch) = first {
+        read(stretch);
+        while let Ok(next) = stretches.recv_timeout(READING_OVER) {
+            read(next);
+        }
+        store.empty_cache();
+        first = stretches.recv_timeout(allocator::KEPT).ok().or_else(|| {
+            allocator::give_back();
+            stretches.recv().ok()
+        });
+    }
 }
 
 /// Lets other threads go before the calling one, if the system has niceness for each thread.

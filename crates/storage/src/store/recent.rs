@@ -13,8 +13,9 @@ use std::sync::Arc;
 
 /// Runs beyond which neighbours of similar size are merged. Every read looks through all.
 const RUNS_MAX: usize = if cfg!(test) { 2 } else { 8 };
-/// Small enough to be copied twice while the processor's cache holds it.
-const CHUNK_BYTES: usize = 32 << 10;
+/// Small enough to be copied twice while the processor's cache holds it, and too large to share the
+/// allocator's pages with memory that stays.
+const CHUNK_BYTES: usize = if cfg!(test) { 32 << 10 } else { 128 << 10 };
 /// Longer values have an allocation of their own.
 const PACKED_MAX: usize = 4 << 10;
 

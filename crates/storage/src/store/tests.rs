@@ -931,3 +931,19 @@ fn what_begins_a_table_needs_room_and_may_be_tried_again() {
     drop(store);
     assert_eq!(contents(&*open(&dir).table(0)).unwrap(), [(b"b".to_vec(), b"2".to_vec())].into());
 }
+
+#[test]
+fn an_emptied_cache_holds_no_blocks_and_takes_new_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = StoreOptions { cache_bytes: 4 << 20, ..small() };
+    let store = Store::open(dir.path(), options).unwrap();
+    let ops = (0..50_000).map(|n| put(format!("key:{n}"), [7; 100])).collect();
+    store.write(flush(0, 1, false, ops)).unwrap();
+    store.persist(0).unwrap();
+    for _ in 0..3 {
+        assert_eq!(contents(&*store.table(0)).unwrap().len(), 50_000);
+        assert!(store.stats().cache_bytes > 3 << 20, "{:?}", store.stats());
+        store.empty_cache();
+        assert!(store.stats().cache_bytes < 100 << 10, "{:?}", store.stats());
+    }
+}
