@@ -1,4 +1,4 @@
-//! The family `cluster`: durable linearizable writes and reads on three nodes.
+//! The families `cluster`, `forwarding` and `spans`: durable linearizable writes and reads on three nodes.
 //!
 //! Both clusters are up at once with the same keys loaded; one of them works at a time. The rounds
 //! are those of the other families, but a run lasts a fixed time instead of a fixed number of
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::client::VALUE_BYTES;
 use super::drive::{Action, Driver, Place, Verb};
-use super::families::{METRICS, OPS, P99, Plan, disturbance, metrics_of, thread_medians};
+use super::families::{CPU, METRICS, OPS, P99, Plan, disturbance, metrics_of, thread_medians};
 use super::load::Sample;
 use super::machine::{CpuTime, cpu_of_machine, write_back};
 use super::nodes::{Cluster, NODES, Product};
@@ -32,107 +32,123 @@ pub(crate) const PROMISE: &str =
 /// How many times etcd's p99 should be ours.
 const P99_WANTED: f64 = 3.0;
 
+/// A row of a table.
 struct Work {
-    action: Action,
+    name: String,
+    /// What is compared: a cluster, by its place, and what its clients do.
+    sides: Vec<(usize, Action)>,
     clients: usize,
     /// Clients share connections, one a node.
     shared: bool,
-    /// Least ratio of operations per second over etcd; then latency is wanted as well.
-    wanted: Option<f64>,
+    /// Metrics, and how many times better than the second side the first should be in them.
+    wanted: Vec<(usize, f64)>,
 }
 
-impl Work {
-    fn name(&self) -> String {
-        let verb = match self.action {
-            Action::Put => "SET",
-            Action::Get => "GET",
-            Action::Both(Verb::Mset, _) => "MSET of two keys",
-            Action::Both(Verb::Mget, _) => "MGET of two keys",
-            Action::Both(Verb::Exec, _) => "MULTI, SET, SET, EXEC",
-        };
-        let place = match self.action {
-            Action::Both(_, Place::OneShard) => " in one shard",
-            Action::Both(_, Place::TwoShards) => " in two shards",
-            Action::Put | Action::Get => "",
-        };
-        let plural = if self.clients == 1 { "" } else { "s" };
-        let how = if self.shared { " on shared connections" } else { "" };
-        format!("{verb}{place}, {VALUE_BYTES} B, {} client{plural}{how}", self.clients)
-    }
+fn work_name(what: &str, clients: usize) -> String {
+    format!("{what}, {VALUE_BYTES} B, {clients} client{}", if clients == 1 { "" } else { "s" })
 }
 
 /// Durable linearizable SET and GET with 1, 64 and 256 clients, and with 64 that share connections.
 pub(crate) fn cluster(plan: &Plan<'_>) -> Outcome<Section> {
+    let products = Product::all(plan.programs);
     let mut works = Vec::new();
-    for (action, wanted) in [(Action::Put, 5.0), (Action::Get, 4.0)] {
+    for (verb, action, times) in [("SET", Action::Put, 5.0), ("GET", Action::Get, 4.0)] {
         for (clients, shared) in [(1, false), (64, false), (64, true), (256, false)] {
-            let wanted = (clients == 64).then_some(wanted);
-            works.push(Work { action, clients, shared, wanted });
+            let how = if shared { " on shared connections" } else { "" };
+            let sides = (0..products.len()).map(|cluster| (cluster, action)).collect();
+            let wanted = if clients == 64 { vec![(OPS, times), (P99, P99_WANTED)] } else { vec![] };
+            works.push(Work {
+                name: work_name(verb, clients) + how,
+                sides,
+                clients,
+                shared,
+                wanted,
+            });
         }
     }
-    let keys = plan.scaled(KEYS);
-    let mut clusters = Vec::new();
-    for product in Product::all(plan.programs) {
-        plan.progress("cluster", &format!("loading {}", product.name()));
-        let cluster = Cluster::start(product, plan.run_directory, None)?;
-        let mut filler = Driver::connect(product.protocol(), &cluster.ports(), FILLING_CLIENTS)?;
-        filler.fill(keys).map_err(|e| format!("{}: {e}", product.name()))?;
-        clusters.push(cluster);
-    }
-    let products = clusters.iter().map(|cluster| cluster.product);
-    let mut section = Section {
-        id: "cluster",
-        title: "Three nodes",
-        method: method(keys, if plan.divide > 1 { QUICK_RUN } else { RUN }),
-        metrics: metrics(),
-        systems: products.map(competitor).collect(),
-        cells: Vec::new(),
-        notes: Vec::new(),
+    let method = method(plan.scaled(KEYS), if plan.divide > 1 { QUICK_RUN } else { RUN });
+    let systems = products.iter().copied().map(competitor).collect();
+    fill(plan, section("cluster", "Three nodes", method, systems), &products, &works)
+}
+
+/// What a read costs more at a node that does not lead its key.
+pub(crate) fn forwarding(plan: &Plan<'_>) -> Outcome<Section> {
+    let work = |clients| Work {
+        name: work_name("GET", clients),
+        sides: vec![(0, Action::GetLed(false)), (0, Action::GetLed(true))],
+        clients,
+        shared: false,
+        wanted: vec![(CPU, 1.0 / 1.5)],
     };
-    for (index, work) in works.iter().enumerate() {
-        plan.progress(
-            "cluster",
-            &format!("workload {}/{}: {}", index + 1, works.len(), work.name()),
-        );
-        let cell = measure(plan, work, keys, &mut clusters, &mut section.notes)?;
-        section.cells.push(cell);
-    }
-    section.notes.extend(disturbance(&section.cells));
-    Ok(section)
+    let method = "As in *three nodes*, but each client reads only keys that another node leads \
+                  (*forwarded*), or only those that its own node leads (*direct*).";
+    let systems = variants(["forwarded", "direct"]);
+    let section = section("forwarding", "Reads at another node", method.into(), systems);
+    fill(plan, section, &[Product::Quorate(&plan.programs.subject)], &[work(64), work(256)])
 }
 
 /// What keys in two shards cost more than keys in one.
 pub(crate) fn spans(plan: &Plan<'_>) -> Outcome<Section> {
-    let keys = plan.scaled(KEYS);
-    let product = Product::Quorate(&plan.programs.subject);
-    let mut clusters = vec![Cluster::start(product, plan.run_directory, None)?];
-    let mut section = Section {
-        id: "spans",
-        title: "Keys in several shards",
-        method: format!(
-            "Two {VALUE_BYTES}-byte values in one command or transaction, {} random pairs, \
-             {NODES} nodes, 16 shards. A common `{{tag}}` keeps a pair in one shard.",
-            grouped(keys as f64, 0)
-        ),
-        metrics: metrics(),
-        systems: vec![competitor(product)],
-        cells: Vec::new(),
-        notes: Vec::new(),
-    };
+    let verbs = [("MSET", Verb::Mset), ("MULTI, SET, SET, EXEC", Verb::Exec), ("MGET", Verb::Mget)];
+    let mut works = Vec::new();
     for clients in [1, 64] {
-        for verb in [Verb::Mset, Verb::Exec, Verb::Mget] {
-            for place in [Place::OneShard, Place::TwoShards] {
-                let work = Work {
-                    action: Action::Both(verb, place),
-                    clients,
-                    shared: false,
-                    wanted: None,
-                };
-                plan.progress("spans", &work.name());
-                let cell = measure(plan, &work, keys, &mut clusters, &mut section.notes)?;
-                section.cells.push(cell);
-            }
+        for (name, verb) in verbs {
+            let side = |place| (0, Action::Both(verb, place));
+            works.push(Work {
+                name: work_name(name, clients),
+                sides: vec![side(Place::TwoShards), side(Place::OneShard)],
+                clients,
+                shared: false,
+                wanted: if clients == 1 { vec![(P99, 1.0 / 3.0)] } else { vec![] },
+            });
         }
+    }
+    let method = format!(
+        "Two {VALUE_BYTES}-byte values in one command or transaction, {} random pairs, {NODES} nodes, \
+         16 shards. A common `{{tag}}` keeps a pair in one shard.",
+        grouped(plan.scaled(KEYS) as f64, 0)
+    );
+    let systems = variants(["two shards", "one shard"]);
+    let section = section("spans", "Keys in several shards", method, systems);
+    fill(plan, section, &[Product::Quorate(&plan.programs.subject)], &works)
+}
+
+fn section(
+    id: &'static str,
+    title: &'static str,
+    method: String,
+    systems: Vec<Competitor>,
+) -> Section {
+    Section { id, title, method, metrics: metrics(), systems, cells: Vec::new(), notes: Vec::new() }
+}
+
+/// Two ways to use the same cluster, as the report's reader sees them.
+fn variants(names: [&str; 2]) -> Vec<Competitor> {
+    names.map(|name| Competitor { name: name.into(), promise: PROMISE, equal: true }).into()
+}
+
+/// Starts and loads a cluster of each product, and measures all workloads.
+fn fill(
+    plan: &Plan<'_>,
+    mut section: Section,
+    products: &[Product<'_>],
+    works: &[Work],
+) -> Outcome<Section> {
+    let mut clusters = Vec::new();
+    for &product in products {
+        plan.progress(section.id, &format!("loading {}", product.name()));
+        let cluster = Cluster::start(product, plan.run_directory, None)?;
+        let mut filler = Driver::connect(product.protocol(), &cluster.ports(), FILLING_CLIENTS)?;
+        filler.fill(plan.scaled(KEYS)).map_err(|e| format!("{}: {e}", product.name()))?;
+        clusters.push(cluster);
+    }
+    for (index, work) in works.iter().enumerate() {
+        plan.progress(
+            section.id,
+            &format!("workload {}/{}: {}", index + 1, works.len(), work.name),
+        );
+        let cell = measure(plan, work, &mut clusters, &mut section)?;
+        section.cells.push(cell);
     }
     section.notes.extend(disturbance(&section.cells));
     Ok(section)
@@ -165,35 +181,35 @@ pub(crate) fn competitor(product: Product<'_>) -> Competitor {
 fn measure(
     plan: &Plan<'_>,
     work: &Work,
-    keys: u64,
     clusters: &mut [Cluster<'_>],
-    notes: &mut Vec<String>,
+    section: &mut Section,
 ) -> Outcome<Cell> {
     let (warm_up, time) = if plan.divide > 1 { (QUICK_RUN, QUICK_RUN) } else { (WARM_UP, RUN) };
     let mut drivers = Vec::new();
-    for cluster in clusters.iter() {
+    for &(cluster, _) in &work.sides {
+        let cluster = &clusters[cluster];
         let (mut protocol, ports) = (cluster.product.protocol(), cluster.ports());
         if work.shared {
             protocol = protocol.shared();
         }
         drivers.push(Some(Driver::connect(protocol, &ports, work.clients)?));
     }
-    let mut samples: Vec<Vec<Option<(Sample, f64)>>> = vec![Vec::new(); clusters.len()];
+    let mut samples: Vec<Vec<Option<(Sample, f64)>>> = vec![Vec::new(); work.sides.len()];
     for round in 0..=plan.runs {
         let time = if round == 0 { warm_up } else { time };
-        for place in order(round, clusters.len()) {
-            let cluster = &mut clusters[place];
-            let name = cluster.product.name();
+        for place in order(round, work.sides.len()) {
+            let (cluster, action) = work.sides[place];
+            let name = &section.systems[place].name;
             write_back(plan.run_directory);
             let mut sample = None;
             if let Some(driver) = &mut drivers[place] {
-                match run_once(cluster, driver, work.action, keys, time) {
+                match run_once(&mut clusters[cluster], driver, action, plan.scaled(KEYS), time) {
                     Ok(measured) => sample = Some(measured),
                     Err(reason) => {
                         drivers[place] = None;
-                        let name = format!("{} was not measured on {name}", work.name());
-                        plan.progress("cluster", &format!("{name}: {reason}"));
-                        notes.push(format!("{name}: {reason}"));
+                        let name = format!("{} was not measured on {name}", work.name);
+                        plan.progress(section.id, &format!("{name}: {reason}"));
+                        section.notes.push(format!("{name}: {reason}"));
                     }
                 }
             }
@@ -206,7 +222,7 @@ fn measure(
                      generator {generator_us:.1}",
                     plan.runs, sample.ops_per_second, sample.p99_ms, sample.cpu_us
                 );
-                plan.progress("cluster", &text);
+                plan.progress(section.id, &text);
             }
             samples[place].push(sample);
         }
@@ -220,14 +236,12 @@ fn measure(
         rounds.iter().map(|round| round.as_ref().map(values)).collect()
     };
     let own: Vec<_> = samples[0].iter().map(|round| round.clone().map(|round| round.0)).collect();
-    let goal = |metric, at_least| Goal::Ratio { metric, system: 1, at_least };
-    let goals = work.wanted.filter(|_| clusters.len() > 1);
-    let goals = goals.map(|wanted| vec![goal(OPS, wanted), goal(P99, P99_WANTED)]);
+    let goal = |&(metric, at_least): &(usize, f64)| Goal::Ratio { metric, system: 1, at_least };
     Ok(Cell {
-        work: work.name(),
+        work: work.name.clone(),
         values: samples.iter().map(values).collect(),
         threads_us: thread_medians(&own),
-        goals: goals.unwrap_or_default(),
+        goals: work.wanted.iter().filter(|_| work.sides.len() > 1).map(goal).collect(),
     })
 }
 
@@ -240,6 +254,10 @@ fn run_once(
     time: Duration,
 ) -> Outcome<(Sample, f64)> {
     cluster.check_alive()?;
+    if matches!(action, Action::GetLed(_)) {
+        // They may have moved since the last run.
+        driver.learn_leaders(&cluster.ports())?;
+    }
     let own_pid = std::process::id();
     let (own_before, before) = (CpuTime::of(own_pid)?, cpu_of(cluster)?);
     let machine_before = cpu_of_machine();

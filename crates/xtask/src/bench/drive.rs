@@ -27,6 +27,8 @@ pub(crate) enum Action {
     Put,
     /// Read a random key, which must be there.
     Get,
+    /// The same among the keys that the client's node leads, or among the others.
+    GetLed(bool),
     /// Do something to two keys at once.
     Both(Verb, Place),
 }
@@ -69,7 +71,9 @@ pub(crate) struct Driver {
 struct Client {
     /// One, or one to each node.
     sessions: Vec<Session>,
-    /// Which of them leads a key, if the client knows it; else it takes them in turn.
+    /// The node of the first.
+    node: usize,
+    /// Which node leads a key, if the client knows it; else it takes its sessions in turn.
     leaders: Option<Rc<Leaders>>,
     random: u64,
 }
@@ -90,6 +94,13 @@ impl Driver {
         let connected = tasks.block_on(&runtime, connect(protocol, ports, clients));
         let clients = connected.map_err(|e| format!("cannot connect: {e}"))?;
         Ok(Self { runtime, tasks, clients })
+    }
+
+    /// Tells the clients which node leads which key, for [`Action::GetLed`].
+    pub(crate) fn learn_leaders(&mut self, ports: &[u16]) -> Outcome<()> {
+        let leaders = Rc::new(Leaders::ask(ports).map_err(|e| format!("no leaders: {e}"))?);
+        self.clients.iter_mut().for_each(|client| client.leaders = Some(Rc::clone(&leaders)));
+        Ok(())
     }
 
     /// Stores keys `0..count` once.
@@ -158,7 +169,7 @@ async fn connect(
             let node = index % ports.len();
             node..node + 1
         };
-        let mut sessions = Vec::with_capacity(nodes.len());
+        let (node, mut sessions) = (nodes.start, Vec::with_capacity(nodes.len()));
         for node in nodes {
             if let Some(share) = open[node].as_ref().and_then(Session::share) {
                 sessions.push(share);
@@ -171,7 +182,7 @@ async fn connect(
             sessions.push(session);
         }
         let leaders = leaders.clone();
-        connected.push(Client { sessions, leaders, random: mix(index as u64 + 1) });
+        connected.push(Client { sessions, node, leaders, random: mix(index as u64 + 1) });
     }
     Ok(connected)
 }
@@ -198,17 +209,19 @@ impl Client {
                 }
             };
             let key = key(index);
-            let turn = match &self.leaders {
-                Some(leaders) => leaders.of(key.as_bytes()),
-                None => latencies.len() % self.sessions.len(),
-            };
+            let leader = self.leaders.as_ref().map(|leaders| leaders.of(key.as_bytes()));
+            if action == Action::GetLed(leader != Some(self.node)) {
+                start = Instant::now();
+                continue;
+            }
+            let turn = leader.unwrap_or(latencies.len()) % self.sessions.len();
             let session = &mut self.sessions[turn];
             match action {
                 Action::Put => {
                     let stored = session.put(key.as_bytes(), &value(index)).await;
                     stored.map_err(|e| format!("storing {key}: {}", e.text()))?;
                 }
-                Action::Get => {
+                Action::Get | Action::GetLed(_) => {
                     let found = session.get(key.as_bytes()).await;
                     let found = found.map_err(|e| format!("reading {key}: {}", e.text()))?;
                     if found.is_none_or(|found| found.len() != VALUE_BYTES) {

@@ -1,4 +1,4 @@
-//! The throughput families: durable writes, relaxed reads and writes, other commands.
+//! The throughput families: durable writes, relaxed reads and writes, other commands, scripts, TLS.
 //!
 //! All systems of a family are up at once with the same keys loaded. For each workload each
 //! system has a warm-up run; then the rounds follow, one run of each system in a round, in a
@@ -46,6 +46,7 @@ const OTHERS_BUSY_LIMIT_PERCENT: f64 = 25.0;
 /// Places in [`METRICS`].
 pub(crate) const OPS: usize = 0;
 pub(crate) const P99: usize = 2;
+pub(crate) const CPU: usize = 3;
 const OTHERS: usize = 5;
 /// The columns of a throughput family.
 pub(crate) const METRICS: [Metric; 6] = [
@@ -72,9 +73,30 @@ pub(crate) fn metrics_of(sample: &Sample) -> Vec<f64> {
 struct Work {
     name: String,
     run: Run,
-    /// Least ratio of operations per second over Redis and over Valkey.
-    wanted: (Option<f64>, Option<f64>),
+    wanted: Vec<Wanted>,
 }
+
+/// How many times better than a peer the subject should be, in one of [`METRICS`].
+#[derive(Clone, Copy)]
+struct Wanted(Peer, usize, f64);
+
+#[derive(Clone, Copy)]
+enum Peer {
+    Redis,
+    Valkey,
+    /// The subject itself, without TLS.
+    Plain,
+}
+
+/// A script, and its SHA-1.
+type Script = (&'static str, &'static str);
+const ONE_CALL: Script =
+    ("return redis.call('GET', KEYS[1])", "d3c21d0c2b9ca22f82737626a27bcaf5d288f99f");
+const FIVE_CALLS: Script = (
+    "for i = 1, 2 do redis.call('SET', KEYS[1], redis.call('GET', KEYS[1]) or '') end \
+     return redis.call('STRLEN', KEYS[1])",
+    "6f633ede3d7a584cde0ed62652de22409550a105",
+);
 
 /// A list to read from, for LRANGE.
 const LIST_KEY: &str = "mylist";
@@ -82,7 +104,7 @@ const LIST_LENGTH: i64 = 200;
 
 /// Durable SETs: every write on disk before its reply.
 pub(crate) fn durable(plan: &Plan<'_>, generator: &Generator) -> Outcome<Section> {
-    let work = |clients, requests, wanted| Work {
+    let work = |clients, requests, wanted: Option<f64>| Work {
         name: format!("SET 64 B, {clients} client{}", if clients == 1 { "" } else { "s" }),
         run: Run {
             traffic: with_64_byte_values("set"),
@@ -90,7 +112,7 @@ pub(crate) fn durable(plan: &Plan<'_>, generator: &Generator) -> Outcome<Section
             clients,
             pipeline: 1,
         },
-        wanted: (wanted, None),
+        wanted: wanted.map(|times| Wanted(Peer::Redis, OPS, times)).into_iter().collect(),
     };
     let works =
         [work(1, 15_000, None), work(64, 200_000, Some(1.3)), work(256, 250_000, Some(1.3))];
@@ -105,9 +127,12 @@ pub(crate) fn durable(plan: &Plan<'_>, generator: &Generator) -> Outcome<Section
 pub(crate) fn relaxed(plan: &Plan<'_>, generator: &Generator) -> Outcome<Section> {
     let mut works = Vec::new();
     for test in ["set", "get"] {
-        for (pipeline, requests, over_redis) in
-            [(1, 300_000, 1.0), (16, 2_000_000, 1.3), (64, 3_000_000, 1.5)]
-        {
+        // With one request in flight, 0.9 of Valkey's CPU.
+        for (pipeline, requests, over_redis, over_valkey) in [
+            (1, 150_000, 1.0, Wanted(Peer::Valkey, CPU, 1.0 / 0.9)),
+            (16, 2_000_000, 1.3, Wanted(Peer::Valkey, OPS, 1.4)),
+            (64, 3_000_000, 1.5, Wanted(Peer::Valkey, OPS, 1.0)),
+        ] {
             works.push(Work {
                 name: format!("{} 64 B, pipeline {pipeline}", test.to_uppercase()),
                 run: Run {
@@ -116,7 +141,7 @@ pub(crate) fn relaxed(plan: &Plan<'_>, generator: &Generator) -> Outcome<Section
                     clients: 50,
                     pipeline,
                 },
-                wanted: (Some(over_redis), Some(1.0)),
+                wanted: vec![Wanted(Peer::Redis, OPS, over_redis), over_valkey],
             });
         }
     }
@@ -135,20 +160,24 @@ pub(crate) fn commands(plan: &Plan<'_>, generator: &Generator) -> Outcome<Sectio
     const BYTES: usize = 3;
     // LRANGE is spelled out, as `-t lrange_100` would push as often as it reads.
     let tests = [
-        ("INCR", Traffic::Test("incr", BYTES), 300_000, 2_000_000),
-        ("HSET", Traffic::Test("hset", BYTES), 300_000, 1_500_000),
-        ("LPUSH", Traffic::Test("lpush", BYTES), 300_000, 2_000_000),
-        ("ZADD", Traffic::Test("zadd", BYTES), 300_000, 1_000_000),
-        ("LRANGE_100", Traffic::Command(&["LRANGE", LIST_KEY, "0", "99"]), 120_000, 200_000),
-        ("MSET (10 keys)", Traffic::Test("mset", BYTES), 120_000, 300_000),
+        ("INCR", Traffic::Test("incr", BYTES), 100_000, 2_000_000),
+        ("HSET", Traffic::Test("hset", BYTES), 100_000, 1_500_000),
+        ("LPUSH", Traffic::Test("lpush", BYTES), 100_000, 2_000_000),
+        ("ZADD", Traffic::Test("zadd", BYTES), 100_000, 500_000),
+        ("LRANGE_100", Traffic::Command(&["LRANGE", LIST_KEY, "0", "99"]), 60_000, 200_000),
+        ("MSET (10 keys)", Traffic::Test("mset", BYTES), 60_000, 300_000),
     ];
     let mut works = Vec::new();
     for (name, traffic, single, piped) in tests {
         for (pipeline, requests) in [(1, single), (16, piped)] {
+            let mut wanted = vec![Wanted(Peer::Redis, OPS, 1.0)];
+            if pipeline > 1 && ["HSET", "LPUSH", "ZADD"].contains(&name) {
+                wanted.push(Wanted(Peer::Valkey, CPU, 1.0 / 0.8));
+            }
             works.push(Work {
                 name: format!("{name}, pipeline {pipeline}"),
                 run: Run { traffic, requests: plan.scaled(requests), clients: 50, pipeline },
-                wanted: (Some(1.0), None),
+                wanted,
             });
         }
     }
@@ -160,11 +189,62 @@ pub(crate) fn commands(plan: &Plan<'_>, generator: &Generator) -> Outcome<Sectio
     throughput(plan, generator, "commands", "Other commands", method, promise, &works)
 }
 
+/// Lua scripts, called by their SHA-1.
+pub(crate) fn scripts(plan: &Plan<'_>, generator: &Generator) -> Outcome<Section> {
+    const KEY: &str = "key:__rand_int__";
+    let tests = [
+        ("one call", Traffic::Command(&["EVALSHA", ONE_CALL.1, "1", KEY]), 400_000),
+        ("five calls", Traffic::Command(&["EVALSHA", FIVE_CALLS.1, "1", KEY]), 200_000),
+    ];
+    let mut works = Vec::new();
+    for (name, traffic, piped) in tests {
+        for (pipeline, requests) in [(1, 80_000), (16, piped)] {
+            works.push(Work {
+                name: format!("{name}, pipeline {pipeline}"),
+                run: Run { traffic, requests: plan.scaled(requests), clients: 50, pipeline },
+                wanted: vec![Wanted(Peer::Redis, CPU, 1.0)],
+            });
+        }
+    }
+    let method = format!(
+        "`EVALSHA` on one of {} keys with 64-byte values, 50 clients. The one call is a GET; the five \
+         are GET and SET twice, and STRLEN.",
+        grouped(KEYS as f64, 0)
+    );
+    throughput(plan, generator, "scripts", "Scripts", method, Promise::WithinSecond, &works)
+}
+
+/// What TLS costs: the subject with it, beside itself without.
+pub(crate) fn tls(plan: &Plan<'_>, generator: &Generator) -> Outcome<Section> {
+    let mut works = Vec::new();
+    for test in ["set", "get"] {
+        for (pipeline, requests) in [(1, 100_000), (16, 1_000_000)] {
+            let traffic = with_64_byte_values(test);
+            works.push(Work {
+                name: format!("{} 64 B, pipeline {pipeline}", test.to_uppercase()),
+                run: Run { traffic, requests: plan.scaled(requests), clients: 50, pipeline },
+                wanted: vec![Wanted(Peer::Plain, OPS, 0.85), Wanted(Peer::Plain, CPU, 0.85)],
+            });
+        }
+    }
+    let plain = System::steady(&plan.programs.subject, Promise::WithinSecond);
+    let systems = [(System { tls: true, ..plain }, "TLS"), (plain, "plain text")];
+    let named = |&(system, name): &(System<'_>, &str)| Competitor {
+        name: name.into(),
+        ..competitor(&system, system.promise)
+    };
+    let method = "As in *relaxed*, Quorate with TLS 1.3 and without. The load generator encrypts, too, \
+                  on its one thread.";
+    let section = empty_section("tls", "TLS", method.into(), systems.iter().map(named).collect());
+    fill(plan, generator, section, &systems.map(|(system, _)| system), &works)
+}
+
 struct Contender<'a> {
     system: System<'a>,
     server: Server,
 }
 
+/// The subject beside Redis and Valkey.
 fn throughput(
     plan: &Plan<'_>,
     generator: &Generator,
@@ -174,28 +254,43 @@ fn throughput(
     promise: Promise,
     works: &[Work],
 ) -> Outcome<Section> {
-    let mut contenders = Vec::new();
-    for program in plan.programs.all() {
-        let system = System::steady(program, promise);
-        plan.progress(id, &format!("loading {}", system.name()));
-        let server = Server::start(&system, plan.run_directory)?;
-        prepare(&server, plan.scaled(KEYS)).map_err(|e| format!("{}: {e}", system.name()))?;
-        contenders.push(Contender { system, server });
-    }
+    let mut systems = same_promise(plan.programs.all(), promise);
     if promise != Promise::Synced {
         // Where the disk is not waited for, the generator may be what limits them all.
-        let system = System::steady(&plan.programs.baseline, Promise::Nothing);
-        contenders.push(Contender { system, server: Server::start(&system, plan.run_directory)? });
+        systems.push(System::steady(&plan.programs.baseline, Promise::Nothing));
     }
-    let mut section = Section {
-        id,
-        title,
-        method,
-        metrics: METRICS.to_vec(),
-        systems: contenders.iter().map(|c| competitor(&c.system, promise)).collect(),
-        cells: Vec::new(),
-        notes: Vec::new(),
-    };
+    let competitors = systems.iter().map(|system| competitor(system, promise)).collect();
+    fill(plan, generator, empty_section(id, title, method, competitors), &systems, works)
+}
+
+fn empty_section(
+    id: &'static str,
+    title: &'static str,
+    method: String,
+    systems: Vec<Competitor>,
+) -> Section {
+    let (cells, notes) = (Vec::new(), Vec::new());
+    Section { id, title, method, metrics: METRICS.to_vec(), systems, cells, notes }
+}
+
+/// Starts and loads the systems of a section, and measures all workloads on them.
+fn fill(
+    plan: &Plan<'_>,
+    generator: &Generator,
+    mut section: Section,
+    systems: &[System<'_>],
+    works: &[Work],
+) -> Outcome<Section> {
+    let id = section.id;
+    let mut contenders = Vec::new();
+    for &system in systems {
+        plan.progress(id, &format!("loading {}", system.name()));
+        let server = Server::start(&system, plan.run_directory)?;
+        if system.promise != Promise::Nothing {
+            prepare(&server, plan.scaled(KEYS)).map_err(|e| format!("{}: {e}", system.name()))?;
+        }
+        contenders.push(Contender { system, server });
+    }
     for (index, work) in works.iter().enumerate() {
         plan.progress(id, &format!("workload {}/{}: {}", index + 1, works.len(), work.name));
         let goals = goals(plan.programs, work);
@@ -237,7 +332,7 @@ fn measure(
             let mut sample = None;
             if able[place] {
                 write_back(plan.run_directory);
-                match generator.run(&mut contender.server, run) {
+                match generator.run(&mut contender.server, run, contender.system.tls) {
                     Ok(measured) => sample = Some(measured),
                     Err(reason) => {
                         able[place] = false;
@@ -289,6 +384,12 @@ pub(crate) fn thread_medians(samples: &[Option<Sample>]) -> Vec<(String, f64)> {
 fn prepare(server: &Server, keys: u64) -> Outcome<()> {
     client::load(server.port, keys)?;
     let mut client = Client::connect(server.port).map_err(|e| format!("cannot connect: {e}"))?;
+    for (script, sha) in [ONE_CALL, FIVE_CALLS] {
+        match client.ask(&["SCRIPT", "LOAD", script]) {
+            Ok(Value::Bulk(name)) if name == sha.as_bytes() => {}
+            other => return Err(format!("SCRIPT LOAD answered {other:?}")),
+        }
+    }
     for expected in 1..=LIST_LENGTH {
         match client.ask(&["LPUSH", LIST_KEY, "VXK"]) {
             Ok(Value::Int(length)) if length == expected => {}
@@ -299,14 +400,15 @@ fn prepare(server: &Server, keys: u64) -> Outcome<()> {
 }
 
 fn goals(programs: &Programs, work: &Work) -> Vec<Goal> {
-    let peers = [(&programs.redis, work.wanted.0), (&programs.valkey, work.wanted.1)];
-    let present = peers.into_iter().filter(|(program, _)| program.is_some());
-    present
-        .enumerate()
-        .filter_map(|(position, (_, wanted))| {
-            Some(Goal::Ratio { metric: OPS, system: position + 1, at_least: wanted? })
-        })
-        .collect()
+    let place = |peer| match peer {
+        Peer::Redis => programs.redis.as_ref().map(|_| 1),
+        Peer::Valkey => programs.valkey.as_ref().map(|_| 1 + usize::from(programs.redis.is_some())),
+        Peer::Plain => Some(1),
+    };
+    let goal = |&Wanted(peer, metric, at_least): &Wanted| {
+        Some(Goal::Ratio { metric, system: place(peer)?, at_least })
+    };
+    work.wanted.iter().filter_map(goal).collect()
 }
 
 /// A system as the report's reader sees it, beside a subject with the given promise.

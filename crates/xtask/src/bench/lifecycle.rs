@@ -19,6 +19,8 @@ use crate::Outcome;
 const RESTART_KEYS: u64 = 5_000_000;
 /// What the project wants of a restart.
 const RESTART_LIMIT_MS: f64 = 1000.0;
+/// What it wants of a key in memory.
+const KEY_BYTES_LIMIT: f64 = 130.0;
 /// Time between two questions to a restarting server.
 const POLL: Duration = Duration::from_millis(1);
 /// Longest wait for the first answer of a restarted server.
@@ -210,21 +212,26 @@ pub(crate) fn memory(plan: &Plan<'_>) -> Outcome<Section> {
     let keys = plan.scaled(KEYS);
     let promise = Promise::WithinSecond;
     let systems = same_promise(plan.programs.all(), promise);
-    let mut cell = Cell {
-        work: format!("{} keys", super::report::grouped(keys as f64, 0)),
+    let mut cells = ["after loading", "after a restart"].map(|when| Cell {
+        work: format!("{} keys, {when}", super::report::grouped(keys as f64, 0)),
         values: vec![vec![None; plan.runs]; systems.len()],
         threads_us: Vec::new(),
-        goals: Vec::new(),
-    };
+        goals: vec![Goal::Below { metric: 0, limit: KEY_BYTES_LIMIT }],
+    });
     let mut notes = Vec::new();
     for round in 0..plan.runs {
         for place in order(round, systems.len()) {
             let system = &systems[place];
             let at = format!("round {}/{}: {}", round + 1, plan.runs, system.name());
             match memory_once(plan, system, keys) {
-                Ok(values) => {
-                    plan.progress("memory", &format!("{at}: {:.1} B per key", values[0]));
-                    cell.values[place][round] = Some(values);
+                Ok(both) => {
+                    for (cell, values) in cells.iter_mut().zip(both) {
+                        plan.progress(
+                            "memory",
+                            &format!("{at}: {}: {:.1} B", cell.work, values[0]),
+                        );
+                        cell.values[place][round] = Some(values);
+                    }
                 }
                 Err(reason) => {
                     plan.progress("memory", &format!("{at}: {reason}"));
@@ -244,17 +251,21 @@ pub(crate) fn memory(plan: &Plan<'_>) -> Outcome<Section> {
                 .to_owned(),
         metrics: vec![metric("bytes per key", 1, true), metric("empty server MiB", 1, false)],
         systems: systems.iter().map(|s| competitor(s, promise)).collect(),
-        cells: vec![cell],
+        cells: cells.into(),
         notes,
     })
 }
 
-fn memory_once(plan: &Plan<'_>, system: &System<'_>, keys: u64) -> Outcome<Vec<f64>> {
+/// The metrics after loading, and after a clean stop and a start.
+fn memory_once(plan: &Plan<'_>, system: &System<'_>, keys: u64) -> Outcome<[Vec<f64>; 2]> {
     let server = Server::start(system, plan.run_directory)?;
     let empty = settled_memory(&server)?;
     client::load(server.port, keys)?;
-    let full = settled_memory(&server)?;
-    Ok(vec![(full - empty) / keys as f64, empty / (1024.0 * 1024.0)])
+    let loaded = settled_memory(&server)?;
+    let (server, _) = come_back(server.terminate()?, system, 0)?;
+    let restarted = settled_memory(&server)?;
+    Ok([loaded, restarted]
+        .map(|full| vec![(full - empty) / keys as f64, empty / (1024.0 * 1024.0)]))
 }
 
 /// Resident bytes once they have moved by less than 0.1 % in each of three seconds (at most 20 s):

@@ -68,12 +68,12 @@ impl Generator {
     }
 
     /// Runs once against `server` and reads what it printed and what the server spent.
-    pub(crate) fn run(&self, server: &mut Server, run: &Run) -> Outcome<Sample> {
+    pub(crate) fn run(&self, server: &mut Server, run: &Run, tls: bool) -> Outcome<Sample> {
         server.check_alive()?;
         let (children_before, cpu_before) = (cpu_of_waited_children(), CpuTime::of(server.pid())?);
         let machine_before = cpu_of_machine();
         let start = Instant::now();
-        let printed = self.run_to_end(server.port, run)?;
+        let printed = self.run_to_end(server.port, run, tls)?;
         let wall = start.elapsed().as_secs_f64();
         server.check_alive()?;
         let cpu = CpuTime::of(server.pid())?.since(&cpu_before);
@@ -93,8 +93,9 @@ impl Generator {
         })
     }
 
-    fn run_to_end(&self, port: u16, run: &Run) -> Outcome<String> {
+    fn run_to_end(&self, port: u16, run: &Run, tls: bool) -> Outcome<String> {
         let mut child = Command::new(&self.path)
+            .args(if tls { &["--tls", "--insecure"][..] } else { &[] })
             .args(arguments(port, run))
             .stdin(Stdio::null())
             .stdout(Stdio::piped())

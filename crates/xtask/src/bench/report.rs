@@ -146,7 +146,7 @@ impl Section {
         out
     }
 
-    /// Each metric of the subject and its equal peers; of the first, also the ratios.
+    /// Each metric of the subject and its equal peers; the ratios of the first, and those with a goal.
     fn columns(&self) -> Vec<Column> {
         let compared: Vec<usize> = self.compared().map(|(metric, _)| metric).collect();
         let shown = if compared.is_empty() { (0..self.metrics.len()).collect() } else { compared };
@@ -155,11 +155,17 @@ impl Section {
         for (place, metric) in shown.into_iter().enumerate() {
             columns.push(Column::Median { metric, system: 0 });
             columns.extend(peers().map(|system| Column::Median { metric, system }));
-            if place == 0 {
-                columns.extend(peers().map(|system| Column::Ratio { metric, system }));
-            }
+            let compared = peers().filter(|&system| place == 0 || self.has_goal(metric, system));
+            columns.extend(compared.map(|system| Column::Ratio { metric, system }));
         }
         columns
+    }
+
+    fn has_goal(&self, in_metric: usize, against: usize) -> bool {
+        self.cells.iter().flat_map(|cell| &cell.goals).any(|goal| match *goal {
+            Goal::Ratio { metric, system, .. } => (metric, system) == (in_metric, against),
+            Goal::Below { .. } => false,
+        })
     }
 
     fn heading(&self, column: &Column) -> String {
@@ -189,7 +195,9 @@ impl Section {
 
     /// A system without its version and settings.
     fn short_name(&self, system: usize) -> &str {
-        self.systems[system].name.split(' ').next().unwrap_or_default()
+        let name = self.systems[system].name.as_str();
+        let is_version = |at: &usize| name[at + 1..].starts_with(|c: char| c.is_ascii_digit());
+        name.match_indices(' ').map(|(at, _)| at).find(is_version).map_or(name, |at| &name[..at])
     }
 
     /// The goals that a workload did not reach.
@@ -200,7 +208,7 @@ impl Section {
                 let ratio = cell.ratio(system, metric, definition.better)?.median;
                 let (work, peer, name) = (&cell.work, self.short_name(system), definition.name);
                 (ratio < at_least)
-                    .then(|| format!("{work}: {ratio:.2} × {peer} ({name}), not {at_least:.1}"))
+                    .then(|| format!("{work}: {ratio:.2} × {peer} ({name}), not {at_least:.2}"))
             }
             Goal::Below { metric, limit } => {
                 let definition = &self.metrics[metric];
@@ -261,7 +269,7 @@ impl Section {
             if system == against {
                 let definition = &self.metrics[metric];
                 let ratio = cell.ratio(system, metric, definition.better);
-                all_wanted.push(format!("≥ {at_least:.1} ({})", definition.name));
+                all_wanted.push(format!("≥ {at_least:.2} ({})", definition.name));
                 all_met.push(met(ratio.map(|ratio| ratio.median >= at_least)));
             }
         }
