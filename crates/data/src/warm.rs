@@ -30,6 +30,11 @@ struct LookUp<'a> {
 impl<'a> LookUps<'a> {
     /// Adds those of the command `args` of a client in `database`; its first argument is usually a key.
     pub fn add(&mut self, map: &SpaceMap, database: u8, args: &[&'a [u8]]) {
+        let args = match args {
+            // A script's first key stands behind the script and the number of keys.
+            [name, _, _, _, ..] if is_script(name) => &args[2..],
+            _ => args,
+        };
         let &[_, key, ref rest @ ..] = args else { return };
         let ends = rest.first().zip(rest.last()).map(|(first, last)| [*first, *last]);
         let place = match self.0.last() {
@@ -49,6 +54,12 @@ impl<'a> LookUps<'a> {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
+}
+
+/// Whether a command's name begins as those of EVAL, FCALL and their variants do.
+fn is_script(name: &[u8]) -> bool {
+    let begins = |with: &[u8]| name.get(..4).is_some_and(|name| name.eq_ignore_ascii_case(with));
+    begins(b"eval") || begins(b"fcal")
 }
 
 impl LookUp<'_> {

@@ -47,13 +47,13 @@ const POLICIES: &[Policy] = &[
     Policy {
         name: "script",
         inner: &["base", "resp"],
-        outer: &["mlua", "sha1_smol"],
+        outer: &["mlua", "scoped-tls-hkt", "sha1_smol", "smallvec"],
         rules: Rules::Pure,
     },
     Policy {
         name: "node",
         inner: &["base", "resp", "log", "data", "placement", "archive", "script"],
-        outer: &["ring", "serde", "smallvec"],
+        outer: &["ring", "rustc-hash", "serde", "smallvec"],
         rules: Rules::Pure,
     },
     Policy {
@@ -90,6 +90,7 @@ const POLICIES: &[Policy] = &[
             "mimalloc",
             "rcgen",
             "ring",
+            "rustc-hash",
             "rustix",
             "rustls",
             "rustls-native-certs",

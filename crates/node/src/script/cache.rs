@@ -6,6 +6,7 @@ use crate::script::reach::Reaches;
 use quorate_base::ShardId;
 use quorate_script::header::Flags;
 use quorate_script::{Engine, Limits, Script, header};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -48,6 +49,13 @@ struct CachedScript {
     wide: bool,
 }
 
+/// A SHA-1 as a client writes it, as scripts are kept by it.
+pub(super) fn lowercase(sha: &[u8]) -> Option<Cow<'_, str>> {
+    let text = std::str::from_utf8(sha).ok()?;
+    let has_capitals = sha.iter().any(u8::is_ascii_uppercase);
+    Some(if has_capitals { text.to_ascii_lowercase().into() } else { text.into() })
+}
+
 impl Scripts {
     /// Whether what ran last is taken back, to execute again.
     pub(crate) fn is_taken_back(&self) -> bool {
@@ -79,14 +87,12 @@ impl Scripts {
 
     /// What a script has declared, by its SHA-1 as a client writes it.
     pub(super) fn flags(&self, sha: &[u8]) -> Option<Flags> {
-        let sha = std::str::from_utf8(sha).ok()?.to_ascii_lowercase();
-        self.kept.get(&sha).map(|kept| kept.flags)
+        self.kept.get(&*lowercase(sha)?).map(|kept| kept.flags)
     }
 
     /// The text of a script by its SHA-1 as a client writes it.
     pub(super) fn body(&self, sha: &[u8]) -> Option<Arc<[u8]>> {
-        let sha = std::str::from_utf8(sha).ok()?.to_ascii_lowercase();
-        self.kept.get(&sha).map(|kept| Arc::clone(&kept.body))
+        self.kept.get(&*lowercase(sha)?).map(|kept| Arc::clone(&kept.body))
     }
 
     /// A script that is about to run.

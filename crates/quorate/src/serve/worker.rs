@@ -16,8 +16,8 @@ use crate::serve::unsent::Unsent;
 use crate::serve::{Clock, Fatal, WorkerId, journal, membership, queue, store};
 use quorate_base::ids::NodeId;
 use quorate_node::{ConnId, Effect, Event, Frame, ReadAhead, Worker};
+use rustc_hash::FxHashMap;
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
 use std::future::poll_fn;
 use std::io::ErrorKind;
 use std::os::fd::AsFd as _;
@@ -92,9 +92,9 @@ struct Shared {
     shortcut: Option<journal::Shortcut>,
     /// Frames that the journal's thread has and has not written.
     handed: Cell<usize>,
-    clients: RefCell<HashMap<ConnId, Rc<Client>>>,
+    clients: RefCell<FxHashMap<ConnId, Rc<Client>>>,
     /// The links that the worker was told are up. A parcel belongs to the one that it knew of.
-    sessions: RefCell<HashMap<NodeId, u64>>,
+    sessions: RefCell<FxHashMap<NodeId, u64>>,
     effects: RefCell<Vec<Effect>>,
     inbox: RefCell<UnboundedReceiver<Input>>,
     buffer: RefCell<Box<[u8]>>,
@@ -559,9 +559,8 @@ impl Shared {
             if client.closing.get() && !unsent {
                 break;
             }
-            let deaf = client.closing.get() || client.ended.get();
-            let wants_input = !deaf && self.worker.borrow().wants_input(conn);
-            let reading = poll_fn(|context| self.poll_read(context, &mut reader, conn, &client));
+            let wants_input = self.wants_input(conn, &client);
+            let reading = poll_fn(|context| self.poll_reads(context, &mut reader, conn, &client));
             let alive = if client.closing.get() {
                 tokio::select! {
                     ready = client.writer.writable() => ready.is_ok() && self.write(conn, &client),
@@ -585,6 +584,27 @@ impl Shared {
         self.clients.borrow_mut().remove(&conn);
         self.outlets.connected.fetch_sub(1, Ordering::Relaxed);
         self.step(Event::Disconnected { conn });
+    }
+
+    /// Reads for as long as nothing changes for the client, which spares setting up anew what else its
+    /// task waits for; false when the client is gone.
+    fn poll_reads(
+        self: &Rc<Self>,
+        context: &mut Context<'_>,
+        reader: &mut OwnedReadHalf,
+        conn: ConnId,
+        client: &Client,
+    ) -> Poll<bool> {
+        while std::task::ready!(self.poll_read(context, reader, conn, client)) {
+            if !self.wants_input(conn, client) || !client.unsent.borrow().is_empty() {
+                return Poll::Ready(true);
+            }
+        }
+        Poll::Ready(false)
+    }
+
+    fn wants_input(&self, conn: ConnId, client: &Client) -> bool {
+        !client.closing.get() && !client.ended.get() && self.worker.borrow().wants_input(conn)
     }
 
     /// Reads once, as soon as there is something; false when the client is gone.
