@@ -515,16 +515,17 @@ fn a_table_that_cannot_be_compacted_is_fetched_from_the_others_if_there_are_any(
 }
 
 #[test]
-fn an_rdb_file_does_not_wait_for_a_table_that_is_given_up() {
+fn an_rdb_file_of_a_cluster_does_not_wait_for_a_table_of_this_node() {
     let (mut cluster, clients) = super::distributed_txn::cluster(1);
     let key = super::distributed_txn::key_in(&cluster, "k", 0);
     let leader = cluster.leader(0).unwrap();
     let node = &mut cluster.nodes[leader];
     // What nobody else has is not written to the table.
     node.feed(clients[leader], format!("SET {key} 1\r\n").as_bytes());
-    node.turn(0, vec![Event::Cut { on: true }]);
     node.logged.clear();
+    node.turn(0, vec![Event::Cut { on: true }]);
+    assert_eq!(node.logged, [(0, "cut by backup".to_owned())]);
     node.turn(0, vec![Event::TableDamaged { shard: 0 }]);
-    let told = |(_, why): &(u8, String)| why.contains("shard 0 was given up");
-    assert!(node.logged.iter().any(told), "{:?}", node.logged);
+    let calls_off = |(_, why): &(u8, String)| why.contains("shard 0 was given up");
+    assert!(!node.logged.iter().any(calls_off), "{:?}", node.logged);
 }
