@@ -223,14 +223,14 @@ impl Led<'_> {
 }
 
 /// Of those who tell of a shard, the one with the greatest is believed.
-fn authority(shard: &ShardStatus) -> (u64, bool) {
+fn authority(shard: &ShardStatus) -> (bool, u64, bool) {
     match &shard.copy {
-        Some(copy) => (
-            u64::from(copy.state == CopyState::Serving.name()),
-            shard.state == ReplicaState::Serving,
-        ),
-        // A leader that was deposed may not know yet; the higher term does.
-        None => (shard.term, is_led(shard)),
+        Some(copy) => {
+            (copy.state == CopyState::Serving.name(), 0, shard.state == ReplicaState::Serving)
+        }
+        // A leader that was deposed may not know yet; the higher term does. But a candidate that was
+        // cut off stays in a higher term, and has deposed nobody.
+        None => (is_led(shard) || shard.leader.is_some(), shard.term, is_led(shard)),
     }
 }
 

@@ -127,6 +127,13 @@ fn the_leader_of_the_higher_term_is_believed() {
 }
 
 #[test]
+fn a_candidate_that_is_cut_off_does_not_hide_the_leader() {
+    let mut nodes = cluster();
+    nodes[2]["shards"][0] = json!({"shard": 0, "role": "follower", "state": "serving", "term": 3});
+    assert_eq!(survey(&nodes).shards()[0].leader, Some(1));
+}
+
+#[test]
 fn a_pause_is_named_with_what_ends_it() {
     let mut nodes = cluster();
     nodes[1]["pause"] =
