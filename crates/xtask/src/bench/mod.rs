@@ -59,7 +59,7 @@ Measures Quorate beside Redis 7, Valkey 9 and etcd on this machine.
 Starts the servers itself (own ports from 21000, own directories below --dir), runs them in turn, \
 round by round, and prints medians with their spread (min–max). Ratios are taken within a round \
 and are above 1 when Quorate is better. Progress goes to stderr, the report (Markdown) to stdout. \
-Everything takes about an hour; keep the machine otherwise idle.";
+Everything takes more than an hour; keep the machine otherwise idle.";
 
 /// What `--help` says last.
 pub(crate) const AFTER_HELP: &str = "\
