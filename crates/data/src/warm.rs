@@ -13,7 +13,7 @@ use crate::sorted::{self, Sorted, Sub};
 use smallvec::SmallVec;
 use std::hint::black_box;
 
-/// How many commands are looked at together; more would push each other out of the cache.
+/// How many keys are looked at together; more would push each other out of the cache.
 pub const WARM_MAX: usize = 64;
 
 /// What commands look up.
@@ -37,12 +37,21 @@ impl<'a> LookUps<'a> {
         };
         let &[_, key, ref rest @ ..] = args else { return };
         let ends = rest.first().zip(rest.last()).map(|(first, last)| [*first, *last]);
+        self.push(map, database, key, ends);
+    }
+
+    /// Adds that of a key.
+    pub fn add_key(&mut self, map: &SpaceMap, database: u8, key: &'a [u8]) {
+        self.push(map, database, key, None);
+    }
+
+    fn push(&mut self, map: &SpaceMap, database: u8, key: &'a [u8], args: Option<[&'a [u8]; 2]>) {
         let place = match self.0.last() {
             Some(last) if last.key == key => last.place,
             _ if database == 0 => map.place(key),
             _ => map.place(&database::key(database, key)),
         };
-        self.0.push(LookUp { key, place, args: ends });
+        self.0.push(LookUp { key, place, args });
     }
 
     /// How many they are.

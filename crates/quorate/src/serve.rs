@@ -23,6 +23,7 @@ mod datadir;
 mod drill;
 mod exchange;
 mod found;
+mod gathered;
 mod http;
 mod inbox;
 mod journal;

@@ -30,6 +30,10 @@ use crate::inline;
 /// Commands of up to this many arguments are handed over without allocating.
 const ARGS_INLINE: usize = 16;
 
+/// Arguments of a command that [`parse_plain`] takes; it begins anew if the command is not complete.
+/// At the bound: the parser that keeps its place takes the command.
+const PLAIN_ARGS_MAX: usize = 128;
+
 /// The arguments of one command.
 type Args<'a> = SmallVec<[&'a [u8]; ARGS_INLINE]>;
 
@@ -302,7 +306,7 @@ struct Plain {
 impl Limits {
     fn plain(&self) -> Plain {
         let (args, bulk) = if self.authenticated {
-            (ARGS_INLINE, usize::MAX)
+            (PLAIN_ARGS_MAX, usize::MAX)
         } else {
             (UNAUTHENTICATED_ARGS_MAX, UNAUTHENTICATED_BULK_BYTES_MAX)
         };
@@ -335,21 +339,18 @@ fn parse_plain<'i>(input: &'i [u8], plain: Plain, args: &mut Args<'i>) -> Option
     Some(at)
 }
 
-/// Looks ahead: hands over the first `max` commands in `input`, which starts with a command. Stops at
-/// the first that is not complete and plain. Returns how many bytes it looked at, whole commands all
-/// of them.
-pub fn look_ahead<'i>(
-    input: &'i [u8],
-    max: usize,
-    mut on_command: impl FnMut(&[&'i [u8]]),
-) -> usize {
+/// Looks ahead: hands over the commands in `input`, which starts with one, while `wants_more` says so.
+/// Stops at the first that is not complete and plain. Returns how many bytes it looked at, whole
+/// commands all of them.
+pub fn look_ahead<'i>(input: &'i [u8], mut wants_more: impl FnMut(&[&'i [u8]]) -> bool) -> usize {
     let plain = Limits::default().plain();
     let mut args: Args<'i> = Args::new();
     let mut at = 0;
-    for _ in 0..max {
-        let Some(used) = parse_plain(&input[at..], plain, &mut args) else { break };
-        on_command(&args);
+    while let Some(used) = parse_plain(&input[at..], plain, &mut args) {
         at += used;
+        if !wants_more(&args) {
+            break;
+        }
     }
     at
 }

@@ -1,13 +1,15 @@
 //! One worker's thread: sockets in, sockets out, turns in between.
 //!
-//! A task a client reads what its socket has and steps the worker; the *tail* task, which runs
-//! once every task that was ready has had its turn, ends the turn and carries out the effects.
+//! A task for each client reads what its socket has, and gathers it (`gathered.rs`) or steps the
+//! worker. The *tail* task runs once every task that was ready has had its turn: it hands the worker
+//! what was gathered, ends the turn and carries out the effects.
 //! All of it shares one thread, so a `RefCell` is all the protection there is; it is never held
 //! across an await.
 
 use crate::allocator::{self, REGION_BYTES};
 use crate::serve::client_tls::{HANDSHAKE_PATIENCE, Next, Shown, Speech};
 use crate::serve::exchange::{self, Receiver};
+use crate::serve::gathered::Gathered;
 use crate::serve::inbox::{Inboxes, Input};
 use crate::serve::observed::Observed;
 use crate::serve::peers::Outboxes;
@@ -98,11 +100,12 @@ struct Shared {
     effects: RefCell<Vec<Effect>>,
     inbox: RefCell<UnboundedReceiver<Input>>,
     buffer: RefCell<Box<[u8]>>,
+    gathered: RefCell<Gathered>,
     /// Wakes the tail.
     turn: Notify,
     /// Wakes clients that were told not to read.
     unsaturated: Notify,
-    /// Wakes the timer when the deadline moved.
+    /// Wakes the timer when the deadline has come closer.
     deadline: Notify,
     wanted: Cell<Option<u64>>,
     ended: Cell<bool>,
@@ -146,6 +149,7 @@ pub(crate) async fn run(
         effects: RefCell::default(),
         inbox: RefCell::new(inbox),
         buffer: RefCell::new(vec![0; READ_BYTES].into_boxed_slice()),
+        gathered: RefCell::default(),
         turn: Notify::new(),
         unsaturated: Notify::new(),
         deadline: Notify::new(),
@@ -161,10 +165,27 @@ pub(crate) async fn run(
 impl Shared {
     /// Steps the worker; the turn ends later, in the tail.
     fn step(&self, event: Event<'_>) {
+        self.step_gathered();
+        self.step_now(event);
+        self.turn.notify_one();
+    }
+
+    /// Hands the worker what was gathered. That precedes any other event, so all keep their order.
+    fn step_gathered(&self) {
+        let mut gathered = self.gathered.borrow_mut();
+        if gathered.len() > 1 {
+            self.worker.borrow().expect_inputs(gathered.iter());
+        }
+        for (conn, bytes) in gathered.iter() {
+            self.step_now(Event::Received { conn, bytes });
+        }
+        gathered.clear();
+    }
+
+    fn step_now(&self, event: Event<'_>) {
         // The turn's first reading is its time. The others tell how long each step takes.
         let now = self.clock.now();
         self.worker.borrow_mut().step(now, event, &mut self.effects.borrow_mut());
-        self.turn.notify_one();
     }
 
     /// The tail: ends turns until the worker has shut down.
@@ -172,6 +193,7 @@ impl Shared {
         let mut ready = Some(ready);
         loop {
             self.turn.notified().await;
+            self.step_gathered();
             let mut effects = self.effects.take();
             let (saturated, deadline, stopped) = {
                 let mut worker = self.worker.borrow_mut();
@@ -197,7 +219,9 @@ impl Shared {
             if !saturated {
                 self.unsaturated.notify_waiters();
             }
-            if deadline != self.wanted.replace(deadline) {
+            // Of a later deadline the timer learns when it wakes for the earlier one.
+            let before = self.wanted.replace(deadline);
+            if deadline.is_some_and(|at| before.is_none_or(|before| at < before)) {
                 self.deadline.notify_one();
             }
             if self.ended.get() {
@@ -630,12 +654,21 @@ impl Shared {
         let heard = client.speech.borrow_mut().hear(self.outlets.shown.as_deref(), read.filled());
         self.transmit(conn, client, heard.answer.into_owned());
         if !heard.commands.is_empty() {
-            self.step(Event::Received { conn, bytes: &heard.commands });
+            self.receive(conn, &heard.commands);
         }
         if heard.next == Next::Ended {
             self.end(conn, client);
         }
         Poll::Ready(heard.next != Next::Refused)
+    }
+
+    fn receive(&self, conn: ConnId, bytes: &[u8]) {
+        let is_gathered = self.gathered.borrow_mut().push(conn, bytes);
+        if is_gathered {
+            self.turn.notify_one();
+        } else {
+            self.step(Event::Received { conn, bytes });
+        }
     }
 
     /// A client will say nothing more.
