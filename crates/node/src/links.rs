@@ -179,7 +179,7 @@ impl Links {
         if let Some(link) = self.links.get_mut(&to)
             && link.session != 0
         {
-            peer::put(&mut link.parcel, address, &message.encode());
+            peer::put_message(&mut link.parcel, address, message);
         }
     }
 
@@ -218,7 +218,7 @@ impl Links {
         let to: Vec<Address> = std::iter::once(Address::Worker(0)).chain(led).collect();
         for link in self.links.values_mut().filter(|link| link.session != 0) {
             for &to in &to {
-                peer::put(&mut link.parcel, to, &PeerMessage::Busy.encode());
+                peer::put_message(&mut link.parcel, to, &PeerMessage::Busy);
             }
         }
     }

@@ -114,7 +114,7 @@ impl Link {
             self.long.waiting.push_back((address, message));
             self.send_pieces(worker, long_bytes);
         } else {
-            peer::put(&mut self.parcel, address, &message.encode());
+            peer::put_message(&mut self.parcel, address, &message);
         }
     }
 
@@ -135,7 +135,7 @@ impl Link {
             let rest = &leaving.bytes[leaving.sent..];
             let (bytes, rest) = rest.split_at(rest.len().min(piece_bytes));
             let piece = PeerMessage::Piece { worker, left: rest.len(), bytes: bytes.to_vec() };
-            peer::put(&mut self.parcel, leaving.to, &piece.encode());
+            peer::put_message(&mut self.parcel, leaving.to, &piece);
             leaving.sent += bytes.len();
             long.under_way += 1;
             if rest.is_empty() {

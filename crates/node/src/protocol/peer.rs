@@ -26,6 +26,9 @@ use crate::protocol::ids::{WorkerId, home};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::{Millis, ShardId};
 
+/// Room that a parcel begins with: that of a few short messages.
+const PARCEL_BYTES_USUAL: usize = 512;
+
 /// Who gets a message at the receiving node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Address {
@@ -37,6 +40,26 @@ pub(crate) enum Address {
 
 /// Appends a message to a parcel.
 pub(crate) fn put(parcel: &mut Vec<u8>, address: Address, body: &[u8]) {
+    put_address(parcel, address);
+    put_bytes(parcel, body);
+}
+
+/// The same for a message that is not encoded yet.
+pub(crate) fn put_message(parcel: &mut Vec<u8>, address: Address, message: &message::PeerMessage) {
+    if parcel.is_empty() {
+        parcel.reserve(PARCEL_BYTES_USUAL);
+    }
+    put_address(parcel, address);
+    let start = parcel.len();
+    message.encode_into(parcel);
+    // Its length is known only now, and belongs before it.
+    let end = parcel.len();
+    put_varint(parcel, (end - start) as u64);
+    let length_bytes = parcel.len() - end;
+    parcel[start..].rotate_right(length_bytes);
+}
+
+fn put_address(parcel: &mut Vec<u8>, address: Address) {
     match address {
         Address::Shard(shard) => put_varint(parcel, u64::from(shard) + 1),
         Address::Worker(worker) => {
@@ -44,14 +67,13 @@ pub(crate) fn put(parcel: &mut Vec<u8>, address: Address, body: &[u8]) {
             put_varint(parcel, u64::from(worker));
         }
     }
-    put_bytes(parcel, body);
 }
 
 /// A parcel that asks for a sign of life: the workers answer with [`crate::Effect::RoundTrip`] at
 /// the node that sent it. A node of a release that does not know it says nothing.
 pub fn ping(stamp: u64) -> Vec<u8> {
     let mut parcel = Vec::new();
-    put(&mut parcel, Address::Worker(0), &message::PeerMessage::Ping { stamp }.encode());
+    put_message(&mut parcel, Address::Worker(0), &message::PeerMessage::Ping { stamp });
     parcel
 }
 
@@ -74,6 +96,7 @@ pub(crate) fn next<'a>(reader: &mut Reader<'a>) -> Option<(Address, &'a [u8])> {
 /// message are left out. `None` if the parcel makes no sense, which no node of ours sends.
 pub fn split(parcel: &[u8], workers: WorkerId) -> Option<Vec<(WorkerId, Vec<u8>)>> {
     let mut parts: Vec<(WorkerId, Vec<u8>)> = Vec::new();
+    let share = parcel.len() / usize::from(workers);
     let mut reader = Reader::new(parcel);
     while !reader.is_empty() {
         let before = reader.rest();
@@ -82,7 +105,7 @@ pub fn split(parcel: &[u8], workers: WorkerId) -> Option<Vec<(WorkerId, Vec<u8>)
         if body.first() == Some(&message::MOMENT) {
             // Each worker hears of it before whatever follows.
             for worker in 0..workers {
-                add(&mut parts, worker, message);
+                add(&mut parts, worker, message, share);
             }
             continue;
         }
@@ -91,16 +114,18 @@ pub fn split(parcel: &[u8], workers: WorkerId) -> Option<Vec<(WorkerId, Vec<u8>)
             Address::Worker(worker) if worker < workers => worker,
             Address::Worker(_) => return None,
         };
-        add(&mut parts, worker, message);
+        add(&mut parts, worker, message, share);
     }
     Some(parts)
 }
 
-fn add(parts: &mut Vec<(WorkerId, Vec<u8>)>, worker: WorkerId, message: &[u8]) {
-    match parts.iter_mut().find(|(id, _)| *id == worker) {
-        Some((_, part)) => part.extend_from_slice(message),
-        None => parts.push((worker, message.to_vec())),
-    }
+/// Appends a message to a worker's part, which begins with room for `share` bytes.
+fn add(parts: &mut Vec<(WorkerId, Vec<u8>)>, worker: WorkerId, message: &[u8], share: usize) {
+    let at = parts.iter().position(|(id, _)| *id == worker).unwrap_or_else(|| {
+        parts.push((worker, Vec::with_capacity(share)));
+        parts.len() - 1
+    });
+    parts[at].1.extend_from_slice(message);
 }
 
 /// How long a node that said that it may be busy is not taken for dead, and how often it says so.
@@ -115,6 +140,17 @@ pub const PARCEL_BYTES_MAX: usize = 3 << 30;
 mod tests {
     use super::*;
     use crate::protocol::moment::Moment;
+
+    #[test]
+    fn a_message_that_is_encoded_in_place_is_the_same_whatever_its_length() {
+        let (mut in_place, mut copied) = (Vec::new(), Vec::new());
+        for len in [0, 126, 127, 16_382, 16_383] {
+            let message = message::PeerMessage::Log((0..len).map(|n| n as u8).collect());
+            put_message(&mut in_place, Address::Shard(200), &message);
+            put(&mut copied, Address::Shard(200), &message.encode());
+        }
+        assert_eq!(in_place, copied);
+    }
 
     #[test]
     fn a_parcel_is_cut_into_the_parts_of_the_workers_in_order() {

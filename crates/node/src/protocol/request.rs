@@ -18,7 +18,7 @@ impl Args {
     /// A copy of `args`.
     pub fn new(args: &[&[u8]]) -> Self {
         let mut bytes = Vec::with_capacity(args.iter().map(|a| a.len()).sum());
-        let mut ends = Vec::with_capacity(args.len());
+        let mut ends = SmallVec::with_capacity(args.len());
         for arg in args {
             bytes.extend_from_slice(arg);
             ends.push(bytes.len());
@@ -29,7 +29,7 @@ impl Args {
     /// Arguments that lie at these places of `bytes`, in order and apart. They are not copied
     /// elsewhere.
     pub(crate) fn within(mut bytes: Vec<u8>, places: &[Range<usize>]) -> Self {
-        let mut ends = Vec::with_capacity(places.len());
+        let mut ends = SmallVec::with_capacity(places.len());
         let mut end = 0;
         for place in places {
             bytes.copy_within(place.clone(), end);
@@ -72,7 +72,7 @@ impl Args {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Kept {
     bytes: Vec<u8>,
-    ends: Vec<usize>,
+    ends: SmallVec<[usize; 4]>,
 }
 
 /// Whose command a job executes.

@@ -2,7 +2,7 @@
 //! gets the replies.
 
 use crate::cluster::AUTHORS_LEVEL;
-use crate::gateway::{New, Target, Unwanted};
+use crate::gateway::{New, REQUEST_MS, Target, Unwanted};
 use crate::protocol::ids::{ConnId, WorkerId};
 use crate::protocol::message::{Answered, Message, Requested};
 use crate::protocol::peer::Address;
@@ -12,12 +12,16 @@ use crate::protocol::replies::{forgotten, no_quorum};
 use crate::protocol::request::{Args, Origin, PendingRequest, ReplyTo};
 use crate::worker::Worker;
 use crate::worker::command::Command;
-use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
+use quorate_base::{Millis, ShardId};
 use quorate_data::Spec;
 use quorate_data::command::flag;
 use quorate_data::requests::RequestId;
 use quorate_resp::Proto;
+
+/// A log that is awake ticks within this time, and no request is due so early.
+const TICK_SOON_MS: Millis = 500;
+const _: () = assert!(TICK_SOON_MS < REQUEST_MS);
 
 impl Worker {
     /// Takes in a request for a shard at home here.
@@ -68,7 +72,7 @@ impl Worker {
         let new = New { origin, proto, body, id, authority, writes, blocks, spec, space };
         if self.shards.gateway(shard).admit(&mut self.turn, new) {
             self.pump_requests(shard);
-            self.mark_ready(shard);
+            self.keep_timing_requests(shard);
         }
     }
 
@@ -179,8 +183,20 @@ impl Worker {
             self.widen_request(shard, ticket, &reply);
         } else {
             self.shards.gateway(shard).on_answer(&mut self.turn, shard, ticket, reply);
+            return self.keep_timing_requests(shard);
         }
         self.mark_ready(shard);
+    }
+
+    /// A request came or went. For a replica of a strong space that changes only its deadline, by
+    /// seconds, so one that is about to tick anyway need not be looked at now.
+    fn keep_timing_requests(&mut self, shard: ShardId) {
+        let soon = self.turn.now.mono + TICK_SOON_MS;
+        let replica = self.shards.replica(shard);
+        let ticks_soon = replica.deadline.is_some_and(|at| at <= soon);
+        if !ticks_soon || !replica.is_here() || replica.eventual.is_some() {
+            self.mark_ready(shard);
+        }
     }
 
     /// A request was refused by another node, or by this one, and not executed this time.

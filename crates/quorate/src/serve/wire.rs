@@ -4,6 +4,7 @@ use crate::serve::tls::{self, Tls};
 use quorate_base::ids::NodeId;
 use rustls::Connection;
 use std::io::{ErrorKind, IoSlice, Read as _, Write};
+use tokio::io::Interest;
 use tokio::net::TcpStream;
 
 /// What one read takes from a socket at most.
@@ -46,6 +47,20 @@ impl Write for Socket<'_> {
     fn flush(&mut self) -> std::io::Result<()> {
         Ok(())
     }
+}
+
+/// Reads what a socket has. A read that leaves room in `buffer` has emptied it: the runtime is told so,
+/// which spares the next read a system call that would find nothing.
+fn read_socket(stream: &TcpStream, buffer: &mut [u8]) -> std::io::Result<usize> {
+    let mut short = None;
+    let read = stream.try_io(Interest::READABLE, || match stream.try_read(buffer)? {
+        len if 0 < len && len < buffer.len() => {
+            short = Some(len);
+            Err(ErrorKind::WouldBlock.into())
+        }
+        len => Ok(len),
+    });
+    short.map_or(read, Ok)
 }
 
 impl Wire {
@@ -143,7 +158,7 @@ impl Wire {
 
     /// Reads what is there; 0 at the end, `WouldBlock` if there is nothing now.
     pub(crate) fn try_read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        let Some(sealed) = &mut self.tls else { return self.stream.try_read(buffer) };
+        let Some(sealed) = &mut self.tls else { return read_socket(&self.stream, buffer) };
         loop {
             match sealed.connection.reader().read(buffer) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
@@ -224,7 +239,7 @@ impl Sealed {
     fn open(&mut self, stream: &TcpStream) -> std::io::Result<usize> {
         if self.from == self.until {
             self.is_readable = false;
-            (self.from, self.until) = (0, stream.try_read(&mut self.incoming)?);
+            (self.from, self.until) = (0, read_socket(stream, &mut self.incoming)?);
         }
         let mut rest = &self.incoming[self.from..self.until];
         let taken = self.connection.read_tls(&mut rest)?;

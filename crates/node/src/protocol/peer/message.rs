@@ -293,6 +293,11 @@ pub(crate) struct Chunk {
 impl PeerMessage {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
+        self.encode_into(&mut out);
+        out
+    }
+
+    pub(crate) fn encode_into(&self, out: &mut Vec<u8>) {
         match self {
             Self::Log(bytes) => {
                 out.reserve(bytes.len() + 1);
@@ -302,34 +307,34 @@ impl PeerMessage {
             Self::Request(request) => {
                 out.reserve(request.body.content_bytes() + 64);
                 out.push(2);
-                put_varint(&mut out, request.ticket);
-                put_varint(&mut out, request.round);
+                put_varint(out, request.ticket);
+                put_varint(out, request.round);
                 let (named, signed) = (request.name.is_some(), request.author.is_some());
                 let ruled = request.authority > 0;
                 out.push(u8::from(named) | u8::from(signed) << 1 | u8::from(ruled) << 2);
                 if let Some((id, floor)) = request.name {
                     out.extend_from_slice(&id.session.to_le_bytes());
-                    put_varint(&mut out, id.number);
-                    put_varint(&mut out, floor);
+                    put_varint(out, id.number);
+                    put_varint(out, floor);
                 }
                 if let Some(author) = request.author {
-                    put_varint(&mut out, author);
+                    put_varint(out, author);
                 }
                 if request.authority > 0 {
-                    put_varint(&mut out, request.authority);
+                    put_varint(out, request.authority);
                 }
                 out.push(if request.proto == Proto::Resp3 { 3 } else { 2 });
-                request.body.encode(&mut out);
+                request.body.encode(out);
             }
             Self::Answer { ticket, reply } => {
                 out.push(3);
-                put_varint(&mut out, *ticket);
-                put_bytes(&mut out, reply);
+                put_varint(out, *ticket);
+                put_bytes(out, reply);
             }
             Self::Refused { round, ticket, why } => {
                 out.push(4);
-                put_varint(&mut out, *round);
-                put_varint(&mut out, *ticket);
+                put_varint(out, *round);
+                put_varint(out, *ticket);
                 out.push(match why {
                     Refusal::NotLeader => 0,
                     Refusal::NoSession => 1,
@@ -337,7 +342,7 @@ impl PeerMessage {
             }
             Self::Cancel { ticket, how } => {
                 out.push(5);
-                put_varint(&mut out, *ticket);
+                put_varint(out, *ticket);
                 out.push(match how {
                     Cancel::Gone => 0,
                     Cancel::TimeOut => 1,
@@ -346,63 +351,63 @@ impl PeerMessage {
             }
             Self::Publish { sharded, channel, payload } => {
                 out.extend([6, u8::from(*sharded)]);
-                put_bytes(&mut out, channel);
-                put_bytes(&mut out, payload);
+                put_bytes(out, channel);
+                put_bytes(out, payload);
             }
             Self::Chunk(chunk) => {
                 out.push(7);
                 out.extend_from_slice(&chunk.transfer.to_le_bytes());
                 for number in [chunk.number, chunk.mark.applied, chunk.mark.term, chunk.mark.keys] {
-                    put_varint(&mut out, number);
+                    put_varint(out, number);
                 }
                 out.push(u8::from(chunk.last));
                 for (key, value) in &chunk.pairs {
-                    put_bytes(&mut out, key);
-                    put_bytes(&mut out, value);
+                    put_bytes(out, key);
+                    put_bytes(out, value);
                 }
             }
             Self::Received { transfer, number } => {
                 out.push(8);
                 out.extend_from_slice(&transfer.to_le_bytes());
-                put_varint(&mut out, *number);
+                put_varint(out, *number);
             }
             Self::Want => out.push(9),
             Self::About(about) => {
                 out.push(10);
                 for (field, value) in [(1, &about.client_address), (2, &about.version)] {
-                    put_varint(&mut out, field);
-                    put_bytes(&mut out, value.as_bytes());
+                    put_varint(out, field);
+                    put_bytes(out, value.as_bytes());
                 }
                 if let Some(bytes) = about.disk_free_bytes {
-                    put_varint(&mut out, 3);
-                    put_bytes(&mut out, &bytes.to_le_bytes());
+                    put_varint(out, 3);
+                    put_bytes(out, &bytes.to_le_bytes());
                 }
-                put_varint(&mut out, 4);
-                put_bytes(&mut out, &about.level.to_le_bytes());
+                put_varint(out, 4);
+                put_bytes(out, &about.level.to_le_bytes());
             }
             Self::Ping { stamp } => {
                 out.push(11);
-                put_varint(&mut out, *stamp);
+                put_varint(out, *stamp);
             }
             Self::Pong { stamp } => {
                 out.push(12);
-                put_varint(&mut out, *stamp);
+                put_varint(out, *stamp);
             }
             Self::Leads { term, index, members } => {
                 out.push(13);
-                put_varint(&mut out, *term);
-                put_varint(&mut out, *index);
-                placement::put_members(&mut out, members);
+                put_varint(out, *term);
+                put_varint(out, *index);
+                placement::put_members(out, members);
             }
             Self::Host { index, members } => {
                 out.push(14);
-                put_varint(&mut out, *index);
-                placement::put_members(&mut out, members);
+                put_varint(out, *index);
+                placement::put_members(out, members);
             }
             Self::Member { here } => out.extend([15, u8::from(*here)]),
             Self::Removed { index } => {
                 out.push(16);
-                put_varint(&mut out, *index);
+                put_varint(out, *index);
             }
             Self::Map(bytes) => {
                 out.push(17);
@@ -410,113 +415,112 @@ impl PeerMessage {
             }
             Self::Report(report) => {
                 out.push(18);
-                placement::put_report(&mut out, report);
+                placement::put_report(out, report);
             }
             Self::Order(order) => {
                 out.push(19);
-                placement::put_order(&mut out, order);
+                placement::put_order(out, order);
             }
             Self::Claim { reaches } => {
                 out.push(20);
-                placement::put_nodes(&mut out, reaches);
+                placement::put_nodes(out, reaches);
             }
             Self::Piece { worker, left, bytes } => {
                 out.reserve(bytes.len() + 16);
                 out.push(21);
-                put_varint(&mut out, u64::from(*worker));
-                put_varint(&mut out, *left as u64);
+                put_varint(out, u64::from(*worker));
+                put_varint(out, *left as u64);
                 out.extend_from_slice(bytes);
             }
             Self::Moment(moment) => {
                 out.push(MOMENT);
                 for time in [moment.time, moment.backed_up, moment.verified] {
-                    put_varint(&mut out, time);
+                    put_varint(out, time);
                 }
             }
             Self::Taken { shard } => {
                 out.push(22);
-                put_varint(&mut out, shard.map_or(0, |shard| u64::from(shard) + 1));
+                put_varint(out, shard.map_or(0, |shard| u64::from(shard) + 1));
             }
             Self::Copies(message) => {
                 out.push(40);
-                message.encode(&mut out);
+                message.encode(out);
             }
             Self::GoesOn => out.push(23),
             Self::Busy => out.push(BUSY),
             Self::Subscribers { ticket, worker, asked } => {
                 out.push(25);
-                put_varint(&mut out, *ticket);
-                put_varint(&mut out, u64::from(*worker));
+                put_varint(out, *ticket);
+                put_varint(out, u64::from(*worker));
                 out.extend([asked.kind as u8, u8::from(asked.exact)]);
-                asked.names.iter().for_each(|name| put_bytes(&mut out, name));
+                asked.names.iter().for_each(|name| put_bytes(out, name));
             }
             Self::Subscribed { ticket, found } => {
                 out.push(26);
-                put_varint(&mut out, *ticket);
+                put_varint(out, *ticket);
                 for (name, count) in found {
-                    put_bytes(&mut out, name);
-                    put_varint(&mut out, *count);
+                    put_bytes(out, name);
+                    put_varint(out, *count);
                 }
             }
             Self::Events(events) => {
                 out.push(27);
                 for (event, key) in events {
-                    put_bytes(&mut out, event);
-                    put_bytes(&mut out, key);
+                    put_bytes(out, event);
+                    put_bytes(out, key);
                 }
             }
             Self::Sizes { worker, sizes } => {
                 out.push(28);
-                put_varint(&mut out, u64::from(*worker));
+                put_varint(out, u64::from(*worker));
                 for (space, bytes) in sizes {
-                    put_varint(&mut out, u64::from(*space));
-                    put_varint(&mut out, *bytes);
+                    put_varint(out, u64::from(*space));
+                    put_varint(out, *bytes);
                 }
             }
             Self::Track { ticket, worker } => {
                 out.push(33);
-                put_varint(&mut out, *ticket);
-                put_varint(&mut out, u64::from(*worker));
+                put_varint(out, *ticket);
+                put_varint(out, u64::from(*worker));
             }
             Self::Tracked { ticket, by, of } => {
                 out.push(34);
                 for number in [*ticket, u64::from(*by), u64::from(*of)] {
-                    put_varint(&mut out, number);
+                    put_varint(out, number);
                 }
             }
             Self::Changed { all, keys } => {
                 out.extend([35, u8::from(*all)]);
-                keys.iter().for_each(|key| put_bytes(&mut out, key));
+                keys.iter().for_each(|key| put_bytes(out, key));
             }
             Self::ChangedOwn(own) => {
                 out.push(38);
                 for (client, key) in own {
-                    put_varint(&mut out, *client);
-                    put_bytes(&mut out, key);
+                    put_varint(out, *client);
+                    put_bytes(out, key);
                 }
             }
             Self::Listening { worker, listening } => {
                 out.push(36);
-                put_varint(&mut out, u64::from(*worker));
-                put_varint(&mut out, listening.readers.len() as u64);
-                listening.readers.iter().for_each(|address| put_bytes(&mut out, address));
+                put_varint(out, u64::from(*worker));
+                put_varint(out, listening.readers.len() as u64);
+                listening.readers.iter().for_each(|address| put_bytes(out, address));
                 for (address, names) in &listening.subscriptions {
                     for (name, count) in names {
-                        put_bytes(&mut out, address);
-                        put_bytes(&mut out, name);
-                        put_varint(&mut out, u64::from(*count));
+                        put_bytes(out, address);
+                        put_bytes(out, name);
+                        put_varint(out, u64::from(*count));
                     }
                 }
             }
             Self::Source(facts) => {
                 out.extend([39, u8::from(facts.is_up), u8::from(facts.is_syncing)]);
                 for number in [facts.offset, facts.heard_s, facts.left_out] {
-                    put_varint(&mut out, number);
+                    put_varint(out, number);
                 }
-                put_bytes(&mut out, facts.id.as_bytes());
+                put_bytes(out, facts.id.as_bytes());
             }
         }
-        out
     }
 
     /// Bytes of users' data that it carries, roughly.

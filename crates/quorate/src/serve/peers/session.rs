@@ -9,8 +9,10 @@ use quorate_node::peer::{BUSY_MS, ping, says_busy, split};
 use quorate_node::starts::{Greeted, Greeting, Process, TurnedAway};
 use quorate_node::status::StatusParcel;
 use std::io::ErrorKind;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::{Instant, Sleep};
 
 /// What one read takes from a socket at most.
 const READ_BYTES: usize = 256 << 10;
@@ -141,8 +143,9 @@ impl<'a> Session<'a> {
     /// Carries parcels until the session breaks.
     pub(super) async fn run(&mut self) -> Broken {
         let mut buffer = vec![0; READ_BYTES].into_boxed_slice();
+        let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
         loop {
-            if let Err(broken) = self.turn(&mut buffer).await {
+            if let Err(broken) = self.turn(&mut buffer, timer.as_mut()).await {
                 return broken;
             }
         }
@@ -162,7 +165,7 @@ impl<'a> Session<'a> {
     }
 
     /// Writes what waits, then waits for whatever comes first.
-    async fn turn(&mut self, buffer: &mut [u8]) -> Result<(), Broken> {
+    async fn turn(&mut self, buffer: &mut [u8], mut timer: Pin<&mut Sleep>) -> Result<(), Broken> {
         let now = self.now();
         // Silence at the other end means nothing while this end does not listen, or did not.
         let deaf = self.shared.inboxes.peers_must_wait();
@@ -178,7 +181,11 @@ impl<'a> Session<'a> {
         self.write()?;
         let unsent = self.written < self.out.len() || self.wire.has_unsent();
         self.rests_until = self.link.next_deadline().max(now);
-        let wait = Duration::from_millis(self.rests_until - now);
+        // Nearly every turn puts the deadline off, and to wake too early costs less than to follow it.
+        let due = Instant::now() + Duration::from_millis(self.rests_until - now);
+        if timer.is_elapsed() || due < timer.deadline() {
+            timer.as_mut().reset(due);
+        }
         let shared = self.shared;
         let outbox = self.up.as_ref().map(|up| &*up.outbox);
         tokio::select! {
@@ -192,7 +199,7 @@ impl<'a> Session<'a> {
             ready = self.wire.writable(), if unsent => ready?,
             () = woken(outbox) => {}
             () = shared.inboxes.peer_room(), if deaf => {}
-            () = tokio::time::sleep(wait) => {}
+            () = timer => {}
         }
         Ok(())
     }
