@@ -4,33 +4,30 @@
 //! counting ── used ──▶ optimised ── made to count ── used ──▶ laid out anew: to ship
 //! ```
 //!
-//! The first binary counts what it executes while clients use it: three nodes with reads and writes,
-//! and one alone with all types. By these counts the compiler optimises the second
+//! The first binary counts what it executes while clients use it (`release/training.rs`). By these
+//! counts the compiler optimises the second
 //! (<https://doc.rust-lang.org/rustc/profile-guided-optimization.html>). That one is used again, and
 //! BOLT puts together what is executed together (Panchenko et al., 2019,
 //! <https://arxiv.org/abs/1807.06735>): a node's work is spread over much code, and a processor waits
 //! for code as it does for data.
 
+mod training;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use crate::Outcome;
-use crate::bench::client::Client;
-use crate::bench::drive::{Action, Driver};
-use crate::bench::nodes::{Cluster, Product};
 use crate::bench::root;
-use crate::bench::servers::quorate_at;
-use crate::bench::session::Protocol;
-use quorate_resp::write_request;
+use training::train;
 
 pub(crate) const LONG_ABOUT: &str = "\
 Builds the binary to ship: target/shipped/quorate. It does what `cargo build --release` makes,
 on about a quarter less processor time in a cluster: what is executed most decides how it is made.
 
 It builds twice, and uses each binary for a minute: a quarter of an hour on two cores.
-Needs: rustup component add llvm-tools, and BOLT (Debian: apt-get install bolt-19)";
+Needs: rustup component add llvm-tools, and BOLT (Debian: apt-get install bolt-19).
+Optimises TLS only with redis-benchmark and openssl (apt-get install redis-tools openssl)";
 
 /// Where Debian puts each release of LLVM; its tools find their libraries only from there.
 const LLVM: &str = "/usr/lib/llvm-";
@@ -50,39 +47,6 @@ const LAYOUT: &[&str] = &[
     "-use-gnu-stack",
     "-update-debug-sections",
     "-skip-funcs=ring_core_.*",
-];
-
-/// Clients of the cluster, and the keys that they use.
-const CLIENTS: usize = 64;
-const KEYS: u64 = 50_000;
-
-/// Rounds of [`COMMANDS`], each with another number for `#`; and how many wait at one time.
-const ROUNDS: u64 = 4_000;
-const PIPELINE: u64 = 16;
-
-/// What a lone node is asked.
-const COMMANDS: &[&str] = &[
-    "SET key:# value#",
-    "GET key:#",
-    "SETEX short:# 10 x",
-    "INCR counter:#",
-    "MSET a:# 1 b:# 2",
-    "MGET a:# b:#",
-    "DEL a:# b:#",
-    "EXPIRE key:# 100",
-    "HSET hash:# field 1 other 2",
-    "HGETALL hash:#",
-    "LPUSH list x y",
-    "RPOP list",
-    "LRANGE list 0 9",
-    "SADD set:# a b c",
-    "SMEMBERS set:#",
-    "ZADD board # member:#",
-    "ZRANGE board 0 9 WITHSCORES",
-    "ZRANK board member:#",
-    "XADD log:# * field #",
-    "XRANGE log:# - +",
-    "EVAL return(redis.call('INCR',KEYS[1])) 1 counter:#",
 ];
 
 /// Builds the binary and says where it is.
@@ -182,42 +146,4 @@ fn build(target: &Path, host: &str, what: &str, counts: &Path) -> Outcome<PathBu
 fn succeed(command: &mut Command) -> Outcome<()> {
     let status = command.status().map_err(|e| format!("cannot run {command:?}: {e}"))?;
     if status.success() { Ok(()) } else { Err(format!("{command:?} failed: {status}")) }
-}
-
-fn train(program: &Path, directory: &Path) -> Outcome<()> {
-    let program = quorate_at(&root(), program.to_owned(), None);
-    let cluster = Cluster::start(Product::Quorate(&program), directory, None)?;
-    let ports = cluster.ports();
-    for (protocol, seconds) in [(Protocol::Resp, 8), (Protocol::SharedResp, 4)] {
-        let mut driver = Driver::connect(protocol, &ports, CLIENTS)?;
-        driver.fill(KEYS)?;
-        driver.run(Action::Put, KEYS, Duration::from_secs(seconds))?;
-        driver.run(Action::Get, KEYS, Duration::from_secs(seconds / 2))?;
-    }
-    exercise(ports[0]).map_err(|e| e.to_string())?;
-    // What ends by itself writes its counts.
-    for port in ports {
-        let _ = Client::connect(port).and_then(|mut client| client.ask(&["SHUTDOWN"]));
-    }
-    cluster.wait_until_ended()
-}
-
-/// Executes [`COMMANDS`].
-fn exercise(port: u16) -> std::io::Result<()> {
-    let mut client = Client::connect(port)?;
-    for first in (0..ROUNDS).step_by(PIPELINE as usize) {
-        let mut batch = Vec::new();
-        for round in first..first + PIPELINE {
-            for command in COMMANDS {
-                let command = command.replace('#', &round.to_string());
-                let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-                write_request(&mut batch, &words);
-            }
-        }
-        client.send(&batch)?;
-        for _ in 0..PIPELINE * COMMANDS.len() as u64 {
-            client.receive()?;
-        }
-    }
-    Ok(())
 }

@@ -24,7 +24,7 @@ mod growth;
 mod idle;
 mod leaders;
 mod lifecycle;
-mod load;
+pub(crate) mod load;
 mod machine;
 pub(crate) mod nodes;
 mod placement;

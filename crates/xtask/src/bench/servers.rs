@@ -345,15 +345,21 @@ impl Server {
             create_certificate(&directory)?;
         }
         let mut server = spawn(system, port, directory)?;
+        server.wait_until_it_answers(system)?;
+        Ok(server)
+    }
+
+    /// Waits until it answers PING.
+    pub(crate) fn wait_until_it_answers(&mut self, system: &System<'_>) -> Outcome<()> {
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
-            let pong = Client::connect(port).and_then(|mut client| client.ask(&["PING"]));
+            let pong = Client::connect(self.port).and_then(|mut client| client.ask(&["PING"]));
             if matches!(&pong, Ok(Value::Simple(text)) if text == "PONG") {
-                return Ok(server);
+                return Ok(());
             }
-            server.check_alive()?;
+            self.check_alive()?;
             if Instant::now() > deadline {
-                let log = server.log_tail();
+                let log = self.log_tail();
                 return Err(format!("{} does not answer PING: {pong:?}{log}", system.name()));
             }
             thread::sleep(Duration::from_millis(5));
