@@ -23,7 +23,7 @@ use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io::ErrorKind;
 use std::os::fd::AsFd as _;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -189,11 +189,15 @@ impl Shared {
     }
 
     /// The tail: ends turns until the worker has shut down.
-    async fn end_turns(&self, ready: impl FnOnce()) {
+    async fn end_turns(self: &Rc<Self>, ready: impl FnOnce()) {
         let mut ready = Some(ready);
         loop {
             self.turn.notified().await;
             self.step_gathered();
+            // What has come meanwhile shares this turn's frame and parcels.
+            self.catch_up(INPUTS_MAX);
+            // So its steps need no turn of their own.
+            pin!(self.turn.notified()).enable();
             let mut effects = self.effects.take();
             let (saturated, deadline, stopped) = {
                 let mut worker = self.worker.borrow_mut();
@@ -440,10 +444,9 @@ impl Shared {
         }
     }
 
-    /// Takes what other workers have said so far. A client may know of it already, from them, and speak
-    /// as if this worker did, too.
-    fn catch_up(self: &Rc<Self>) {
-        let waiting = self.inbox.borrow().len();
+    /// Takes what is in the inbox now, up to `max` inputs.
+    fn catch_up(self: &Rc<Self>, max: usize) {
+        let waiting = self.inbox.borrow().len().min(max);
         for _ in 0..waiting {
             let Ok(input) = self.inbox.borrow_mut().try_recv() else { return };
             self.take(input);
@@ -645,7 +648,8 @@ impl Shared {
             return Poll::Ready(false);
         }
         if self.outlets.inboxes.len() > 1 {
-            self.catch_up();
+            // The client may know from other workers what they have told this one, and count on it.
+            self.catch_up(usize::MAX);
         }
         if read.filled().is_empty() {
             self.end(conn, client);
