@@ -7,7 +7,8 @@ use common::node::{quorate, run_to_end};
 use common::{Client, Exit, Node, PATIENCE, eventually, free_address};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
-use std::net::TcpListener;
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
 use tempfile::TempDir;
@@ -38,6 +39,38 @@ fn a_port_that_is_taken_is_named() {
     let exit = run_to_end(address, data.path(), &[]);
     assert_refused(&exit, &["cannot listen", &address.to_string(), "--listen"]);
     assert!(!data.path().join("node.json").exists(), "the directory was touched");
+}
+
+#[test]
+fn what_many_clients_send_in_short_and_long_writes_executes_in_order_before_they_end() {
+    const CLIENTS: usize = 100;
+    let data = directory();
+    let node = Node::start(data.path(), &[]);
+    let connect = |_| TcpStream::connect(node.address).expect("it listens");
+    let mut clients: Vec<TcpStream> = (0..CLIENTS).map(connect).collect();
+    // They all find a node that was busy, so that it reads them in one turn.
+    node.signal(Signal::STOP);
+    let (mut expected, mut len) = (String::new(), 0);
+    for (round, bytes) in [1, 3_000, 2, 1, 70, 2_000, 1].into_iter().enumerate() {
+        for (number, client) in clients.iter_mut().enumerate() {
+            client.set_nodelay(true).expect("it is connected");
+            let command = format!("APPEND key:{number} {}\r\n", "x".repeat(bytes));
+            let (first, rest) = command.as_bytes().split_at(5);
+            client.write_all(first).and_then(|()| client.write_all(rest)).expect("it is connected");
+        }
+        if round == 0 {
+            node.signal(Signal::CONT);
+        }
+        len += bytes;
+        expected += &format!(":{len}\r\n");
+    }
+    clients.iter().for_each(|client| client.shutdown(Shutdown::Write).expect("it is connected"));
+    for mut client in clients {
+        let mut replies = String::new();
+        client.set_read_timeout(Some(PATIENCE)).expect("it is connected");
+        client.read_to_string(&mut replies).expect("the node answers and closes");
+        assert_eq!(replies, expected);
+    }
 }
 
 #[test]

@@ -285,6 +285,20 @@ fn complete_commands_lie_in_the_input() {
     assert_eq!((seen, decoder.pending_bytes()), (2, 4));
 }
 
+#[test]
+fn looking_ahead_ends_behind_a_whole_command() {
+    let mut input = Vec::new();
+    let mut ends = Vec::new();
+    for count in [1, ARGS_INLINE + 1, PLAIN_ARGS_MAX, PLAIN_ARGS_MAX + 1] {
+        encode(&vec![b"x".to_vec(); count], &mut input);
+        ends.push(input.len());
+    }
+    assert_eq!(commands(&input).len(), 4);
+    assert_eq!(look_ahead(&input, |_| true), ends[2], "the last has too many arguments");
+    assert_eq!(look_ahead(&input, |args| args.len() == 1), ends[1], "no more are wanted");
+    assert_eq!(look_ahead(&input[..ends[1] - 1], |_| true), ends[0], "it is not complete");
+}
+
 fn any_command() -> impl Strategy<Value = Command> {
     let arg = prop_oneof![
         8 => prop::collection::vec(any::<u8>(), 0..40),
