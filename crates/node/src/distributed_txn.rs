@@ -6,6 +6,7 @@
 //! copies/answered.rs  what the shards answer when they are asked for copies
 //! apart.rs            keys that are too big to copy
 //! lines.rs            scripts on the same keys, called at once
+//! order.rs            those of one client execute in the order of its pipeline
 //! picking.rs          commands that take from the first key that has something
 //! waiting.rs          commands that wait for keys
 //! participant.rs      at the leaders: looking, preparing, deciding, settling
@@ -60,6 +61,7 @@ pub(crate) mod driver;
 pub(crate) mod lines;
 pub(crate) mod locks;
 mod one_by_one;
+mod order;
 pub(crate) mod participant;
 pub(crate) mod picking;
 pub(crate) mod recovery;

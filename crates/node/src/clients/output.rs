@@ -178,6 +178,12 @@ impl Output {
         self.queue.iter().rposition(is_owed).map(|at| self.first + at as u64)
     }
 
+    /// Whether this place is still to be filled.
+    pub(crate) fn is_owed(&self, slot: u64) -> bool {
+        let at = slot.checked_sub(self.first).and_then(|at| usize::try_from(at).ok());
+        matches!(at.and_then(|at| self.queue.get(at)), Some(Chunk::Remote { reply: None, .. }))
+    }
+
     fn chunk(&mut self, slot: u64) -> Option<&mut Chunk> {
         self.queue.get_mut(usize::try_from(slot.checked_sub(self.first)?).ok()?)
     }

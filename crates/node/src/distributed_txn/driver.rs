@@ -6,6 +6,7 @@ use crate::cluster::DISTRIBUTED_TXN_LEVEL;
 use crate::distributed_txn::copies::{Beside, Outcome};
 use crate::distributed_txn::lines::Lines;
 use crate::distributed_txn::one_by_one::OneByOne;
+use crate::distributed_txn::order::{Departed, take_in_order};
 use crate::executor::keys_of;
 use crate::gateway::{REQUEST_MS, is_same_client};
 use crate::protocol::ids::{ConnId, WorkerId, home};
@@ -46,6 +47,7 @@ pub(crate) struct Transactions {
     /// Those of clients who have another one running. A client sends the next when it has its reply,
     /// but a pipeline for one shard becomes several transactions when that is split.
     pub(crate) behind: Vec<TransactionRequest>,
+    pub(crate) departed: Departed,
     /// Whose next one may begin.
     pub(crate) ended: Vec<Origin>,
     /// Those that wait for keys, and not for ever.
@@ -54,6 +56,15 @@ pub(crate) struct Transactions {
     pub(crate) rounds: u64,
     /// While commands execute on copies: what they are beside.
     pub(crate) beside: Option<Beside>,
+}
+
+impl Transactions {
+    /// One has ended, which others of its client may wait for.
+    pub(crate) fn note_end(&mut self, origin: Origin) {
+        if !self.behind.is_empty() || !self.moved.is_empty() {
+            self.ended.push(origin);
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -455,18 +466,6 @@ impl Worker {
         self.enter_line(what);
     }
 
-    /// Whether its client has an earlier one, and no line keeps their order.
-    fn is_second(&self, what: &TransactionRequest) -> bool {
-        let transactions = &self.cluster.transactions;
-        let running = transactions.running.values().map(|transaction| &transaction.what);
-        let mut begun = running.chain(transactions.lines.waiting());
-        let mut waiting = transactions.moved.iter().chain(&transactions.behind);
-        let line = self.line_of(what);
-        let is_apart = |other| line.is_none() || self.line_of(other) != line;
-        waiting.any(|other| other.is_of(what.origin))
-            || begun.any(|other| other.is_of(what.origin) && is_apart(other))
-    }
-
     pub(crate) fn begin_transaction(&mut self, what: TransactionRequest) {
         self.cluster.transactions.last += 1;
         let number = self.cluster.transactions.last;
@@ -515,10 +514,7 @@ impl Worker {
                     let origin = transaction.what.origin;
                     self.turn.replies.push((origin, reply));
                     // Not from here: a pipeline may be long, and all of it too late.
-                    if !self.cluster.transactions.behind.is_empty() {
-                        self.cluster.transactions.ended.push(origin);
-                    }
-                    return;
+                    return self.cluster.transactions.note_end(origin);
                 }
                 Next::Anew => {
                     self.turn.mark(RarePath::TransactionMoved);
@@ -561,15 +557,6 @@ impl Worker {
         self.cluster.transactions.running.insert(number, transaction);
         if awaits {
             self.tell_that_it_waits(origin);
-        }
-    }
-
-    /// Begins what waited for a transaction of the same client to end.
-    pub(crate) fn begin_next_of(&mut self, origin: Origin) {
-        let behind = &mut self.cluster.transactions.behind;
-        if let Some(at) = behind.iter().position(|what| is_same_client(what.origin, origin)) {
-            let next = behind.remove(at);
-            self.enter_line(next);
         }
     }
 
@@ -805,15 +792,19 @@ impl Worker {
 
     /// From time to time, and when there is a new map: divides anew what met a handover.
     pub(crate) fn transaction_anew(&mut self) {
-        for what in std::mem::take(&mut self.cluster.transactions.behind) {
+        for what in take_in_order(&mut self.cluster.transactions.behind) {
             self.on_transaction(what);
         }
-        for mut what in std::mem::take(&mut self.cluster.transactions.moved) {
-            let (origin, proto) = (what.origin, what.proto);
+        for mut what in take_in_order(&mut self.cluster.transactions.moved) {
+            let origin = what.origin;
             if self.turn.now.mono >= what.until {
                 let text = "TRYAGAIN keys of this command are going from one shard to another; it \
                             was not executed";
                 self.turn.replies.push((origin, what.in_vain(text)));
+                continue;
+            }
+            if self.cluster.transactions.departed.precedes(origin) {
+                self.cluster.transactions.moved.push(what);
                 continue;
             }
             let division = match what.division.whole.take() {
@@ -827,17 +818,28 @@ impl Worker {
                 }
             };
             match division {
-                Ok(division) if division.parts.len() > 1 || what.in_vain.is_some() => {
-                    let worker = home(division.coordinator(), self.config.workers);
-                    let origin = origin.seen_from(self.id, worker);
-                    self.send_transaction(worker, TransactionRequest { origin, division, ..what });
-                }
-                Ok(division) => {
-                    let (shard, body) = division.into_request();
-                    self.request_elsewhere(shard, (origin, proto, body));
-                }
+                Ok(division) => self.send_anew(TransactionRequest { division, ..what }),
                 Err(text) => self.turn.replies.push((origin, replies::error(&text))),
             }
+        }
+    }
+
+    /// Sends on what was divided anew. It leaves this worker only as the first of its client.
+    fn send_anew(&mut self, what: TransactionRequest) {
+        let is_transaction = what.division.parts.len() > 1 || what.in_vain.is_some();
+        let worker = home(what.division.coordinator(), self.config.workers);
+        if is_transaction && worker == self.id {
+            return self.on_transaction(what);
+        } else if self.has_earlier(what.origin) {
+            return self.cluster.transactions.moved.push(what);
+        }
+        self.note_departure(what.origin);
+        if is_transaction {
+            let origin = what.origin.seen_from(self.id, worker);
+            self.send_transaction(worker, TransactionRequest { origin, ..what });
+        } else {
+            let (shard, body) = what.division.into_request();
+            self.request_elsewhere(shard, (what.origin, what.proto, body));
         }
     }
 

@@ -13,7 +13,7 @@
 use crate::clients::conn::{Conn, Parked};
 use crate::distributed_txn::driver::Transaction;
 use crate::executor::keys_of;
-use crate::gateway::{REQUEST_MS, is_same_client};
+use crate::gateway::REQUEST_MS;
 use crate::protocol::message::TransactionRequest;
 use crate::protocol::parts::members_of;
 use crate::protocol::plan::{Division, Rider, Whole};
@@ -97,13 +97,6 @@ impl TransactionRequest {
     pub(crate) fn is_shared(&self) -> bool {
         self.division.whole.as_ref().is_some_and(|whole| !whole.riders.is_empty())
     }
-
-    /// Whether it answers the same client as something else.
-    pub(crate) fn is_of(&self, origin: Origin) -> bool {
-        let riders = self.division.whole.iter().flat_map(|whole| &whole.riders);
-        is_same_client(self.origin, origin)
-            || riders.into_iter().any(|rider| is_same_client(rider.origin, origin))
-    }
 }
 
 impl Worker {
@@ -186,11 +179,7 @@ impl Worker {
         let mut alone = self.part_riders(transaction.what);
         let all = members_of(reply);
         let mut rest = all.map_or(&[][..], |(_, members)| members);
-        for what in &alone {
-            if !self.cluster.transactions.behind.is_empty() {
-                self.cluster.transactions.ended.push(what.origin);
-            }
-        }
+        alone.iter().for_each(|what| self.cluster.transactions.note_end(what.origin));
         let is_known = all.is_some() || reply.starts_with(b"-UNKNOWN");
         let now = self.turn.now.mono;
         for what in alone.extract_if(.., |what| is_known || now >= what.until) {

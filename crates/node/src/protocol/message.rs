@@ -44,6 +44,20 @@ pub enum Message {
     InternalRequest(Box<Answered>),
     /// The sender does not need the answer any more to something that it has asked.
     NeverMind(Unneeded),
+    /// To a client's worker: answer with [`Message::Replied`] once the client has this reply.
+    AwaitsReply {
+        /// Whose reply it is.
+        conn: ConnId,
+        /// Its place among the client's replies.
+        slot: u64,
+    },
+    /// The client has that reply, or is gone.
+    Replied {
+        /// Whose reply it is.
+        conn: ConnId,
+        /// Its place among the client's replies.
+        slot: u64,
+    },
     /// The command of a client waits for keys to change.
     Waits {
         /// Whose command it is.

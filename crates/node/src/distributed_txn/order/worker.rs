@@ -1,0 +1,118 @@
+//! The worker's side of `order.rs`.
+
+use super::slot_of;
+use crate::distributed_txn::driver::Transactions;
+use crate::gateway::{REQUEST_MS, is_same_client};
+use crate::protocol::ids::{ConnId, WorkerId};
+use crate::protocol::message::{Message, TransactionRequest};
+use crate::protocol::request::Origin;
+use crate::worker::Worker;
+
+impl Worker {
+    /// Whether its client has an earlier one, and no line keeps their order.
+    pub(crate) fn is_second(&self, what: &TransactionRequest) -> bool {
+        let line = self.line_of(what);
+        let is_apart = |other| line.is_none() || self.line_of(other) != line;
+        self.cluster.transactions.departed.precedes(what.origin)
+            || self.not_begun().any(|other| other.precedes(what.origin))
+            || self.begun().any(|other| other.precedes(what.origin) && is_apart(other))
+    }
+
+    /// Whether its client has an earlier one here.
+    pub(crate) fn has_earlier(&self, origin: Origin) -> bool {
+        self.not_begun().chain(self.begun()).any(|other| other.precedes(origin))
+    }
+
+    /// Begins what waited for a transaction of the same client to end, unless another is before it.
+    pub(crate) fn begin_next_of(&mut self, origin: Origin) {
+        let Transactions { moved, behind, .. } = &mut self.cluster.transactions;
+        let is_its = |what: &TransactionRequest| is_same_client(what.origin, origin);
+        // Nobody is late as long as those before it come along.
+        let now = self.turn.now.mono;
+        for what in moved.iter_mut().chain(&mut *behind) {
+            if is_its(what) && what.until > now {
+                what.until = what.until.max(now + REQUEST_MS);
+            }
+        }
+        if moved.iter().any(is_its) {
+            return self.transaction_anew();
+        }
+        let its = behind.iter().enumerate().filter(|(_, what)| is_its(what));
+        if let Some((at, _)) = its.min_by_key(|(_, what)| slot_of(what.origin)) {
+            let next = behind.remove(at);
+            self.on_transaction(next);
+        }
+    }
+
+    /// One that was divided anew is about to go on elsewhere: later ones wait here for its reply.
+    pub(crate) fn note_departure(&mut self, origin: Origin) {
+        match origin {
+            Origin::Slot { conn, slot } => {
+                if !self.await_reply(self.id, conn, slot) {
+                    return;
+                }
+            }
+            Origin::Remote { worker, conn, slot } => {
+                self.tell(worker, Message::AwaitsReply { conn, slot });
+            }
+            _ => return,
+        }
+        self.cluster.transactions.departed.unanswered.push(origin);
+    }
+
+    /// One that has left is answered, or its client is gone.
+    pub(crate) fn on_replied(&mut self, worker: WorkerId, conn: ConnId, slot: u64) {
+        let origin = Origin::Slot { conn, slot }.seen_from(worker, self.id);
+        let transactions = &mut self.cluster.transactions;
+        transactions.departed.unanswered.retain(|other| *other != origin);
+        transactions.note_end(origin);
+    }
+
+    /// Those that run, or stand in a line.
+    fn begun(&self) -> impl Iterator<Item = &TransactionRequest> {
+        let transactions = &self.cluster.transactions;
+        let running = transactions.running.values().map(|transaction| &transaction.what);
+        running.chain(transactions.lines.waiting())
+    }
+
+    fn not_begun(&self) -> impl Iterator<Item = &TransactionRequest> {
+        let transactions = &self.cluster.transactions;
+        transactions.moved.iter().chain(&transactions.behind)
+    }
+
+    // --- at the client's worker --------------------------------------------------------------
+
+    /// Another worker wants to know when a reply has come.
+    pub(crate) fn on_awaits_reply(&mut self, from: WorkerId, conn: ConnId, slot: u64) {
+        if !self.await_reply(from, conn, slot) {
+            self.tell(from, Message::Replied { conn, slot });
+        }
+    }
+
+    /// Notes that a worker waits for a reply; false if it has come, or never will.
+    fn await_reply(&mut self, by: WorkerId, conn: ConnId, slot: u64) -> bool {
+        let is_owed =
+            self.clients.get(&conn).is_some_and(|client| client.conn.output.is_owed(slot));
+        if is_owed {
+            self.cluster.transactions.departed.awaited.push((conn, slot, by));
+        }
+        is_owed
+    }
+
+    /// Tells the workers that wait for a reply of this client; for any, if it is gone.
+    pub(crate) fn tell_replied(&mut self, client: ConnId, place: Option<u64>) {
+        let awaited = &mut self.cluster.transactions.departed.awaited;
+        if awaited.is_empty() {
+            return;
+        }
+        let is_it =
+            |&mut (conn, slot, _): &mut _| conn == client && place.is_none_or(|at| at == slot);
+        for (conn, slot, worker) in awaited.extract_if(.., is_it).collect::<Vec<_>>() {
+            if worker == self.id {
+                self.on_replied(worker, conn, slot);
+            } else {
+                self.tell(worker, Message::Replied { conn, slot });
+            }
+        }
+    }
+}
