@@ -22,7 +22,7 @@ pub(crate) struct Departed {
 }
 
 /// The place of its reply among those of its client.
-fn slot_of(origin: Origin) -> Option<u64> {
+fn reply_slot(origin: Origin) -> Option<u64> {
     match origin {
         Origin::Slot { slot, .. } | Origin::Remote { slot, .. } => Some(slot),
         _ => None,
@@ -31,12 +31,12 @@ fn slot_of(origin: Origin) -> Option<u64> {
 
 /// Whether one client has sent both, in this order.
 fn is_before(one: Origin, other: Origin) -> bool {
-    is_same_client(one, other) && slot_of(one) < slot_of(other)
+    is_same_client(one, other) && reply_slot(one) < reply_slot(other)
 }
 
 /// Takes them all, those of each client in the order in which it has sent them.
 pub(super) fn take_in_order(all: &mut Vec<TransactionRequest>) -> Vec<TransactionRequest> {
-    all.sort_by_key(|what| slot_of(what.origin));
+    all.sort_by_key(|what| reply_slot(what.origin));
     std::mem::take(all)
 }
 

@@ -1,6 +1,6 @@
 //! The worker's side of `order.rs`.
 
-use super::slot_of;
+use super::reply_slot;
 use crate::distributed_txn::driver::Transactions;
 use crate::gateway::{REQUEST_MS, is_same_client};
 use crate::protocol::ids::{ConnId, WorkerId};
@@ -38,7 +38,7 @@ impl Worker {
             return self.transaction_anew();
         }
         let its = behind.iter().enumerate().filter(|(_, what)| is_its(what));
-        if let Some((at, _)) = its.min_by_key(|(_, what)| slot_of(what.origin)) {
+        if let Some((at, _)) = its.min_by_key(|(_, what)| reply_slot(what.origin)) {
             let next = behind.remove(at);
             self.on_transaction(next);
         }
