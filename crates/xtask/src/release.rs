@@ -25,7 +25,7 @@ pub(crate) const LONG_ABOUT: &str = "\
 Builds the binary to ship: target/shipped/quorate. It does what `cargo build --release` makes,
 on about a quarter less processor time in a cluster: what is executed most decides how it is made.
 
-It builds twice, and uses each binary for a minute: a quarter of an hour on two cores.
+It builds twice, and uses each binary for two minutes: up to half an hour on two cores.
 Needs: rustup component add llvm-tools, and BOLT (Debian: apt-get install bolt-19).
 Optimises TLS only with redis-benchmark and openssl (apt-get install redis-tools openssl)";
 
