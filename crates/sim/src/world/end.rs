@@ -170,7 +170,12 @@ impl World {
                     continue;
                 }
                 let here = self.held(shard, node, table);
-                if here.prepared > 0 {
+                // A learner may have got its snapshot as the nodes stopped, and not the entries after it.
+                // One that has them is compared below.
+                let mut views = process.slots.iter().flat_map(|slot| slot.worker.replicas());
+                let is_learner = views
+                    .any(|view| view.shard == shard && !view.voters.contains(&(node as u64 + 1)));
+                if here.prepared > 0 && !is_learner {
                     let (node, count) = (here.node, here.prepared);
                     let what = format!("{count} transactions are still prepared in shard {shard}");
                     return self.violate(format!("liveness: {what} of node {node}"));
