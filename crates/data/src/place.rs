@@ -360,6 +360,11 @@ impl SpaceMap {
         Place { shard: self.holder(shard, part), hash }
     }
 
+    /// The shard that has a client's `key` once all handovers have ended.
+    pub fn destination(&self, key: &[u8]) -> ShardId {
+        self.space_of(key).shard_at(slot_of(key))
+    }
+
     /// Who has keys of a `part` that should be with `shard`, while some are on their way.
     fn holder(&self, shard: ShardId, part: impl Fn(&Part) -> bool) -> ShardId {
         let theirs = |handover: &&Handover| {

@@ -7,6 +7,7 @@
 //! apart.rs            keys that are too big to copy
 //! lines.rs            scripts on the same keys, called at once
 //! order.rs            those of one client execute in the order of its pipeline
+//! parted.rs           commands for one shard whose keys a handover parts
 //! picking.rs          commands that take from the first key that has something
 //! waiting.rs          commands that wait for keys
 //! participant.rs      at the leaders: looking, preparing, deciding, settling
@@ -62,6 +63,7 @@ pub(crate) mod lines;
 pub(crate) mod locks;
 mod one_by_one;
 mod order;
+mod parted;
 pub(crate) mod participant;
 pub(crate) mod picking;
 pub(crate) mod recovery;

@@ -643,6 +643,8 @@ mod old_maps;
 #[cfg(test)]
 mod partial;
 #[cfg(test)]
+mod pipelines;
+#[cfg(test)]
 mod room;
 #[cfg(test)]
 mod script_keys;

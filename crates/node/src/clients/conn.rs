@@ -7,6 +7,7 @@ use crate::clients::timed::Timed;
 use crate::clients::tracking::ClientTracking;
 use crate::clients::unread::UNREAD_BYTES_MAX;
 use crate::protocol::ids::{ConnId, JobId, Owner, WorkerId};
+use crate::protocol::plan::Division;
 use crate::protocol::request::Args;
 use crate::users::rights::Access;
 use crate::worker::command::Command;
@@ -84,6 +85,8 @@ pub(crate) struct Conn {
     /// What it has sent last are scripts of this line (`distributed_txn/lines.rs`): more of them need
     /// not wait for their answers.
     pub(crate) line: Option<quorate_base::ShardId>,
+    /// A transaction over several shards that waits for the commands before it, and its reply's slot.
+    pub(crate) deferred: Option<(u64, Box<Division>)>,
     /// A command that waits for the end of `CLIENT PAUSE`.
     pub(crate) held: Option<Args>,
     pub(crate) subscriptions: [BTreeSet<Vec<u8>>; 3],
@@ -180,6 +183,11 @@ impl Conn {
         self.parked = self.output.awaits().map(Parked::Soon);
     }
 
+    /// The next command waits until all before it are answered.
+    pub(crate) fn wait_for_all(&mut self) {
+        (self.unsettled, self.line) = (self.output.owed() > 0, None);
+    }
+
     pub(crate) fn new(id: ConnId, peer: String, local: String, now: Millis) -> Self {
         Self {
             id,
@@ -209,6 +217,7 @@ impl Conn {
             last_sub: None,
             unsettled: false,
             line: None,
+            deferred: None,
             held: None,
             subscriptions: Default::default(),
             user: Vec::new(),

@@ -178,6 +178,17 @@ impl Output {
         self.queue.iter().rposition(is_owed).map(|at| self.first + at as u64)
     }
 
+    /// How many reserved places are not filled.
+    pub(crate) fn owed(&self) -> usize {
+        self.owed
+    }
+
+    /// The last reserved place that is filled, unless its reply has left.
+    pub(crate) fn last_filled(&self) -> Option<u64> {
+        let is_filled = |chunk: &Chunk| matches!(chunk, Chunk::Remote { reply: Some(_), .. });
+        self.queue.iter().rposition(is_filled).map(|at| self.first + at as u64)
+    }
+
     /// Whether this place is still to be filled.
     pub(crate) fn is_owed(&self, slot: u64) -> bool {
         let at = slot.checked_sub(self.first).and_then(|at| usize::try_from(at).ok());

@@ -7,13 +7,14 @@ use crate::distributed_txn::copies::{Beside, Outcome};
 use crate::distributed_txn::lines::Lines;
 use crate::distributed_txn::one_by_one::OneByOne;
 use crate::distributed_txn::order::{Departed, take_in_order};
+use crate::distributed_txn::parted::Parted;
 use crate::executor::keys_of;
 use crate::gateway::{REQUEST_MS, is_same_client};
 use crate::protocol::ids::{ConnId, WorkerId, home};
 use crate::protocol::message::{Message, Requested, TransactionRequest};
 use crate::protocol::peer::answer::{BUSY, CHANGED, HELD, MOVED, REFUSED, TOKENS};
 use crate::protocol::peer::message::Body;
-use crate::protocol::plan::{Division, Part, Replies, Step, Whole};
+use crate::protocol::plan::{Division, Part, Replies, Whole};
 use crate::protocol::replies;
 use crate::protocol::request::{Args, InternalRequest, Origin};
 use crate::worker::Worker;
@@ -45,9 +46,10 @@ pub(crate) struct Transactions {
     /// To be divided anew.
     pub(crate) moved: Vec<TransactionRequest>,
     /// Those of clients who have another one running. A client sends the next when it has its reply,
-    /// but a pipeline for one shard becomes several transactions when that is split.
+    /// but the scripts of a line may be in several lines after a split.
     pub(crate) behind: Vec<TransactionRequest>,
     pub(crate) departed: Departed,
+    pub(crate) parted: Parted,
     /// Whose next one may begin.
     pub(crate) ended: Vec<Origin>,
     /// Those that wait for keys, and not for ever.
@@ -420,7 +422,7 @@ fn tokens_in_order(order: &[ShardId], seen: &BTreeMap<ShardId, Vec<u8>>) -> Vec<
 
 impl Worker {
     /// Sends a client's command or transaction on its way through several shards. The client waits,
-    /// so that what it sends next comes later.
+    /// so that what it sends next comes later; and it begins after what the client has sent before.
     pub(crate) fn transaction(&mut self, conn: &mut Conn, division: Division) {
         if !self.has_level(DISTRIBUTED_TXN_LEVEL) {
             conn.watching.clear();
@@ -433,7 +435,7 @@ impl Worker {
         if !conn.forwarded.contains(&worker) {
             conn.forwarded.push(worker);
         }
-        self.transaction_request(Origin::Slot { conn: conn.id, slot }, conn.proto, division);
+        self.begin_after_earlier(conn, slot, division);
     }
 
     /// The same for a request, as this worker calls its origin.
@@ -747,51 +749,9 @@ impl Worker {
 
     // --- keys that move ----------------------------------------------------------------------
 
-    /// A request of one shard, whose keys are in several now; false if it is no client's.
-    pub(crate) fn divide_request(&mut self, shard: ShardId, ticket: u64) -> bool {
-        let gateway = self.shards.gateway(shard);
-        if !gateway.is_clients(ticket) {
-            return false;
-        }
-        let Some((origin, proto, body)) = gateway.take_back(self.turn.now.mono, ticket) else {
-            return false;
-        };
-        let mut division = Division::default();
-        match body {
-            Body::Command(args) => {
-                let source = division.add(shard, args);
-                division.plan.steps.push(Step::Whole(source));
-            }
-            Body::Exec { watched, commands } => {
-                division.plan.exec = true;
-                for args in commands {
-                    let source = division.add(shard, args);
-                    division.plan.steps.push(Step::Whole(source));
-                }
-                division.parts.entry(shard).or_default().watched = watched;
-            }
-            Body::Watch(keys) => {
-                let keys = keys.slices();
-                division.watching = vec![shard; keys.len()];
-                let watched = keys.iter().map(|key| (key.to_vec(), false, 0)).collect();
-                division.parts.entry(shard).or_default().watched = watched;
-            }
-            _ => unreachable!("the keys of other requests do not matter"),
-        }
-        self.turn.mark(RarePath::TransactionMoved);
-        let until = self.turn.now.mono + REQUEST_MS;
-        self.cluster.transactions.moved.push(TransactionRequest {
-            origin,
-            proto,
-            division,
-            until,
-            in_vain: None,
-        });
-        true
-    }
-
     /// From time to time, and when there is a new map: divides anew what met a handover.
     pub(crate) fn transaction_anew(&mut self) {
+        self.resume_parted();
         for what in take_in_order(&mut self.cluster.transactions.behind) {
             self.on_transaction(what);
         }

@@ -211,7 +211,8 @@ impl Worker {
     pub(crate) fn transaction_in_line(&mut self, conn: &mut Conn, division: Division) {
         let line = division.coordinator();
         self.transaction(conn, division);
-        if conn.parked.take_if(|parked| matches!(parked, Parked::Soon(_))).is_some() {
+        let has_begun = conn.deferred.is_none();
+        if conn.parked.take_if(|parked| has_begun && matches!(parked, Parked::Soon(_))).is_some() {
             (conn.unsettled, conn.line) = (true, Some(line));
         }
     }

@@ -189,7 +189,8 @@ impl Worker {
         let transactions = &mut self.cluster.transactions;
         let mut found = false;
         let waiting = transactions.moved.iter_mut().chain(&mut transactions.behind);
-        for what in waiting.filter(|what| which(what)) {
+        let parted = transactions.parted.values_mut().flat_map(|kept| kept.values_mut());
+        for what in waiting.chain(parted).filter(|what| which(what)) {
             end(what);
             found = true;
         }

@@ -474,8 +474,7 @@ impl Worker {
         early.into_iter().flatten().for_each(|message| self.on_message(self.id, message));
         for client in self.clients.values_mut() {
             // Its next command must not overtake one that goes the old way.
-            client.conn.unsettled = client.conn.output.awaits().is_some();
-            client.conn.line = None;
+            client.conn.wait_for_all();
         }
         for shard in self.shards.ids() {
             if self.shards.get(shard).is_some() {

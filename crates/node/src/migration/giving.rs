@@ -99,12 +99,21 @@ pub(crate) struct Giving {
     sealed_at: Millis,
 }
 
+/// A request that waits for sealed keys.
+#[derive(Debug)]
+pub(crate) struct ParkedRequest {
+    pub(crate) asked: PendingRequest,
+    pub(crate) proto: Proto,
+    pub(crate) body: Body,
+    /// It also names keys that are not sealed, on which later requests do not wait for it.
+    pub(crate) has_other_keys: bool,
+}
+
 /// What a shard's leader knows of handovers besides.
 #[derive(Debug, Default)]
 pub(crate) struct Moves {
     pub(crate) giving: Option<Box<Giving>>,
-    /// Requests for sealed keys.
-    pub(crate) parked: Vec<(PendingRequest, Proto, Body)>,
+    pub(crate) parked: Vec<ParkedRequest>,
     /// Where dropping what was given away goes on: the handover and the place.
     tidying: (u64, u64),
     /// When the meta group was told of a handover that has ended.

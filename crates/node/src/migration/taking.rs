@@ -2,7 +2,7 @@
 
 use crate::executor::Done;
 use crate::gateway::REQUEST_MS;
-use crate::migration::giving::{AGAIN, OPENED, READY, TAKEN};
+use crate::migration::giving::{AGAIN, OPENED, ParkedRequest, READY, TAKEN};
 use crate::protocol::ids::home;
 use crate::protocol::peer::answer::{ANEW, ELSEWHERE, MOVED};
 use crate::protocol::peer::delivery::{Delivery, Piece};
@@ -38,6 +38,8 @@ enum Whose {
     Ours,
     /// Nobody serves them for a moment.
     Sealed,
+    /// That holds for some of them.
+    PartlySealed,
     /// Nobody should ask here yet.
     Early,
     Theirs(ShardId),
@@ -215,9 +217,11 @@ impl Worker {
         }
         match whose {
             Whose::Ours => return Ok(true),
-            Whose::Sealed => {
+            Whose::Sealed | Whose::PartlySealed => {
                 self.turn.mark(RarePath::RequestParked);
-                self.shards.replica(shard).moves.parked.push((asked, proto, body.clone()));
+                let has_other_keys = whose == Whose::PartlySealed;
+                let parked = ParkedRequest { asked, proto, body: body.clone(), has_other_keys };
+                self.shards.replica(shard).moves.parked.push(parked);
             }
             Whose::Early => return Err(Refusal::NotLeader),
             Whose::Theirs(other) => self.send_on(asked, other),
@@ -230,7 +234,7 @@ impl Worker {
         let ownership = self.shards.db.get(shard).expect("log and data stay together").ownership();
         let map = self.shards.db.map();
         let mut whose = None;
-        let mut look = |key: &[u8]| {
+        self.for_each_key(body, |key| {
             let place = map.place(key);
             let standing = if ownership.is_plain() {
                 Standing::Usual
@@ -250,11 +254,16 @@ impl Worker {
                 None => one,
                 Some(other) if other == one => one,
                 // Those that wait may be of one shard later.
-                Some(Whose::Sealed) => Whose::Sealed,
-                Some(_) if one == Whose::Sealed => Whose::Sealed,
+                Some(Whose::Sealed | Whose::PartlySealed) => Whose::PartlySealed,
+                Some(_) if one == Whose::Sealed => Whose::PartlySealed,
                 Some(_) => Whose::Mixed,
             });
-        };
+        });
+        whose.unwrap_or(Whose::Ours)
+    }
+
+    /// Shows the keys that a request names.
+    pub(crate) fn for_each_key(&self, body: &Body, mut look: impl FnMut(&[u8])) {
         let mut look_at = |args: &Args| {
             let args = args.slices();
             let mut positions = KeyPositions::new();
@@ -281,7 +290,19 @@ impl Worker {
             }
             _ => {}
         }
-        whose.unwrap_or(Whose::Ours)
+    }
+
+    /// Serves the requests that have waited for sealed keys, or has them wait on.
+    pub(crate) fn serve_parked(&mut self, shard: ShardId) {
+        for parked in std::mem::take(&mut self.shards.replica(shard).moves.parked) {
+            let ParkedRequest { asked, proto, body, has_other_keys } = parked;
+            if has_other_keys && self.whose(shard, &body) == Whose::Ours {
+                // Only its own node knows whether a command of its pipeline has overtaken it.
+                self.give_back(asked, vec![MOVED]);
+            } else if self.serve(asked, proto, body).is_err() {
+                self.send_on(asked, shard);
+            }
+        }
     }
 
     /// In a cluster a script has its one shard, whatever the map says of where its keys are:

@@ -44,6 +44,8 @@ pub enum Message {
     InternalRequest(Box<Answered>),
     /// The sender does not need the answer any more to something that it has asked.
     NeverMind(Unneeded),
+    /// To a client's worker: a shard has given this back, whose keys lie together no more.
+    Parted(Box<TransactionRequest>),
     /// To a client's worker: answer with [`Message::Replied`] once the client has this reply.
     AwaitsReply {
         /// Whose reply it is.

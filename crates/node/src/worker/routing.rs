@@ -173,6 +173,8 @@ impl Worker {
         let slot = conn.output.reserve(bytes);
         if parked {
             conn.parked = Some(Parked::Slot(slot));
+        } else if self.will_be_parted(&body) {
+            conn.wait_for_all();
         }
         let worker = home(shard, self.config.workers);
         if !conn.forwarded.contains(&worker) {

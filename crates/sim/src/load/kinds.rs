@@ -9,6 +9,7 @@ use crate::check::{
 };
 use quorate_base::prng::Prng;
 use quorate_resp::Value as Reply;
+use std::cell::Cell;
 use std::marker::PhantomData;
 
 /// A number, also as text.
@@ -231,7 +232,15 @@ fn judge_sum(operations: &[Operation<Adds, Option<i64>>], last: i64) -> Result<(
 pub(super) struct TogetherKind {
     /// Some scripts do not name the second. In a pipeline nobody could tell then that their order
     /// matters.
-    pub(super) makes_up: bool,
+    makes_up: bool,
+    /// The read that was just drawn is of the second alone: in a pipeline it must not overtake a script.
+    reads_one: Cell<bool>,
+}
+
+impl TogetherKind {
+    pub(super) fn new(makes_up: bool) -> Self {
+        Self { makes_up, reads_one: Cell::new(false) }
+    }
 }
 
 impl Kind for TogetherKind {
@@ -242,7 +251,9 @@ impl Kind for TogetherKind {
     }
 
     fn draw(&mut self, prng: &mut Prng) -> Draw<Adds> {
-        match prng.below(100) {
+        let roll = prng.below(100);
+        self.reads_one.set(roll >= 85);
+        match roll {
             0..50 => Draw::Alone(Adds::Add(1 + prng.below(3) as i64)),
             50..65 => Draw::Transaction(Adds::Add(1)),
             65..70 => Draw::Transaction(Adds::Read),
@@ -261,6 +272,7 @@ impl Kind for TogetherKind {
                 command!["EVAL", MAKES_UP, 1, a, b, amount]
             }
             Adds::Add(amount) => command!["EVAL", SCRIPT, 2, a, b, amount],
+            Adds::Read if self.reads_one.take() => command!["GET", b],
             Adds::Read => command!["MGET", a, b],
         }]
     }
@@ -275,7 +287,7 @@ impl Kind for TogetherKind {
                 }
                 Ok(b)
             }
-            (Adds::Read, reply) => Err(format!("{reply:?} is no pair")),
+            (Adds::Read, reply) => maybe_number(reply),
         }
     }
 

@@ -261,8 +261,8 @@ impl Worker {
         let replica = self.shards.replica(shard);
         let waiting = replica.waiting.remove(|waiter| which(&waiter.asked.reply_to));
         let waiting = waiting.into_iter().map(|waiter| (waiter.asked, waiter.proto));
-        let parked = replica.moves.parked.extract_if(.., |(asked, ..)| which(&asked.reply_to));
-        let gone: Vec<_> = waiting.chain(parked.map(|(asked, proto, _)| (asked, proto))).collect();
+        let parked = replica.moves.parked.extract_if(.., |one| which(&one.asked.reply_to));
+        let gone: Vec<_> = waiting.chain(parked.map(|one| (one.asked, one.proto))).collect();
         for (asked, proto) in gone {
             let mut reply = Vec::new();
             match how {

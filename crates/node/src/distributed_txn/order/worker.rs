@@ -1,10 +1,12 @@
 //! The worker's side of `order.rs`.
 
 use super::reply_slot;
+use crate::clients::conn::Conn;
 use crate::distributed_txn::driver::Transactions;
 use crate::gateway::{REQUEST_MS, is_same_client};
 use crate::protocol::ids::{ConnId, WorkerId};
 use crate::protocol::message::{Message, TransactionRequest};
+use crate::protocol::plan::Division;
 use crate::protocol::request::Origin;
 use crate::worker::Worker;
 
@@ -81,6 +83,27 @@ impl Worker {
     }
 
     // --- at the client's worker --------------------------------------------------------------
+
+    /// Begins a client's transaction, or defers it while earlier commands are not answered.
+    pub(crate) fn begin_after_earlier(&mut self, conn: &mut Conn, slot: u64, division: Division) {
+        let follows_in_line = conn.unsettled && conn.line.is_some();
+        if conn.output.owed() > 1 && !follows_in_line {
+            conn.deferred = Some((slot, Box::new(division)));
+        } else {
+            self.transaction_request(Origin::Slot { conn: conn.id, slot }, conn.proto, division);
+        }
+    }
+
+    /// A client has got a reply, which its transaction may have waited for.
+    pub(crate) fn begin_deferred(&mut self, client: ConnId) {
+        let Some(conn) = self.clients.get_mut(&client).map(|client| &mut client.conn) else {
+            return;
+        };
+        if let Some((slot, division)) = conn.deferred.take_if(|_| conn.output.owed() == 1) {
+            let proto = conn.proto;
+            self.transaction_request(Origin::Slot { conn: client, slot }, proto, *division);
+        }
+    }
 
     /// Another worker wants to know when a reply has come.
     pub(crate) fn on_awaits_reply(&mut self, from: WorkerId, conn: ConnId, slot: u64) {

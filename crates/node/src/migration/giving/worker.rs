@@ -1,6 +1,6 @@
 //! The worker's side of `giving.rs`.
 
-use super::{AGAIN, OPENED, Pace, READY, TAKEN};
+use super::{AGAIN, OPENED, Pace, ParkedRequest, READY, TAKEN};
 use crate::clients::job::Work;
 use crate::cluster::{Change, PIECES_LEVEL};
 use crate::membership::members::LOOK_MS;
@@ -77,15 +77,6 @@ impl Worker {
     pub(crate) fn end_attempt(&mut self, shard: ShardId) {
         self.shards.replica(shard).moves.giving = None;
         self.shards.db.shard(shard).interest().end_trail();
-    }
-
-    /// Serves the requests that have waited for sealed keys, or has them wait on.
-    pub(crate) fn serve_parked(&mut self, shard: ShardId) {
-        for (asked, proto, body) in std::mem::take(&mut self.shards.replica(shard).moves.parked) {
-            if self.serve(asked, proto, body).is_err() {
-                self.send_on(asked, shard);
-            }
-        }
     }
 
     /// Goes on with what a shard has to hand over, if this node leads it.
@@ -291,7 +282,9 @@ impl Worker {
                 ownership.standing(space, map.place(key).hash, key) == Standing::Sealed
             };
             if job.keys.iter().any(is_sealed) {
-                let parked = (asked, job.proto, Body::Command(args.clone()));
+                // Nothing follows a command that blocks.
+                let (proto, body) = (job.proto, Body::Command(args.clone()));
+                let parked = ParkedRequest { asked, proto, body, has_other_keys: false };
                 self.cancel(id);
                 self.shards.replica(shard).moves.parked.push(parked);
             }
@@ -403,7 +396,7 @@ impl Worker {
         moves.giving = None;
         let parked = std::mem::take(&mut moves.parked);
         self.shards.db.shard(shard).interest().end_trail();
-        for (asked, ..) in parked {
+        for ParkedRequest { asked, .. } in parked {
             self.send_on(asked, handover.to);
         }
         self.hurry(shard);
