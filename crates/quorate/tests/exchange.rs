@@ -287,7 +287,7 @@ fn a_broken_connection_goes_on_where_it_was() {
         + rest.len()
         + command("REPLCONF GETACK *").len();
     eventually("the source is told", || (source.request()[2] == end.to_string()).then_some(()));
-    assert_eq!(info(&mut client, "master_replid"), new);
+    eventually("INFO has the new id", || (info(&mut client, "master_replid") == new).then_some(()));
     // A key of database 99, and a command that is not here.
     eventually("both are counted", || (info(&mut client, "quorate_left_out") == "2").then_some(()));
     drop(source);

@@ -342,8 +342,9 @@ fn a_full_disk_has_room_again_once_keys_are_deleted() {
     for n in 0..KEYS {
         assert_eq!(client.call(&["SET", &format!("k{n}"), &value]).bytes(), b"OK", "there is room");
     }
-    disk.fill(50 << 20);
     eventually("the disk is full", || {
+        // The node may just have given back room, by a compaction.
+        disk.fill(50 << 20);
         client.call(&["SET", "k3", "1"]).text().starts_with("MISCONF").then_some(())
     });
     assert_eq!(client.line("STRLEN k1").number(), Some(value.len() as i64));

@@ -34,7 +34,8 @@ impl SmallDisk {
     pub(crate) fn fill(&self, left: u64) -> PathBuf {
         const PIECE: usize = 1 << 20;
         let path = self.path().join("ballast");
-        let mut file = File::create(&path).expect("a file on a disk of ours");
+        let file = File::options().create(true).append(true).open(&path);
+        let mut file = file.expect("a file on a disk of ours");
         let piece = vec![1; PIECE];
         while free_bytes(self.path()) > left && file.write_all(&piece).is_ok() {}
         path
