@@ -39,8 +39,8 @@ const RECONNECT: Duration = Duration::from_millis(10);
 enum Fate {
     /// It was executed; a number that was replied.
     Acknowledged(i64),
-    /// It was not executed.
-    Refused,
+    /// It was not executed; what was said of it.
+    Refused(String),
     /// Its outcome was not known in time; its id.
     Unknown(String),
     /// The connection broke before there was a reply.
@@ -249,8 +249,8 @@ fn fate(reply: &Value) -> Fate {
     }
     let mut words = text.split(' ');
     match (words.next(), words.next()) {
-        (Some("NOQUORUM" | "TRYAGAIN" | "CROSSSLOT"), _) => Fate::Refused,
-        _ if text.contains("shutting down") => Fate::Refused,
+        (Some("NOQUORUM" | "TRYAGAIN" | "CROSSSLOT"), _) => Fate::Refused(text),
+        _ if text.contains("shutting down") => Fate::Refused(text),
         (Some("UNKNOWN"), Some(id)) => Fate::Unknown(id.into()),
         _ => panic!("a write failed: {text}"),
     }
@@ -275,7 +275,7 @@ impl Books {
             for write in &mut writer.writes {
                 let at = match write.fate {
                     Fate::Acknowledged(_) => 0,
-                    Fate::Refused => 1,
+                    Fate::Refused(_) => 1,
                     Fate::Unknown(_) => 2,
                     Fate::NoReply => 3,
                 };
@@ -329,7 +329,7 @@ fn resolve(client: &mut Client, write: &mut Write) {
     write.fate = match word.as_str() {
         // Its own reply comes with it; 0 keeps it out of the order of replies.
         "EXECUTED" => Fate::Acknowledged(0),
-        "NOT-EXECUTED" => Fate::Refused,
+        "NOT-EXECUTED" => Fate::Refused(word),
         "FORGOTTEN" => Fate::NoReply,
         _ => panic!("the outcome of {write:?} is {reply:?}"),
     };
@@ -351,7 +351,7 @@ impl Writer {
 
     fn bounds(&self, kind: Kind) -> Bounds {
         let least = self.of(kind).filter(|w| matches!(w.fate, Fate::Acknowledged(_))).count();
-        let most = self.of(kind).filter(|w| w.fate != Fate::Refused).count();
+        let most = self.of(kind).filter(|w| !matches!(w.fate, Fate::Refused(_))).count();
         Bounds { least: least as u64, most: most as u64 }
     }
 
@@ -363,7 +363,7 @@ impl Writer {
             let there = reply.text() == value(write.number);
             let right = match write.fate {
                 Fate::Acknowledged(_) => there,
-                Fate::Refused => reply.is_null(),
+                Fate::Refused(_) => reply.is_null(),
                 Fate::Unknown(_) | Fate::NoReply => there || reply.is_null(),
             };
             assert!(right, "{key} is {} bytes, and {write:?}", reply.bytes().len());
@@ -373,7 +373,7 @@ impl Writer {
             let reply = ask(client, &["MGET", &key, &partner(&key)]);
             let there = reply.items().iter().filter(|item| item.text() == write.number.to_string());
             let right = match (there.count(), &write.fate) {
-                (2, fate) => *fate != Fate::Refused,
+                (2, fate) => !matches!(fate, Fate::Refused(_)),
                 (0, fate) => !matches!(fate, Fate::Acknowledged(_)),
                 _ => false,
             };
@@ -412,7 +412,7 @@ impl Writer {
                         last = place;
                     }
                 }
-                Fate::Refused => assert!(place.is_none(), "{list}: {write:?} is there"),
+                Fate::Refused(_) => assert!(place.is_none(), "{list}: {write:?} is there"),
                 Fate::Unknown(_) | Fate::NoReply => {}
             }
         }
