@@ -362,7 +362,12 @@ impl SpaceMap {
 
     /// The shard that has a client's `key` once all handovers have ended.
     pub fn destination(&self, key: &[u8]) -> ShardId {
-        self.space_of(key).shard_at(slot_of(key))
+        let hash = place_hash(self.seed, key);
+        let shard = self.space_of(key).shard_at(slot_at(hash));
+        // A space that is dropped stays in the map until its keys have left.
+        let leaves =
+            |handover: &&Handover| handover.from == shard && handover.part.contains(hash, key);
+        self.moving.iter().find(leaves).map_or(shard, |handover| handover.to)
     }
 
     /// Who has keys of a `part` that should be with `shard`, while some are on their way.

@@ -3,7 +3,8 @@
 //! It was sent to one shard and has to become a transaction over several. Meanwhile that shard would
 //! execute later commands of the pipeline whose keys it still has.
 //!
-//! - *Usually* the node knows of the handover, and the client's next command waits for the reply.
+//! - *Usually* the node knows of the handover, which seals no keys in its first moments, and the
+//!   client's next command waits for the reply.
 //! - *If it did not*, the shard gives the command back. It is kept until all that its client has sent is
 //!   answered or given back as well; then these go on, one at a time. One that a later command has
 //!   overtaken is not executed, and answered `TRYAGAIN`.

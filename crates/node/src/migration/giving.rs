@@ -66,6 +66,10 @@ const DROP_KEYS_MAX: usize = 500;
 /// What the meta group was told and has not told everybody is told again after so long.
 const TELL_MS: Millis = 2_000;
 
+/// Keys are not sealed until their leader has known of the handover for so long. By then the other nodes
+/// know of it as well, and keep their pipelines in order (`distributed_txn/parted.rs`).
+const NOTICE_MS: Millis = 500;
+
 /// How long after an attempt that eventual copies have refused the next one begins.
 const REST_MS: Millis = 500;
 
@@ -120,6 +124,9 @@ pub(crate) struct Moves {
     told: (u64, Millis),
     /// Where dropping what an earlier attempt left goes on: the attempt and the place.
     pub(crate) clearing: (u64, u64),
+    /// The last handover of the cluster when one of this shard began, and from when those up to it
+    /// may be sealed.
+    notice: (u64, Millis),
     /// No attempt begins before: copies of an eventual shard have refused the last one.
     rests_until: Millis,
     /// The answer whether this node may found the shard is under way.

@@ -1,7 +1,7 @@
-//! Pipelines stay in order over several shards, also while a split parts the keys of their commands.
+//! Pipelines stay in order over several shards, also while a handover parts the keys of their commands.
 
 use super::cluster::Cluster;
-use super::layout::{cluster_of, is_settled, reached, settle};
+use super::layout::{check, cluster_of, is_settled, reached, settle};
 use crate::cluster::Change;
 use quorate_base::rare::RarePath;
 use quorate_base::slot::slot_of;
@@ -33,22 +33,34 @@ fn increment_both(cluster: &mut Cluster, at: usize, first: &str, second: &str) -
     command
 }
 
-/// Sends a round again and again, never waiting, until the shard is split. Returns how often, and the
+/// Gives all keys of `key_in` to a space of one shard. Returns the change that takes them back.
+fn gather_keys(cluster: &mut Cluster) -> Change {
+    check(cluster, 0, "QUORATE SPACE CREATE one PREFIX k SHARDS 1", ":1|");
+    settle(cluster);
+    Change::DropSpace("one".into())
+}
+
+/// Sends a round again and again, never waiting, until the keys have moved. Returns how often, and the
 /// numbers in the replies.
-fn send_during_split(cluster: &mut Cluster, round: &str) -> (usize, Vec<usize>) {
+fn send_during(
+    cluster: &mut Cluster,
+    at: usize,
+    change: Change,
+    round: &str,
+) -> (usize, Vec<usize>) {
     const ROUNDS_AHEAD: usize = 3;
-    let client = cluster.nodes[0].client();
-    assert!(cluster.change(0, SPLIT).starts_with(':'));
+    let client = cluster.nodes[at].client();
+    assert!(cluster.change(0, change).starts_with(':'));
     let mut rounds = 0;
     while !is_settled(cluster) {
         assert!(rounds < 30_000, "not settled");
-        cluster.nodes[0].feed(client, round.repeat(ROUNDS_AHEAD).as_bytes());
+        cluster.nodes[at].feed(client, round.repeat(ROUNDS_AHEAD).as_bytes());
         cluster.deliver_one();
         rounds += ROUNDS_AHEAD;
         cluster.advance(10);
     }
     cluster.advance(10_000);
-    let replies = cluster.nodes[0].text(client);
+    let replies = cluster.nodes[at].text(client);
     assert!(!replies.contains('-'), "{replies}");
     let numbers = replies.split('|').filter_map(|reply| reply.trim_start_matches(':').parse().ok());
     (rounds, numbers.collect())
@@ -104,10 +116,43 @@ fn commands_on_one_or_both_keys_execute_in_order() {
         let round = format!(
             "{script}\r\nGET {a}\r\nGET {b}\r\nMULTI\r\n{script}\r\nEXEC\r\nMGET {a} {b}\r\n"
         );
-        let (rounds, numbers) = send_during_split(&mut cluster, &round);
+        let (rounds, numbers) = send_during(&mut cluster, 0, SPLIT, &round);
         let expected = (1..=rounds).flat_map(|n| [[2 * n; 3], [2 * n + 1; 3]]).flatten();
         assert_eq!(numbers, expected.collect::<Vec<_>>(), "{workers} workers");
     }
+}
+
+#[test]
+fn commands_execute_in_order_while_their_space_is_dropped() {
+    for (workers, at) in [(1, 0), (1, 1), (1, 2), (3, 0)] {
+        let mut cluster = cluster_of(3, workers);
+        let drop = gather_keys(&mut cluster);
+        let (a, b) = (key_in(KEPT), key_in(OTHER));
+        let script = increment_both(&mut cluster, at, &a, &b);
+        let round = format!("{script}\r\nGET {a}\r\nGET {b}\r\n");
+        let (rounds, numbers) = send_during(&mut cluster, at, drop, &round);
+        let expected = (2..2 + rounds).flat_map(|n| [n; 3]);
+        assert_eq!(numbers, expected.collect::<Vec<_>>(), "{workers} workers");
+    }
+}
+
+#[test]
+fn a_pipeline_that_is_a_little_late_finds_its_keys_together() {
+    let mut cluster = cluster_of(3, 1);
+    let drop = gather_keys(&mut cluster);
+    let (a, b) = (key_in(KEPT), key_in(OTHER));
+    let shard = cluster.nodes[0].map().unwrap().last_shard;
+    let at = (cluster.leader(shard).unwrap() + 1) % 3;
+    check(&mut cluster, at, &format!("SET {a} 1"), "+OK|");
+    let client = cluster.nodes[at].client();
+    cluster.nodes[at].feed(client, format!("MSET {a} 5 {b} 5\r\nGET {b}\r\n").as_bytes());
+    cluster.nodes[at].settle();
+    let delayed = std::mem::take(&mut cluster.nodes[at].parcels);
+    assert!(cluster.change(0, drop).starts_with(':'));
+    cluster.advance(400);
+    cluster.nodes[at].parcels.extend(delayed);
+    settle(&mut cluster);
+    assert_eq!(cluster.nodes[at].text(client), "+OK|$1|5|");
 }
 
 #[test]
@@ -116,7 +161,8 @@ fn scripts_of_one_line_execute_in_order_when_it_becomes_two() {
         let mut cluster = cluster_of(3, workers);
         let [one, other] = [KEPT, GIVEN]
             .map(|slots| increment_both(&mut cluster, 0, &key_in(slots), &key_in(OTHER)));
-        let (rounds, numbers) = send_during_split(&mut cluster, &format!("{one}\r\n{other}\r\n"));
+        let (rounds, numbers) =
+            send_during(&mut cluster, 0, SPLIT, &format!("{one}\r\n{other}\r\n"));
         assert_eq!(numbers, (2..2 + 2 * rounds).collect::<Vec<_>>(), "{workers} workers");
     }
 }

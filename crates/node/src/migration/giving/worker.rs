@@ -4,7 +4,7 @@ use super::{AGAIN, OPENED, Pace, ParkedRequest, READY, TAKEN};
 use crate::clients::job::Work;
 use crate::cluster::{Change, PIECES_LEVEL};
 use crate::membership::members::LOOK_MS;
-use crate::migration::giving::{DROP_KEYS_MAX, Giving, REST_MS, ROUNDS_MAX, TELL_MS};
+use crate::migration::giving::{DROP_KEYS_MAX, Giving, NOTICE_MS, REST_MS, ROUNDS_MAX, TELL_MS};
 use crate::protocol::ids::{WorkerId, home};
 use crate::protocol::message::{Message, Requested};
 use crate::protocol::peer::delivery::{Delivery, Piece};
@@ -108,6 +108,11 @@ impl Worker {
             if rests || !is_sealed && !self.are_copies_ready(&handover) {
                 return;
             }
+            let last = self.cluster_map().map_or(0, |map| map.last_handover);
+            let notice = &mut self.shards.replica(shard).moves.notice;
+            if handover.id > notice.0 {
+                *notice = (last, self.turn.now.mono + NOTICE_MS);
+            }
             self.turn.mark(RarePath::HandoverBegun);
             self.turn.tell(shard, ShardEventKind::MigrationBegun, None);
             let attempt = self.turn.prng.next_u64() | 1;
@@ -191,6 +196,7 @@ impl Worker {
     fn gather_piece(&mut self, shard: ShardId) -> Result<Option<Piece>, quorate_data::Error> {
         let moves = &mut self.shards.replica(shard).moves;
         let Some(mut giving) = moves.giving.take() else { return Ok(None) };
+        let is_ready = giving.ready && self.turn.now.mono >= moves.notice.1;
         let trail = self.shards.db.shard(shard).interest().trail();
         if trail.is_none_or(|trail| trail.cleared) {
             // The copies are of what was dropped: it begins anew.
@@ -217,7 +223,7 @@ impl Worker {
         if trail.is_unfinished() {
             self.turn.mark(RarePath::HandoverInPieces);
         }
-        if !giving.ready {
+        if !is_ready {
             // There is time for whatever comes.
             (giving.least, giving.rounds) = (usize::MAX, 0);
         } else if is_copied && left < giving.least {
@@ -230,10 +236,10 @@ impl Worker {
         let locked = self.shards.db.shard(shard).is_locked_within(&(places.start..=places.end - 1));
         // What is prepared here must be settled here.
         let locked = locked && !active(Mutation::SealLocked);
-        let may_seal = giving.ready && !locked && self.are_copies_ready(&giving.handover);
+        let may_seal = is_ready && !locked && self.are_copies_ready(&giving.handover);
         let (sealed, seals) = (giving.sealed.is_some(), enough && may_seal);
         let (attempt, now) = (giving.attempt, self.turn.now.mono);
-        // While only replicas are missing there, it asks for them from time to time.
+        // While it may not seal yet, it asks for the replicas there from time to time.
         let idle =
             items.is_empty() && is_last && !sealed && (seals || now < giving.asked + LOOK_MS);
         if !idle {
