@@ -18,7 +18,8 @@
 //!
 //! The leader keeps the entries after the mark until the follower has caught up: else it would need
 //! another snapshot at once wherever much is written, and so for ever. It lets go of them if the
-//! follower stands still or falls back, or if they take more than [`KEPT_BYTES_MAX`].
+//! follower stands still or falls back, or if they take more than [`KEPT_BYTES_MAX`]; not because
+//! the link breaks, which their sheer size may cause.
 
 mod worker;
 
@@ -102,6 +103,11 @@ pub(crate) struct Installing {
 }
 
 impl crate::replication::replica::Replica {
+    /// The link to a follower broke. If it has its snapshot, it still needs the entries after that.
+    pub(crate) fn break_off_transfer(&mut self, to: NodeId) {
+        self.sending.retain(|peer, one| *peer != to || one.is_installed());
+    }
+
     /// A long chunk of a snapshot to or from this node comes along.
     pub(crate) fn note_transfer(&mut self, with: NodeId, now: Millis) {
         if let Some(sending) = self.sending.get_mut(&with) {

@@ -652,24 +652,53 @@ mod tests {
         assert_eq!(cluster.wait(away, there, "STRLEN k399", 3000), ":50000|");
     }
 
-    /// Seed 54083 of the simulator, whose leader sent one snapshot after the other.
-    #[test]
-    fn one_snapshot_is_enough_however_much_is_written_meanwhile() {
-        let mut cluster = small();
-        let (leader, away) = leave_behind(&mut cluster);
+    fn snapshots_begun(cluster: &Cluster, at: usize) -> u64 {
+        cluster.nodes[at].workers[0].reached().count(RarePath::SnapshotBegun)
+    }
+
+    /// Writes more than a leader keeps for a follower, while that waits for its journal to take a
+    /// snapshot. Returns both.
+    fn write_during_snapshot(cluster: &mut Cluster) -> (usize, usize) {
+        let (leader, away) = leave_behind(cluster);
         cluster.nodes[away].manual_sync = true;
         cluster.isolate(away, false);
-        // It is on its way, and its follower waits for its journal.
+        cluster.advance(100);
+        assert_eq!(snapshots_begun(cluster, leader), 1);
         let (client, value) = (cluster.nodes[leader].client(), "y".repeat(50_000));
         for n in 0..400 {
             assert_eq!(cluster.wait(leader, client, &format!("SET k{n} {value}"), 1000), "+OK|");
         }
-        assert!(!has_installed(&cluster, away));
+        assert!(!has_installed(cluster, away));
+        (leader, away)
+    }
+
+    /// Seed 54083 of the simulator, whose leader sent one snapshot after the other.
+    #[test]
+    fn one_snapshot_is_enough_however_much_is_written_meanwhile() {
+        let mut cluster = small();
+        let (leader, away) = write_during_snapshot(&mut cluster);
         cluster.nodes[away].manual_sync = false;
         cluster.advance(2_000);
         assert_equal(&mut cluster);
-        let reached = cluster.nodes[leader].workers[0].reached();
-        assert_eq!(reached.count(RarePath::SnapshotBegun), 1);
+        assert_eq!(snapshots_begun(&cluster, leader), 1);
+    }
+
+    /// Seed 60034 of the simulator, whose link broke after each snapshot.
+    #[test]
+    fn one_snapshot_is_enough_though_the_link_breaks_after_it() {
+        let mut cluster = small();
+        let (leader, away) = write_during_snapshot(&mut cluster);
+        while !has_installed(&cluster, away) {
+            cluster.nodes[away].sync();
+            cluster.advance(10);
+        }
+        cluster.isolate(away, true);
+        cluster.advance(500);
+        cluster.nodes[away].manual_sync = false;
+        cluster.isolate(away, false);
+        cluster.advance(2_000);
+        assert_equal(&mut cluster);
+        assert_eq!(snapshots_begun(&cluster, leader), 1);
     }
 
     #[test]

@@ -63,7 +63,7 @@ impl Worker {
             slot.log.link_reset(node);
             slot.log.peer_gone(self.turn.latest, node);
             let replica = self.shards.replica(shard);
-            replica.sending.remove(&node);
+            replica.break_off_transfer(node);
             replica.rounds.remove(&node);
             self.stop_asked_by(shard, node);
             self.look_at_reach(shard);
