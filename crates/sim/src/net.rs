@@ -1,9 +1,9 @@
 //! The network between the nodes: for each pair a stream in each direction, sessions over it, and
 //! what may happen to a packet.
 //!
-//! A packet is one frame of a link. It takes the latency of the two regions and some jitter, and
-//! as in TCP it does not overtake what was sent before, unless a fault has it do so. Packets over
-//! a cut link are lost, or wait for it to heal, as a run's shape decides.
+//! A packet is one frame of a link, or a segment of a long one. It takes the latency of the two
+//! regions and some jitter, and as in TCP it does not overtake what was sent before, unless a fault
+//! has it do so. Packets over a cut link are lost, or wait for it to heal, as a run's shape decides.
 //!
 //! The node with the lower number dials. [`Payload::Dial`] asks, [`Payload::Accept`] answers, and
 //! [`Payload::Reset`] tells that there is no such session (any more).
@@ -21,6 +21,9 @@ use std::collections::VecDeque;
 /// What a lost packet is late by when it is sent again.
 const RESEND: Micros = 200 * MILLISECOND;
 
+/// What takes longer to carry arrives in segments: as over TCP, the link is not silent meanwhile.
+const SEGMENT: Micros = 100 * MILLISECOND;
+
 /// The first and the longest pause between two attempts to connect.
 const BACKOFF_MIN: Micros = 20 * MILLISECOND;
 const BACKOFF_MAX: Micros = 500 * MILLISECOND;
@@ -31,7 +34,7 @@ pub(crate) enum Payload {
     Dial,
     Accept,
     Reset,
-    /// A frame of a link.
+    /// A frame of a link, or a segment of one.
     Frame(Vec<u8>),
 }
 
@@ -115,6 +118,11 @@ impl Net {
             lost: 0,
             damaged: 0,
         }
+    }
+
+    /// The most bytes of a frame in one packet.
+    pub(crate) fn segment_bytes(&self) -> usize {
+        if self.link_bytes_us == 0 { usize::MAX } else { (self.link_bytes_us * SEGMENT) as usize }
     }
 
     /// Sends a packet: what arrives, and when.

@@ -200,7 +200,12 @@ impl World {
             return;
         }
         let frame = end.link.seal(now, parcel);
-        self.transmit(node, peer, session, Payload::Frame(frame));
+        if frame.len() <= self.net.segment_bytes() {
+            return self.transmit(node, peer, session, Payload::Frame(frame));
+        }
+        for segment in frame.chunks(self.net.segment_bytes()) {
+            self.transmit(node, peer, session, Payload::Frame(segment.to_vec()));
+        }
     }
 
     pub(crate) fn look_at_link(&mut self, node: usize, peer: usize, session: u64) {
