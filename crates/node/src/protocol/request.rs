@@ -167,3 +167,16 @@ pub(crate) enum ReplyTo {
     /// That of another one, over this link.
     Peer { node: NodeId, link: u64, ticket: u64 },
 }
+
+impl ReplyTo {
+    /// Whether this is the request `first`, or a later one of its gateway.
+    pub(crate) fn is_at_or_after(self, first: Self) -> bool {
+        match (self, first) {
+            (Self::Here(ticket), Self::Here(first)) => ticket >= first,
+            (Self::Peer { node, ticket, .. }, Self::Peer { node: of, ticket: first, .. }) => {
+                node == of && ticket >= first
+            }
+            _ => false,
+        }
+    }
+}

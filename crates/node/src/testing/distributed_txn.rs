@@ -183,6 +183,33 @@ fn a_crash_at_any_step_leaves_all_or_nothing() {
     }
 }
 
+fn deliver_until_locked(cluster: &mut Cluster, at: usize, key: &str) {
+    while !cluster.nodes[at].workers[0].shards.db.iter().any(|k| k.is_locked(key.as_bytes())) {
+        assert!(cluster.deliver_one(), "the key was never locked");
+    }
+}
+
+/// Seed 71196 of the simulator: the read kept its place, and the write went to the back.
+#[test]
+fn a_pipeline_that_waits_for_a_lock_stays_in_order_when_it_is_sent_again() {
+    for is_at_leader in [true, false] {
+        let (mut cluster, clients) = cluster(1);
+        let (a, b, [gateway, leader, third]) = cast(&cluster).expect("leaders are spread");
+        let at = if is_at_leader { leader } else { third };
+        assert_eq!(cluster.wait(at, clients[at], &format!("SET {a} 1"), 3000), "+OK|");
+        cluster.nodes[gateway].feed(clients[gateway], format!("MSET {a} 2 {b} 2\r\n").as_bytes());
+        deliver_until_locked(&mut cluster, leader, &a);
+        cluster.isolate(gateway, true);
+        assert_eq!(cluster.run(at, clients[at], &format!("SET {a} 3\r\nGET {a}")), "");
+        let (shard, now) = (shard_of(&cluster, &a), cluster.nodes[at].now.mono);
+        let worker = &mut cluster.nodes[at].workers[0];
+        worker.shards.gateway(shard).rewind(now);
+        worker.pump_requests(shard);
+        cluster.advance(2_000);
+        assert_eq!(cluster.nodes[at].text(clients[at]), "+OK|$1|3|");
+    }
+}
+
 #[test]
 fn nobody_sees_half_and_whoever_comes_later_waits() {
     let (mut cluster, clients) = cluster(1);
@@ -193,12 +220,7 @@ fn nobody_sees_half_and_whoever_comes_later_waits() {
     assert_eq!(cluster.run(other, popper, &format!("BLPOP {{{a}}}list 0")), "");
     let request = format!("MULTI\r\nINCR {a}\r\nRPUSH {{{a}}}list x\r\nINCR {b}\r\nEXEC\r\n");
     cluster.nodes[gateway].feed(clients[gateway], request.as_bytes());
-    let is_locked = |cluster: &Cluster| {
-        cluster.nodes[other].workers[0].shards.db.iter().any(|k| k.is_locked(a.as_bytes()))
-    };
-    while !is_locked(&cluster) {
-        assert!(cluster.deliver_one(), "the key was never locked");
-    }
+    deliver_until_locked(&mut cluster, other, &a);
     // The client's node is gone for now: the keys stay locked, and all others are free.
     cluster.isolate(gateway, true);
     let free = cluster.wait(other, reader, &format!("GET {{{a}}}free"), 300);

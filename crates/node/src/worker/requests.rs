@@ -142,7 +142,7 @@ impl Worker {
                 let author = author.map(|client| (self.links.node, client));
                 let reply_to = ReplyTo::Here(ticket);
                 let asked = PendingRequest { shard, reply_to, name, author, authority };
-                if let Err(why) = self.serve(asked, proto, body) {
+                if let Err(why) = self.serve_sent(asked, proto, body) {
                     self.refused(shard, None, round, ticket, why);
                 }
             }

@@ -56,10 +56,23 @@ impl Worker {
         let reply_to = ReplyTo::Peer { node, link, ticket };
         let author = author.map(|client| (node, client));
         let asked = PendingRequest { shard, reply_to, name, author, authority };
-        let Err(why) = self.serve(asked, proto, body) else { return };
+        let Err(why) = self.serve_sent(asked, proto, body) else { return };
         self.shards.replica(shard).rounds.insert(node, (link, round + 1));
         let message = PeerMessage::Refused { round, ticket, why };
         self.links.post_in_order(node, Address::Shard(shard), message);
+    }
+
+    /// Serves what a gateway has just sent. If that was sent before, all that followed it comes again
+    /// as well: copies of these that still wait here would overtake it.
+    pub(crate) fn serve_sent(
+        &mut self,
+        asked: PendingRequest,
+        proto: Proto,
+        body: Body,
+    ) -> Result<(), Refusal> {
+        let comes_again = |other: &ReplyTo| other.is_at_or_after(asked.reply_to);
+        self.cancel_waiters(asked.shard, comes_again, Cancel::Gone);
+        self.serve(asked, proto, body)
     }
 
     /// Executes a request, or refuses it.
