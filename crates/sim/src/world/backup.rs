@@ -9,7 +9,7 @@ use crate::load::{self, FinalView};
 use crate::machine::End;
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use quorate_log::raft::RETAINED_BYTES_MAX;
-use quorate_node::config::LOAD_PAIRS;
+use quorate_node::config::{LOAD_PAIRS, LONG_BYTES};
 
 /// One of so many cuts is restored.
 const CUTS: u64 = 3;
@@ -31,9 +31,10 @@ impl World {
             // A key stays until it has expired by all clocks, and each shows it by its own.
             left.retain(|(request, _)| !load::eventual::reads_lease(request));
         }
-        // With a few pairs at a time, or logs that keep next to nothing, a backup takes minutes.
+        // With a few pairs or bytes at a time, or logs that keep next to nothing, a backup takes minutes.
         self.shape.knobs.retained_bytes = RETAINED_BYTES_MAX;
         self.shape.knobs.load_pairs = LOAD_PAIRS;
+        self.shape.knobs.long_bytes = LONG_BYTES;
         // What these processes came by is counted already.
         let reached = std::mem::take(&mut self.reached);
         (0..self.shape.nodes).for_each(|node| self.stop(node, End::Killed, 0));
