@@ -42,8 +42,6 @@ pub mod stage;
 mod store;
 mod table;
 mod targeted;
-#[cfg(test)]
-mod tests;
 mod trace;
 mod world;
 

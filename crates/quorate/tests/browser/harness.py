@@ -12,14 +12,11 @@ import sys
 import time
 from urllib.parse import urlsplit
 
+from playwright.sync_api import expect, sync_playwright
+
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
-try:
-    from playwright.sync_api import expect, sync_playwright
-except ImportError:
-    CHROMIUM = None
 if not CHROMIUM:
-    print("SKIPPED: needs Chromium and Playwright (apt-get install chromium; pip install playwright)")
-    sys.exit(0)
+    sys.exit("this test needs Chromium (apt-get install chromium)")
 
 # How long anything may take that must happen: far beyond what it needs on a busy machine.
 PATIENCE_S = 60

@@ -1,4 +1,4 @@
-// ioredis' Cluster while the cluster changes. Run by tests/clients.rs with the ports of the nodes.
+// ioredis' Cluster while the cluster changes. Run by e2e/clients.rs with the ports of the nodes.
 //
 // Writes until its input ends, says how far it is, and checks in the end what it wrote.
 

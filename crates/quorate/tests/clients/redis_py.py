@@ -1,13 +1,9 @@
-"""What applications do, through redis-py. Run by tests/clients.rs with the port as its argument."""
+"""What applications do, through redis-py. Run by e2e/clients.rs with the port as its argument."""
 
 import sys
 import threading
 
-try:
-    import redis
-except ImportError:
-    print("SKIPPED: redis-py is not installed (pip install redis)")
-    sys.exit(0)
+import redis
 
 PORT = int(sys.argv[1])
 

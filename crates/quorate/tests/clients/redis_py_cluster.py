@@ -1,4 +1,4 @@
-"""redis-py's RedisCluster while the cluster changes. Run by tests/clients.rs with the ports of the nodes.
+"""redis-py's RedisCluster while the cluster changes. Run by e2e/clients.rs with the ports of the nodes.
 
 Writes until its input ends, says how far it is, and checks in the end what it wrote.
 """
@@ -7,12 +7,8 @@ import sys
 import threading
 import time
 
-try:
-    import redis
-    from redis.cluster import ClusterNode, RedisCluster
-except ImportError:
-    print("SKIPPED: redis-py is not installed (pip install redis)")
-    sys.exit(0)
+import redis
+from redis.cluster import ClusterNode, RedisCluster
 
 PORTS = [int(port) for port in sys.argv[1:]]
 KEYS = 50

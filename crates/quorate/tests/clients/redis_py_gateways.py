@@ -1,4 +1,4 @@
-"""redis-py's MultiDBClient, which goes to another gateway when one fails. Run by tests/clients.rs with
+"""redis-py's MultiDBClient, which goes to another gateway when one fails. Run by e2e/clients.rs with
 the ports of the gateways.
 
 It sends a write again that got no reply, though that may have been executed. So some writes here say
@@ -17,15 +17,11 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-try:
-    import redis
-    from redis.event import EventDispatcher, EventListenerInterface, OnCommandsFailEvent
-    from redis.multidb.client import MultiDBClient
-    from redis.multidb.config import DatabaseConfig, MultiDbConfig
-    from redis.multidb.exception import TemporaryUnavailableException
-except ImportError as error:
-    print(f"SKIPPED: {error} (pip install redis pybreaker)")
-    sys.exit(0)
+import redis
+from redis.event import EventDispatcher, EventListenerInterface, OnCommandsFailEvent
+from redis.multidb.client import MultiDBClient
+from redis.multidb.config import DatabaseConfig, MultiDbConfig
+from redis.multidb.exception import TemporaryUnavailableException
 
 # It warns of being new, and of each gateway that fails.
 warnings.simplefilter("ignore")

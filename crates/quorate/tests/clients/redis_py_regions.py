@@ -1,6 +1,6 @@
 """A shop in three regions with redis-py: a counter, a cart and sessions in one eventual space.
 
-Run by tests/regions.rs with the name of a part and the address of each region's node: before the last
+Run by e2e/regions.rs with the name of a part and the address of each region's node: before the last
 region is cut off, meanwhile, and afterwards.
 """
 

@@ -569,11 +569,9 @@ fn child_flush(round: u64) -> Flush {
     flush(1, round, round.is_multiple_of(37), ops.into_values().collect())
 }
 
-/// Not a test by itself: the process that `a_killed_process_…` kills.
-#[test]
-fn child_that_is_killed() {
-    let Ok(dir) = std::env::var(CHILD_DIR) else { return };
-    let store = open(Path::new(&dir));
+/// What the child process of the test below does until it is killed.
+fn write_until_killed(dir: &Path) {
+    let store = open(dir);
     let first = store.table(1).mark().applied + 1;
     for round in first.. {
         store.write(child_flush(round)).unwrap();
@@ -586,12 +584,15 @@ fn child_that_is_killed() {
 
 #[test]
 fn a_killed_process_leaves_a_persisted_state() {
+    if let Some(dir) = std::env::var_os(CHILD_DIR) {
+        return write_until_killed(Path::new(&dir));
+    }
     let dir = tempfile::tempdir().unwrap();
     let mut prng = Prng::new(5);
     let (mut model, mut at) = (Model::new(), 0);
     for _ in 0..15 {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["child_that_is_killed", "--nocapture", "--test-threads=1"])
+            .args(["a_killed_process_leaves_a_persisted_state", "--nocapture", "--test-threads=1"])
             .env(CHILD_DIR, dir.path())
             .stdout(Stdio::piped())
             .spawn()
@@ -739,19 +740,16 @@ fn compactions_bound_the_runs_and_the_room_and_keep_what_counts() {
 struct SmallDisk(tempfile::TempDir);
 
 impl SmallDisk {
-    /// None, with a line that says so, where mounting is not permitted.
-    fn mount(megabytes: u32) -> Option<Self> {
+    fn mount(megabytes: u32) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let size = format!("size={megabytes}m");
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &size, "tmpfs"])
             .arg(dir.path())
-            .output();
-        if mounted.is_ok_and(|output| output.status.success()) {
-            return Some(Self(dir));
-        }
-        println!("SKIPPED: a small disk cannot be mounted here (needs root)");
-        None
+            .output()
+            .expect("this test needs mount");
+        assert!(mounted.status.success(), "this test needs root, to mount a tmpfs: {mounted:?}");
+        Self(dir)
     }
 
     /// Takes room until about so many bytes are left.
@@ -784,7 +782,7 @@ fn add_run(store: &Store, model: &mut Model, n: u64) -> Result<Mark, StoreError>
 
 #[test]
 fn what_finds_no_room_leaves_everything_as_it_was() {
-    let Some(disk) = SmallDisk::mount(64) else { return };
+    let disk = SmallDisk::mount(64);
     let dir = disk.0.path().join("store");
     let store = open(&dir);
     let mut model = Model::new();
@@ -841,7 +839,7 @@ fn what_finds_no_room_leaves_everything_as_it_was() {
 
 #[test]
 fn persists_go_on_without_compactions_until_there_are_too_many_runs() {
-    let Some(disk) = SmallDisk::mount(64) else { return };
+    let disk = SmallDisk::mount(64);
     let dir = disk.0.path().join("store");
     let store = open(&dir);
     let mut model = Model::new();
@@ -892,7 +890,7 @@ fn removing_what_was_dropped_needs_no_room() {
 
 #[test]
 fn with_little_room_left_removed_pairs_give_theirs_back() {
-    let Some(disk) = SmallDisk::mount(64) else { return };
+    let disk = SmallDisk::mount(64);
     let store = open(&disk.0.path().join("store"));
     let mut model = Model::new();
     add_run(&store, &mut model, 1).unwrap();
@@ -911,7 +909,7 @@ fn with_little_room_left_removed_pairs_give_theirs_back() {
 
 #[test]
 fn what_begins_a_table_needs_room_and_may_be_tried_again() {
-    let Some(disk) = SmallDisk::mount(4) else { return };
+    let disk = SmallDisk::mount(4);
     let dir = disk.0.path().join("store");
     let store = open(&dir);
     store.write(flush(0, 1, false, vec![put("a", "1")])).unwrap();

@@ -173,9 +173,9 @@ fn what_is_committed_but_not_durable_is_not_remembered() {
 
 /// `QUORATE_SEEDS=1000..5000 cargo test --release -p quorate-log more_seeds -- --ignored`
 #[test]
-#[ignore = "as long as one likes"]
+#[ignore = "long"]
 fn more_seeds() {
-    let seeds = std::env::var("QUORATE_SEEDS").expect("QUORATE_SEEDS=from..to");
+    let seeds = std::env::var("QUORATE_SEEDS").unwrap_or_else(|_| "1000..1020".into());
     let (from, to) = seeds.split_once("..").expect("from..to");
     type Make = fn(u64) -> World;
     let worlds: [(&str, Make); 6] = [

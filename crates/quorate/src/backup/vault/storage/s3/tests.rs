@@ -6,7 +6,6 @@ use crate::backup::vault::tests::check_every_moment;
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 
@@ -298,7 +297,7 @@ struct Seaweed {
 
 impl Seaweed {
     /// `None` if another process has taken one of its ports.
-    fn start(weed: &Path) -> Option<Self> {
+    fn start() -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
         let settings = dir.path().join("s3.json");
         let text = r#"{"identities": [{"name": "test", "actions": ["Admin"],
@@ -308,7 +307,7 @@ impl Seaweed {
         let ports: Vec<_> = (0..8).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
         let ports: Vec<_> =
             ports.into_iter().map(|port| port.local_addr().unwrap().port()).collect();
-        let mut command = Command::new(weed);
+        let mut command = Command::new("weed");
         command.args(["server", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-filer", "-s3"]);
         command.args(["-s3.port.iceberg=0", "-master.telemetry=false", "-volume.max=20"]);
         command.arg("-master.volumeSizeLimitMB=64");
@@ -318,7 +317,8 @@ impl Seaweed {
         }
         command.arg(format!("-dir={}", dir.path().display()));
         command.arg(format!("-s3.config={}", settings.display()));
-        let server = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+        let server = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        let server = server.expect("this test needs weed, the server of SeaweedFS");
         let endpoint = format!("http://127.0.0.1:{}", ports[6]);
         let mut started = Self { server, endpoint, ports, _dir: dir };
         let Storage::Bucket(bucket) = started.storage("s3://shop") else { panic!() };
@@ -353,16 +353,10 @@ impl Drop for Seaweed {
     }
 }
 
-/// Runs where `weed` is on the PATH.
 #[test]
+#[ignore = "needs weed (SeaweedFS)"]
 fn every_moment_comes_back_from_seaweedfs() {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut found = std::env::split_paths(&path).map(|dir| dir.join("weed"));
-    let Some(weed) = found.find(|path| path.is_file()) else {
-        eprintln!("SKIPPED: SeaweedFS is not installed");
-        return;
-    };
-    let server = (0..5).find_map(|_| Seaweed::start(&weed)).expect("SeaweedFS starts");
+    let server = (0..5).find_map(|_| Seaweed::start()).expect("SeaweedFS starts");
     check_every_moment(&|| server.storage("s3://shop/a b"));
     let unknown = server.storage("s3://shoe").get("log").unwrap_err().to_string();
     assert!(unknown.contains("there is no bucket shoe"), "{unknown}");

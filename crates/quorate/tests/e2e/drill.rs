@@ -1,0 +1,127 @@
+//! Copies of a cluster's data directories, as processes that reach the original nodes.
+
+use crate::support::members::{Place, run, token, wait_until_healthy};
+use crate::support::node::quorate;
+use crate::support::{Node, eventually};
+use std::process::Command;
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+
+/// Three nodes that have a key, stopped; and a backup of them.
+fn backed_up(place: &Place) -> [Node; 3] {
+    let first = place.start("a", &["--workers", "1"]);
+    let token = token(&first, "");
+    let [second, third] = ["b", "c"].map(|name| place.join(name, &token, &["--workers", "1"]));
+    let mut nodes = [first, second, third];
+    wait_until_healthy(&nodes[0]);
+    assert_eq!(nodes[0].client().line("SET k first").bytes(), b"OK");
+    for node in &mut nodes {
+        assert!(node.terminate().status.success());
+    }
+    for name in NAMES {
+        copy(place, name, &format!("backup-{name}"));
+    }
+    nodes
+}
+
+fn copy(place: &Place, from: &str, to: &str) {
+    let (from, to) = (place.data(from), place.data(to));
+    let _ = std::fs::remove_dir_all(&to);
+    let copied = Command::new("cp").arg("-a").args([&from, &to]).status();
+    assert!(copied.expect("cp runs").success());
+}
+
+fn start_again(nodes: &mut [Node; 3]) {
+    nodes.iter_mut().for_each(Node::start_again);
+    wait_until_healthy(&nodes[0]);
+}
+
+/// Each node takes a write, and all show it.
+fn check_agreement(nodes: &[Node; 3], value: &str) {
+    for (at, node) in nodes.iter().enumerate() {
+        let value = format!("{value}-{at}");
+        assert_eq!(node.client().line(&format!("SET k {value}")).bytes(), b"OK");
+        for other in nodes {
+            assert_eq!(other.client().line("GET k").text(), value);
+        }
+    }
+}
+
+#[test]
+fn a_running_cluster_does_not_notice_copies_of_itself() {
+    let place = Place::new();
+    let mut live = backed_up(&place);
+    start_again(&mut live);
+    let mut copies = NAMES.map(|name| {
+        let copy = format!("backup-{name}");
+        place.start(&copy, &["--workers", "1"])
+    });
+    for copy in &copies {
+        eventually("a copy is told that it is one", || {
+            let said = copy.stderr();
+            let is_told = |words| said.contains(&format!("another {words} of this node"));
+            (is_told("one") || is_told("process")).then_some(())
+        });
+        assert!(!copy.stderr().contains("linked with node"), "it was taken for a node");
+    }
+    eventually("a node tells whom it has turned away", || {
+        live.iter().any(|node| node.stderr().contains("is turned away")).then_some(())
+    });
+    check_agreement(&live, "during");
+    copies.iter_mut().for_each(|copy| drop(copy.kill()));
+    check_agreement(&live, "after");
+    assert!(run(&live[0], &["status"]).status.success());
+
+    // One that goes back to its backup has forgotten what it agreed to since.
+    assert!(live[2].terminate().status.success());
+    copy(&place, "backup-c", "c");
+    live[2].start_again();
+    eventually("it is told", || {
+        live[2].stderr().contains("this process is turned away").then_some(())
+    });
+    assert_eq!(live[0].client().line("GET k").text(), "after-2");
+
+    // All of them may.
+    live.iter_mut().for_each(|node| drop(node.kill()));
+    for name in NAMES {
+        copy(&place, &format!("backup-{name}"), name);
+    }
+    start_again(&mut live);
+    assert_eq!(live[1].client().line("GET k").text(), "first");
+}
+
+#[test]
+fn copies_become_a_cluster_of_their_own_beside_the_original() {
+    let place = Place::new();
+    let mut live = backed_up(&place);
+    // On different machines nobody would run it for all of them at once.
+    for name in NAMES {
+        let copy = place.data(&format!("backup-{name}"));
+        let drill = || quorate().arg("drill").arg(&copy).output().expect("the binary runs");
+        for output in [drill(), drill()] {
+            let said = String::from_utf8_lossy(&output.stdout);
+            assert!(said.contains("of the cluster 'quorate-drill' now"), "{output:?}");
+        }
+    }
+    start_again(&mut live);
+    let first = place.start("backup-a", &["--workers", "1"]);
+    let printed = first.stdout();
+    let peers = printed.lines().find_map(|line| line.trim().strip_prefix("peers"));
+    let address = peers.and_then(|peers| peers.trim().strip_prefix("at ")).expect("it is printed");
+    let join = |name| place.start(name, &["--workers", "1", "--join", address]);
+    let copies = [join("backup-b"), join("backup-c")];
+    let [second, third] = copies;
+    let copies = [first, second, third];
+    wait_until_healthy(&copies[0]);
+    assert_eq!(copies[2].client().line("GET k").text(), "first");
+    check_agreement(&copies, "copy");
+    check_agreement(&live, "live");
+    assert_eq!(copies[0].client().line("GET k").text(), "copy-2");
+    for node in live.iter().chain(&copies) {
+        let list = run(node, &["node", "list"]);
+        let list = String::from_utf8_lossy(&list.stdout).into_owned();
+        let is_copy = node.launch.data.to_string_lossy().contains("backup");
+        assert_eq!(list.contains("backup-a"), is_copy, "{list}");
+        assert!(!node.stderr().contains("turned away"), "{}", node.stderr());
+    }
+}

@@ -1,0 +1,335 @@
+//! Whole data sets from and to Redis: `REPLICAOF` of a real server and of one that breaks off, RDB files
+//! that a real server loads.
+
+use crate::support::filled::{check, content, fill};
+use crate::support::members::{Place, joined};
+use crate::support::{Client, Node, PATIENCE, Redis, eventually};
+use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{TcpListener, TcpStream};
+use tempfile::TempDir;
+
+fn node() -> (TempDir, Node) {
+    let data = TempDir::new().expect("a temporary directory");
+    let node = Node::start(data.path(), &["--workers", "2"]);
+    (data, node)
+}
+
+/// A line of `INFO replication` or `INFO persistence`.
+fn info(client: &mut Client, name: &str) -> String {
+    let text = client.line("INFO").text();
+    let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    line.unwrap_or_else(|| panic!("no {name} in {text}")).trim().to_owned()
+}
+
+/// Waits until a node has all that the server has that it follows.
+fn catch_up(source: &mut Client, client: &mut Client) {
+    eventually("the offsets are equal", || {
+        let is_up = info(client, "master_link_status") == "up";
+        let offset = "master_repl_offset";
+        let (there, here) = (info(source, offset), info(client, offset));
+        (is_up && there == here).then_some(())
+    });
+}
+
+#[test]
+fn a_real_redis_is_followed_and_left() {
+    let redis = Redis::start();
+    let mut source = redis.client();
+    fill(&mut source);
+    let (_data, node) = node();
+    let mut client = node.client();
+    let port = redis.address.port();
+    assert_eq!(client.line(&format!("REPLICAOF 127.0.0.1 {port}")).bytes(), b"OK");
+    catch_up(&mut source, &mut client);
+    check(&mut client, &content(&mut source));
+
+    assert!(client.line("SET mine 1").text().starts_with("READONLY"));
+    for line in [
+        "INCR counter",
+        "MULTI",
+        "LPUSH list new",
+        "SPOP set",
+        "EXEC",
+        "SET short 1 PX 1",
+        "HINCRBYFLOAT hash number 1.5",
+        "XADD stream * field last",
+        "ZPOPMIN sorted",
+        "EXPIRE number 10000",
+        "LMOVE list list LEFT RIGHT",
+        "RENAME long renamed",
+        "RENAME renamed long",
+        "FUNCTION DELETE lib",
+    ] {
+        let reply = source.line(line);
+        assert!(!reply.is_error(), "{line}: {reply:?}");
+    }
+    eventually("the source has deleted what expired", || {
+        (source.line("EXISTS short").number() == Some(0)).then_some(())
+    });
+    catch_up(&mut source, &mut client);
+    check(&mut client, &content(&mut source));
+    assert_eq!(info(&mut client, "quorate_left_out"), "0");
+    // The source knows how far this node is.
+    eventually("the source is told", || {
+        let told = info(&mut source, "slave0");
+        let offset = info(&mut source, "master_repl_offset");
+        told.contains(&format!("state=online,offset={offset}")).then_some(())
+    });
+
+    assert_eq!(client.line("REPLICAOF NO ONE").bytes(), b"OK");
+    assert_eq!(client.line("ROLE").items()[0].bytes(), b"master");
+    assert_eq!(client.line("SET mine 1").bytes(), b"OK");
+    assert_eq!(client.line("GET counter").bytes(), b"1");
+
+    // What is here goes only if somebody says so.
+    let refused = client.line(&format!("REPLICAOF 127.0.0.1 {port}")).text();
+    assert!(refused.contains("To delete them: REPLICAOF"), "{refused}");
+    assert_eq!(client.line("GET mine").bytes(), b"1");
+    assert_eq!(client.line(&format!("REPLICAOF 127.0.0.1 {port} REPLACE")).bytes(), b"OK");
+    catch_up(&mut source, &mut client);
+    assert!(client.line("GET mine").is_null());
+}
+
+#[test]
+fn a_cluster_follows_a_real_redis() {
+    let redis = Redis::start();
+    let mut source = redis.client();
+    fill(&mut source);
+    let place = Place::new();
+    let mut nodes = joined(&place, &["--workers", "2"]);
+    let follow = format!("REPLICAOF 127.0.0.1 {}", redis.address.port());
+    let reply = nodes[1].client().line(&follow);
+    assert_eq!(reply.bytes(), b"OK", "{reply:?}");
+    // Every node tells how far the one is that follows.
+    let mut client = nodes[2].client();
+    catch_up(&mut source, &mut client);
+    assert!(client.line("SET mine 1").text().starts_with("READONLY"));
+    // Transactions over several shards, and keys whose expiry changes.
+    for n in 0..300 {
+        for line in ["MULTI", "INCR a", "INCR b", "SELECT 5", "INCR c", "EXEC", "SELECT 0"] {
+            source.line(line);
+        }
+        source.line(&format!("SET short:{n} 1 PX 20"));
+        source.line(&format!("PERSIST short:{n}"));
+    }
+    catch_up(&mut source, &mut client);
+    let want = content(&mut source);
+    let size = source.line("DBSIZE").number();
+    for node in &nodes {
+        let mut client = node.client();
+        check(&mut client, &want);
+        assert_eq!(client.line("MGET a b").items(), source.line("MGET a b").items());
+        assert_eq!(client.line("DBSIZE").number(), size);
+    }
+    assert_eq!(info(&mut client, "quorate_left_out"), "0");
+
+    // Without the node that follows the others stay as they are, until one begins anew.
+    nodes[1].kill();
+    eventually("the others notice", || {
+        (info(&mut client, "master_link_status") == "down").then_some(())
+    });
+    let advice = format!("{follow} REPLACE, or end it with REPLICAOF NO ONE");
+    eventually("the log says so", || nodes[2].stderr().contains(&advice).then_some(()));
+    let at = nodes[2].address.to_string();
+    let status = std::process::Command::new(env!("CARGO_BIN_EXE_quorate"))
+        .args(["status", "--at", &at])
+        .output()
+        .expect("the binary runs");
+    let status = String::from_utf8_lossy(&status.stdout);
+    assert!(status.contains("all writes are refused") && status.contains("no one"), "{status}");
+    source.line("INCR a");
+    assert!(client.line("SET mine 1").text().starts_with("READONLY"));
+    let refused = client.line(&follow).text();
+    assert!(refused.contains("To delete them: REPLICAOF"), "{refused}");
+    assert_eq!(client.line(&format!("{follow} REPLACE")).bytes(), b"OK");
+    catch_up(&mut source, &mut client);
+    // Any node ends it.
+    let mut other = nodes[0].client();
+    assert_eq!(other.line("REPLICAOF NO ONE").bytes(), b"OK");
+    check(&mut other, &content(&mut source));
+    assert_eq!(other.line("INCR a").number(), Some(302));
+    eventually("the other node has heard of it", || {
+        (client.line("INCR b").number() == Some(301)).then_some(())
+    });
+}
+
+#[test]
+fn a_password_counts_for_the_next_attempt() {
+    let redis = Redis::start();
+    let mut source = redis.client();
+    source.line("SET k v");
+    assert_eq!(source.line("CONFIG SET requirepass secret").bytes(), b"OK");
+    let (_data, node) = node();
+    let mut client = node.client();
+    let port = redis.address.port();
+    assert_eq!(client.line(&format!("REPLICAOF 127.0.0.1 {port}")).bytes(), b"OK");
+    eventually("the node is told what is missing", || {
+        node.stderr().contains("masterauth").then_some(())
+    });
+    // With a user that is not there it is refused once more.
+    for line in ["masteruser nobody masterauth secret", "masteruser default"] {
+        assert_eq!(client.line(&format!("CONFIG SET {line}")).bytes(), b"OK");
+    }
+    catch_up(&mut source, &mut client);
+    assert_eq!(client.line("GET k").bytes(), b"v");
+}
+
+/// A server that says what the test wants.
+struct Source {
+    stream: BufReader<TcpStream>,
+}
+
+impl Source {
+    /// The next connection, up to the words of `PSYNC`.
+    fn accept(listener: &TcpListener) -> (Self, Vec<String>) {
+        let (stream, _) = listener.accept().expect("the node connects");
+        stream.set_read_timeout(Some(PATIENCE)).expect("a socket of ours");
+        let mut source = Self { stream: BufReader::new(stream) };
+        loop {
+            let words = source.request();
+            if words[0] == "PSYNC" {
+                return (source, words);
+            }
+            source.say(b"+OK\r\n");
+        }
+    }
+
+    fn request(&mut self) -> Vec<String> {
+        let mut line = || {
+            let mut line = String::new();
+            self.stream.read_line(&mut line).expect("the node speaks");
+            line.trim().to_owned()
+        };
+        let count: usize = line()[1..].parse().expect("an array");
+        (0..count).map(|_| (line(), line()).1).collect()
+    }
+
+    fn say(&mut self, bytes: &[u8]) {
+        self.stream.get_mut().write_all(bytes).expect("the node listens");
+    }
+}
+
+fn command(line: &str) -> Vec<u8> {
+    let words: Vec<&str> = line.split(' ').collect();
+    let mut bytes = Vec::new();
+    quorate_resp::write_request(&mut bytes, &words);
+    bytes
+}
+
+#[test]
+fn a_broken_connection_goes_on_where_it_was() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let port = listener.local_addr().expect("it is bound").port();
+    let (_data, node) = node();
+    let mut client = node.client();
+    let library = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
+    client.call(&["FUNCTION", "LOAD", library]);
+    for line in ["SELECT 3", "SET mine 1", "SELECT 0"] {
+        client.line(line);
+    }
+    let refused = client.line(&format!("REPLICAOF 127.0.0.1 {port}")).text();
+    assert!(refused.contains("1 keys and 1 libraries"), "{refused}");
+    client.line("FUNCTION FLUSH");
+    client.line("FLUSHALL");
+    assert_eq!(client.line(&format!("REPLICAOF 127.0.0.1 {port}")).bytes(), b"OK");
+
+    // The file breaks off: nothing of it counts.
+    let (mut source, words) = Source::accept(&listener);
+    assert_eq!(words, ["PSYNC", "?", "-1"]);
+    let id = "a".repeat(40);
+    source.say(format!("+FULLRESYNC {id} 1000\r\n\n\n$500\r\nREDIS0011\0\x01x\x01y").as_bytes());
+    drop(source);
+
+    // All of it, of unknown length, then half a transaction.
+    let (mut source, words) = Source::accept(&listener);
+    assert_eq!(words, ["PSYNC", "?", "-1"]);
+    let mark = "m".repeat(40);
+    source.say(format!("+FULLRESYNC {id} 1000\r\n\n$EOF:{mark}\r\n").as_bytes());
+    // One key should have expired: the source has not said so.
+    source.say(
+        b"REDIS0011\xfc\x01\0\0\0\0\0\0\0\0\x01a\x011\xfe\x40\x63\0\x01b\x012\xff\0\0\0\0\0\0\0\0",
+    );
+    source.say(mark.as_bytes());
+    let first = [command("SELECT 0"), command("INCR a")].concat();
+    let second = [command("MULTI"), command("INCR a")].concat();
+    source.say(&[&first[..], &second].concat());
+    eventually("the first part is executed", || {
+        (client.line("GET a").bytes() == b"2").then_some(())
+    });
+    drop(source);
+
+    let at = 1000 + first.len();
+    let (mut source, words) = Source::accept(&listener);
+    assert_eq!(words, ["PSYNC", &id, &(at + 1).to_string()]);
+    let new = "b".repeat(40);
+    let rest = [command("INCR a"), command("EXEC"), command("NOSUCH x"), command("PING")].concat();
+    source.say(format!("+CONTINUE {new}\r\n").as_bytes());
+    source.say(&[second, rest.clone()].concat());
+    source.say(&command("REPLCONF GETACK *"));
+    eventually("the transaction is executed", || {
+        (client.line("GET a").bytes() == b"4").then_some(())
+    });
+    let end = at
+        + command("MULTI").len()
+        + command("INCR a").len()
+        + rest.len()
+        + command("REPLCONF GETACK *").len();
+    eventually("the source is told", || (source.request()[2] == end.to_string()).then_some(()));
+    eventually("INFO has the new id", || (info(&mut client, "master_replid") == new).then_some(()));
+    // A key of database 99, and a command that is not here.
+    eventually("both are counted", || (info(&mut client, "quorate_left_out") == "2").then_some(()));
+    drop(source);
+
+    // The source has forgotten what came since.
+    let (mut source, _) = Source::accept(&listener);
+    source.say(format!("+FULLRESYNC {id} 7\r\n$23\r\n").as_bytes());
+    source.say(b"REDIS0011\0\x01c\x013\xff\0\0\0\0\0\0\0\0");
+    eventually("all is new", || (client.line("GET c").bytes() == b"3").then_some(()));
+    assert!(client.line("GET a").is_null());
+    assert_eq!(client.line("REPLICAOF NO ONE").bytes(), b"OK");
+    assert_eq!(client.line("INCR c").number(), Some(4));
+}
+
+#[test]
+fn a_real_redis_loads_what_is_saved() {
+    let redis = Redis::start();
+    let (_data, node) = node();
+    let mut client = node.client();
+    fill(&mut client);
+    client.line("SET gone soon PX 1");
+    let want = content(&mut client);
+    let before = client.line("LASTSAVE").number();
+    assert_eq!(client.line("BGSAVE").text(), "Background saving started");
+    eventually("the file is complete", || {
+        (info(&mut client, "rdb_bgsave_in_progress") == "0").then_some(())
+    });
+    assert_eq!(info(&mut client, "rdb_last_bgsave_status"), "ok");
+    assert!(client.line("LASTSAVE").number() >= before);
+    let mut setting = |name| client.call(&["CONFIG", "GET", name]).items()[1].text();
+    let saved = std::path::Path::new(&setting("dir")).join(setting("dbfilename"));
+    assert_eq!(client.line("SAVE").bytes(), b"OK");
+
+    // It loads with a restart, and as a replica.
+    let loaded = redis.restart_with(&saved);
+    check(&mut loaded.client(), &want);
+    let other = Redis::start();
+    let mut replica = other.client();
+    let port = node.address.port();
+    assert_eq!(replica.line(&format!("REPLICAOF 127.0.0.1 {port}")).bytes(), b"OK");
+    eventually("it has everything", || {
+        (info(&mut replica, "master_link_status") == "up").then_some(())
+    });
+    check(&mut replica, &want);
+
+    // As backups are made from elsewhere.
+    let copy = saved.with_file_name("copy.rdb");
+    let output = std::process::Command::new("redis-cli")
+        .args(["-p", &port.to_string(), "--rdb"])
+        .arg(&copy)
+        .output()
+        .expect("it is installed with the server");
+    assert!(output.status.success(), "{output:?}");
+    let [copied, saved] = [copy, saved].map(|path| fs::read(path).expect("it was written"));
+    assert_eq!(copied.len(), saved.len());
+}

@@ -1,0 +1,180 @@
+//! `quorate import`: files of a real Redis, and files that are not what somebody takes them for.
+
+use crate::support::filled::{check, content, fill};
+use crate::support::node::quorate;
+use crate::support::{Client, Node, Redis};
+use std::fs;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::process::{Output, Stdio};
+use tempfile::TempDir;
+
+/// A node with an empty data directory, which lasts as long.
+fn node() -> (TempDir, Node) {
+    let data = TempDir::new().expect("a temporary directory");
+    let node = Node::start(data.path(), &["--workers", "2"]);
+    (data, node)
+}
+
+fn import(node: &Node, file: &Path, args: &[&str]) -> (i32, String) {
+    let mut command = quorate();
+    command.args(["import", "--at", &node.address.to_string()]).arg(file).args(args);
+    said(&command.output().expect("the binary runs"))
+}
+
+/// The exit code and all that was printed.
+fn said(output: &Output) -> (i32, String) {
+    let text = [&output.stdout[..], &output.stderr].concat();
+    (output.status.code().expect("it ended by itself"), String::from_utf8(text).expect("text"))
+}
+
+/// A file without a checksum, in a directory of its own.
+fn file(things: &[&[u8]]) -> (TempDir, PathBuf) {
+    let dir = TempDir::new().expect("a temporary directory");
+    let path = dir.path().join("dump.rdb");
+    let bytes = [b"REDIS0011", &things.concat()[..], &[255], &[0; 8]].concat();
+    fs::write(&path, bytes).expect("a directory of ours");
+    (dir, path)
+}
+
+#[test]
+fn a_file_of_a_real_redis_is_taken_over() {
+    let redis = Redis::start();
+    let mut source = redis.client();
+    fill(&mut source);
+    source.line("SET gone soon PX 1");
+    assert_eq!(source.line("SAVE").bytes(), b"OK");
+    let setting =
+        |client: &mut Client, name| client.call(&["CONFIG", "GET", name]).items()[1].text();
+    let dump = Path::new(&setting(&mut source, "dir")).join(setting(&mut source, "dbfilename"));
+    let want = content(&mut source);
+
+    let (_data, node) = node();
+    let (code, text) = import(&node, &dump, &["--check"]);
+    assert_eq!((code, node.client().line("DBSIZE").number()), (0, Some(0)), "{text}");
+    let (code, text) = import(&node, &dump, &[]);
+    assert!(text.contains("taken over: 15 keys, 1 library of functions"), "{text}");
+    assert_eq!(code, 0, "{text}");
+    check(&mut node.client(), &want);
+
+    // Once more, and everything is there: that is no success unless somebody says so.
+    let (code, text) = import(&node, &dump, &[]);
+    assert!(code == 3 && text.contains("exists here, and was kept"), "{text}");
+    assert!(text.contains("taken over: 0 keys") && text.contains("long sorted"), "{text}");
+    assert_eq!(import(&node, &dump, &["--keep"]).0, 0);
+
+    // Through standard input.
+    node.client().line("SET string mine");
+    let mut child = quorate()
+        .args(["import", "--at", &node.address.to_string(), "-", "--replace"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("the binary runs");
+    let bytes = fs::read(&dump).expect("Redis wrote it");
+    child.stdin.take().expect("a pipe").write_all(&bytes).expect("it reads to the end");
+    let (code, text) = said(&child.wait_with_output().expect("a child of ours"));
+    assert_eq!(code, 0, "{text}");
+    check(&mut node.client(), &want);
+
+    // Nothing is written of a file that lacks its end, or that has changed.
+    node.client().line("FLUSHALL");
+    let broken = dump.with_file_name("broken.rdb");
+    fs::write(&broken, &bytes[..bytes.len() - 9]).expect("a directory of ours");
+    let (code, text) = import(&node, &broken, &[]);
+    assert!(code == 1 && text.contains("is cut off: it ends after"), "{text}");
+    let mut changed = bytes.clone();
+    let at = changed.windows(9).position(|window| window == b"abcabcabc").unwrap_or(200);
+    changed[at] ^= 1;
+    fs::write(&broken, changed).expect("a directory of ours");
+    let (code, text) = import(&node, &broken, &[]);
+    assert!(code == 1 && text.contains("nothing was written"), "{text}");
+    assert_eq!(node.client().line("DBSIZE").number(), Some(0));
+}
+
+#[test]
+fn what_is_left_out_is_named_with_its_reason() {
+    let (_data, node) = node();
+    let (dir, path) = file(&[
+        b"\x00\x01a\x01v",
+        // KeyDB lets members expire, and says so behind their key.
+        b"\xfa\x13keydb-subexpire-key\x01m\xfa\x14keydb-subexpire-when\x0d1700000000000",
+        b"\xfc\x01\0\0\0\0\0\0\0\x00\x04gone\x01v",
+        // A module's value: its id, a number, the end.
+        b"\x07\x03doc\x81\x1c\x45\x21\x81\x9a\x5e\x04\x00\x02\x05\x00",
+        // A hash with a field that expires, and one whose fields do not any more.
+        &[b"\x18\x04hash", &[1; 8][..], b"\x01\x01\x01f\x01v"].concat(),
+        &[b"\x18\x07lasting", &[1; 8][..], b"\x01\x00\x01f\x01v"].concat(),
+        b"\xfe\x40\x63\x00\x05other\x01v\x00\x01a\x01w",
+    ]);
+    let list = dir.path().join("left");
+    let (code, text) = import(&node, &path, &["--list", list.to_str().expect("text")]);
+    assert_eq!(code, 3, "{text}");
+    for line in [
+        "taken over: 2 keys; left out because they had expired: 1\n",
+        "taken over without the expiry of single members (KeyDB's EXPIREMEMBER): 1 key\n",
+        "  a value of the module HEUhgZpeB: 1\n    doc\n",
+        "  a hash with fields that expire: 1\n    hash\n",
+        "    other (db 99)\n",
+    ] {
+        assert!(text.contains(line), "{line}{text}");
+    }
+    let list = fs::read_to_string(list).expect("it was written");
+    assert!(list.contains("doc\ta value of the module HEUhgZpeB\n"), "{list}");
+    let mut client = node.client();
+    assert_eq!(client.line("DBSIZE").number(), Some(2));
+    assert_eq!(client.line("HGET lasting f").bytes(), b"v");
+
+    let (code, text) = import(&node, &path, &["--db", "99", "--into", "0", "--match", "o*"]);
+    assert!(code == 0 && text.contains("taken over: 1 key\n"), "{text}");
+    assert_eq!(client.line("GET other").bytes(), b"v");
+    let (code, text) = import(&node, &path, &["--db", "99", "--into", "0", "--replace"]);
+    assert!(code == 0 && text.contains("taken over: 2 keys\n"), "{text}");
+    assert_eq!(client.line("GET a").bytes(), b"w");
+}
+
+#[test]
+fn functions_that_are_the_same_count_as_taken_over() {
+    let (_data, node) = node();
+    let library = |body: &str| {
+        let code = format!("#!lua name=lib\nredis.register_function('f', function() {body} end)");
+        [&[0xf5, 0x40, code.len() as u8], code.as_bytes()].concat()
+    };
+    let (_dir, path) = file(&[&library("return 1"), b"\x00\x01a\x01v"]);
+    for keys in ["1 key", "0 keys"] {
+        let (code, text) = import(&node, &path, &["--keep"]);
+        assert!(code == 0 && text.contains(&format!("{keys}, 1 library")), "{text}");
+    }
+    let (_dir, path) = file(&[&library("return 2")]);
+    let (code, text) = import(&node, &path, &[]);
+    assert!(code == 3 && text.contains("a library of functions"), "{text}");
+    assert_eq!(node.client().line("FCALL f 0").number(), Some(1));
+}
+
+#[test]
+fn what_is_no_rdb_file_is_told_by_name() {
+    let (_data, node) = node();
+    let dir = TempDir::new().expect("a temporary directory");
+    let path = dir.path().join("dump.rdb");
+    for (bytes, want) in [
+        (&b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n"[..], "is an append-only file"),
+        (b"file appendonly.aof.1.base.rdb seq 1 type b\n", "lists the parts of"),
+        (b"\x1f\x8b\x08\0", "gunzip -c"),
+        (b"REDIS0009\xff\0\0\0\0\0\0\0\0*2\r\n", "an append-only file of Redis 4 to 6"),
+        (b"hello", "is no RDB file"),
+        (b"REDIS", "is cut off: it ends after"),
+        (b"", "is empty"),
+        (b"REDIS0099\x00\x01a\x01v\x70\x01b\x01v", "unknown type 112 at byte 14, in the key 'b'"),
+    ] {
+        fs::write(&path, bytes).expect("a directory of ours");
+        let (code, text) = import(&node, &path, &[]);
+        assert!(code == 1 && text.contains(want), "{want}: {text}");
+    }
+    let (code, text) = import(&node, dir.path(), &[]);
+    assert!(code == 1 && text.contains("is a directory; did you mean"), "{text}");
+    assert_eq!(node.client().line("DBSIZE").number(), Some(0));
+    let output = quorate().args(["import", "--at", "127.0.0.1:1", "x"]).output();
+    let (code, text) = said(&output.expect("the binary runs"));
+    assert!(code == 1 && text.contains("nothing listens there"), "{text}");
+}

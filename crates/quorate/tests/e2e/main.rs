@@ -1,0 +1,33 @@
+//! End-to-end tests: the built binary, real sockets and real files.
+//!
+//! They are one program because each test binary costs a link of the whole workspace. A test that
+//! needs a tool, root or more than ten seconds is marked `#[ignore = "reason"]`; see "Tests" in
+//! `CONTRIBUTING.md`.
+
+mod advice;
+mod backup;
+mod clients;
+mod cluster;
+mod crash;
+mod damage;
+mod demo;
+mod differential;
+mod drill;
+mod eventual;
+mod exchange;
+mod growth;
+mod import;
+mod lab;
+mod look;
+mod page;
+mod partial_partition;
+mod procedures;
+mod process;
+mod regions;
+mod restore;
+mod scripts;
+mod soak;
+mod stored_data;
+mod support;
+mod tls;
+mod upgrade;

@@ -1,0 +1,103 @@
+//! Both sides of a cut: three regions, 80 ms apart there and back, share an eventual space. One is cut off,
+//! redis-py writes on both sides, and after the cut all hold the same (`clients/redis_py_regions.py`).
+//!
+//! Needs root and `ip`, as each node has a network of its own.
+
+use crate::support::distance::relay;
+use crate::support::members::{Place, run, token, wait_until_healthy};
+use crate::support::network::Network;
+use crate::support::node::{Launch, quorate};
+use crate::support::{Node, eventually};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+const REGIONS: [&str; 3] = ["europe", "america", "asia"];
+
+/// The region that is cut off; the script knows it as the last one.
+const ISLAND: usize = 2;
+
+const ONE_WAY: Duration = Duration::from_millis(40);
+
+#[test]
+fn both_sides_of_a_cut_take_writes_and_agree_afterwards() {
+    let network = Network::new();
+    let place = Place::new();
+    let nodes = start(&network, &place);
+    let create = ["space", "create", "shop", "--prefix", "shop:", "--consistency", "eventual"];
+    let made = run(&nodes[0], &[&create[..], &["--shards", "2"]].concat());
+    assert!(made.status.success(), "{made:?}");
+    // Three copies, none retired, and no keys that are still with the strong space.
+    wait_for_status(&nodes[0], "shop 3 0 0 ");
+    wait_until_healthy(&nodes[0]);
+    clients("together", &nodes);
+
+    network.cut(ISLAND);
+    clients("apart", &nodes);
+    wait_for_status(&nodes[0], "node 3 reaches no majority");
+    let strong = nodes[ISLAND].client().line("SET elsewhere 1");
+    assert!(strong.is_error(), "the default space is strong: {strong:?}");
+    check_backup(&nodes, &place);
+
+    network.heal(ISLAND);
+    clients("healed", &nodes);
+    // Nor is any key unsettled.
+    wait_for_status(&nodes[ISLAND], "shop 3 0 0 0 ");
+}
+
+/// A backup that is made during the cut has the writes of both sides.
+fn check_backup(nodes: &[Node], place: &Place) {
+    let add = |at: usize, by: &str| nodes[at].client().line(&format!("INCRBY shop:kept {by}"));
+    assert_eq!([add(0, "1").number(), add(ISLAND, "10").number()], [Some(1), Some(10)]);
+    let (url, data) = (place.data("backup"), place.data("restored"));
+    let made = run(&nodes[0], &["backup", "create", url.to_str().expect("it is text")]);
+    assert!(made.status.success(), "{made:?}");
+    let restored = quorate().arg("restore").arg(&url).arg("--data").arg(&data).output();
+    assert!(restored.as_ref().is_ok_and(|it| it.status.success()), "{restored:?}");
+    let restored = place.start("restored", &[]);
+    let sum = eventually("the copy serves", || restored.client().line("INCR shop:kept").number());
+    assert_eq!(sum, 12);
+    for at in [0, ISLAND] {
+        assert_eq!(nodes[at].client().line("DEL shop:kept").number(), Some(1));
+    }
+}
+
+/// A node in each region, which the others reach only through its relay.
+fn start(network: &Network, place: &Place) -> Vec<Node> {
+    let mut nodes: Vec<Node> = Vec::new();
+    for (region, at) in REGIONS.into_iter().zip(network.places()) {
+        let inside = SocketAddr::new(at.peer.ip(), at.peer.port() + 1);
+        relay(at.namespace.as_deref().expect("it has a namespace"), at.peer, inside, ONE_WAY);
+        let (listen, advertise) = (inside.to_string(), at.peer.to_string());
+        let own = ["--name", region, "--region", region, "--workers", "1"];
+        let peers = ["--peer-listen", &listen, "--advertise", &advertise];
+        let mut launch = Launch::new(&place.data(region), &[&own[..], &peers].concat());
+        if let Some(first) = nodes.first() {
+            let token = token(first, "");
+            launch.args.extend(["--join".into(), token.address, "--token".into(), token.token]);
+        }
+        launch.namespace = at.namespace;
+        nodes.push(Node::launch(at.client, launch));
+    }
+    nodes
+}
+
+/// Runs a part of the script.
+fn clients(part: &str, nodes: &[Node]) {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients/redis_py_regions.py");
+    let addresses = nodes.iter().map(|node| node.address.to_string());
+    let output = Command::new("python3").arg(script).arg(part).args(addresses).output();
+    let output = output.expect("this test needs python3");
+    assert!(output.status.success(), "{part}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// Waits until `quorate status` has these words, however many spaces are between them.
+fn wait_for_status(node: &Node, words: &str) {
+    eventually(words, || {
+        // Each look starts a process, which the nodes compete with.
+        std::thread::sleep(Duration::from_millis(100));
+        let page = String::from_utf8_lossy(&run(node, &["status"]).stdout).into_owned();
+        page.split_whitespace().collect::<Vec<_>>().join(" ").contains(words).then_some(())
+    });
+}

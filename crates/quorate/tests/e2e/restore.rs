@@ -1,0 +1,342 @@
+//! `quorate restore`: nodes that start with the data of a backup, and keys that come back from one.
+
+use crate::support::archived::Archived;
+use crate::support::filled::{check, content, fill};
+use crate::support::members::{Place, run, token, wait_until_healthy};
+use crate::support::node::{quorate, run_to_end};
+use crate::support::{Client, Node, Value, eventually, free_address};
+use rustix::process::{Pid, Signal, kill_process};
+use std::io::{Read as _, Write as _};
+use std::net::TcpListener;
+use std::path::Path;
+use tempfile::TempDir;
+
+/// Moments of backups, in milliseconds since 1970.
+const FIRST: u64 = 1_798_142_400_000;
+const SECOND: u64 = FIRST + 60_000;
+
+/// Runs `quorate restore`: the exit code and all that it printed.
+fn restore(backup: &Archived, args: &[&str]) -> (i32, String) {
+    let mut command = quorate();
+    let output = command.args(["restore", backup.url()]).args(args).output();
+    let output = output.expect("the binary runs");
+    let text = [&output.stdout[..], &output.stderr].concat();
+    (output.status.code().expect("it ended by itself"), String::from_utf8(text).expect("text"))
+}
+
+#[track_caller]
+fn restored(backup: &Archived, args: &[&str]) -> String {
+    let (code, text) = restore(backup, args);
+    assert_eq!(code, 0, "{text}");
+    text
+}
+
+fn path(dir: &Path) -> &str {
+    dir.to_str().expect("a plain name")
+}
+
+#[test]
+fn a_node_comes_back_as_it_was_at_a_moment() {
+    let place = TempDir::new().expect("a temporary directory");
+    let dir = |name: &str| place.path().join(name);
+    let config = dir("spaces.toml");
+    let space = "[[space]]\nname = \"cart\"\nprefix = \"cart:\"\nshards = 2\n";
+    std::fs::write(&config, space).expect("our directory");
+    let config = ["--workers", "2", "--config", path(&config)];
+    let mut node = Node::start(&dir("original"), &config);
+    let mut client = node.client();
+    fill(&mut client);
+    client.line("SET cart:1 first");
+    client.line("ACL SETUSER ann on >secret ~* +@all");
+    let want = content(&mut client);
+    node.kill();
+    let mut backup = Archived::new(&[&dir("original")], FIRST);
+    node.start_again();
+    assert_eq!(node.client().line("FLUSHALL").text(), "OK");
+    node.client().line("SET cart:1 second");
+    node.kill();
+    backup.follow(&[&dir("original")], SECOND);
+
+    let list = restored(&backup, &["--list"]);
+    assert!(list.contains("20261224T201130Z-0000000000000007  2026-12-24"), "{list}");
+    let said = restored(&backup, &["--check"]);
+    assert!(said.contains("a node starts with it and serves 1 key: the node as of"), "{said}");
+    let said = restored(&backup, &["--data", path(&dir("new")), "--to", "1798142459"]);
+    assert!(said.starts_with("restored 16 keys: the node as of 2026-12-24"), "{said}");
+    assert!(said.contains(space) && said.contains("serve --data"), "{said}");
+    let new = Node::start(&dir("new"), &config);
+    check(&mut new.client(), &want);
+    assert_eq!(new.client().line("GET cart:1").text(), "first");
+    assert_eq!(new.client().line("AUTH ann secret").text(), "OK");
+    // It goes on from there.
+    new.client().line("SET cart:1 third");
+    let new = new.restart();
+    assert_eq!(new.client().line("GET cart:1").text(), "third");
+
+    restored(&backup, &["--data", path(&dir("last"))]);
+    let last = Node::start(&dir("last"), &config);
+    assert_eq!(last.client().line("DBSIZE").number(), Some(1));
+    assert_eq!(last.client().line("GET cart:1").text(), "second");
+
+    let (code, said) = restore(&backup, &["--data", path(&dir("x")), "--to", "1798142399"]);
+    assert!(code == 1 && said.contains("begin later: at 2026-12-24"), "{said}");
+    let (code, said) = restore(&backup, &["--data", path(&dir("x")), "--to", "soon"]);
+    assert!(code == 1 && said.contains("'soon' is no time"), "{said}");
+}
+
+#[test]
+fn only_a_whole_backup_is_served_and_nothing_is_overwritten() {
+    let place = TempDir::new().expect("a temporary directory");
+    let dir = |name: &str| place.path().join(name);
+    let mut node = Node::start(&dir("original"), &[]);
+    node.client().line("SET k v");
+    node.kill();
+    let backup = Archived::new(&[&dir("original")], FIRST);
+    let before = std::fs::read(dir("original").join("node.json")).expect("a node's");
+    let (code, said) = restore(&backup, &["--data", path(&dir("original"))]);
+    assert!(code == 1 && said.contains("is in the way"), "{said}");
+    assert_eq!(std::fs::read(dir("original").join("node.json")).expect("a node's"), before);
+
+    // A piece is missing: what is there so far is no data of a node.
+    let series = std::fs::read_dir(backup.url()).expect("our directory");
+    let series = series.map(|entry| entry.expect("a readable directory").path());
+    let series = series.into_iter().find(|path| path.is_dir()).expect("a series");
+    let log = std::fs::read_dir(&series).expect("our directory");
+    let mut log = log.map(|entry| entry.expect("a readable directory").path());
+    let table = log.find(|path| path.to_string_lossy().contains("table-00015")).expect("one");
+    let bytes = std::fs::read(&table).expect("our file");
+    std::fs::write(&table, &bytes[..bytes.len() - 1]).expect("our file");
+    let new = dir("new");
+    let (code, said) = restore(&backup, &["--data", path(&new)]);
+    assert!(code == 1 && said.contains("cut short"), "{said}");
+    let exit = run_to_end(free_address(), &new, &[]);
+    assert!(exit.stderr.contains("repeat `quorate restore`"), "{exit:?}");
+    std::fs::write(&table, &bytes).expect("our file");
+    restored(&backup, &["--data", path(&new)]);
+    let new = Node::start(&new, &[]);
+    assert_eq!(new.client().line("GET k").text(), "v");
+}
+
+#[test]
+fn backups_of_a_restored_node_are_not_those_of_the_original() {
+    let place = TempDir::new().expect("a temporary directory");
+    let dir = |name: &str| place.path().join(name);
+    let url = dir("backup");
+    let back_up = |node: &Node| {
+        let at = node.address.to_string();
+        let output = quorate().args(["backup", "create", path(&url), "--at", &at]).output();
+        let output = output.expect("the binary runs");
+        assert!(output.status.success(), "{output:?}");
+    };
+    let restore = |args: &[&str]| {
+        let output = quorate().args(["restore", path(&url)]).args(args).output();
+        let output = output.expect("the binary runs");
+        let text = [&output.stdout[..], &output.stderr].concat();
+        (output.status.success(), String::from_utf8(text).expect("text"))
+    };
+    let original = Node::start(&dir("original"), &[]);
+    original.client().line("SET k 1");
+    back_up(&original);
+    let (is_done, said) = restore(&["--data", path(&dir("new"))]);
+    assert!(is_done, "{said}");
+    let new = Node::start(&dir("new"), &[]);
+    for (node, value) in [(&original, "original"), (&new, "new")] {
+        (0..10).for_each(|_| drop(node.client().line(&format!("SET k {value}"))));
+        back_up(node);
+    }
+    let (is_done, said) = restore(&["--data", path(&dir("x"))]);
+    assert!(!is_done && said.contains("--series"), "{said}");
+    let (_, list) = restore(&["--list"]);
+    let series: Vec<&str> = list.lines().filter_map(|line| line.split(' ').next()).collect();
+    assert_eq!(series.len(), 2, "{list}");
+    // A moment can be given as it is shown.
+    let shown = list.lines().next().and_then(|line| line.split("  ").nth(1)).expect("a moment");
+    let (is_done, said) =
+        restore(&["--series", series[0], "--to", shown, "--data", path(&dir("first"))]);
+    assert!(is_done, "{said}");
+    let at = new.address.to_string();
+    let output = quorate().args(["backup", "verify", path(&url), "--deep", "--at", &at]).output();
+    let said = String::from_utf8(output.expect("the binary runs").stdout).expect("text");
+    assert_eq!(said.matches("serves 1 key: the node").count(), 2, "{said}");
+    let values = series.iter().enumerate().map(|(number, series)| {
+        let data = dir(&format!("restored{number}"));
+        let (is_done, said) = restore(&["--series", series, "--data", path(&data)]);
+        assert!(is_done, "{said}");
+        Node::start(&data, &[]).client().line("GET k").text()
+    });
+    assert_eq!(values.collect::<Vec<_>>(), ["original", "new"]);
+}
+
+#[test]
+fn nothing_is_left_of_what_was_stopped() {
+    let place = TempDir::new().expect("a temporary directory");
+    let dir = |name: &str| place.path().join(name);
+    let mut node = Node::start(&dir("original"), &[]);
+    node.client().line("SET k v");
+    node.kill();
+    let backup = Archived::new(&[&dir("original")], FIRST);
+    std::fs::create_dir(dir("scratch")).expect("our directory");
+    // Somebody who never answers a write.
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let into = listener.local_addr().expect("it is bound").to_string();
+    let mut child = quorate()
+        .args(["restore", backup.url(), "--prefix", "", "--into", &into])
+        .env("TMPDIR", dir("scratch"))
+        .spawn()
+        .expect("the binary runs");
+    let (mut stream, _) = listener.accept().expect("it calls");
+    let mut said = Vec::new();
+    let mut read_until = |word: &[u8]| {
+        while !said.windows(word.len()).any(|bytes| bytes == word) {
+            let mut piece = [0; 1024];
+            let len = stream.read(&mut piece).expect("it speaks");
+            assert!(len > 0, "it ended");
+            said.extend_from_slice(&piece[..len]);
+        }
+        stream.write_all(b"+OK\r\n").expect("it listens");
+    };
+    read_until(b"HELLO");
+    let is_empty = || std::fs::read_dir(dir("scratch")).expect("ours").next().is_none();
+    eventually("it restores", || (!is_empty()).then_some(()));
+    kill_process(Pid::from_child(&child), Signal::TERM).expect("a child of ours");
+    assert_eq!(child.wait().expect("a child of ours").code(), Some(130));
+    assert!(is_empty(), "something is left");
+}
+
+/// All pairs of some strings.
+fn strings(client: &mut Client) -> Vec<(Value, Value)> {
+    let keys = eventually("all keys are told", || {
+        let keys = client.line("KEYS *");
+        (!keys.is_error()).then(|| keys.items().to_vec())
+    });
+    keys.iter().for_each(|key| client.queue(&[b"GET", key.bytes()]));
+    client.flush().expect("it takes them");
+    let mut pair = |key| (key, client.read().expect("it answers"));
+    let mut pairs: Vec<_> = keys.into_iter().map(&mut pair).collect();
+    pairs.sort();
+    pairs
+}
+
+#[test]
+fn what_was_in_doubt_is_settled_as_after_a_power_failure() {
+    let place = Place::new();
+    let mut node = place.start("a", &["--workers", "2"]);
+    assert_eq!(node.client().line("QUORATE CLUSTER INIT").text(), "OK");
+    let mut client = node.client();
+    for n in 0..20_000 {
+        client.queue(&["SET", &format!("cart:{n}"), &"x".repeat(100)]);
+    }
+    client.flush().expect("it takes them");
+    (0..20_000).for_each(|_| drop(client.read().expect("it answers")));
+    // Keys on their way to the shards of a new space, and transactions over several shards.
+    let mut others: Vec<Client> = (0..8).map(|_| node.client()).collect();
+    for round in 0..50 {
+        for (at, other) in others.iter_mut().enumerate() {
+            let (a, b) = (format!("cart:t{at}"), format!("other:{at}"));
+            other.queue(&["MSET", &a, &round.to_string(), &b, &round.to_string()]);
+        }
+    }
+    // The cluster may still be about to begin.
+    eventually("a space begins", || {
+        let reply = node.client().line("QUORATE SPACE CREATE cart PREFIX cart:");
+        (!reply.is_error()).then_some(())
+    });
+    others.iter_mut().for_each(|other| other.flush().expect("it takes them"));
+    others.iter_mut().for_each(|other| drop(other.read().expect("it answers")));
+    node.kill();
+    let backup = Archived::new(&[&place.data("a")], FIRST);
+    restored(&backup, &["--data", path(&place.data("new"))]);
+    let new = place.start("new", &["--workers", "2"]);
+    node.start_again();
+    let want = strings(&mut node.client());
+    let have = strings(&mut new.client());
+    assert_eq!((want.len(), have.len()), (20_016, 20_016));
+    assert!(want == have, "the restored node differs");
+    for at in 0..8 {
+        let pair = new.client().line(&format!("MGET cart:t{at} other:{at}"));
+        assert_eq!(pair.items()[0], pair.items()[1], "half a transaction");
+    }
+    wait_until_healthy(&new);
+}
+
+#[test]
+fn a_cluster_comes_back_as_another_one() {
+    let place = Place::new();
+    let first = place.start("a", &["--workers", "1", "--region", "eu"]);
+    let key = token(&first, "");
+    let join = |name| place.join(name, &key, &["--workers", "1", "--region", "eu"]);
+    let mut nodes = [first, join("b"), join("c")];
+    wait_until_healthy(&nodes[0]);
+    let mut client = nodes[1].client();
+    fill(&mut client);
+    client.line("ACL SETUSER ann on >secret ~* +@all");
+    assert!(!client.line("QUORATE SPACE CREATE people PREFIX user: REGIONS eu").is_error());
+    assert_eq!(client.line("SET user:1 ann").text(), "OK");
+    let want = content(&mut client);
+    nodes.iter_mut().for_each(|node| drop(node.kill()));
+    let data = ["a", "b", "c"].map(|name| place.data(name));
+    let backup = Archived::new(&data.each_ref().map(|dir| &**dir), FIRST);
+    let said = restored(&backup, &["--data", path(&place.data("new"))]);
+    assert!(said.contains("the cluster 'quorate' as of"), "{said}");
+    assert!(said.contains("quorate cluster token") && said.contains("Space 'people'"), "{said}");
+
+    // The original runs again, and neither has anything to do with the other.
+    nodes.iter_mut().for_each(Node::start_again);
+    let new = place.start("new", &["--workers", "1", "--region", "eu"]);
+    check(&mut new.client(), &want);
+    assert_eq!(new.client().line("GET user:1").text(), "ann");
+    assert_eq!(new.client().line("SET user:1 eve").text(), "OK");
+    assert_eq!(new.client().line("AUTH ann secret").text(), "OK");
+    let list = run(&new, &["node", "list"]);
+    let list = String::from_utf8_lossy(&list.stdout).into_owned();
+    assert!(list.contains("new") && list.lines().count() == 2, "{list}");
+
+    let key = token(&new, "");
+    let more = ["d", "e"].map(|name| place.join(name, &key, &["--workers", "1", "--region", "eu"]));
+    wait_until_healthy(&new);
+    check(&mut more[0].client(), &want);
+    assert_eq!(more[1].client().line("GET user:1").text(), "eve");
+    wait_until_healthy(&nodes[0]);
+    assert_eq!(nodes[2].client().line("GET user:1").text(), "ann");
+    for node in nodes.iter().chain(&more).chain([&new]) {
+        assert!(!node.stderr().contains("turned away"), "{}", node.stderr());
+    }
+}
+
+#[test]
+fn some_keys_come_back_into_a_node_that_runs() {
+    let place = TempDir::new().expect("a temporary directory");
+    let config = place.path().join("spaces.toml");
+    let space = "[[space]]\nname = \"cart\"\nprefix = \"cart:\"\n";
+    std::fs::write(&config, space).expect("our directory");
+    let data = place.path().join("original");
+    let mut node = Node::start(&data, &["--config", path(&config)]);
+    for line in ["SET cart:1 old", "RPUSH cart:2 a b", "SET cart:3 x EX 10000", "SET other old"] {
+        assert!(!node.client().line(line).is_error());
+    }
+    node.kill();
+    let backup = Archived::new(&[&data], FIRST);
+    node.start_again();
+    let mut client = node.client();
+    client.line("DEL cart:2 cart:3");
+    client.line("SET cart:1 new");
+    client.line("SET other new");
+
+    let into = node.address.to_string();
+    let (code, said) = restore(&backup, &["--into", &into, "--prefix", "cart:"]);
+    assert!(code == 3 && said.contains("taken over: 2 keys"), "{said}");
+    assert!(said.contains("exists here, and was kept") && said.contains("cart:1"), "{said}");
+    assert_eq!(client.line("GET cart:1").text(), "new");
+    assert_eq!(client.line("LRANGE cart:2 0 -1").items().len(), 2);
+    assert!(client.line("TTL cart:3").number().expect("a number") > 9_000);
+    restored(&backup, &["--into", &into, "--space", "cart", "--as", "restored:"]);
+    assert_eq!(client.line("MGET restored:1 cart:1").items()[0].text(), "old");
+    restored(&backup, &["--into", &into, "--prefix", "cart:1", "--replace"]);
+    assert_eq!(client.line("GET cart:1").text(), "old");
+    assert_eq!(client.line("GET other").text(), "new");
+
+    let (code, said) = restore(&backup, &["--into", &into]);
+    assert!(code == 2 && said.contains("--prefix"), "{said}");
+    let (code, said) = restore(&backup, &["--into", &into, "--space", "x"]);
+    assert!(code == 1 && said.contains("no space 'x', but default, cart"), "{said}");
+}

@@ -1,0 +1,141 @@
+//! What an older release stored opens whole.
+//!
+//! The older release is this build, or the binary of a released commit.
+
+use crate::support::node::Launch;
+use crate::support::{Client, Node, Value, free_address, released};
+use std::path::Path;
+use tempfile::TempDir;
+
+/// More than a shard keeps in memory before it writes to its table.
+const PADDED_KEYS: usize = 3000;
+
+/// Bytes of the value of each of them.
+const PADDING: usize = 4000;
+
+#[test]
+fn data_of_an_older_release_opens_whole_after_a_stop() {
+    check(None, Node::terminate);
+}
+
+#[test]
+fn data_of_an_older_release_opens_whole_after_a_kill() {
+    check(None, Node::kill);
+}
+
+#[test]
+#[ignore = "needs the released binaries"]
+fn data_of_each_release_opens_whole() {
+    for commit in ["591f9c0", "8da1496"] {
+        check(Some(&released(commit)), Node::terminate);
+        check(Some(&released(commit)), Node::kill);
+    }
+}
+
+fn check(release: Option<&Path>, end: fn(&mut Node) -> crate::support::Exit) {
+    let data = TempDir::new().expect("a temporary directory");
+    let newer = Launch::new(data.path(), &["--workers", "2"]);
+    let mut older = newer.clone();
+    if let Some(program) = release {
+        older.program = program.into();
+    }
+    let mut node = Node::launch(free_address(), older);
+    fill(&mut node.client());
+    let stored = contents(&mut node.client());
+    end(&mut node);
+    node.launch = newer;
+    node.start_again();
+    let opened = contents(&mut node.client());
+    assert_eq!(stored.len(), opened.len());
+    for (before, after) in stored.iter().zip(&opened) {
+        assert_eq!(before, after);
+    }
+}
+
+/// Writes values of every type, in several encodings, and changes some of them again.
+fn fill(client: &mut Client) {
+    let padding = "p".repeat(PADDING);
+    for key in 0..PADDED_KEYS {
+        client.queue(&["SET", &format!("padded:{key}"), &padding]);
+    }
+    for n in 0..300 {
+        for line in [
+            format!("HSET hash:{} field:{n} {n}", n % 3),
+            format!("RPUSH list:{} right:{n}", n % 3),
+            format!("LPUSH list:{} left:{n}", n % 3),
+            format!("SADD set:{} {n} member:{n}", n % 3),
+            format!("ZADD scores:{} {n}.5 member:{n} -{n} other:{n}", n % 3),
+            format!("XADD stream {}-1 n {n}", n + 1),
+            format!("SETBIT bits {} 1", n * 7),
+            format!("PFADD visitors visitor:{n}"),
+            format!("INCRBY counter:{} {n}", n % 7),
+            format!("INCRBYFLOAT float {n}.25"),
+        ] {
+            client.queue(&line.split(' ').collect::<Vec<_>>());
+        }
+    }
+    client.flush().expect("the node reads");
+    for _ in 0..PADDED_KEYS + 300 * 10 {
+        let reply = client.read().expect("the node answers");
+        assert!(!reply.is_error(), "{reply:?}");
+    }
+    for line in [
+        "XGROUP CREATE stream group 0",
+        "XREADGROUP GROUP group reader COUNT 20 STREAMS stream >",
+        "XACK stream group 1-1",
+        "XDEL stream 5-1",
+        "EXPIREAT padded:1 4102444800",
+        "PEXPIREAT hash:1 4102444800123",
+        "DEL padded:2",
+        "LTRIM list:1 5 -6",
+        "SREM set:1 member:1",
+        "ZREMRANGEBYRANK scores:2 0 3",
+        "HDEL hash:2 field:2",
+        "ACL SETUSER reader on >secret ~hash:* +@read",
+    ] {
+        let reply = client.line(line);
+        assert!(!reply.is_error(), "{line}: {reply:?}");
+    }
+    client.call(&[&b"SET"[..], b"\xff\x00binary", b"\x00\r\n\xff"]);
+    client.call(&[
+        "FUNCTION",
+        "LOAD",
+        "#!lua name=library\nredis.register_function('twice', function(_, args) return args[1] * 2 end)",
+    ]);
+    client.line("MULTI");
+    client.line("INCR first");
+    client.line("DECR second");
+    assert_eq!(client.line("EXEC").items().len(), 2);
+}
+
+/// Each key with its value and expiry, then what is stored beside the keys.
+fn contents(client: &mut Client) -> Vec<(Vec<u8>, Vec<Value>)> {
+    let mut keys: Vec<Vec<u8>> =
+        client.line("KEYS *").items().iter().map(|key| key.bytes().to_vec()).collect();
+    keys.sort_unstable();
+    let mut all: Vec<_> = keys.into_iter().map(|key| (key.clone(), value(client, &key))).collect();
+    all.push((b"functions".to_vec(), vec![client.line("FCALL twice 0 21")]));
+    all.push((b"users".to_vec(), vec![client.line("ACL GETUSER reader")]));
+    all
+}
+
+fn value(client: &mut Client, key: &[u8]) -> Vec<Value> {
+    let kind = client.call(&[b"TYPE", key]);
+    let reads: &[&[&[u8]]] = match kind.bytes() {
+        b"string" => &[&[b"GET", key]],
+        b"hash" => &[&[b"HGETALL", key]],
+        b"list" => &[&[b"LRANGE", key, b"0", b"-1"]],
+        b"set" => &[&[b"SMEMBERS", key]],
+        b"zset" => &[&[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"]],
+        b"stream" => &[
+            &[b"XRANGE", key, b"-", b"+"],
+            &[b"XINFO", b"GROUPS", key],
+            &[b"XPENDING", key, b"group"],
+        ],
+        other => panic!("a key of type '{}'", other.escape_ascii()),
+    };
+    let mut found = vec![client.call(&[b"PEXPIRETIME", key])];
+    found.extend(reads.iter().map(|read| client.call(read)));
+    assert!(!found.iter().any(Value::is_error), "{}: {found:?}", key.escape_ascii());
+    found
+}

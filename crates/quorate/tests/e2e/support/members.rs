@@ -1,0 +1,87 @@
+//! Nodes that join a cluster, as processes.
+
+use super::free_ports;
+use crate::support::node::quorate;
+use crate::support::{Node, PATIENCE};
+use std::path::PathBuf;
+use std::process::Output;
+use std::time::{Duration, Instant};
+use tempfile::TempDir;
+
+/// Where the nodes of a test keep their data.
+pub(crate) struct Place(TempDir);
+
+impl Place {
+    pub(crate) fn new() -> Self {
+        Self(TempDir::new().expect("a temporary directory"))
+    }
+
+    pub(crate) fn data(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    /// Starts a node with a port of its own for the others.
+    pub(crate) fn start(&self, name: &str, args: &[&str]) -> Node {
+        let peer_listen = free_ports(1)[0].to_string();
+        let own = ["--name", name, "--peer-listen", &peer_listen];
+        Node::start(&self.data(name), &[&own, args].concat())
+    }
+
+    /// Starts a node that joins.
+    pub(crate) fn join(&self, name: &str, token: &Token, args: &[&str]) -> Node {
+        let join = ["--join", &token.address, "--token", &token.token];
+        self.start(name, &[&join, args].concat())
+    }
+}
+
+/// What lets others in.
+pub(crate) struct Token {
+    pub(crate) address: String,
+    pub(crate) token: String,
+}
+
+pub(crate) fn token(node: &Node, how: &str) -> Token {
+    let reply = node.client().line(&format!("QUORATE CLUSTER TOKEN{how}"));
+    let [address, token] = reply.items() else { panic!("no token: {reply:?}") };
+    Token { address: address.text(), token: token.text() }
+}
+
+/// Three nodes, two of which have joined the first.
+pub(crate) fn joined(place: &Place, args: &[&str]) -> Vec<Node> {
+    let first = place.start("a", args);
+    let token = token(&first, "");
+    let others = ["b", "c"].map(|name| place.join(name, &token, args));
+    wait_until_healthy(&first);
+    [first].into_iter().chain(others).collect()
+}
+
+/// Runs `quorate ARGS --at` a node.
+pub(crate) fn run(node: &Node, args: &[&str]) -> Output {
+    let at = node.address.to_string();
+    quorate().args(args).args(["--at", &at]).output().expect("the binary runs")
+}
+
+/// Waits until all is well as far as a node and those it knows say: every key has as many copies as
+/// it should.
+pub(crate) fn wait_until_healthy(node: &Node) {
+    let mut page = String::new();
+    let start = Instant::now();
+    while start.elapsed() < 3 * PATIENCE {
+        let output = run(node, &["status"]);
+        if output.status.success() {
+            return;
+        }
+        page = String::from_utf8_lossy(&output.stdout).into_owned();
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    panic!("the cluster does not become healthy:\n{page}");
+}
+
+/// Waits until a node that is drained holds nothing any more.
+pub(crate) fn wait_until_empty(node: &Node) {
+    let (start, mut client) = (Instant::now(), node.client());
+    while !client.line("QUORATE SHARDS").items().is_empty() {
+        assert!(start.elapsed() < 3 * PATIENCE, "the node at {} is not emptied", node.address);
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}

@@ -1,0 +1,107 @@
+//! A cluster gets a newer release, a node at a time, while clients write.
+//!
+//! The older release is this build held back with `--level`, or the binary of a released commit.
+
+use crate::support::free_ports;
+use crate::support::load::Load;
+use crate::support::members::{Place, token, wait_until_healthy};
+use crate::support::node::{Launch, run_to_end};
+use crate::support::{Client, Node, Value, eventually, released, seed};
+use std::path::Path;
+
+/// Acknowledged writes between two events.
+const CALM_WRITES: u64 = 300;
+
+/// What the older release can do.
+const OLDER: [&str; 2] = ["--level", "1"];
+
+/// Writes keys that lie in several shards, which came with level 2.
+fn span(client: &mut Client) -> Value {
+    let pairs = (0..8).flat_map(|key| [format!("span:{key}"), "v".into()]);
+    client.call(&[vec!["MSET".to_owned()], pairs.collect()].concat())
+}
+
+/// A node that runs one of two builds.
+struct Upgraded {
+    node: Node,
+    older: Launch,
+    newer: Launch,
+}
+
+impl Upgraded {
+    /// Starts a node of the older release.
+    fn start(place: &Place, name: &str, join: &[&str], release: Option<&Path>) -> Self {
+        let ports = free_ports(2);
+        let peer_listen = ports[1].to_string();
+        let args = ["--workers", "1", "--name", name, "--peer-listen", &peer_listen];
+        let newer = Launch::new(&place.data(name), &[&args, join].concat());
+        let mut older = newer.clone();
+        match release {
+            Some(program) => older.program = program.into(),
+            None => older.args.extend(OLDER.map(str::to_owned)),
+        }
+        Self { node: Node::launch(ports[0], older.clone()), older, newer }
+    }
+
+    /// Stops it, and starts the other build on its data.
+    fn replace(&mut self, is_newer: bool) {
+        let exit = self.node.terminate();
+        assert!(exit.status.success(), "{exit:?}");
+        self.node.launch = if is_newer { &self.newer } else { &self.older }.clone();
+        self.node.start_again();
+        wait_until_healthy(&self.node);
+    }
+}
+
+#[test]
+fn a_cluster_is_upgraded_node_by_node_and_may_go_back_until_the_last() {
+    upgrade(None);
+}
+
+#[test]
+#[ignore = "needs the released binaries"]
+fn a_cluster_is_upgraded_from_release_591f9c0() {
+    upgrade(Some(&released("591f9c0")));
+}
+
+#[test]
+#[ignore = "needs the released binaries"]
+fn a_cluster_is_upgraded_from_release_8da1496() {
+    upgrade(Some(&released("8da1496")));
+}
+
+fn upgrade(release: Option<&Path>) {
+    let (place, seed) = (Place::new(), seed());
+    let first = Upgraded::start(&place, "a", &[], release);
+    let token = token(&first.node, "");
+    let join = ["--join", &token.address, "--token", &token.token];
+    let [second, third] = ["b", "c"].map(|name| Upgraded::start(&place, name, &join, release));
+    let mut nodes = [first, second, third];
+    wait_until_healthy(&nodes[0].node);
+    let load = Load::start(&nodes.each_ref().map(|node| node.node.address), seed);
+    for (at, is_newer) in [(0, true), (1, true), (0, false), (0, true), (2, true)] {
+        if release.is_none() {
+            let reply = span(&mut nodes[at].node.client());
+            assert!(reply.text().contains("not before all nodes are upgraded"), "{reply:?}");
+        }
+        load.wait_for(CALM_WRITES);
+        load.take_gap_ms();
+        nodes[at].replace(is_newer);
+        load.wait_for(CALM_WRITES);
+        let build = if is_newer { "newer" } else { "older" };
+        println!("node {} has the {build} one, longest pause {} ms", at + 1, load.take_gap_ms());
+    }
+    eventually("all nodes can do what is new", || {
+        (span(&mut nodes[1].node.client()).bytes() == b"OK").then_some(())
+    });
+    let mut books = load.stop();
+    for node in &nodes {
+        books.check(&mut node.node.client());
+    }
+    if release.is_none() {
+        nodes[0].node.terminate();
+        let args: Vec<_> = nodes[0].older.args.iter().map(String::as_str).collect();
+        let exit = run_to_end(nodes[0].node.address, &place.data("a"), &args);
+        assert!(exit.stderr.contains("there is no way back"), "{exit:?}");
+    }
+}

@@ -1,0 +1,436 @@
+//! Whole runs.
+
+use quorate_base::rare::{RarePath, Reached};
+use quorate_log::ElectionRule;
+use quorate_sim::{Kind, Options, Outcome, SECOND, Stats, run_seed};
+use std::collections::BTreeSet;
+use std::path::Path;
+
+/// A run of this seed, twice; they must be the same.
+fn twice(seed: u64, options: &Options) -> Outcome {
+    let (first, second) = (run_seed(seed, options), run_seed(seed, options));
+    assert_eq!(first.trace_hash, second.trace_hash, "seed {seed} gave two different runs");
+    assert_eq!(first.stats, second.stats, "seed {seed}");
+    first
+}
+
+fn alone() -> Options {
+    Options { nodes: Some(1), faults_us: 10 * SECOND, ..Options::default() }
+}
+
+#[track_caller]
+fn assert_sound(outcome: &Outcome) {
+    if let Some(failure) = &outcome.failure {
+        let faults: Vec<_> = failure.faults.iter().map(|f| format!("\n  {f}")).collect();
+        panic!("seed {}: {}{}", outcome.seed, failure.shrunk_what, faults.concat());
+    }
+}
+
+#[test]
+fn a_seed_runs_the_same_way_twice_and_a_single_node_keeps_its_promises() {
+    let mut stats = Stats::default();
+    for seed in 0..12 {
+        let outcome = twice(seed, &alone());
+        assert_sound(&outcome);
+        stats.add(&outcome.stats);
+    }
+    assert!(stats.requests > 1_000 && stats.replies > 1_000, "{stats:?}");
+    for name in ["kill", "power loss", "pause", "clock jump", "slow loop", "full disk"] {
+        assert!(stats.faults.get(name).is_some_and(|count| *count > 0), "no {name}: {stats:?}");
+    }
+}
+
+#[test]
+fn seeds_differ() {
+    let options = Options { kinds: vec![Kind::Crash], ..alone() };
+    assert_ne!(run_seed(1, &options).trace_hash, run_seed(2, &options).trace_hash);
+}
+
+#[test]
+fn a_cluster_without_faults_serves() {
+    let options =
+        Options { nodes: Some(3), kinds: Vec::new(), faults_us: 5 * SECOND, ..Options::default() };
+    for seed in 0..4 {
+        let outcome = twice(seed, &options);
+        assert_sound(&outcome);
+        assert!(outcome.stats.replies > 100);
+    }
+}
+
+#[test]
+fn clusters_keep_their_promises() {
+    let options = Options { faults_us: 8 * SECOND, ..Options::default() };
+    let mut stats = Stats::default();
+    for seed in (100..112).chain([116, 124]) {
+        let outcome = twice(seed, &options);
+        assert_sound(&outcome);
+        stats.add(&outcome.stats);
+    }
+    assert!(stats.replies > 10_000, "{stats:?}");
+    assert_eq!(stats.faults.get("backups restored after the run"), Some(&14));
+    for name in ["partition", "power loss", "clock drift", "disk stall"] {
+        assert!(stats.faults.contains_key(name), "no {name}: {stats:?}");
+    }
+    let seldom = [
+        "log truncated",
+        "journal write under way replaced",
+        "stale rejection ignored",
+        "vote refused while lost",
+        "hand-over refused while lost",
+        "snapshot kept the log",
+        "snapshot shorter than the log",
+        "follower stayed awake",
+        "blocked commands sent elsewhere",
+        "repeated request given up before",
+        "session of requests dropped",
+        "read overtaken",
+        "place in a stream lost",
+        "no leader in time",
+        "outcome unknown in time",
+        "outcome told",
+        "write given up by a question",
+        "snapshot begun anew after a stall",
+        "snapshot replaced by another",
+        "damaged table given up",
+        "damaged leader handed over",
+        "link broken by damage",
+        "link broken by a gap",
+        "long entry broken off",
+        // Seed 218 comes by it.
+        "rebuild waited for a flush",
+        "log handed to a candidate",
+        "newer log taken",
+    ];
+    assert_reaches_all_but(&stats.reached, &seldom);
+}
+
+#[test]
+fn copies_of_nodes_that_start_beside_them_are_not_noticed() {
+    let kinds = vec![Kind::Crash, Kind::Pause, Kind::Partition];
+    let (nodes, faults_us) = (Some(3), 15 * SECOND);
+    let options =
+        Options { copies: true, nodes, kinds, all_kinds: true, faults_us, ..Options::default() };
+    let mut started = 0;
+    for seed in 0..2 {
+        let outcome = run_seed(seed, &options);
+        assert_sound(&outcome);
+        started += outcome.stats.faults.get("copies started beside their node").unwrap_or(&0);
+    }
+    assert!(started > 0, "no copy was started");
+}
+
+/// Paths of clusters whose nodes come and go.
+const OF_GROWTH: [&str; 4] = [
+    "replica begun on another node",
+    "late word to begin a replica",
+    "replica removed",
+    "meta group led by another node",
+];
+
+#[test]
+fn clusters_grow_and_keep_their_promises() {
+    let options = Options { grows: true, faults_us: 15 * SECOND, ..Options::default() };
+    let mut stats = Stats::default();
+    for seed in 0..6 {
+        let outcome = twice(seed, &options);
+        assert_sound(&outcome);
+        stats.add(&outcome.stats);
+    }
+    for name in OF_GROWTH {
+        let reached = RarePath::ALL.iter().any(|p| p.name() == name && stats.reached.count(*p) > 0);
+        assert!(reached || name == "late word to begin a replica", "not reached: {name}");
+    }
+}
+
+#[test]
+fn nodes_without_data_serve_and_older_ones_are_upgraded_while_a_cluster_grows() {
+    let options = Options { grows: true, faults_us: 15 * SECOND, ..Options::default() };
+    let (mut stats, mut shares_zones) = (Stats::default(), false);
+    for seed in [0, 18, 32, 43, 45] {
+        let outcome = run_seed(seed, &options);
+        assert_sound(&outcome);
+        stats.add(&outcome.stats);
+        let zones: BTreeSet<_> = outcome.shape.zones.iter().collect();
+        shares_zones |= zones.len() < outcome.shape.nodes;
+    }
+    for name in ["replies of a gateway", "nodes told of a higher level", "redirects followed"] {
+        assert!(stats.faults.contains_key(name), "no {name}: {stats:?}");
+    }
+    assert!(shares_zones);
+}
+
+#[test]
+fn what_is_left_of_a_cluster_goes_on_with_all_that_was_acknowledged() {
+    let options = Options { grows: true, faults_us: 5 * SECOND, ..Options::default() };
+    let mut stats = Stats::default();
+    for seed in [6, 8, 16] {
+        let outcome = run_seed(seed, &options);
+        assert_sound(&outcome);
+        stats.add(&outcome.stats);
+    }
+    let name = "shards that went on with what was left";
+    assert!(stats.faults.get(name).is_some_and(|count| *count > 5), "{stats:?}");
+}
+
+#[test]
+fn shards_and_spaces_change_while_nodes_come_and_go() {
+    let options = Options {
+        grows: true,
+        reshapes: true,
+        load: Some("counters"),
+        faults_us: 15 * SECOND,
+        ..Options::default()
+    };
+    assert_sound(&twice(1, &options));
+    for seed in 2..5 {
+        assert_sound(&run_seed(seed, &options));
+    }
+    // The first found two bugs. With the others, replicas of many small shards moved too slowly, and
+    // more nodes were emptied than could be.
+    for (seed, seconds) in [(1000, 12), (5012, 12), (3171, 12), (710034, 20)] {
+        let options = Options { load: None, faults_us: seconds * SECOND, ..options.clone() };
+        assert_sound(&run_seed(seed, &options));
+    }
+}
+
+#[test]
+fn a_handover_ends_though_clients_write_faster_than_its_first_pieces_go() {
+    let options =
+        Options { grows: true, reshapes: true, faults_us: 6 * SECOND, ..Options::default() };
+    assert_sound(&run_seed(37, &options));
+}
+
+#[test]
+fn walks_have_all_keys_that_stay_while_shards_and_spaces_change() {
+    let options = Options {
+        grows: true,
+        reshapes: true,
+        load: Some("scans"),
+        faults_us: 6 * SECOND,
+        ..Options::default()
+    };
+    // With the last one a disk got room again before the journal of a node that had just started had
+    // seen that it was full.
+    for seed in [100, 101, 102, 130] {
+        assert_sound(&run_seed(seed, &options));
+    }
+}
+
+/// Paths of transactions over several shards.
+const OF_SPANS: [&str; 7] = [
+    "waited for a locked key",
+    "transaction tried again in order",
+    "read over several shards repeated",
+    "locks taken up by another leader",
+    "decision taken up by another leader",
+    "fate of a transaction asked for",
+    "transaction given up by a question",
+];
+
+/// Only commands that need keys of several shards together, or wait for them, among many others,
+/// reach these.
+const OF_TOGETHER: [&str; 7] = [
+    "keys locked to be copied",
+    "woken in vain",
+    "offered element not taken in time",
+    "offered element not needed",
+    "script needed further keys",
+    "commands tried on a big key",
+    "scripts committed together",
+];
+
+#[test]
+fn transactions_over_several_shards_are_atomic_and_serializable() {
+    let options = Options { load: Some("spans"), faults_us: 15 * SECOND, ..Options::default() };
+    let mut stats = Stats::default();
+    for seed in 0..12 {
+        let outcome = twice(seed, &options);
+        assert_sound(&outcome);
+        stats.add(&outcome.stats);
+    }
+    let missing = stats.reached.missing().map(RarePath::name);
+    let missing: Vec<_> = missing.filter(|name| OF_SPANS.contains(name)).collect();
+    assert!(missing.is_empty(), "not reached: {missing:?}");
+}
+
+#[test]
+fn commands_that_need_keys_of_several_shards_together_are_atomic_and_execute_once() {
+    let options = Options { load: Some("together"), faults_us: 15 * SECOND, ..Options::default() };
+    let mut stats = Stats::default();
+    for seed in 0..8 {
+        let outcome = twice(seed, &options);
+        assert_sound(&outcome);
+        stats.add(&outcome.stats);
+    }
+    assert!(stats.reached.count(RarePath::TogetherLocked) > 0);
+    // On slow links a whole pipeline takes longer than one answer may.
+    assert_sound(&run_seed(98, &Options { faults_us: 20 * SECOND, ..options }));
+}
+
+#[test]
+fn elements_go_to_one_of_those_that_wait_for_keys_of_several_shards() {
+    let options = Options { load: Some("waits"), faults_us: 15 * SECOND, ..Options::default() };
+    let mut stats = Stats::default();
+    for seed in 0..8 {
+        let outcome = twice(seed, &options);
+        assert_sound(&outcome);
+        stats.add(&outcome.stats);
+    }
+    assert!(stats.reached.count(RarePath::OfferEnded) > 0);
+    // A client was told that its time was over, and another leader took an element for it.
+    assert_sound(&run_seed(1087, &Options { faults_us: 20 * SECOND, ..options }));
+}
+
+/// Only operators do this.
+const OF_OPERATORS: [&str; 1] = ["replica left alone"];
+
+/// Paths of shards and spaces that change while the cluster runs: the node's own tests take them, and
+/// worlds that are reshaped.
+const OF_HANDOVERS: [&str; 14] = [
+    "shard founded",
+    "founder of a shard replaced",
+    "handover begun",
+    "big value handed over in pieces",
+    "handover sealed",
+    "seal lifted",
+    "handover given up",
+    "handover done",
+    "piece of an earlier attempt refused",
+    "request waited for a handover",
+    "request sent on to another shard",
+    "command over all keys begun anew",
+    "command divided anew among shards",
+    "cluster map too old to serve",
+];
+
+/// What is not reached is not tested: few and quick seeds miss these rare paths, and no others.
+#[track_caller]
+fn assert_reaches_all_but(reached: &Reached, seldom: &[&str]) {
+    let missing = reached.missing().map(RarePath::name);
+    let missing = missing.filter(|name| !OF_GROWTH.contains(name) && !OF_SPANS.contains(name));
+    let missing =
+        missing.filter(|name| !OF_OPERATORS.contains(name) && !OF_HANDOVERS.contains(name));
+    let missing = missing.filter(|name| !OF_TOGETHER.contains(name));
+    let missing: Vec<_> = missing.filter(|name| !seldom.contains(name)).collect();
+    assert!(missing.is_empty(), "not reached: {missing:?}");
+}
+
+/// Seeds that found bugs, with the time of faults that they found them in.
+#[test]
+fn seeds_that_found_bugs_stay_sound() {
+    let mut reached = Reached::default();
+    // They were found before there were others.
+    let elections = Some(ElectionRule::Raft);
+    let mut untargeted = Options { elections, ..Options::default() };
+    untargeted.kinds.retain(|kind| ![Kind::Targeted, Kind::Partial].contains(kind));
+    for (seconds, seeds) in [
+        (20, &[7, 9, 16, 35][..]),
+        (15, &[1007, 1104, 2000, 2054, 5009, 21580]),
+        (12, &[4058, 4059, 4083, 4157, 4188, 6269]),
+    ] {
+        let options = Options { faults_us: seconds * SECOND, ..untargeted.clone() };
+        for seed in seeds {
+            let outcome = run_seed(*seed, &options);
+            assert_sound(&outcome);
+            reached.add(&outcome.stats.reached);
+        }
+    }
+    let five = Options { nodes: Some(5), faults_us: 15 * SECOND, ..untargeted };
+    assert_sound(&run_seed(40090, &five));
+    let seldom = [
+        "journal write under way replaced",
+        "stale rejection ignored",
+        "hand-over refused while lost",
+        "snapshot shorter than the log",
+        "follower stayed awake",
+        "rebuild waited for a flush",
+        "blocked commands sent elsewhere",
+        "repeated request given up before",
+        "session of requests dropped",
+        "no leader in time",
+        "outcome told",
+        "place in a stream lost",
+        "handed over by a slow node",
+        "write given up by a question",
+        "snapshot begun anew after a stall",
+        "damaged leader handed over",
+        "long entry broken off",
+        "long message in pieces",
+        "log handed to a candidate",
+        "newer log taken",
+    ];
+    assert_reaches_all_but(&reached, &seldom);
+}
+
+/// In the first a transaction overtook another after a split. The second blamed a learner that joined
+/// as the nodes stopped, and with fewer faults had a transaction overtake a read.
+#[test]
+fn a_pipeline_keeps_its_order_while_shards_are_split() {
+    let kinds = vec![Kind::Pause, Kind::Sleep];
+    let (load, faults_us, grows, reshapes) = (Some("together"), 10 * SECOND, true, true);
+    let options = Options { kinds, load, faults_us, grows, reshapes, ..Options::default() };
+    for seed in [40004, 40166] {
+        assert_sound(&run_seed(seed, &options));
+    }
+}
+
+/// Its link broke after each snapshot, so that a shard never got its replicas.
+#[test]
+fn replicas_catch_up_behind_slow_links() {
+    let (faults_us, grows, reshapes) = (10 * SECOND, true, true);
+    assert_sound(&run_seed(60034, &Options { faults_us, grows, reshapes, ..Options::default() }));
+}
+
+#[test]
+fn a_read_does_not_overtake_a_write_that_is_sent_again() {
+    let (load, faults_us, grows, reshapes) = (Some("blobs"), 10 * SECOND, true, true);
+    let options = Options { load, faults_us, grows, reshapes, ..Options::default() };
+    assert_sound(&run_seed(71196, &options));
+}
+
+/// Its pieces of a few bytes carried less than the clients wrote.
+#[test]
+fn a_backup_is_made_however_small_the_pieces_of_the_run_were() {
+    let (faults_us, grows, reshapes) = (10 * SECOND, true, true);
+    assert_sound(&run_seed(70120, &Options { faults_us, grows, reshapes, ..Options::default() }));
+}
+
+#[test]
+fn by_the_rule_of_paxos_more_is_served_in_partial_partitions() {
+    let served = |rule| {
+        let (nodes, kinds, load) = (Some(5), vec![Kind::Partial], Some("counters"));
+        let options = Options { nodes, kinds, load, elections: Some(rule), ..Options::default() };
+        let mut stats = Stats::default();
+        for seed in 0..3 {
+            let outcome = run_seed(seed, &options);
+            assert_sound(&outcome);
+            stats.add(&outcome.stats);
+        }
+        let (replies, errors) = *stats.stars.values().next().expect("there were stars");
+        (100 * (replies - errors) / replies, stats.reached.count(RarePath::LogTaken))
+    };
+    let (raft, paxos) = (served(ElectionRule::Raft), served(ElectionRule::Paxos));
+    println!("served in per cent, and logs taken: {raft:?} by Raft, {paxos:?} by Paxos");
+    assert!(raft.1 == 0 && paxos.1 > 0 && paxos.0 > raft.0, "{raft:?}, {paxos:?}");
+}
+
+/// `docs/simulation.md` lists all rare paths. To write the list anew:
+/// `QUORATE_BLESS=1 cargo test -p quorate-sim documented`.
+#[test]
+fn rare_paths_are_documented() {
+    const BEGIN: &str = "<!-- rare paths:begin -->\n";
+    const END: &str = "<!-- rare paths:end -->";
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/simulation.md");
+    let page = std::fs::read_to_string(&path).unwrap();
+    let (before, rest) = page.split_once(BEGIN).expect("the page has a list of rare paths");
+    let (found, after) = rest.split_once(END).expect("the list ends");
+    let mut list = String::from("| path | what happened |\n|---|---|\n");
+    for path in RarePath::ALL {
+        list += &format!("| {} | {} |\n", path.name(), path.about().trim_end_matches('.'));
+    }
+    if std::env::var_os("QUORATE_BLESS").is_some() {
+        std::fs::write(&path, format!("{before}{BEGIN}{list}{END}{after}")).unwrap();
+    } else {
+        assert_eq!(found, list, "write it anew with QUORATE_BLESS=1");
+    }
+}
