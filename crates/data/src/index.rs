@@ -326,6 +326,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long"]
     fn walking_by_place_meets_every_entry_once_in_order() {
         let index = filled(10_000);
         for (limit, block_bits) in [(1, 0), (10, 8), (100, 44), (usize::MAX / 2, 8)] {

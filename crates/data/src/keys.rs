@@ -361,6 +361,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long"]
     fn a_scan_meets_each_key_once_wherever_it_lies() {
         let (mut db, tables) = db();
         let name = |n: u32| if n.is_multiple_of(3) { format!("s:{n}") } else { format!("k{n}") };

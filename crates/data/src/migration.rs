@@ -473,6 +473,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long"]
     fn copies_in_pieces_are_like_the_keys_whatever_changes_meanwhile() {
         for seed in 0..400 {
             let mut prng = Prng::new(seed);

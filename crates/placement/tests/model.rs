@@ -374,6 +374,7 @@ proptest! {
     })]
 
     #[test]
+    #[ignore = "long"]
     fn whatever_happens_every_step_is_safe_and_it_comes_to_rest(
         shape in shape(),
         events in proptest::collection::vec(event(), 0..120),
@@ -387,6 +388,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "long"]
     fn a_healthy_cluster_ends_balanced(
         zones in proptest::collection::vec(1usize..4, 3..6),
         shards in 1u32..60,

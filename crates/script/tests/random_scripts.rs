@@ -13,6 +13,7 @@ const SEEDS: u64 = 1_500;
 const CHOICES: usize = 400;
 
 #[test]
+#[ignore = "long"]
 fn no_script_breaks_the_engine() {
     let mut trial = trial::Trial::default();
     for seed in 0..SEEDS {

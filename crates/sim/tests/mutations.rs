@@ -51,11 +51,13 @@ fn options(mutation: Mutation) -> Options {
 }
 
 #[test]
+#[ignore = "long"]
 fn deliberate_bugs_are_found() {
     assert_found(Mutation::ALL.map(|it| (it, options(it), circumstances(it).2)));
 }
 
 #[test]
+#[ignore = "long"]
 fn deliberate_bugs_of_eventual_spaces_are_found() {
     use Kind::{Crash, Disk, Partition};
     let world = |nodes, kinds: &[Kind]| Options {

@@ -5,10 +5,11 @@
 //! built binary, as a user would.
 
 mod bench;
+mod long_tests;
 mod package;
 mod release;
 
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
 use clap::{Parser, Subcommand};
 
@@ -25,6 +26,9 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Task {
+    /// Run the tests that need tools, root or much time
+    #[command(long_about = long_tests::LONG_ABOUT)]
+    LongTests(long_tests::LongTestsArgs),
     /// Measure Quorate beside Redis 7, Valkey 9 and etcd on this machine
     #[command(long_about = bench::LONG_ABOUT, after_long_help = bench::AFTER_HELP)]
     Bench(bench::BenchArgs),
@@ -41,6 +45,7 @@ enum Task {
 
 fn main() -> ExitCode {
     let outcome = match Cli::parse().task {
+        Task::LongTests(args) => long_tests::run(&args),
         Task::Bench(args) => bench::run(&args),
         Task::Release => release::run(),
         Task::Package(args) => package::run(&args),
@@ -53,4 +58,10 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Runs a command, which must exit with 0.
+fn succeed(command: &mut Command) -> Outcome<()> {
+    let status = command.status().map_err(|e| format!("cannot run {command:?}: {e}"))?;
+    if status.success() { Ok(()) } else { Err(format!("{command:?} failed: {status}")) }
 }

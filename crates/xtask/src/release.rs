@@ -17,8 +17,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::Outcome;
 use crate::bench::root;
+use crate::{Outcome, succeed};
 use training::train;
 
 pub(crate) const LONG_ABOUT: &str = "\
@@ -141,9 +141,4 @@ fn build(target: &Path, host: &str, what: &str, counts: &Path) -> Outcome<PathBu
             .current_dir(root()),
     )?;
     Ok(target.join(host).join("release/quorate"))
-}
-
-fn succeed(command: &mut Command) -> Outcome<()> {
-    let status = command.status().map_err(|e| format!("cannot run {command:?}: {e}"))?;
-    if status.success() { Ok(()) } else { Err(format!("{command:?} failed: {status}")) }
 }

@@ -364,6 +364,7 @@ fn run_steps(steps: &[Step]) {
 
 proptest! {
     #[test]
+    #[ignore = "long"]
     fn the_store_path_equals_a_plain_model(
         steps in prop::collection::vec(step(), 1..150),
     ) {

@@ -120,6 +120,7 @@ fn each_cut_of_a_lone_node_shows_one_moment() {
 }
 
 #[test]
+#[ignore = "long"]
 fn each_cut_of_a_cluster_has_whole_transactions() {
     for seed in 0..4 {
         let config = Node::config(1 + seed as u16 % 2, 4, Durability::Sync);

@@ -634,6 +634,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long"]
     fn a_replica_that_was_away_for_long_gets_a_snapshot() {
         let mut cluster = small();
         let (leader, away) = leave_behind(&mut cluster);
@@ -674,6 +675,7 @@ mod tests {
 
     /// Seed 54083 of the simulator, whose leader sent one snapshot after the other.
     #[test]
+    #[ignore = "long"]
     fn one_snapshot_is_enough_however_much_is_written_meanwhile() {
         let mut cluster = small();
         let (leader, away) = write_during_snapshot(&mut cluster);
@@ -685,6 +687,7 @@ mod tests {
 
     /// Seed 60034 of the simulator, whose link broke after each snapshot.
     #[test]
+    #[ignore = "long"]
     fn one_snapshot_is_enough_though_the_link_breaks_after_it() {
         let mut cluster = small();
         let (leader, away) = write_during_snapshot(&mut cluster);
@@ -702,6 +705,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long"]
     fn a_restart_in_the_middle_of_a_snapshot_begins_another() {
         let mut cluster = small();
         let (_, away) = leave_behind(&mut cluster);
@@ -770,6 +774,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long"]
     fn a_leader_that_cannot_read_its_table_hands_over_and_is_repaired() {
         let mut cluster = small();
         let (leader, away) = leave_behind(&mut cluster);

@@ -174,6 +174,7 @@ fn crash_after(parcels: usize, victim: Victim, exec: bool) -> bool {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_crash_at_any_step_leaves_all_or_nothing() {
     for victim in [Victim::Gateway, Victim::Other, Victim::Coordinator] {
         for exec in [false, true] {

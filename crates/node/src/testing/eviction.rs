@@ -147,6 +147,7 @@ fn keys(cluster: &mut Cluster, at: usize, client: ConnId, pattern: &str) -> usiz
 }
 
 #[test]
+#[ignore = "long"]
 fn a_space_of_a_cluster_has_its_size_wherever_its_shards_are() {
     for workers in [1, 2] {
         let mut cluster = cluster_of(3, workers);

@@ -583,6 +583,7 @@ fn seeds(usual: std::ops::Range<u64>) -> std::ops::Range<u64> {
 
 /// Nodes join, drain, crash and are cut off while clients count; what was acknowledged is there.
 #[test]
+#[ignore = "long"]
 fn counters_keep_what_was_acknowledged_while_nodes_come_and_go() {
     for seed in seeds(0..6) {
         let mut prng = Prng::new(seed);

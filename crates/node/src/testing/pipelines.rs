@@ -108,6 +108,7 @@ fn a_transaction_does_not_overtake_a_command_on_its_way_to_another_worker() {
 
 /// In seed 40004 of the simulator a transaction overtook a script.
 #[test]
+#[ignore = "long"]
 fn commands_on_one_or_both_keys_execute_in_order() {
     for workers in [1, 2, 3] {
         let mut cluster = cluster_of(3, workers);
@@ -156,6 +157,7 @@ fn a_pipeline_that_is_a_little_late_finds_its_keys_together() {
 }
 
 #[test]
+#[ignore = "long"]
 fn scripts_of_one_line_execute_in_order_when_it_becomes_two() {
     for workers in [1, 2, 3] {
         let mut cluster = cluster_of(3, workers);

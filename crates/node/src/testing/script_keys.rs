@@ -79,6 +79,7 @@ fn what_follows_such_a_script_in_its_pipeline_sees_what_it_did() {
 
 /// Each key shows the next one, and each lies somewhere.
 #[test]
+#[ignore = "long"]
 fn scripts_follow_long_chains_of_keys() {
     let (mut cluster, clients) = cluster(1);
     let client = clients[1];
@@ -210,6 +211,7 @@ fn crash_after(parcels: usize, victim: usize) -> bool {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_crash_at_any_step_leaves_all_of_a_script_or_nothing() {
     for victim in 0..3 {
         let steps = (0..300).find(|&parcels| crash_after(parcels, victim));
@@ -324,6 +326,7 @@ fn ask(cluster: &mut Cluster, at: usize, client: ConnId, request: &[u8]) -> Stri
 const SHOWN: &[&str] = &["GET", "LRANGE", "SMEMBERS", "ZRANGE", "HGETALL"];
 
 #[test]
+#[ignore = "long"]
 fn scripts_reply_and_change_what_they_do_on_one_node() {
     for seed in 0..6 {
         let mut prng = Prng::new(seed);

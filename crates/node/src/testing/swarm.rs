@@ -159,6 +159,7 @@ impl Swarm {
 }
 
 #[test]
+#[ignore = "long"]
 fn many_clients_at_once() {
     for seed in 0..60 {
         let mut swarm = Swarm::new(seed);

@@ -234,6 +234,7 @@ fn crash_after(parcels: usize, victim: usize) -> bool {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_crash_at_any_step_leaves_all_or_nothing_and_the_reply_is_the_same() {
     for victim in 0..3 {
         let steps = (0..200).find(|&parcels| crash_after(parcels, victim));

@@ -21,6 +21,7 @@ fn after(show: &mut Show, us: Micros) -> Value {
 
 /// `QUORATE_DEMO_MINUTES=60` for more.
 #[test]
+#[ignore = "long"]
 fn random_faults_lose_nothing() {
     let minutes = std::env::var("QUORATE_DEMO_MINUTES").map_or(1, |it| it.parse().unwrap());
     let (mut show, mut prng) = (show(), Prng::new(minutes));

@@ -77,6 +77,7 @@ fn three(place: &Place) -> [Node; 3] {
 }
 
 #[test]
+#[ignore = "long"]
 fn what_is_kept_from_going_on_does_as_advised() {
     let place = Place::new();
     let [first, second, _third] = three(&place);
@@ -102,6 +103,7 @@ fn what_is_kept_from_going_on_does_as_advised() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_that_cannot_be_emptied_is_kept_or_replaced_as_advised() {
     let place = Place::new();
     let [first, second, mut third] = three(&place);
@@ -136,6 +138,7 @@ fn a_node_that_cannot_be_emptied_is_kept_or_replaced_as_advised() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_majority_comes_back_or_is_done_without_as_advised() {
     let place = Place::new();
     let [first, mut second, mut third] = three(&place);
@@ -221,6 +224,7 @@ impl Drop for Machines<'_> {
 }
 
 #[test]
+#[ignore = "needs root and ip"]
 fn nodes_that_clients_of_others_are_not_sent_to_listen_as_advised() {
     let network = Network::new();
     let mut machines = Machines { network: &network, place: Place::new(), running: Vec::new() };
@@ -242,6 +246,7 @@ fn nodes_that_clients_of_others_are_not_sent_to_listen_as_advised() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn a_certificate_that_runs_out_is_replaced_as_advised() {
     let place = Place::new();
     let path = |name: &str| place.data(name).display().to_string();

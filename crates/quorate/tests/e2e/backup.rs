@@ -92,6 +92,7 @@ fn moments(url: &Path) -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn backups_of_a_busy_cluster_have_whole_transactions() {
     let place = Place::new();
     let url = place.data("backup");
@@ -157,6 +158,7 @@ fn backups_of_a_busy_cluster_have_whole_transactions() {
 }
 
 #[test]
+#[ignore = "needs redis-server and redis-cli"]
 fn rdb_files_of_a_busy_cluster_have_whole_transactions() {
     let place = Place::new();
     let first = place.start("n1", &["--workers", "2"]);
@@ -198,6 +200,7 @@ fn rdb_files_of_a_busy_cluster_have_whole_transactions() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_backup_goes_on_after_a_restart_and_beside_one_that_follows() {
     let place = Place::new();
     let url = place.data("backup");
@@ -257,6 +260,7 @@ fn assert_not_served(data: &Path) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_disk_that_fills_ends_a_backup_or_a_restore_with_the_cause() {
     let disk = SmallDisk::mount(4);
     let place = Place::new();

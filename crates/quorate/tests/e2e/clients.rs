@@ -21,6 +21,7 @@ fn script(name: &str) -> PathBuf {
 }
 
 #[test]
+#[ignore = "needs redis-py"]
 fn redis_py_finds_what_it_knows() {
     let data = TempDir::new().expect("a temporary directory");
     let node = Node::start(data.path(), &["--workers", "3"]);
@@ -113,6 +114,7 @@ fn goes_on_while_the_cluster_changes(command: Command) {
 }
 
 #[test]
+#[ignore = "needs redis-py"]
 fn redis_py_cluster_goes_on_while_the_cluster_changes() {
     let mut command = Command::new("python3");
     command.arg(script("redis_py_cluster.py"));
@@ -120,6 +122,7 @@ fn redis_py_cluster_goes_on_while_the_cluster_changes() {
 }
 
 #[test]
+#[ignore = "needs redis-py"]
 fn redis_py_goes_to_another_gateway_and_no_write_is_lost_or_doubled() {
     let (_turn, place) = (alone(), Place::new());
     let mut data_nodes = joined(&place, &["--workers", "1"]);
@@ -161,6 +164,7 @@ fn npm_packages() -> PathBuf {
 }
 
 #[test]
+#[ignore = "needs node and npm"]
 fn ioredis_goes_on_while_the_cluster_changes() {
     let modules = npm_packages();
     let mut command = Command::new("node");
@@ -186,6 +190,7 @@ fn redis_cli(port: u16, args: &[&str], input: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs redis-cli and redis-benchmark"]
 fn redis_cli_and_redis_benchmark_know_the_cluster() {
     let (_turn, place) = (alone(), Place::new());
     let nodes = joined(&place, &["--workers", "2"]);

@@ -55,6 +55,7 @@ fn any_node_serves_any_key() {
 
 /// As job queues do it: the number of a job is in the name of its key, and very many wait.
 #[test]
+#[ignore = "long"]
 fn scripts_make_up_the_names_of_their_keys() {
     const WORK: &str = "local id = redis.call('INCR', KEYS[1]) redis.call('HSET', 'job:' .. id, 'id', id) \
                         redis.call('LPUSH', 'wait', id) local last = redis.call('LMOVE', 'wait', 'active', \
@@ -90,6 +91,7 @@ fn scripts_make_up_the_names_of_their_keys() {
 }
 
 #[test]
+#[ignore = "long"]
 fn commands_have_keys_of_several_shards_together() {
     let _turn = alone();
     let cluster = Cluster::start(&["--workers", "2"]);
@@ -159,6 +161,7 @@ fn a_node_that_stood_alone_does_not_join() {
 }
 
 #[test]
+#[ignore = "long"]
 fn killed_leaders_take_nothing_with_them() {
     let _turn = alone();
     let seed = seed();
@@ -192,6 +195,7 @@ fn killed_leaders_take_nothing_with_them() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_frozen_leader_is_replaced_and_comes_back() {
     let _turn = alone();
     let seed = seed();
@@ -246,6 +250,7 @@ fn expect_fresh(reply: &Value, value: u64) {
 }
 
 #[test]
+#[ignore = "long"]
 fn all_killed_at_once_come_back_with_everything() {
     let _turn = alone();
     let seed = seed();
@@ -265,6 +270,7 @@ fn all_killed_at_once_come_back_with_everything() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_rolling_restart_is_not_noticed_by_clients_of_the_other_nodes() {
     let _turn = alone();
     let seed = seed();
@@ -300,6 +306,7 @@ fn a_rolling_restart_is_not_noticed_by_clients_of_the_other_nodes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_that_comes_back_leads_its_share_again() {
     let _turn = alone();
     let mut cluster = Cluster::start(&["--workers", "1"]);
@@ -311,6 +318,7 @@ fn a_node_that_comes_back_leads_its_share_again() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_that_lost_its_data_is_turned_away_until_it_says_so() {
     let _turn = alone();
     let seed = seed();
@@ -376,6 +384,7 @@ fn a_node_that_lost_its_data_is_turned_away_until_it_says_so() {
 }
 
 #[test]
+#[ignore = "needs root and ip"]
 fn a_node_that_is_cut_off_says_so_and_the_others_go_on() {
     let _turn = alone();
     let network = Network::new();
@@ -460,6 +469,7 @@ fn repair(damage: impl FnOnce(&Cluster, usize), said: &[&str]) -> Cluster {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_damaged_journal_is_repaired_from_the_others() {
     let _turn = alone();
     let rot = |cluster: &Cluster, victim: usize| {
@@ -485,6 +495,7 @@ fn a_damaged_journal_is_repaired_from_the_others() {
 }
 
 #[test]
+#[ignore = "long"]
 fn tables_that_cannot_be_opened_are_repaired_from_the_others() {
     let _turn = alone();
     let rot = |cluster: &Cluster, victim: usize| {
@@ -496,6 +507,7 @@ fn tables_that_cannot_be_opened_are_repaired_from_the_others() {
 }
 
 #[test]
+#[ignore = "long"]
 fn tables_that_cannot_be_read_are_repaired_from_the_others() {
     let _turn = alone();
     let rot = |cluster: &Cluster, victim: usize| {

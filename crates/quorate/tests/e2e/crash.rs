@@ -37,11 +37,13 @@ const WRITES_MAX: u64 = 4000;
 const PADDING_MAX: u64 = 4000;
 
 #[test]
+#[ignore = "long"]
 fn sync_writes_survive_kill() {
     crash_and_recover("sync");
 }
 
 #[test]
+#[ignore = "long"]
 fn relaxed_writes_survive_kill_as_a_prefix() {
     crash_and_recover("relaxed");
 }

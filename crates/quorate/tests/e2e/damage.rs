@@ -124,6 +124,7 @@ fn damage_to_synced_data_is_refused_with_its_place_and_changes_nothing() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_segment_that_is_missing_is_refused_by_its_name() {
     const VALUE_BYTES: usize = 1 << 20;
     let data = TempDir::new().expect("a temporary directory");

@@ -111,6 +111,7 @@ fn leader(view: &Json) -> Option<&Json> {
 }
 
 #[test]
+#[ignore = "needs Chromium and Playwright"]
 fn in_a_browser() {
     crate::support::browser::run("demo.py", &[]);
 }
@@ -188,6 +189,7 @@ fn a_region_that_is_cut_off_refuses_or_goes_on_and_merges() {
 }
 
 #[test]
+#[ignore = "long"]
 fn nodes_are_killed_frozen_slowed_and_skewed() {
     let demo = Demo::start();
     for (fault, remedy) in [("kill", "start"), ("freeze", "thaw"), ("slow-disk", "mend-disk")] {

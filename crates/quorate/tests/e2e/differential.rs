@@ -42,6 +42,7 @@ const SHRINKING_RUNS_MAX: usize = 400;
 const SEQUENCES_PER_CRASH: u64 = 100;
 
 #[test]
+#[ignore = "needs redis-server"]
 fn replies_are_those_of_redis() {
     let redis = Redis::start();
     let data = TempDir::new().expect("a temporary directory");
@@ -73,6 +74,7 @@ fn replies_are_those_of_redis() {
 
 /// `quorate-node` has the same facts in a table, for whoever has no such server.
 #[test]
+#[ignore = "needs redis-server"]
 fn acl_categories_are_those_of_redis_7_2() {
     let redis = Redis::start();
     let categories = |mut client: Client| {
@@ -347,8 +349,10 @@ fn report(seed: u64, shrunk: &Shrunk) -> String {
     let _ = writeln!(out, " differs: {}", line(&difference.words));
     let _ = writeln!(out, " quorate: {}", show(&difference.ours));
     let _ = writeln!(out, " redis:   {}", show(&difference.theirs));
-    let _ =
-        writeln!(out, " again:   QUORATE_SEED={seed} cargo test --test e2e replies_are -- --ignored");
+    let _ = writeln!(
+        out,
+        " again:   QUORATE_SEED={seed} cargo test --test e2e replies_are -- --ignored"
+    );
     out
 }
 

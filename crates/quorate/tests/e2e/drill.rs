@@ -48,6 +48,7 @@ fn check_agreement(nodes: &[Node; 3], value: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_running_cluster_does_not_notice_copies_of_itself() {
     let place = Place::new();
     let mut live = backed_up(&place);
@@ -91,6 +92,7 @@ fn a_running_cluster_does_not_notice_copies_of_itself() {
 }
 
 #[test]
+#[ignore = "long"]
 fn copies_become_a_cluster_of_their_own_beside_the_original() {
     let place = Place::new();
     let mut live = backed_up(&place);

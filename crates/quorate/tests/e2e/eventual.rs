@@ -150,6 +150,7 @@ fn spaces_are_made_altered_and_dropped_with_their_consistency() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_without_a_majority_serves_and_tells_what_the_others_lack() {
     let (_turn, place) = (alone(), Place::new());
     let mut nodes = joined(&place, &["--workers", "1"]);
@@ -194,6 +195,7 @@ fn a_node_without_a_majority_serves_and_tells_what_the_others_lack() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_copy_that_is_away_is_retired_and_forgotten_only_with_consent() {
     let (_turn, place) = (alone(), Place::new());
     let config = configure(&place, "backlog = \"1 MiB\"");

@@ -33,6 +33,7 @@ fn catch_up(source: &mut Client, client: &mut Client) {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn a_real_redis_is_followed_and_left() {
     let redis = Redis::start();
     let mut source = redis.client();
@@ -92,6 +93,7 @@ fn a_real_redis_is_followed_and_left() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn a_cluster_follows_a_real_redis() {
     let redis = Redis::start();
     let mut source = redis.client();
@@ -155,6 +157,7 @@ fn a_cluster_follows_a_real_redis() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn a_password_counts_for_the_next_attempt() {
     let redis = Redis::start();
     let mut source = redis.client();
@@ -292,6 +295,7 @@ fn a_broken_connection_goes_on_where_it_was() {
 }
 
 #[test]
+#[ignore = "needs redis-server and redis-cli"]
 fn a_real_redis_loads_what_is_saved() {
     let redis = Redis::start();
     let (_data, node) = node();

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 const CALM_WRITES: u64 = 300;
 
 #[test]
+#[ignore = "long"]
 fn a_node_with_data_becomes_three_while_clients_write() {
     let (_turn, place, seed) = (alone(), Place::new(), seed());
     let mut first = place.start("a", &["--workers", "1"]);
@@ -89,6 +90,7 @@ fn replace(place: &Place, old: &mut Node, other: &Node) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_learns_later_that_it_was_removed() {
     let (_turn, place) = (alone(), Place::new());
     let first = place.start("a", &["--workers", "1"]);
@@ -106,6 +108,7 @@ fn a_node_learns_later_that_it_was_removed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_gateway_that_was_away_finds_the_cluster_though_all_nodes_it_knew_are_gone() {
     let (_turn, place) = (alone(), Place::new());
     let mut first = place.start("a", &["--workers", "1"]);
@@ -178,6 +181,7 @@ fn nobody_joins_without_a_token_that_counts() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn nodes_speak_with_certificates_that_the_operator_brought_and_with_no_others() {
     let (_turn, place) = (alone(), Place::new());
     certificates(&place.data(""), "ours", &["a", "b", "c"]);
@@ -235,6 +239,7 @@ fn nodes_speak_with_certificates_that_the_operator_brought_and_with_no_others() 
 }
 
 #[test]
+#[ignore = "long"]
 fn gateways_are_killed_and_no_write_is_lost_or_doubled() {
     let (_turn, place, seed) = (alone(), Place::new(), seed());
     let first = place.start("a", &["--workers", "2"]);
@@ -283,6 +288,7 @@ fn wait_for_shards(node: &Node, space: &str, is_wanted: impl Fn(usize) -> bool) 
 }
 
 #[test]
+#[ignore = "long"]
 fn shards_split_and_merge_and_a_space_comes_and_goes_while_clients_write() {
     let (_turn, place, seed) = (alone(), Place::new(), seed());
     // What was small for thirty of these windows is merged.
@@ -353,6 +359,7 @@ fn copies(nodes: &[&Node], shards: &[String]) -> Vec<usize> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_space_goes_where_it_is_told_to_and_lost_copies_are_made_anew() {
     let (_turn, place, seed) = (alone(), Place::new(), seed());
     let args = |region| ["--workers", "1", "--region", region];
@@ -394,6 +401,7 @@ fn a_space_goes_where_it_is_told_to_and_lost_copies_are_made_anew() {
 
 /// Whoever is last may have begun to write what nobody is left to agree on.
 #[test]
+#[ignore = "long"]
 fn nodes_that_are_told_to_stop_together_do() {
     let (_turn, place) = (alone(), Place::new());
     let first = place.start("a", &["--workers", "1"]);
@@ -411,6 +419,7 @@ fn nodes_that_are_told_to_stop_together_do() {
 }
 
 #[test]
+#[ignore = "long"]
 fn what_is_left_goes_on_when_a_majority_is_gone_for_good() {
     let (_turn, place, seed) = (alone(), Place::new(), seed());
     let mut first = place.start("a", &["--workers", "1"]);

@@ -38,6 +38,7 @@ fn file(things: &[&[u8]]) -> (TempDir, PathBuf) {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn a_file_of_a_real_redis_is_taken_over() {
     let redis = Redis::start();
     let mut source = redis.client();

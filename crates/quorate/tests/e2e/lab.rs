@@ -27,6 +27,7 @@ fn read(directory: &Path, name: &str) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn each_listed_experiment_runs_and_so_does_what_it_suggests() {
     let directory = tempdir().unwrap();
     let list = output(directory.path(), "quorate lab");

@@ -171,6 +171,7 @@ fn a_cluster_is_seen_whole_from_any_node_and_with_one_killed() {
 }
 
 #[test]
+#[ignore = "needs root and ip"]
 fn nodes_without_a_link_are_named_until_there_is_one() {
     let network = Network::new();
     let cluster = Cluster::start_in(&network, &["--workers", "1"]);
@@ -249,6 +250,7 @@ fn metrics_count_what_happens() {
 }
 
 #[test]
+#[ignore = "long"]
 fn bad_requests_and_slow_clients_hold_nothing_up() {
     let (data, http) = (TempDir::new().expect("a temporary directory"), free_address());
     let node = Node::start(data.path(), &["--http", &http.to_string()]);

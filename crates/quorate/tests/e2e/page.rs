@@ -6,11 +6,13 @@ use std::net::{SocketAddr, TcpStream};
 use tempfile::TempDir;
 
 #[test]
+#[ignore = "needs Chromium and Playwright"]
 fn a_browser_shows_how_a_cluster_fails_and_heals() {
     browser::run("page.py", &["cluster"]);
 }
 
 #[test]
+#[ignore = "needs Chromium and Playwright"]
 fn a_browser_logs_in_and_out() {
     browser::run("page.py", &["login"]);
 }
@@ -119,6 +121,7 @@ fn other_sites_get_nothing_through_a_browser() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn where_clients_must_speak_tls_so_must_the_page() {
     let dir = TempDir::new().expect("a temporary directory");
     certificates(dir.path(), "ca", &["node"]);

@@ -80,6 +80,7 @@ impl World {
 }
 
 #[test]
+#[ignore = "needs root and ip"]
 fn a_space_rides_out_a_partial_partition_by_the_rule_of_paxos() {
     let network = Network::of(NODES);
     let mut world = World { network, place: Place::new(), nodes: Vec::new() };

@@ -31,6 +31,7 @@ const NOT_RUN: [(&str, &str, &str); 11] = [
 macro_rules! procedures {
     ($($test:ident($($page:literal: $heading:literal),+);)+) => {
         $(#[test]
+        #[ignore = "needs the tools that the manual uses: redis-cli, redis-server, curl, jq, openssl"]
         fn $test() {
             follow::$test($(&commands($page, $heading)),+);
         })+
@@ -86,6 +87,7 @@ fn every_command_is_run_or_there_is_a_reason() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn a_container_starts_as_its_file_says() {
     let file = text("Dockerfile");
     let command =
@@ -145,7 +147,8 @@ mod follow {
     }
 
     pub(super) fn a_newcomer_starts_a_node(start: &[String]) {
-        let [serve, set, get] = lines(start);
+        let [serve, test, set, get] = lines(start);
+        assert_eq!(test, "cargo test --workspace", "the first tier, which `.ci/run` runs");
         // It was built before.
         let serve = &fill(serve, "cargo run --", "quorate");
         let mut machine = Machine::new("");

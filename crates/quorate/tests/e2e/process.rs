@@ -332,17 +332,20 @@ fn json_logs_are_json() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_disk_stops_writes_and_nothing_else() {
     // What is left is below the reserve, and takes what flushes there are.
     fill_disk("k", 16, 40 << 20);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_disk_does_not_need_room_for_flushes() {
     fill_disk("{one}k", 200, 0);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_disk_has_room_again_once_keys_are_deleted() {
     const MEGABYTES: u32 = 512;
     const KEYS: u64 = 1200;
@@ -376,6 +379,7 @@ fn a_full_disk_has_room_again_once_keys_are_deleted() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_whose_journal_may_be_short_takes_all_writes_and_stops_cleanly() {
     let data = directory();
     let config = data.path().join("quorate.toml");

@@ -21,6 +21,7 @@ const ISLAND: usize = 2;
 const ONE_WAY: Duration = Duration::from_millis(40);
 
 #[test]
+#[ignore = "needs root, ip and redis-py"]
 fn both_sides_of_a_cut_take_writes_and_agree_afterwards() {
     let network = Network::new();
     let place = Place::new();

@@ -36,6 +36,7 @@ fn path(dir: &Path) -> &str {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_comes_back_as_it_was_at_a_moment() {
     let place = TempDir::new().expect("a temporary directory");
     let dir = |name: &str| place.path().join(name);
@@ -118,6 +119,7 @@ fn only_a_whole_backup_is_served_and_nothing_is_overwritten() {
 }
 
 #[test]
+#[ignore = "long"]
 fn backups_of_a_restored_node_are_not_those_of_the_original() {
     let place = TempDir::new().expect("a temporary directory");
     let dir = |name: &str| place.path().join(name);
@@ -218,6 +220,7 @@ fn strings(client: &mut Client) -> Vec<(Value, Value)> {
 }
 
 #[test]
+#[ignore = "long"]
 fn what_was_in_doubt_is_settled_as_after_a_power_failure() {
     let place = Place::new();
     let mut node = place.start("a", &["--workers", "2"]);
@@ -260,6 +263,7 @@ fn what_was_in_doubt_is_settled_as_after_a_power_failure() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_comes_back_as_another_one() {
     let place = Place::new();
     let first = place.start("a", &["--workers", "1", "--region", "eu"]);

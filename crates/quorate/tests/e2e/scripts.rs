@@ -123,6 +123,7 @@ fn state(client: &mut Client) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn scripts_do_what_they_do_in_redis() {
     let redis = Redis::start();
     let data = TempDir::new().expect("a temporary directory");
@@ -174,6 +175,7 @@ const DIFFERENT: [&str; 6] = [
 ];
 
 #[test]
+#[ignore = "needs redis-server"]
 fn the_language_is_that_of_redis() {
     let redis = Redis::start();
     let data = TempDir::new().expect("a temporary directory");
@@ -195,6 +197,7 @@ fn the_language_is_that_of_redis() {
 }
 
 #[test]
+#[ignore = "long"]
 fn no_script_outlives_its_bounds() {
     let data = TempDir::new().expect("a temporary directory");
     let node = Node::start(data.path(), &[]);
@@ -207,6 +210,7 @@ fn no_script_outlives_its_bounds() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn random_scripts_do_what_they_do_in_redis_and_a_crash_keeps_it() {
     let redis = Redis::start();
     let data = TempDir::new().expect("a temporary directory");
@@ -307,6 +311,7 @@ fn in_order(reply: Value) -> Value {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn functions_do_what_they_do_in_redis() {
     let redis = Redis::start();
     let data = TempDir::new().expect("a temporary directory");

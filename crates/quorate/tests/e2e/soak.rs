@@ -178,6 +178,7 @@ impl Soak {
 }
 
 #[test]
+#[ignore = "needs root and ip"]
 fn nothing_is_lost_whatever_comes() {
     let network = Network::of(NODES_MAX);
     let lasts = Duration::from_secs(60 * number_from_env("QUORATE_SOAK_MINUTES").unwrap_or(1));

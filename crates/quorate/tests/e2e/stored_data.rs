@@ -14,11 +14,13 @@ const PADDED_KEYS: usize = 3000;
 const PADDING: usize = 4000;
 
 #[test]
+#[ignore = "long"]
 fn data_of_an_older_release_opens_whole_after_a_stop() {
     check(None, Node::terminate);
 }
 
 #[test]
+#[ignore = "long"]
 fn data_of_an_older_release_opens_whole_after_a_kill() {
     check(None, Node::kill);
 }

@@ -65,6 +65,7 @@ fn status(node: &Node, args: &[&str], dir: &Path) -> Output {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn one_port_speaks_tls_and_plain_text_and_a_new_certificate_needs_no_restart() {
     let dir = TempDir::new().expect("a temporary directory");
     let path = |name: &str| dir.path().join(name).display().to_string();
@@ -93,6 +94,7 @@ fn one_port_speaks_tls_and_plain_text_and_a_new_certificate_needs_no_restart() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn a_node_can_want_tls_and_certificates_of_all_clients() {
     let dir = TempDir::new().expect("a temporary directory");
     let path = |name: &str| dir.path().join(name).display().to_string();
@@ -120,6 +122,7 @@ fn a_node_can_want_tls_and_certificates_of_all_clients() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn who_speaks_tls_with_a_node_without_a_certificate_is_not_kept_waiting() {
     let dir = TempDir::new().expect("a temporary directory");
     certificates(dir.path(), "ours", &[]);

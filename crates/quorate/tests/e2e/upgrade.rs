@@ -54,6 +54,7 @@ impl Upgraded {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_is_upgraded_node_by_node_and_may_go_back_until_the_last() {
     upgrade(None);
 }

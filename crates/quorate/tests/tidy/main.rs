@@ -5,3 +5,4 @@ mod bounds;
 mod documents;
 mod layering;
 mod native_code;
+mod tiers;

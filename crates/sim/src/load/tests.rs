@@ -21,6 +21,7 @@ fn run(name: &str, flaw: Flaw, faults: Faults, seed: u64) -> (Result<(), Violati
 }
 
 #[test]
+#[ignore = "long"]
 fn every_load_passes_with_a_correct_server() {
     for name in served() {
         for seed in 0..5 {
@@ -33,6 +34,7 @@ fn every_load_passes_with_a_correct_server() {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_load_passes_with_a_correct_server_with_faults() {
     for name in served() {
         for seed in 0..6 {
@@ -77,6 +79,7 @@ const FINDS: [(&str, &[Flaw]); 15] = [
 ];
 
 #[test]
+#[ignore = "long"]
 fn every_load_finds_what_a_wrong_server_does() {
     for (name, flaws) in FINDS {
         for &flaw in flaws {
@@ -90,6 +93,7 @@ fn every_load_finds_what_a_wrong_server_does() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_run_depends_on_nothing_but_its_seed() {
     for name in served() {
         assert_eq!(run(name, Flaw::None, SOME_FAULTS, 7), run(name, Flaw::None, SOME_FAULTS, 7));

@@ -15,11 +15,13 @@ fn run_sound(seed: u64, options: &Options) -> Stats {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_seed_runs_the_same_way_twice() {
     assert_eq!(run_seed(2, &options()).trace_hash, run_seed(2, &options()).trace_hash);
 }
 
 #[test]
+#[ignore = "long"]
 fn copies_keep_their_promises() {
     let mut stats = Stats::default();
     (0..20).for_each(|seed| stats.add(&run_sound(seed, &options())));
@@ -39,21 +41,25 @@ fn copies_keep_their_promises() {
 }
 
 #[test]
+#[ignore = "long"]
 fn new_copies_are_not_retired_one_after_the_other_for_a_full_backlog() {
     run_sound(13, &options());
 }
 
 #[test]
+#[ignore = "long"]
 fn a_handover_ends_though_a_clock_is_far_ahead() {
     run_sound(111, &options());
 }
 
 #[test]
+#[ignore = "long"]
 fn a_write_that_went_out_twice_is_not_both_refused_and_executed() {
     run_sound(208, &options());
 }
 
 #[test]
+#[ignore = "long"]
 fn a_backup_is_not_judged_by_the_clocks_or_the_promptness_of_the_run() {
     run_sound(63, &options());
     run_sound(95, &options());

@@ -65,6 +65,7 @@ fn only_relaxed_durability_loses_writes_in_a_crash() {
 }
 
 #[test]
+#[ignore = "long"]
 fn there_is_an_election_if_one_is_needed_and_possible() {
     for consensus in [ElectionRule::Raft, ElectionRule::Paxos].map(Some) {
         for report in reports("election", &Settings { consensus, ..plain() }) {
@@ -115,6 +116,7 @@ fn the_lock_goes_to_the_side_with_a_majority() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_minority_serves_the_eventual_space_only() {
     for report in reports("cap", &plain()) {
         assert_eq!(row(&report, "Alice's writes served in the cut"), ["0 of 28", "28 of 28"]);
@@ -141,6 +143,7 @@ fn the_naive_model_loses_the_updates_that_copies_merge() {
 }
 
 #[test]
+#[ignore = "long"]
 fn only_paxos_elects_a_hub_with_an_old_log() {
     for report in reports("partial", &plain()) {
         let leader = row(&report, "leader");
@@ -167,6 +170,7 @@ fn a_leader_hands_over_if_its_disk_is_slow_enough() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_new_node_gets_replicas_if_there_are_shards_to_share() {
     for report in reports("sharding", &plain()) {
         assert_eq!(row(&report, "node 4")[2].split(' ').count(), 3);
@@ -179,6 +183,7 @@ fn a_new_node_gets_replicas_if_there_are_shards_to_share() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_seed_decides_the_report() {
     for name in ["crash", "election", "cap"] {
         let [first, again, other] = [7, 7, 8].map(|seed| play(name, &Settings { seed, ..plain() }));

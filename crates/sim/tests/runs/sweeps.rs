@@ -1,4 +1,4 @@
-//! Whole runs.
+//! Many seeds of each mode, and the seeds that found bugs.
 
 use quorate_base::rare::{RarePath, Reached};
 use quorate_log::ElectionRule;
@@ -27,6 +27,7 @@ fn assert_sound(outcome: &Outcome) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_seed_runs_the_same_way_twice_and_a_single_node_keeps_its_promises() {
     let mut stats = Stats::default();
     for seed in 0..12 {
@@ -41,12 +42,14 @@ fn a_seed_runs_the_same_way_twice_and_a_single_node_keeps_its_promises() {
 }
 
 #[test]
+#[ignore = "long"]
 fn seeds_differ() {
     let options = Options { kinds: vec![Kind::Crash], ..alone() };
     assert_ne!(run_seed(1, &options).trace_hash, run_seed(2, &options).trace_hash);
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_without_faults_serves() {
     let options =
         Options { nodes: Some(3), kinds: Vec::new(), faults_us: 5 * SECOND, ..Options::default() };
@@ -58,6 +61,7 @@ fn a_cluster_without_faults_serves() {
 }
 
 #[test]
+#[ignore = "long"]
 fn clusters_keep_their_promises() {
     let options = Options { faults_us: 8 * SECOND, ..Options::default() };
     let mut stats = Stats::default();
@@ -105,6 +109,7 @@ fn clusters_keep_their_promises() {
 }
 
 #[test]
+#[ignore = "long"]
 fn copies_of_nodes_that_start_beside_them_are_not_noticed() {
     let kinds = vec![Kind::Crash, Kind::Pause, Kind::Partition];
     let (nodes, faults_us) = (Some(3), 15 * SECOND);
@@ -128,6 +133,7 @@ const OF_GROWTH: [&str; 4] = [
 ];
 
 #[test]
+#[ignore = "long"]
 fn clusters_grow_and_keep_their_promises() {
     let options = Options { grows: true, faults_us: 15 * SECOND, ..Options::default() };
     let mut stats = Stats::default();
@@ -143,6 +149,7 @@ fn clusters_grow_and_keep_their_promises() {
 }
 
 #[test]
+#[ignore = "long"]
 fn nodes_without_data_serve_and_older_ones_are_upgraded_while_a_cluster_grows() {
     let options = Options { grows: true, faults_us: 15 * SECOND, ..Options::default() };
     let (mut stats, mut shares_zones) = (Stats::default(), false);
@@ -160,6 +167,7 @@ fn nodes_without_data_serve_and_older_ones_are_upgraded_while_a_cluster_grows() 
 }
 
 #[test]
+#[ignore = "long"]
 fn what_is_left_of_a_cluster_goes_on_with_all_that_was_acknowledged() {
     let options = Options { grows: true, faults_us: 5 * SECOND, ..Options::default() };
     let mut stats = Stats::default();
@@ -173,6 +181,7 @@ fn what_is_left_of_a_cluster_goes_on_with_all_that_was_acknowledged() {
 }
 
 #[test]
+#[ignore = "long"]
 fn shards_and_spaces_change_while_nodes_come_and_go() {
     let options = Options {
         grows: true,
@@ -194,6 +203,7 @@ fn shards_and_spaces_change_while_nodes_come_and_go() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_handover_ends_though_clients_write_faster_than_its_first_pieces_go() {
     let options =
         Options { grows: true, reshapes: true, faults_us: 6 * SECOND, ..Options::default() };
@@ -201,6 +211,7 @@ fn a_handover_ends_though_clients_write_faster_than_its_first_pieces_go() {
 }
 
 #[test]
+#[ignore = "long"]
 fn walks_have_all_keys_that_stay_while_shards_and_spaces_change() {
     let options = Options {
         grows: true,
@@ -240,6 +251,7 @@ const OF_TOGETHER: [&str; 7] = [
 ];
 
 #[test]
+#[ignore = "long"]
 fn transactions_over_several_shards_are_atomic_and_serializable() {
     let options = Options { load: Some("spans"), faults_us: 15 * SECOND, ..Options::default() };
     let mut stats = Stats::default();
@@ -254,6 +266,7 @@ fn transactions_over_several_shards_are_atomic_and_serializable() {
 }
 
 #[test]
+#[ignore = "long"]
 fn commands_that_need_keys_of_several_shards_together_are_atomic_and_execute_once() {
     let options = Options { load: Some("together"), faults_us: 15 * SECOND, ..Options::default() };
     let mut stats = Stats::default();
@@ -268,6 +281,7 @@ fn commands_that_need_keys_of_several_shards_together_are_atomic_and_execute_onc
 }
 
 #[test]
+#[ignore = "long"]
 fn elements_go_to_one_of_those_that_wait_for_keys_of_several_shards() {
     let options = Options { load: Some("waits"), faults_us: 15 * SECOND, ..Options::default() };
     let mut stats = Stats::default();
@@ -317,6 +331,7 @@ fn assert_reaches_all_but(reached: &Reached, seldom: &[&str]) {
 
 /// Seeds that found bugs, with the time of faults that they found them in.
 #[test]
+#[ignore = "long"]
 fn seeds_that_found_bugs_stay_sound() {
     let mut reached = Reached::default();
     // They were found before there were others.
@@ -365,6 +380,7 @@ fn seeds_that_found_bugs_stay_sound() {
 /// In the first a transaction overtook another after a split. The second blamed a learner that joined
 /// as the nodes stopped, and with fewer faults had a transaction overtake a read.
 #[test]
+#[ignore = "long"]
 fn a_pipeline_keeps_its_order_while_shards_are_split() {
     let kinds = vec![Kind::Pause, Kind::Sleep];
     let (load, faults_us, grows, reshapes) = (Some("together"), 10 * SECOND, true, true);
@@ -376,12 +392,14 @@ fn a_pipeline_keeps_its_order_while_shards_are_split() {
 
 /// Its link broke after each snapshot, so that a shard never got its replicas.
 #[test]
+#[ignore = "long"]
 fn replicas_catch_up_behind_slow_links() {
     let (faults_us, grows, reshapes) = (10 * SECOND, true, true);
     assert_sound(&run_seed(60034, &Options { faults_us, grows, reshapes, ..Options::default() }));
 }
 
 #[test]
+#[ignore = "long"]
 fn a_read_does_not_overtake_a_write_that_is_sent_again() {
     let (load, faults_us, grows, reshapes) = (Some("blobs"), 10 * SECOND, true, true);
     let options = Options { load, faults_us, grows, reshapes, ..Options::default() };
@@ -390,12 +408,14 @@ fn a_read_does_not_overtake_a_write_that_is_sent_again() {
 
 /// Its pieces of a few bytes carried less than the clients wrote.
 #[test]
+#[ignore = "long"]
 fn a_backup_is_made_however_small_the_pieces_of_the_run_were() {
     let (faults_us, grows, reshapes) = (10 * SECOND, true, true);
     assert_sound(&run_seed(70120, &Options { faults_us, grows, reshapes, ..Options::default() }));
 }
 
 #[test]
+#[ignore = "long"]
 fn by_the_rule_of_paxos_more_is_served_in_partial_partitions() {
     let served = |rule| {
         let (nodes, kinds, load) = (Some(5), vec![Kind::Partial], Some("counters"));

@@ -320,6 +320,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..Default::default() })]
 
     #[test]
+    #[ignore = "long"]
     fn synced_records_survive_any_crash_and_nothing_stale_returns(
         before in prop::collection::vec(ops(), 1..50),
         after in prop::collection::vec(ops(), 0..30),
@@ -331,6 +332,7 @@ proptest! {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_operation_of_a_script_may_be_the_last() {
     let append =
         |shard, count, back, len, sync| Op::Append { shard, shards: 2, count, back, len, sync };
@@ -378,6 +380,7 @@ fn small(tail: u64) -> MemoryDisk {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_flipped_bit_below_the_mark_is_found_or_harmless() {
     let disk = small(0);
     let (_, whole) = open(disk.clone());

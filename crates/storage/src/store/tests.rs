@@ -191,6 +191,7 @@ fn run(steps: Vec<Step>) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 40, failure_persistence: None, ..Default::default() })]
     #[test]
+    #[ignore = "long"]
     fn any_history_equals_the_model(steps in steps()) {
         run(steps);
     }
@@ -310,6 +311,7 @@ fn a_scan_under_way_survives_clear_compaction_and_drop() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_value_of_100_megabytes_comes_back() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
@@ -397,6 +399,7 @@ fn files_of(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_flipped_byte_is_an_error_and_never_a_wrong_answer() {
     let dir = tempfile::tempdir().unwrap();
     let mut model = Model::new();
@@ -483,6 +486,7 @@ fn a_truncated_or_missing_file_is_an_error() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_shard_with_a_table_that_cannot_be_read_goes_on_with_the_others() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
@@ -583,6 +587,7 @@ fn write_until_killed(dir: &Path) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_killed_process_leaves_a_persisted_state() {
     if let Some(dir) = std::env::var_os(CHILD_DIR) {
         return write_until_killed(Path::new(&dir));
@@ -633,6 +638,7 @@ fn child_mark(at: u64) -> Mark {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_removed_prefix_goes_piece_by_piece_and_survives_reopening() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path());
@@ -692,6 +698,7 @@ fn a_scan_tells_of_what_it_passes_over() {
 }
 
 #[test]
+#[ignore = "long"]
 fn compactions_bound_the_runs_and_the_room_and_keep_what_counts() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path());
@@ -781,6 +788,7 @@ fn add_run(store: &Store, model: &mut Model, n: u64) -> Result<Mark, StoreError>
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_finds_no_room_leaves_everything_as_it_was() {
     let disk = SmallDisk::mount(64);
     let dir = disk.0.path().join("store");
@@ -838,6 +846,7 @@ fn what_finds_no_room_leaves_everything_as_it_was() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn persists_go_on_without_compactions_until_there_are_too_many_runs() {
     let disk = SmallDisk::mount(64);
     let dir = disk.0.path().join("store");
@@ -889,6 +898,7 @@ fn removing_what_was_dropped_needs_no_room() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn with_little_room_left_removed_pairs_give_theirs_back() {
     let disk = SmallDisk::mount(64);
     let store = open(&disk.0.path().join("store"));
@@ -908,6 +918,7 @@ fn with_little_room_left_removed_pairs_give_theirs_back() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_begins_a_table_needs_room_and_may_be_tried_again() {
     let disk = SmallDisk::mount(4);
     let dir = disk.0.path().join("store");

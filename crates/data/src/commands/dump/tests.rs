@@ -381,6 +381,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
+    #[ignore = "long"]
     fn what_was_dumped_is_restored(commands in commands()) {
         let mut h = built(&commands);
         let payload = dump_of(&mut h, "k");

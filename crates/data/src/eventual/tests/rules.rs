@@ -192,6 +192,7 @@ fn every_command_that_merges_has_an_example() {
 
 /// Whatever two commands do at the same time, both copies hold the same then.
 #[test]
+#[ignore = "long"]
 fn all_pairs_of_commands_converge() {
     for (_, before, here, ..) in EXAMPLES {
         for (_, others, there, ..) in EXAMPLES {

@@ -96,6 +96,7 @@ fn failures(seeds: u64, world: impl Fn(u64) -> World) -> usize {
 }
 
 #[test]
+#[ignore = "long"]
 fn three_voters_agree_whatever_happens() {
     let total = run(0..300, World::new);
     assert!(total.losses > 100 && total.crashes > 100 && total.trimmed > 100, "{total:?}");
@@ -103,6 +104,7 @@ fn three_voters_agree_whatever_happens() {
 }
 
 #[test]
+#[ignore = "long"]
 fn long_payloads_arrive_whole_or_not_at_all() {
     let total = run(0..60, long);
     assert!(total.losses > 30 && total.crashes > 30 && total.snapshots > 30, "{total:?}");
@@ -120,6 +122,7 @@ fn a_seed_decides_everything() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_commit_without_a_quorum_and_an_endless_lease_are_found() {
     set(Some(Mutation::SkipQuorum));
     assert!(failures(20, World::new) > 0);
@@ -129,12 +132,14 @@ fn a_commit_without_a_quorum_and_an_endless_lease_are_found() {
 }
 
 #[test]
+#[ignore = "long"]
 fn followers_that_are_too_far_behind_go_on_from_snapshots() {
     let total = run(0..150, far_behind);
     assert!(total.snapshots > 100 && total.half_installs > 10, "{total:?}");
 }
 
 #[test]
+#[ignore = "long"]
 fn replicas_that_lost_something_come_back() {
     let total = run(0..300, damaged);
     assert!(total.damages > 300 && total.snapshots > 100, "{total:?}");
@@ -147,18 +152,21 @@ fn replicas_that_lost_something_and_do_not_say_so_do_harm() {
 }
 
 #[test]
+#[ignore = "long"]
 fn members_change_whatever_happens() {
     let total = run(0..200, changing);
     assert!(total.changes > 1_000 && total.damages > 20, "{total:?}");
 }
 
 #[test]
+#[ignore = "long"]
 fn five_voters_agree_while_links_come_and_go() {
     let total = run(0..150, partly_linked);
     assert!(total.logs_taken > 50 && total.snapshots > 100, "{total:?}");
 }
 
 #[test]
+#[ignore = "long"]
 fn groups_sleep_and_wake() {
     let total = run(0..150, sleepy);
     assert!(total.asleep_steps > 10_000, "{total:?}");
@@ -386,6 +394,7 @@ fn settle(now: Millis, logs: &mut [RaftLog]) {
 }
 
 #[test]
+#[ignore = "long"]
 fn ten_thousand_sleeping_groups_want_no_time() {
     let mut groups: Vec<Vec<RaftLog>> = Vec::new();
     for seed in 0..10_000u64 {

@@ -58,6 +58,7 @@ fn size(client: &mut Client) -> usize {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn settings_of_eviction_are_answered_like_redis() {
     let redis = Redis::start();
     let data = TempDir::new().expect("a temporary directory");
@@ -72,6 +73,7 @@ fn settings_of_eviction_are_answered_like_redis() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn the_same_commands_need_memory_as_in_redis() {
     let redis = Redis::start();
     let data = TempDir::new().expect("a temporary directory");
@@ -132,6 +134,7 @@ fn overfill(client: &mut Client, policy: &str, max: impl Fn(&mut Client) -> usiz
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn the_keys_go_that_go_in_redis() {
     let redis = Redis::start();
     let data = TempDir::new().expect("a temporary directory");

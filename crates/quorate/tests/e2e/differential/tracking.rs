@@ -145,6 +145,7 @@ impl Clients {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn clients_forget_what_redis_7_2_has_them_forget() {
     let redis = Redis::start();
     let data = TempDir::new().expect("a temporary directory");

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 /// The binary of a release, from the directory that `QUORATE_RELEASES` names.
 pub(crate) fn released(commit: &str) -> PathBuf {
     let dir = std::env::var_os("QUORATE_RELEASES");
-    let dir = dir.expect("QUORATE_RELEASES is not set: run this test with `cargo xtask long-tests`");
+    let dir =
+        dir.expect("QUORATE_RELEASES is not set: run this test with `cargo xtask long-tests`");
     let binary = PathBuf::from(dir).join(commit).join("quorate");
     assert!(binary.is_file(), "{} does not exist", binary.display());
     binary

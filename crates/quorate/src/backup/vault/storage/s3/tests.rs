@@ -191,6 +191,7 @@ fn list(query: &str, stored: &BTreeMap<String, Vec<u8>>) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_moment_comes_back_from_a_bucket_with_bad_days() {
     let mock = Mock::start(|request| match request % 10 {
         _ if request <= 5 => Fate::Busy,
@@ -206,6 +207,7 @@ fn every_moment_comes_back_from_a_bucket_with_bad_days() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_bucket_may_have_nothing_but_backups() {
     let mock = Mock::start(|_| Fate::Fine);
     check_every_moment(&|| mock.storage("s3://shop"));
