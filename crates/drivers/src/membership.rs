@@ -24,6 +24,7 @@ use crate::{MILLISECOND, Micros, SECOND};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_node::Config;
+use quorate_node::cluster::ca::{CaChange, Step};
 use quorate_node::cluster::change::BEING_FOUNDED;
 use quorate_node::cluster::{
     Change, ClusterMap, Member, SHARD_BYTES_MAX, SHARD_LOAD_MAX, SIZES_LEVEL, Space, elections,
@@ -43,6 +44,10 @@ const REPAIR_AFTER_MS: Millis = 5 * 60 * 1_000;
 /// What the meta group does not answer is asked again after this time, and given up after that.
 const AGAIN: Micros = 200 * MILLISECOND;
 const PATIENCE: Micros = 15 * SECOND;
+
+/// How long a node waits for the map to show its confirmation of a CA rotation's phase.
+/// At the bound: it confirms again.
+const CONFIRM_AGAIN: Micros = SECOND;
 
 /// Questions to the meta group under way at one time; further ones are refused.
 /// At the bound: refused.
@@ -117,6 +122,8 @@ pub enum Notice<W> {
     Answer(W, Answer),
     /// To whoever wanted a token: it is valid, or why it is not.
     Token(W, Result<(), String>),
+    /// To the client that asked for a CA rotation: its generation, or why it was not started.
+    Rotation(W, Result<u64, String>),
     /// Nodes wait for others elsewhere than before.
     Places,
     /// What is new of this node cannot be told.
@@ -145,6 +152,8 @@ pub struct MembershipDriver<W> {
     is_told_apart: bool,
     /// The meta group is asked to say something else of this node.
     introducing: bool,
+    /// The last step of a CA rotation that this node confirmed, and when.
+    confirmed: Option<(Step, Micros)>,
     /// Where nodes say that they are, since the map was made.
     moved: BTreeMap<NodeId, String>,
     asked: BTreeMap<u64, Asked<W>>,
@@ -174,6 +183,10 @@ enum Then<W> {
     Introduced,
     /// The map is that of a copy, and not of the original.
     ToldApart,
+    /// A client learns which CA rotation to wait for.
+    Rotation(W),
+    /// Nothing: the next map shows whether the confirmation counted.
+    Confirmed,
 }
 
 /// The map of a cluster whose only node is one that stood alone until now, with keys in these
@@ -233,6 +246,7 @@ impl<W> MembershipDriver<W> {
             copy,
             is_told_apart: false,
             introducing: false,
+            confirmed: None,
             moved: BTreeMap::new(),
             asked: BTreeMap::new(),
             last_ticket: 0,
@@ -300,6 +314,36 @@ impl<W> MembershipDriver<W> {
         notices: &mut Vec<Notice<W>>,
     ) {
         self.ask(now, Change::AddToken { hash, lasts }, Then::Token(who), notices);
+    }
+
+    /// Starts a rotation to `authority`, unless one is in progress.
+    pub fn start_rotation(
+        &mut self,
+        now: Micros,
+        who: W,
+        authority: Vec<u8>,
+        notices: &mut Vec<Notice<W>>,
+    ) {
+        let change = CaChange::Start { generation: self.map.ca.generation, authority };
+        self.ask(now, Change::Ca(change), Then::Rotation(who), notices);
+    }
+
+    /// Whether a CA rotation waits for this node.
+    pub fn owes_confirmation(&self) -> bool {
+        self.map.ca.waits_for(self.node)
+    }
+
+    /// Confirms that this node has carried out the rotation's current step. The caller repeats this
+    /// while the node [owes a confirmation](Self::owes_confirmation).
+    pub fn confirm_rotation(&mut self, now: Micros, notices: &mut Vec<Notice<W>>) {
+        let Some(step) = self.map.ca.step().filter(|_| self.owes_confirmation()) else { return };
+        let change = Change::Ca(CaChange::Confirm { node: self.node, step });
+        let is_recent =
+            self.confirmed.is_some_and(|(last, at)| last == step && now < at + CONFIRM_AGAIN);
+        if !is_recent && self.asked.values().all(|asked| asked.change != change) {
+            self.confirmed = Some((step, now));
+            self.ask(now, change, Then::Confirmed, notices);
+        }
     }
 
     /// Whether a map is newer than the one that is known. Then it is to be written to disk, and handed to
@@ -452,6 +496,8 @@ impl<W> MembershipDriver<W> {
     ) {
         match (then, result) {
             (Then::Token(who), result) => notices.push(Notice::Token(who, result.map(drop))),
+            (Then::Rotation(who), result) => notices.push(Notice::Rotation(who, result)),
+            (Then::Confirmed, _) => {}
             (Then::Welcome { who, .. }, Ok(node)) => {
                 if self.map.nodes.contains_key(&node) {
                     notices.push(Notice::Answer(who, Answer::Welcome(node)));

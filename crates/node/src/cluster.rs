@@ -14,6 +14,7 @@
 //!          group loses nothing that a newer one wrote
 //! ```
 
+pub mod ca;
 pub mod change;
 mod codec;
 pub mod copies;
@@ -29,6 +30,7 @@ mod tests;
 pub use change::{Candidate, Change};
 
 use crate::config::{Durability, SizeLimit};
+use ca::CaState;
 use copies::Copies;
 pub use kind::SpaceKind;
 use quorate_base::hash::hash64;
@@ -46,7 +48,7 @@ pub(crate) const MAP_KEY: &[u8] = b"\0quorate:map";
 /// messages, entries or files is used only where [`ClusterMap::level`] says that all nodes know it,
 /// which is when the last node was upgraded. Until then every node may go back to the older
 /// release.
-pub const LEVEL: u32 = 12;
+pub const LEVEL: u32 = 13;
 
 /// The level from which on commands and transactions may span several shards.
 pub(crate) const DISTRIBUTED_TXN_LEVEL: u32 = 2;
@@ -164,6 +166,8 @@ pub struct ClusterMap {
     pub tokens: Vec<Token>,
     /// What the outside keeps here for all nodes, as the key that signs their certificates.
     pub secrets: Vec<u8>,
+    /// Rotations of the certificate authority in `secrets`.
+    pub ca: CaState,
     /// Libraries of functions and users, and the version of the map that changed them last.
     pub functions: (u64, Vec<u8>),
     /// Fields of later releases.

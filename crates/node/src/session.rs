@@ -28,6 +28,7 @@ mod membership;
 mod memory;
 pub(crate) mod monitor;
 mod quorate;
+mod rotate_ca;
 mod server;
 pub(crate) mod slowlog;
 mod spaces;

@@ -647,6 +647,8 @@ mod pipelines;
 #[cfg(test)]
 mod room;
 #[cfg(test)]
+mod rotate_ca;
+#[cfg(test)]
 mod script_keys;
 #[cfg(test)]
 mod sources;

@@ -30,6 +30,7 @@ pub(crate) fn cluster(args: &ClusterArgs) -> ExitCode {
         ClusterVerb::Init { name: Some(name) } => {
             ask(at, &["QUORATE", "CLUSTER", "INIT", "NAME", name]).map(founded)
         }
+        ClusterVerb::RotateCa(args) => crate::rotate_ca::rotate(at, args),
         ClusterVerb::Explain { shard } => {
             ask(at, &["QUORATE", "CLUSTER", "EXPLAIN", &shard.to_string()]).map(text)
         }

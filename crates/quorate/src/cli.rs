@@ -214,6 +214,8 @@ pub(crate) enum ClusterVerb {
         /// Its number, as `quorate status --shards` lists them
         shard: u32,
     },
+    /// Replace the certificate authority, so that its old key and old join tokens admit nobody
+    RotateCa(crate::rotate_ca::RotateCaArgs),
     /// Change when the cluster replaces replicas and splits shards
     Set {
         /// What to change

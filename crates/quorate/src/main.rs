@@ -18,6 +18,7 @@ mod logging;
 mod look;
 mod page;
 mod restore;
+mod rotate_ca;
 mod serve;
 mod sim_command;
 

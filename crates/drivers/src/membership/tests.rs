@@ -101,6 +101,34 @@ fn what_is_new_of_a_node_is_told_until_the_map_says_it() {
 }
 
 #[test]
+fn a_phase_of_a_rotation_is_confirmed_until_the_map_shows_it() {
+    use quorate_node::cluster::ca::{Phase, Rotation};
+    let mut node = Node::new();
+    let confirmations = |node: &mut Node| {
+        let mut notices = Vec::new();
+        node.driver.confirm_rotation(node.now, &mut notices);
+        notices.len()
+    };
+    let enter = |node: &mut Node, phase, confirmed: &[NodeId]| {
+        let confirmed = confirmed.iter().copied().collect();
+        node.driver.map.ca.rotation = Some(Rotation { phase, other: Vec::new(), confirmed });
+    };
+    assert_eq!(confirmations(&mut node), 0);
+    enter(&mut node, Phase::Trust, &[2]);
+    assert_eq!(confirmations(&mut node), 1);
+    node.reply(1, b"-MISCONF The disk is full\r\n");
+    assert_eq!(confirmations(&mut node), 0, "too soon");
+    node.now += CONFIRM_AGAIN;
+    assert_eq!(confirmations(&mut node), 1);
+    node.now += CONFIRM_AGAIN;
+    assert_eq!(confirmations(&mut node), 0, "the last one is not answered yet");
+    enter(&mut node, Phase::Reissue, &[]);
+    assert_eq!(confirmations(&mut node), 1);
+    enter(&mut node, Phase::Retire, &[1]);
+    assert_eq!(confirmations(&mut node), 0);
+}
+
+#[test]
 fn who_has_no_link_hears_what_it_missed() {
     let mut node = Node::new();
     let here = |node, directory| Here {

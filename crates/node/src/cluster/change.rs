@@ -1,5 +1,6 @@
 //! What changes the cluster map, and what the leader of the meta group makes of it.
 
+use super::ca::{self, CaChange, ROTATION_LEVEL};
 use super::copies::CopyChange;
 use super::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
 use super::{
@@ -144,6 +145,8 @@ pub enum Change {
         /// What tells it from the original.
         name: String,
     },
+    /// Starts or advances a rotation of the certificate authority.
+    Ca(CaChange),
 }
 
 /// A node that wants to be one of the cluster.
@@ -166,6 +169,10 @@ impl Change {
         match self {
             Self::Copies { shard, epoch, change } => {
                 put_numbers(out, 48, [u64::from(*shard), *epoch]);
+                change.encode(out);
+            }
+            Self::Ca(change) => {
+                out.push(49);
                 change.encode(out);
             }
             Self::Found(map) => {
@@ -300,6 +307,7 @@ impl Change {
                 epoch: reader.varint()?,
                 change: CopyChange::decode(reader)?,
             },
+            49 => Self::Ca(CaChange::decode(reader)?),
             _ => return None,
         };
         let said = (elections, size, consistency);
@@ -345,6 +353,7 @@ impl Change {
     /// The level of a cluster whose nodes all know what comes of it.
     pub(crate) fn level(&self) -> u32 {
         match self {
+            Self::Ca(_) => ROTATION_LEVEL,
             Self::Copies { .. } => EVENTUAL_LEVEL,
             _ if self.consistency().is_some() => EVENTUAL_LEVEL,
             _ if self.size().is_some() => SIZES_LEVEL,
@@ -381,6 +390,7 @@ impl Change {
         }
         let mut new = old.clone();
         let answer = self.change(&mut new, now)?;
+        ca::advance(&mut new);
         new.tokens.retain(|token| token.expires > now);
         // What is used once is written to disks, so it is used for ever.
         let all_can = new.nodes.values().map(|member| member.level).min().unwrap_or(0);
@@ -456,6 +466,7 @@ impl Change {
                 map.copies.values_mut().for_each(|copies| copies.forget(node));
                 map.forgotten += 1;
             }
+            Self::Ca(change) => return Ok(change.apply(map) as i64),
             Self::KeepSecrets(bytes) => map.secrets.clone_from(bytes),
             Self::BecomeCopy { id, name } => map.become_copy(*id, name),
             Self::SetRepairAfter(ms) => map.repair_after_ms = *ms,

@@ -1,5 +1,6 @@
 //! The cluster map as bytes. See the module above for the layout.
 
+use super::ca::CaState;
 use super::copies::Copies;
 use super::{ClusterMap, Member, Space, SpaceKind, Token, elections};
 use crate::config::{Durability, SizeLimit};
@@ -101,6 +102,11 @@ impl ClusterMap {
             copies.encode(&mut bytes);
             put(&mut out, 21, &bytes);
         }
+        if self.ca != CaState::default() {
+            let mut bytes = Vec::new();
+            self.ca.encode(&mut bytes);
+            put(&mut out, 22, &bytes);
+        }
         if self.functions.0 > 0 {
             let mut bytes = Vec::new();
             put_varint(&mut bytes, self.functions.0);
@@ -156,6 +162,7 @@ impl ClusterMap {
                     let shard = reader.varint()?.try_into().ok()?;
                     map.copies.insert(shard, Copies::decode(&mut reader)?);
                 }
+                22 => map.ca = CaState::decode(&mut Reader::new(bytes))?,
                 40 => {
                     let mut reader = Reader::new(bytes);
                     map.functions = (reader.varint()?, reader.rest().to_vec());

@@ -3,6 +3,7 @@
 //! It has the spaces, the users and the functions of the original, and nothing by which nodes of one
 //! could take those of the other for their own.
 
+use super::ca::CaState;
 use super::{ClusterMap, LEVEL, MAP_KEY, Member};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
@@ -58,6 +59,7 @@ impl ClusterMap {
         self.nodes = [(self.last_node, own)].into();
         self.tokens.clear();
         self.secrets.clear();
+        self.ca = CaState::default();
         self.give_shards_to(self.last_node);
         self.last_node
     }

@@ -12,6 +12,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
 use quorate_data::table::{Flush, Mark, Stretch, Table, read_stretch};
 use quorate_log::Record;
+use quorate_resp::Proto;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -210,6 +211,13 @@ pub enum Control {
     Password {
         /// Of so many hexadecimal digits.
         digits: usize,
+    },
+    /// `QUORATE CLUSTER ROTATE-CA`: generate a certificate authority and start the rotation to it.
+    RotateCa,
+    /// `QUORATE CLUSTER ROTATE-CA STATUS`: report the progress of the rotation.
+    RotationStatus {
+        /// The protocol of the reply.
+        proto: Proto,
     },
 }
 

@@ -19,6 +19,7 @@ pub(crate) mod delivery;
 mod gist;
 pub(crate) mod message;
 pub(crate) mod placement;
+pub mod proof;
 
 pub use gist::{Gist, Says, gists};
 

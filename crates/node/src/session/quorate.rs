@@ -29,7 +29,7 @@ const SUBS: &[SessionSpec] = &[
         .doc("token [timeout]", "Waits until this node serves all that another one had shown."),
     command("archive", -3, ADMIN, super::archive::archive)
         .doc("action [arg...]", "Hands tables and logs to an archiver, which makes backups."),
-    command("cluster", -3, ADMIN, super::membership::cluster)
+    command("cluster", -3, ADMIN, cluster)
         .doc("action [arg...]", "Makes a cluster, and explains what it does."),
     command("conflicts", 3, ADMIN, super::eventual::conflicts)
         .doc("space", "Lists the last values of an eventual space that lost to others."),
@@ -54,6 +54,15 @@ const SUBS: &[SessionSpec] = &[
     })
     .doc("", "Tells all that this node knows."),
 ];
+
+/// `QUORATE CLUSTER action …`.
+fn cluster(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+    if is_word(args[2], "rotate-ca") {
+        super::rotate_ca::rotate_ca(worker, conn, args);
+    } else {
+        super::membership::cluster(worker, conn, args);
+    }
+}
 
 const CROSSSLOT: SessionSpec = command("crossslot", 3, ANY, cross_slot)
     .categories(&["connection"])
@@ -85,6 +94,10 @@ fn show_help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         ),
         ("CLUSTER EXPLAIN <shard>", "Why a shard is where it is, and what is to happen next."),
         ("CLUSTER INIT [NAME <name>]", "Makes a node that stands alone the first of a cluster."),
+        (
+            "CLUSTER ROTATE-CA [STATUS]",
+            "Starts to replace the certificate authority, or reports the progress.",
+        ),
         (
             "CLUSTER SET REPAIR-AFTER <seconds>",
             "How long a node may be out of reach before its replicas are replaced.",

@@ -8,6 +8,7 @@
 //!  member        keeps the newest map on disk, and the links' roster with it
 //!                has the meta group admit newcomers that call (call.rs)
 //!                tells the others where it is, if it has moved
+//!                follows a rotation of the certificate authority (rotation.rs)
 //! ```
 //!
 //! What a member asks the meta group for, and answers whom, is decided in `quorate_drivers::membership`.
@@ -17,6 +18,7 @@
 
 mod here;
 mod join;
+mod rotation;
 
 use here::Here;
 pub(crate) use join::join;
@@ -103,6 +105,8 @@ pub(crate) struct MembershipThread {
 enum Waiting {
     /// A client, for a token with this secret.
     Client(Client, Vec<u8>),
+    /// A client, for the start of a CA rotation.
+    Rotation(Client),
     Caller(oneshot::Sender<Answer>),
     /// A caller who wants a certificate for this key.
     Newcomer(oneshot::Sender<Answer>, Vec<u8>),
@@ -135,6 +139,7 @@ struct Membership {
     driver: MembershipDriver<Waiting>,
     /// What this node shows the others.
     pass: Pass,
+    tls: Tls,
     /// Where it waits for others.
     address: String,
     roster: watch::Sender<Arc<Places>>,
@@ -179,20 +184,24 @@ impl MembershipThread {
     pub(crate) fn run(mut self) {
         self.drive(MembershipDriver::introduce);
         loop {
-            let wait = match &self.state {
-                State::Member(member) => member.driver.next_at(),
-                State::Alone | State::Founding(_) => None,
-            };
-            let wait = wait.map_or(Duration::MAX, |until| {
-                Duration::from_micros(until.saturating_sub(self.now()))
-            });
-            match self.requests.recv_timeout(wait) {
+            self.confirm_rotation();
+            match self.requests.recv_timeout(self.idle_time()) {
                 Ok(request) => self.take(request),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
             self.drive(MembershipDriver::next);
         }
+    }
+
+    /// How long the thread may wait for a request.
+    fn idle_time(&self) -> Duration {
+        let State::Member(member) = &self.state else { return Duration::MAX };
+        let wait = member
+            .driver
+            .next_at()
+            .map_or(Duration::MAX, |until| Duration::from_micros(until.saturating_sub(self.now())));
+        if member.driver.owes_confirmation() { wait.min(rotation::CONFIRM_POLL) } else { wait }
     }
 
     fn now(&self) -> Micros {
@@ -349,7 +358,7 @@ impl MembershipThread {
         let Start { belongs: Belongs { node, pass, map }, listener, own } = start;
         let tls = match &self.brought {
             Some(brought) => brought.clone(),
-            None => Tls::issued(&Authority::from_secrets(&map.secrets)?, &pass)?,
+            None => Tls::issued(&map, &pass)?,
         };
         let copy = self.identity.drill.clone().map(|Drill { name, id }| Copy { id, name });
         let (address, directory) = (own.peer_address.clone(), own.directory);
@@ -371,13 +380,13 @@ impl MembershipThread {
             directory,
             address: address.clone(),
             config: Arc::clone(&self.config),
-            tls,
+            tls: tls.clone(),
             roster: roster.subscribe(),
             observed: Arc::clone(&self.around.observed),
             membership: self.sender.clone(),
         };
         spawn("here".into(), move || here.run())?;
-        self.state = State::Member(Membership { driver, pass, address, roster });
+        self.state = State::Member(Membership { driver, pass, tls, address, roster });
         Links::new(links, listener, places, self.around.clone()).map_err(ServeError::Thread)
     }
 
@@ -411,7 +420,11 @@ impl MembershipThread {
                 let reply = format!("*2\r\n{}{}", bulk(&member.address), bulk(&token));
                 self.reply(client, reply.into_bytes());
             }
-            Notice::Token(Waiting::Client(client, _), Err(why)) => {
+            Notice::Rotation(Waiting::Rotation(client), Ok(generation)) => {
+                self.reply(client, format!(":{generation}\r\n").into_bytes());
+            }
+            Notice::Token(Waiting::Client(client, _), Err(why))
+            | Notice::Rotation(Waiting::Rotation(client), Err(why)) => {
                 self.reply(client, format!("-{why}\r\n").into_bytes());
             }
             Notice::Answer(Waiting::Newcomer(caller, key), membership::Answer::Welcome(node)) => {
@@ -434,8 +447,10 @@ impl MembershipThread {
                     membership::Answer::Welcome(_) => unreachable!("only newcomers ask for that"),
                 });
             }
-            Notice::Answer(Waiting::Client(..), _) | Notice::Token(..) => {
-                unreachable!("only clients ask for tokens")
+            Notice::Answer(Waiting::Client(..) | Waiting::Rotation(_), _)
+            | Notice::Token(..)
+            | Notice::Rotation(..) => {
+                unreachable!("only clients ask for tokens and rotations")
             }
             Notice::NotIntroduced(why) => {
                 tracing::warn!("what is new of this node cannot be told: {why}");
@@ -446,6 +461,8 @@ impl MembershipThread {
     fn control(&mut self, client: Client, control: &Control) {
         match *control {
             Control::Init { .. } => self.reply(client, b"+OK\r\n".to_vec()),
+            Control::RotateCa => self.start_rotation(client),
+            Control::RotationStatus { proto } => self.report_rotation(client, proto),
             Control::Password { digits } => match password(digits) {
                 Ok(password) => self.reply(client, format!("${digits}\r\n{password}\r\n").into()),
                 Err(error) => self.refuse(client, &format!("no password can be drawn: {error}")),
@@ -466,11 +483,10 @@ impl MembershipThread {
         if !member.driver.is_news(map) {
             return;
         }
-        let belongs = member.belongs(map);
-        if let Err(error) = write_map(&belongs, &self.dir) {
-            self.fatal.stop(&format!("the cluster map cannot be written: {error}"));
+        if let Err(error) = member.store(map, &self.dir) {
+            self.fatal.stop(&error);
         }
-        if !self.drive(|driver, now, notices| driver.on_map(now, belongs.map, notices)) {
+        if !self.drive(|driver, now, notices| driver.on_map(now, map.clone(), notices)) {
             self.leave();
         }
     }
@@ -513,6 +529,22 @@ impl MembershipThread {
 }
 
 impl Membership {
+    /// Writes a newer map together with the certificate that it calls for, then uses both.
+    fn store(&mut self, map: &ClusterMap, dir: &Path) -> Result<(), String> {
+        let failed = |error| format!("this node cannot follow the CA rotation: {error}");
+        let is_rotating = rotation::changes_credentials(self.driver.map(), map);
+        if is_rotating {
+            self.pass = self.pass.renewed(map, self.driver.node()).map_err(failed)?;
+        }
+        write_map(&self.belongs(map), dir)
+            .map_err(|error| format!("the cluster map cannot be written: {error}"))?;
+        if is_rotating && let Tls::Issued(issued) = &self.tls {
+            issued.update(map, &self.pass).map_err(failed)?;
+            rotation::log_phase(map);
+        }
+        Ok(())
+    }
+
     /// What is to be on disk when the cluster is like this.
     fn belongs(&self, map: &ClusterMap) -> Belongs {
         Belongs { node: self.driver.node(), pass: self.pass.clone(), map: map.clone() }

@@ -473,28 +473,30 @@ mod tests {
     struct End {
         inbox: tokio::sync::mpsc::UnboundedReceiver<Input>,
         outboxes: Arc<Outboxes>,
+        observed: Arc<Observed>,
         _dir: tempfile::TempDir,
     }
 
     impl End {
-        fn start(node: NodeId, cluster_id: u64, listener: TcpListener, peers: &[String]) -> Self {
+        fn start(node: NodeId, tls: Option<Tls>, listener: TcpListener, peers: &[String]) -> Self {
             let places: Places = (1..).zip(peers.iter().map(|peer| vec![peer.clone()])).collect();
             let (_, roster) = watch::channel(Arc::new(places));
             let (inboxes, mut receivers) = Inboxes::new(1);
             let outboxes = Arc::new(Outboxes::default());
+            let observed = Arc::new(Observed::default());
             let around = Around {
                 clock: Clock::start(),
                 inboxes,
                 outboxes: Arc::clone(&outboxes),
-                observed: Arc::default(),
+                observed: Arc::clone(&observed),
                 status_parcels: crate::serve::watch::parcels().0,
             };
             let dir = tempfile::TempDir::new().unwrap();
             let known = Known::open(dir.path(), node).unwrap();
             let incarnation = Incarnation { id: node, replaced_at: 0 };
-            let own = Own { node, cluster_id, incarnation, known, tls: None, calls: None };
+            let own = Own { node, cluster_id: 7, incarnation, known, tls, calls: None };
             Links::new(own, listener, roster, around).unwrap().start().unwrap();
-            Self { inbox: receivers.remove(0), outboxes, _dir: dir }
+            Self { inbox: receivers.remove(0), outboxes, observed, _dir: dir }
         }
 
         /// What comes next, besides what only asks for a sign of life.
@@ -530,8 +532,8 @@ mod tests {
         let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let peers = listeners.each_ref().map(|l| l.local_addr().unwrap().to_string());
         let [first, second] = listeners;
-        let mut a = End::start(1, 7, first, &peers);
-        let mut b = End::start(2, 7, second, &peers);
+        let mut a = End::start(1, None, first, &peers);
+        let mut b = End::start(2, None, second, &peers);
         let (to_b, _) = (a.expect_up(), b.expect_up());
         // A message for shard 0 with 3 MiB, larger than what is written at once, and small ones.
         let bytes = 3 << 20;
@@ -556,6 +558,30 @@ mod tests {
         a.outboxes.send(2, to_b, vec![1, 1, 3]);
         a.outboxes.send(2, again, vec![1, 1, 4]);
         assert!(matches!(b.next(), Input::Peer { bytes, .. } if bytes == [1, 1, 4]));
+    }
+
+    #[test]
+    #[ignore = "long"]
+    fn a_link_closes_if_its_peer_stays_with_a_retired_authority() {
+        use crate::serve::tls::{Authority, Pass};
+        use quorate_node::cluster::ClusterMap;
+        let [old, new] = [(); 2].map(|()| ClusterMap {
+            secrets: Authority::new().unwrap().to_secrets(),
+            ..ClusterMap::default()
+        });
+        let pass = |map, node| Pass::default().renewed(map, node).unwrap();
+        let [one, two] = [1, 2].map(|node| Tls::issued(&old, &pass(&old, node)).unwrap());
+        let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let peers = listeners.each_ref().map(|l| l.local_addr().unwrap().to_string());
+        let [first, second] = listeners;
+        let _a = End::start(1, Some(one), first, &peers);
+        let mut b = End::start(2, Some(two.clone()), second, &peers);
+        b.expect_up();
+        let Tls::Issued(issued) = two else { panic!("the cluster issued it") };
+        issued.update(&new, &pass(&new, 2)).unwrap();
+        b.expect_down();
+        let reason = b.observed.facts().links.remove(0).reason;
+        assert_eq!(reason, Some(Broken::Untrusted.to_string()));
     }
 
     fn waiting(outboxes: &Outboxes) -> (Option<u64>, usize, bool) {

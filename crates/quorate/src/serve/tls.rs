@@ -14,12 +14,17 @@
 //!
 //! These certificates do not expire: a node that is not in the cluster map is turned away, whatever
 //! it shows. With certificates that the operator brought every one that their authority signed is a
-//! node's, whatever its name.
+//! node's, whatever its name. `tls/issued.rs` follows a rotation of the cluster's own authority.
+
+mod issued;
+
+pub(crate) use issued::{Issued, LinkTrust};
 
 use crate::certificates::{self, TlsError, provider};
 use crate::serve::renewal::{Renewable, Renewed};
 use quorate_base::codec::{Reader, put_bytes};
 use quorate_base::ids::NodeId;
+use quorate_node::cluster::ClusterMap;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PKCS_ED25519, PublicKeyData, SignatureAlgorithm,
@@ -121,6 +126,19 @@ impl Authority {
     }
 }
 
+impl Pass {
+    /// This pass if the authority of `map` has signed it, or else a new one. The key is replaced
+    /// too, because it may have leaked together with the old authority's.
+    pub(crate) fn renewed(&self, map: &ClusterMap, node: NodeId) -> Result<Self, TlsError> {
+        let authority = Authority::from_secrets(&map.secrets)?;
+        if is_signed_by(&self.certificate.as_slice().into(), &authority.certificate) {
+            return Ok(self.clone());
+        }
+        let (key, public_key) = new_key()?;
+        Ok(Self { certificate: authority.issue(node, &public_key)?, key })
+    }
+}
+
 /// A new key, and its public half.
 pub(crate) fn new_key() -> Result<(Vec<u8>, Vec<u8>), TlsError> {
     let key = KeyPair::generate_for(&PKCS_ED25519)?;
@@ -145,11 +163,27 @@ fn server_name(node: NodeId) -> ServerName<'static> {
     ServerName::try_from(name_of(node)).expect("a letter and digits are a name")
 }
 
+fn has_name(certificate: &CertificateDer<'_>, node: NodeId) -> bool {
+    ParsedCertificate::try_from(certificate)
+        .is_ok_and(|parsed| verify_server_name(&parsed, &server_name(node)).is_ok())
+}
+
+fn is_signed_by(certificate: &CertificateDer<'_>, authority: &CertificateDer<'_>) -> bool {
+    let verify = || {
+        let mut roots = RootCertStore::empty();
+        roots.add(authority.clone())?;
+        let parsed = ParsedCertificate::try_from(certificate)?;
+        let algorithms = provider().signature_verification_algorithms.all;
+        verify_server_cert_signed_by_trust_anchor(&parsed, &roots, &[], UnixTime::now(), algorithms)
+    };
+    verify().is_ok()
+}
+
 /// How this node speaks to the others of its cluster.
 #[derive(Clone)]
 pub(crate) enum Tls {
     /// Certificates say which node has them.
-    Issued(Arc<Ends>),
+    Issued(Arc<Issued>),
     /// Those of the operator, who may renew them.
     Brought(Arc<Renewed<Ends>>),
 }
@@ -163,14 +197,8 @@ pub(crate) struct Ends {
 
 impl Tls {
     /// With the certificates that the cluster itself issues.
-    pub(crate) fn issued(authority: &Authority, pass: &Pass) -> Result<Self, TlsError> {
-        let certificate = CertificateDer::from(pass.certificate.clone());
-        let key = PrivatePkcs8KeyDer::from(pass.key.clone()).into();
-        let mut roots = RootCertStore::empty();
-        roots.add(authority.certificate.clone())?;
-        // A newcomer finds the authority behind the node's own.
-        let chain = [certificate, authority.certificate.clone()];
-        Ends::new(&chain, &key, roots, true).map(Arc::new).map(Self::Issued)
+    pub(crate) fn issued(map: &ClusterMap, pass: &Pass) -> Result<Self, TlsError> {
+        Issued::new(map, pass).map(Arc::new).map(Self::Issued)
     }
 
     /// With certificate, key and authority in PEM files.
@@ -192,9 +220,15 @@ impl Tls {
         }
     }
 
+    /// Runs `call`, and discards its result if the trusted authorities may have changed meanwhile.
+    pub(crate) fn unless_changed<T>(&self, call: impl FnOnce() -> Option<T>) -> Option<T> {
+        let before = self.ends();
+        call().filter(|_| Arc::ptr_eq(&before, &self.ends()))
+    }
+
     fn ends(&self) -> Arc<Ends> {
         match self {
-            Self::Issued(ends) => Arc::clone(ends),
+            Self::Issued(issued) => issued.ends(),
             Self::Brought(renewed) => renewed.get(),
         }
     }
@@ -218,9 +252,11 @@ impl Tls {
     /// Whether a connection, its handshake done, is with this node.
     pub(crate) fn is_with(&self, connection: &Connection, node: NodeId) -> bool {
         let Some([certificate, ..]) = connection.peer_certificates() else { return false };
-        let is_named = |certificate| verify_server_name(&certificate, &server_name(node)).is_ok();
-        matches!(self, Self::Brought(_))
-            || ParsedCertificate::try_from(certificate).is_ok_and(is_named)
+        match self {
+            // The authority may have been retired since the handshake.
+            Self::Issued(issued) => issued.issuer(certificate, node).is_some(),
+            Self::Brought(_) => true,
+        }
     }
 }
 
@@ -370,7 +406,7 @@ mod tests {
     use super::*;
 
     /// Carries bytes between two ends until the handshake is done or one of them refuses.
-    fn shake(client: &mut Connection, server: &mut Connection) -> Result<(), Error> {
+    pub(super) fn shake(client: &mut Connection, server: &mut Connection) -> Result<(), Error> {
         for _ in 0..10 {
             for turn in 0..2 {
                 let (from, to) = if turn == 0 {
@@ -396,7 +432,8 @@ mod tests {
     fn node(authority: &Authority, node: NodeId) -> Tls {
         let (key, public) = new_key().unwrap();
         let certificate = authority.issue(node, &public).unwrap();
-        Tls::issued(authority, &Pass { certificate, key }).unwrap()
+        let map = ClusterMap { secrets: authority.to_secrets(), ..ClusterMap::default() };
+        Tls::issued(&map, &Pass { certificate, key }).unwrap()
     }
 
     #[test]

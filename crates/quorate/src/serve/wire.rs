@@ -138,6 +138,11 @@ impl Wire {
         self.tls.as_ref().is_none_or(|sealed| sealed.tls.is_with(&sealed.connection, node))
     }
 
+    /// The TLS session; `None` in plain text.
+    pub(crate) fn connection(&self) -> Option<&Connection> {
+        self.tls.as_ref().map(|sealed| &sealed.connection)
+    }
+
     /// `ADDR:PORT` of the other end.
     pub(crate) fn peer(&self) -> String {
         self.stream.peer_addr().map_or_else(|_| "?".into(), |address| address.to_string())

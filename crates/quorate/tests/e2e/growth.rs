@@ -208,6 +208,9 @@ fn nodes_speak_with_certificates_that_the_operator_brought_and_with_no_others() 
     let token = token(&first, "");
     let (second, third) = (start("b", Some(&token)), start("c", Some(&token)));
     wait_until_healthy(&third);
+    let rotation = run(&first, &["cluster", "rotate-ca"]);
+    assert!(String::from_utf8_lossy(&rotation.stderr).contains("--peer-cert"), "{rotation:?}");
+    assert!(first.client().line("QUORATE CLUSTER ROTATE-CA").text().contains("--peer-cert"));
     first.kill();
     eventually("two of three go on", || {
         (second.client().line("GET k").bytes() == b"v").then_some(())

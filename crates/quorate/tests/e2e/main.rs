@@ -25,6 +25,7 @@ mod procedures;
 mod process;
 mod regions;
 mod restore;
+mod rotate_ca;
 mod scripts;
 mod soak;
 mod stored_data;

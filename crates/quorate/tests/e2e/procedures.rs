@@ -56,6 +56,7 @@ procedures! {
     a_moment_is_restored("docs/backups.md": "Make a backup", "docs/backups.md": "Restore");
     a_backup_runs_beside_the_original("docs/backups.md": "Try copies of a cluster");
     nodes_have_certificates_of_their_own("docs/clusters.md": "Tokens and certificates");
+    the_authority_is_replaced("docs/clusters.md": "Replace the authority");
     fixed_nodes_restart_and_lose_a_directory(
         "docs/clusters.md": "Clusters of fixed nodes", "docs/recovery.md": "The data directory is lost");
     nodes_are_watched(
@@ -263,6 +264,13 @@ mod follow {
         third.run(&fill(undrain, "NAME", "c"));
         third.repeat(status, is_healthy);
         assert_eq!(third.run("redis-cli get greeting"), "hello");
+    }
+
+    pub(super) fn the_authority_is_replaced(rotate: &[String]) {
+        let [rotate] = lines(rotate);
+        let [mut first, mut second] = cluster(["a", "b"]);
+        assert!(first.run(rotate).contains("admit nobody"));
+        assert_eq!(second.run("redis-cli get greeting"), "hello");
     }
 
     pub(super) fn spaces_and_shards_change(

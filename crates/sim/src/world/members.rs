@@ -62,6 +62,7 @@ impl World {
                 }
             }
             Notice::NotIntroduced(_) => {}
+            Notice::Rotation(..) => unreachable!("simulated links have no certificates"),
         }
     }
 

@@ -33,6 +33,7 @@
 //! 39 SOURCE    up u8 │ syncing u8 │ offset │ heard │ left out │ id: see `exchange.rs`
 //! 40 COPIES    see `copies.rs`
 //! 41 and 42 are not for workers: see `status/parcel.rs`
+//! 60 is not for workers: see `proof.rs`
 //!
 //! body        1 COMMAND args │ 2 PART map │ args │ 3 EXEC count × ( key │ live u8 │ token ), count × args
 //!             │ 4 WATCH args │ 5 OPEN session u64 │ 6 OUTCOME session u64 │ number

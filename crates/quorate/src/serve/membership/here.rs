@@ -105,7 +105,9 @@ impl Here {
     }
 
     fn ask(&self, address: &str, call: &Call) -> Option<Answer> {
-        call::ask(call::connect(address).ok()?, self.tls.call().ok()?, call).ok()
+        let stream = call::connect(address).ok()?;
+        // The answer can end this node, so it must not rest on an authority that was just retired.
+        self.tls.unless_changed(|| call::ask(stream, self.tls.call().ok()?, call).ok())
     }
 
     /// The cluster map as it is known here.

@@ -137,7 +137,7 @@ fn ask(
             Err(error) if is_stranger(&error) => {
                 return Err(failed(
                     "who answers there is not of the cluster that the token is for, and was told \
-                     nothing"
+                     nothing. A token from before `quorate cluster rotate-ca` fails like this too"
                         .into(),
                 ));
             }

@@ -1,10 +1,12 @@
 //! One connection with another node: a session of a link over a socket.
 
 use super::{Outbox, Shared, Stranger};
+use crate::serve::tls::{LinkTrust, Tls};
 use crate::serve::wire::Wire;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_node::link::{HANDSHAKE_MS, Incarnation, Link, LinkError, LinkEvent};
+use quorate_node::peer::proof::CertificateProof;
 use quorate_node::peer::{BUSY_MS, ping, says_busy, split};
 use quorate_node::starts::{Greeted, Greeting, Process, TurnedAway};
 use quorate_node::status::StatusParcel;
@@ -65,6 +67,8 @@ pub(super) enum Broken {
     Nonsense,
     #[error("that node was removed from the cluster")]
     Removed,
+    #[error("that node has shown no certificate of the cluster's current authority")]
+    Untrusted,
 }
 
 impl Broken {
@@ -103,6 +107,8 @@ struct Up {
     outbox: Arc<Outbox>,
     /// When the other node was last seen in the roster.
     listed_at: Millis,
+    /// Set if the cluster issues the certificates.
+    trust: Option<LinkTrust>,
 }
 
 impl<'a> Session<'a> {
@@ -204,12 +210,21 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Has a worker there answer one here now and then, to know how long that takes.
+    /// Periodically measures the round trip between workers, and checks that the peer is still a
+    /// trusted member.
     fn ask_for_a_sign(&mut self, now: Millis) -> Result<(), Broken> {
         let Some(up) = self.up.as_mut().filter(|_| now >= self.ping_at) else { return Ok(()) };
         self.ping_at = now + PING_MS;
         let parcel = ping(self.shared.clock.now().mono_us);
         self.link.seal_into(now, &parcel, &mut self.out);
+        if let Some(trust) = &mut up.trust {
+            if let Some(proof) = trust.next_proof() {
+                self.link.seal_into(now, &proof.encode(), &mut self.out);
+            }
+            if trust.has_expired(now) {
+                return Err(Broken::Untrusted);
+            }
+        }
         if self.shared.roster.borrow().contains_key(&up.node) {
             up.listed_at = now;
         }
@@ -343,6 +358,12 @@ impl<'a> Session<'a> {
 
     fn on_up(&mut self, process: Option<Process>) -> Result<(), Broken> {
         let node = self.link.peer().expect("a link that is up has a peer");
+        let trust = match (&self.shared.own.tls, self.wire.connection()) {
+            (Some(Tls::Issued(issued)), Some(connection)) => {
+                Some(LinkTrust::new(issued, connection, node).ok_or(Broken::Untrusted)?)
+            }
+            _ => None,
+        };
         let known = &self.shared.own.known;
         let meet = || process.map_or(Ok(()), |process| known.meet(node, process));
         let noted = known.note(node, self.incarnation()).and_then(|()| meet());
@@ -351,7 +372,7 @@ impl<'a> Session<'a> {
         self.stranger = None;
         let outbox = self.shared.outboxes.of(node);
         let session = self.shared.on_up(node, process, &outbox);
-        self.up = Some(Up { node, session, outbox, listed_at: self.now() });
+        self.up = Some(Up { node, session, outbox, listed_at: self.now(), trust });
         self.shared.complaints.borrow_mut().clear();
         let address = self.wire.peer();
         tracing::info!("linked with node {node} at {address}");
@@ -359,13 +380,17 @@ impl<'a> Session<'a> {
     }
 
     fn on_parcel(&mut self, parcel: &[u8]) -> Result<(), Broken> {
-        let up = self.up.as_ref().expect("a parcel comes over a link that is up");
+        let up = self.up.as_mut().expect("a parcel comes over a link that is up");
         let (node, session) = (up.node, up.session);
         if !self.shared.is_up(node, session) {
             return Err(Broken::Replaced);
         }
         if self.shared.own.known.take_company(node, parcel) {
             return Ok(());
+        }
+        if let Some(proof) = CertificateProof::decode(parcel) {
+            let is_valid = up.trust.as_mut().is_some_and(|trust| trust.on_proof(&proof));
+            return if is_valid { Ok(()) } else { Err(Broken::Untrusted) };
         }
         if let Some(parcel) = StatusParcel::decode(parcel) {
             // Who is not answered asks again.

@@ -1,0 +1,41 @@
+//! The parcel with which a node shows a new certificate on an established link, from level 13 on.
+//! The runtime signs and verifies it; workers never see it.
+//!
+//! ```text
+//! parcel   one message for worker 0:   60 │ certificate: bytes │ signature
+//! ```
+
+use super::{Address, next, put};
+use quorate_base::codec::{Reader, put_bytes};
+
+const KIND: u8 = 60;
+
+/// Proves that the sender holds the private key of a certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CertificateProof {
+    /// The certificate, in DER.
+    pub certificate: Vec<u8>,
+    /// Its key's signature of a value that is unique to the connection.
+    pub signature: Vec<u8>,
+}
+
+impl CertificateProof {
+    /// The parcel.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut body = vec![KIND];
+        put_bytes(&mut body, &self.certificate);
+        body.extend_from_slice(&self.signature);
+        let mut parcel = Vec::new();
+        put(&mut parcel, Address::Worker(0), &body);
+        parcel
+    }
+
+    /// `None` for any other parcel.
+    pub fn decode(parcel: &[u8]) -> Option<Self> {
+        let (Address::Worker(0), [KIND, body @ ..]) = next(&mut Reader::new(parcel))? else {
+            return None;
+        };
+        let mut reader = Reader::new(body);
+        Some(Self { certificate: reader.bytes()?.to_vec(), signature: reader.rest().to_vec() })
+    }
+}

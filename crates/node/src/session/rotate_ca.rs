@@ -1,0 +1,35 @@
+//! `QUORATE CLUSTER ROTATE-CA [STATUS]`. The runtime answers, because it owns keys and links.
+
+use crate::clients::conn::{Conn, Parked};
+use crate::cluster::ca::ROTATION_LEVEL;
+use crate::cluster::change::NOT_YET;
+use crate::protocol::event::{Control, Effect};
+use crate::worker::Worker;
+use quorate_data::parse::is_word;
+
+const STANDALONE: &str = "ERR A standalone node has no certificate authority: there is nothing to \
+                          rotate";
+
+const STATIC_CLUSTER: &str = "ERR A cluster started with --peers has no certificate authority of \
+                              its own. If its nodes use --peer-cert, replace those files and \
+                              restart the nodes one at a time";
+
+pub(super) fn rotate_ca(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+    let control = match &args[3..] {
+        [] => Control::RotateCa,
+        [word] if is_word(word, "status") => Control::RotationStatus { proto: conn.proto },
+        _ => return conn.error("ERR Expected QUORATE CLUSTER ROTATE-CA [STATUS]"),
+    };
+    if !worker.is_dynamic() {
+        return conn.error(if worker.in_cluster() { STATIC_CLUSTER } else { STANDALONE });
+    }
+    if control == Control::RotateCa {
+        if !worker.has_level(ROTATION_LEVEL) {
+            return conn.error(NOT_YET);
+        }
+        worker.log_request(conn, args);
+    }
+    let slot = conn.output.reserve(0);
+    conn.parked = Some(Parked::Slot(slot));
+    worker.turn.effects.push(Effect::Control { conn: conn.id, slot, control });
+}
