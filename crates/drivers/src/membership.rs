@@ -25,7 +25,7 @@ use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_node::Config;
 use quorate_node::cluster::ca::{CaChange, Step};
-use quorate_node::cluster::change::BEING_FOUNDED;
+use quorate_node::cluster::change::{BEING_FOUNDED, BEING_REPAIRED};
 use quorate_node::cluster::{
     Change, ClusterMap, Member, SHARD_BYTES_MAX, SHARD_LOAD_MAX, SIZES_LEVEL, Space, elections,
 };
@@ -393,7 +393,15 @@ impl<W> MembershipDriver<W> {
         };
         // Each change may be asked for twice.
         // Older releases say it in other words.
-        let passes = ["NOQUORUM", "UNKNOWN", BEING_FOUNDED, "ERR the cluster is not founded"];
+        let passes = [
+            "NOQUORUM",
+            "UNKNOWN",
+            BEING_FOUNDED,
+            "ERR the cluster is not founded",
+            BEING_REPAIRED,
+            // From a leader of an older release whose map was overwritten. Its successor repairs it.
+            "WRONGTYPE",
+        ];
         let is_open = result.as_ref().is_err_and(|e| passes.iter().any(|p| e.starts_with(p)));
         let is_own = matches!(asked.then, Then::Introduced | Then::ToldApart);
         if is_open && (is_own || now < asked.until) {

@@ -637,6 +637,8 @@ mod loading;
 #[cfg(test)]
 mod long;
 #[cfg(test)]
+mod map_repair;
+#[cfg(test)]
 mod notifications;
 #[cfg(test)]
 mod old_maps;

@@ -101,6 +101,18 @@ fn what_is_new_of_a_node_is_told_until_the_map_says_it() {
 }
 
 #[test]
+fn an_upgraded_node_introduces_itself_once_an_overwritten_map_is_repaired() {
+    let mut node = Node::new();
+    node.driver.own.level += 1;
+    node.driver.introduce(0, &mut Vec::new());
+    for error in ["WRONGTYPE Operation against a key", BEING_REPAIRED] {
+        assert!(node.reply(1, format!("-{error}\r\n").as_bytes()).is_empty());
+        node.now += 2 * PATIENCE;
+        assert_eq!(node.next().len(), 1, "{error}");
+    }
+}
+
+#[test]
 fn a_phase_of_a_rotation_is_confirmed_until_the_map_shows_it() {
     use quorate_node::cluster::ca::{Phase, Rotation};
     let mut node = Node::new();

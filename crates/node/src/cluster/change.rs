@@ -36,6 +36,9 @@ const OF_CONSISTENCY: u8 = 47;
 /// The answer to a change that comes before the first map.
 pub const BEING_FOUNDED: &str = "TRYAGAIN the cluster is being founded";
 
+/// The start of the answer to a change that comes while the meta group has lost the map.
+pub const BEING_REPAIRED: &str = "TRYAGAIN the cluster map is being repaired";
+
 /// The answer to a change that some nodes could not follow.
 pub(crate) const NOT_YET: &str =
     "ERR Not before all nodes are upgraded: quorate node list shows which release each has";

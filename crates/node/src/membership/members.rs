@@ -8,12 +8,14 @@
 
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::job::{State, Work};
+use crate::cluster::change::BEING_REPAIRED;
 use crate::cluster::definitions::Definitions;
 use crate::cluster::known::KnownMap;
 use crate::cluster::{Change, ClusterMap, MAP_KEY, definitions};
 use crate::config::Cluster;
 use crate::executor::Done;
 use crate::links::Links;
+use crate::membership::map_repair::MapRepair;
 use crate::membership::placing::Moving;
 use crate::protocol::event::Effect;
 use crate::protocol::ids::{JobId, WorkerId, home};
@@ -52,8 +54,10 @@ pub(crate) struct Dynamic {
     pub(crate) map: Arc<KnownMap>,
     /// The meta group may have a newer one, which is not told yet.
     untold: bool,
-    /// The first map is on its way to the meta group.
+    /// The first map, or a repaired one, is on its way to the meta group.
     founding: bool,
+    /// Set while this worker leads a meta group that has lost the map.
+    repair: Option<MapRepair>,
     /// Who leads the meta group; every worker knows.
     pub(crate) meta_leader: Option<NodeId>,
     /// Messages about shards that this worker has not heard of yet.
@@ -89,6 +93,7 @@ impl Dynamic {
             map: Arc::new(KnownMap::new(Arc::new(map))),
             untold: true,
             founding: false,
+            repair: None,
             meta_leader: None,
             early: Vec::new(),
             next: 0,
@@ -98,6 +103,17 @@ impl Dynamic {
             homeless: Vec::new(),
             moving: Moving::default(),
         }
+    }
+
+    /// Continues a repair of the map. Returns the map to write back once all nodes have answered.
+    fn tick_repair(&mut self, leads: bool, links: &mut Links) -> Option<ClusterMap> {
+        self.repair.take_if(|_| !leads);
+        let repair = self.repair.as_ref()?;
+        if !repair.is_ready(&self.map) {
+            repair.ask(&self.map, links);
+            return None;
+        }
+        (!std::mem::replace(&mut self.founding, true)).then(|| ClusterMap::clone(&self.map))
     }
 }
 
@@ -206,13 +222,21 @@ impl Worker {
         let now = self.shards.db.shard(shard).now();
         let before = self.shards.batch_bytes(shard);
         let mut reply = Vec::new();
-        let result = self.read_map().and_then(|mut map| {
+        let stored = self.read_map();
+        let dynamic = self.cluster.dynamic.as_ref();
+        let repaired = dynamic.and_then(|d| Some(d.repair.as_ref()?.base(&d.map, change)));
+        let is_repair = repaired.is_some();
+        let result = repaired.map_or(stored, |map| map.map(Some)).and_then(|mut map| {
             self.check_removal(change, map.as_ref())?;
             let old = map.as_ref().map(|map| map.version);
             let answer = change.apply(&mut map, now)?;
-            if let Some(map) = map.filter(|map| old != Some(map.version)) {
+            if let Some(map) = map.filter(|map| is_repair || old != Some(map.version)) {
                 let set = self.shards.db.set_string(MAP_KEY, &map.encode(), Expiry::Never, false);
                 set.map_err(|error| error.to_string())?;
+                if is_repair {
+                    let text = format!("repaired the cluster map, at version {}", map.version);
+                    self.turn.effects.push(Effect::Notice(text));
+                }
             }
             Ok(answer)
         });
@@ -294,9 +318,24 @@ impl Worker {
         Ok(())
     }
 
-    /// The cluster map as the meta group has it in memory.
+    /// The cluster map as the meta group has it in memory. Starts a repair if the group has lost it.
     pub(crate) fn read_map(&mut self) -> Result<Option<ClusterMap>, String> {
-        let bytes = self.shards.db.string(MAP_KEY).map_err(|error| error.to_string())?;
+        let stored = self.shards.db.string(MAP_KEY);
+        let is_overwritten = matches!(stored, Err(quorate_data::Error::WrongType));
+        if let Some(dynamic) = &mut self.cluster.dynamic {
+            let is_lost = dynamic.map.version > 0 && (is_overwritten || matches!(stored, Ok(None)));
+            if !is_lost {
+                dynamic.repair = None;
+            } else if dynamic.repair.is_none() {
+                dynamic.repair = Some(MapRepair::new(self.links.node));
+                let text = "the meta group has lost the cluster map; asking every node for its own";
+                self.turn.effects.push(Effect::Notice(text.into()));
+            }
+        }
+        if is_overwritten {
+            return Err(BEING_REPAIRED.into());
+        }
+        let bytes = stored.map_err(|error| error.to_string())?;
         let Some(bytes) = bytes else {
             // It has just begun: for the first time, or anew after the loss of all its copies.
             let known = self.cluster_map().filter(|known| known.version > 0);
@@ -309,10 +348,13 @@ impl Worker {
         Ok(Some(newer.map_or(map, |known| ClusterMap::clone(known))))
     }
 
-    /// A node that was made the first of a cluster gives the meta group its first map.
+    /// Gives the meta group a map if it has none: the first one, or the newest that a node knows.
     fn found_cluster(&mut self, meta: ShardId) {
         let leads = self.shards.speaks_for(meta);
         let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
+        if let Some(map) = dynamic.tick_repair(leads, &mut self.links) {
+            return self.on_change(FOUNDING, Box::new(Change::Found(Box::new(map))));
+        }
         if dynamic.map.version > 0 || dynamic.founding || !leads {
             return;
         }
@@ -389,6 +431,9 @@ impl Worker {
     /// Another node tells the map that it knows. If that is an older one, it is told this one.
     pub(crate) fn on_map(&mut self, from: NodeId, bytes: &[u8]) {
         let Some(map) = ClusterMap::decode(bytes) else { return };
+        if let Some(repair) = self.cluster.dynamic.as_mut().and_then(|d| d.repair.as_mut()) {
+            repair.on_map(from, &map);
+        }
         if self.cluster_map().is_some_and(|known| known.version > map.version) {
             self.tell_map(from);
         } else {

@@ -19,6 +19,7 @@ mod growth;
 mod import;
 mod lab;
 mod look;
+mod map_repair;
 mod page;
 mod partial_partition;
 mod procedures;
