@@ -23,6 +23,7 @@ pub mod elections;
 mod kind;
 pub(crate) mod known;
 pub mod layout;
+pub mod regions;
 mod restored;
 #[cfg(test)]
 mod tests;

@@ -647,6 +647,8 @@ mod partial;
 #[cfg(test)]
 mod pipelines;
 #[cfg(test)]
+mod regions;
+#[cfg(test)]
 mod room;
 #[cfg(test)]
 mod rotate_ca;
@@ -654,6 +656,8 @@ mod rotate_ca;
 mod script_keys;
 #[cfg(test)]
 mod sources;
+#[cfg(test)]
+mod spellings;
 #[cfg(test)]
 mod swarm;
 #[cfg(test)]

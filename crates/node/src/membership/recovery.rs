@@ -11,6 +11,8 @@
 //! 2. the nodes that are gone are forgotten, so that none of them can come back with what it had;
 //! 3. a shard of which no replica is left begins anew, empty.
 //!
+//! Steps 1 and 3 are refused at a node outside the shard's regions, unless the operator forces them.
+//!
 //! The newest log, by the term of its last entry and then its length, holds everything that any of
 //! those left knows to be committed: what was committed in a term, all leaders of later terms had.
 
@@ -33,13 +35,17 @@ impl Worker {
             let members: Vec<String> =
                 replica.whereabouts.all().map(|node| node.to_string()).collect();
             let text = format!(
-                "shard={shard} meta={} holds={} whole={} quorum={} term={} last={last} members={}",
+                "shard={shard} meta={} holds={} whole={} quorum={} term={} last={last} members={} \
+                 restricted={} allowed={} founded={}",
                 u8::from(self.shards.db.map().meta() == Some(shard)),
                 u8::from(replica.is_here()),
                 u8::from(whole),
                 u8::from(self.reaches_quorum(shard)),
                 slot.log.term_at(last).unwrap_or(0),
-                members.join(",")
+                members.join(","),
+                u8::from(!map.regions_of(shard).is_empty()),
+                u8::from(map.region_allows(shard, self.links.node)),
+                u8::from(map.is_founded(shard)),
             );
             Some((u64::from(shard), text))
         };

@@ -165,14 +165,15 @@ impl Worker {
         Ok(self.readiness(shard, delivery))
     }
 
-    /// Whether keys are as safe here as where they come from.
+    /// Whether keys are as safe here as where they come from, or as this shard's regions allow.
     fn readiness(&self, shard: ShardId, delivery: &Delivery) -> u64 {
         let map = self.cluster_map();
         let asked =
             map.and_then(|map| map.space_of(shard)).map_or(1, |space| space.replicas.into());
         // Between the two kinds numbers differ: two copies are of use, and two voters are not.
         let is_mixed = self.is_eventual(shard) || self.is_eventual(delivery.from);
-        let wanted = self.voters_wanted(shard).filter(|_| is_mixed).unwrap_or(asked);
+        let is_limited = map.is_some_and(|map| map.regions_limit_replicas(shard, delivery.from));
+        let wanted = self.voters_wanted(shard).filter(|_| is_mixed || is_limited).unwrap_or(asked);
         let founded = map.is_some_and(|map| map.is_founded(shard));
         let voters = self.keepers(shard).len() as u64;
         let enough = voters >= delivery.voters.min(wanted as u64);

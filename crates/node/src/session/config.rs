@@ -144,21 +144,14 @@ impl Setting {
     }
 }
 
-/// A number of bytes with an optional unit: `k` is 1,000 and `kb` is 1,024, and so on.
-pub(super) fn memory(text: &[u8]) -> Option<i64> {
-    let digits = text.iter().position(|b| !b.is_ascii_digit());
-    let (number, unit) = text.split_at(digits.unwrap_or(text.len()));
-    let factor = match unit.to_ascii_lowercase().as_slice() {
-        b"" | b"b" => 1,
-        b"k" => 1_000,
-        b"kb" => 1 << 10,
-        b"m" => 1_000_000,
-        b"mb" => 1 << 20,
-        b"g" => 1_000_000_000,
-        b"gb" => 1 << 30,
-        _ => return None,
-    };
-    integer(number)?.checked_mul(factor)
+/// The size in a `CONFIG SET`, which refuses fractions as Redis does.
+fn memory(text: &[u8]) -> Option<i64> {
+    size(text).filter(|_| !text.contains(&b'.'))
+}
+
+/// A size in bytes, within the range of a RESP integer.
+pub(super) fn size(text: &[u8]) -> Option<i64> {
+    quorate_base::units::size(std::str::from_utf8(text).ok()?)?.try_into().ok()
 }
 
 impl Worker {

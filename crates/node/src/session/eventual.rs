@@ -8,23 +8,23 @@ use crate::gateway::REQUEST_MS;
 use crate::protocol::request::Args;
 use crate::worker::Worker;
 use crate::worker::eventual::CONFLICTS;
-use quorate_base::{Millis, SpaceId};
-use quorate_data::parse::integer;
+use quorate_base::{Millis, SpaceId, units};
 
-/// `QUORATE AFTER token [timeout]`; as for WAIT, the timeout is in milliseconds, and 0 is none.
+/// `QUORATE AFTER token [timeout]`; as for WAIT, a bare timeout is in milliseconds, and 0 is none.
 pub(super) fn after(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let Some(token) = Token::parse(args[2]) else {
         return conn.error("ERR Invalid token: it is what QUORATE SEEN has answered, whole");
     };
     let timeout_ms = match args[3..] {
-        [] => Some(REQUEST_MS),
-        [timeout] => integer(timeout).and_then(|ms| Millis::try_from(ms).ok()),
+        [] => Ok(REQUEST_MS),
+        [timeout] => units::duration_ms(&String::from_utf8_lossy(timeout), Some(1)),
         _ => return conn.error("ERR syntax error"),
     };
     match timeout_ms {
-        Some(0) => worker.wait_for_token(conn, token, Millis::MAX),
-        Some(ms) => worker.wait_for_token(conn, token, ms),
-        None => conn.error("ERR The timeout is a number of milliseconds, or 0 for none"),
+        Ok(0) => worker.wait_for_token(conn, token, Millis::MAX),
+        Ok(ms) => worker.wait_for_token(conn, token, ms),
+        Err(why) => conn
+            .error(&format!("ERR The timeout is a number of milliseconds, or 0 for none; {why}")),
     }
 }
 

@@ -3,11 +3,13 @@
 use crate::clients::conn::Conn;
 use crate::cluster::known::KnownMap;
 use crate::cluster::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
-use crate::cluster::{Change, SpaceKind, elections};
+use crate::cluster::{Change, SpaceKind, elections, regions};
 use crate::config::Durability;
-use crate::session::config::memory;
+use crate::protocol::event::Effect;
+use crate::session::config::size;
 use crate::worker::Worker;
 use quorate_base::SpaceId;
+use quorate_base::text::shell_quote;
 use quorate_data::database;
 use quorate_data::eviction::Eviction;
 use quorate_data::parse::{integer, is_word};
@@ -93,7 +95,7 @@ fn options_of(words: &[&[u8]]) -> Result<Options, String> {
                 _ => return Err("ERR UNSAFE-COMMANDS is allow or refuse".into()),
             });
         } else if is_word(word, "maxsize") {
-            let bytes = if is_word(value, "off") { Some(0) } else { memory(value) };
+            let bytes = if is_word(value, "off") { Some(0) } else { size(value) };
             let bytes = bytes.and_then(|bytes| u64::try_from(bytes).ok());
             options.size.bytes = Some(bytes.ok_or("ERR MAXSIZE is a size, such as 200mb, or OFF")?);
         } else if is_word(word, "eviction") {
@@ -103,10 +105,9 @@ fn options_of(words: &[&[u8]]) -> Result<Options, String> {
                 Some(policy.ok_or_else(|| format!("ERR EVICTION is one of {}", names.join(", ")))?);
         } else if is_word(word, "regions") {
             let text = std::str::from_utf8(value).map_err(|_| "ERR REGIONS is a list of names")?;
-            let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
-            let any = is_word(value, "any");
-            options.regions =
-                Some(if any { Vec::new() } else { names.map(str::to_owned).collect() });
+            let names =
+                regions::parse(text).map_err(|why| format!("ERR invalid REGIONS: {why}"))?;
+            options.regions = Some(names);
         } else {
             return Err(USAGE.into());
         }
@@ -122,6 +123,7 @@ fn create(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
     let Some(prefix) = options.prefix else {
         return conn.error("ERR A space needs a PREFIX: it has the keys that begin with it");
     };
+    log_empty_regions(worker, options.regions.as_deref());
     let new = NewSpace {
         name: name_of(name),
         prefix,
@@ -142,11 +144,23 @@ fn alter(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
             "ERR A space keeps its prefix, and its shards are split and merged by themselves",
         );
     }
+    log_empty_regions(worker, options.regions.as_deref());
     let Options { replicas, durability, elections, regions, size, consistency, .. } = options;
     let name = name_of(name);
     let altered =
         AlteredSpace { name, replicas, durability, elections, size, regions, consistency };
     change(worker, conn, Change::AlterSpace(Box::new(altered)));
+}
+
+/// A region without nodes is allowed, since nodes may join later, but it may well be a typing error.
+fn log_empty_regions(worker: &mut Worker, regions: Option<&[String]>) {
+    for region in regions.unwrap_or_default() {
+        let named = std::slice::from_ref(region);
+        if worker.cluster_map().is_some_and(|map| map.nodes_in(named).next().is_none()) {
+            let text = format!("region '{region}' has no node that can hold data");
+            worker.turn.effects.push(Effect::Notice(text));
+        }
+    }
 }
 
 fn drop_space(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) {
@@ -163,10 +177,10 @@ fn drop_space(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) 
     // Keys get another promise only if their user has said which.
     let kinds = worker.cluster_map().and_then(|map| map.kinds_at_drop(&name)).filter(|_| keeps);
     if let Some((now, then)) = kinds.filter(|(now, then)| said.unwrap_or(*now) != *then) {
-        let (now, then) = (now.name(), then.name());
+        let (now, then, word) = (now.name(), then.name(), shell_quote(&name));
         return conn.error(&format!(
             "ERR The keys of space '{name}' are {now}, and would be {then} in the space around it. If that is \
-             meant, say so: `quorate space drop {name} --keep --as {then}`, or DROP {name} KEEP {then}"
+             meant, say so: `quorate space drop {word} --keep --as {then}`, or DROP {name} KEEP {then}"
         ));
     }
     let found = worker.cluster_map().and_then(|map| {
