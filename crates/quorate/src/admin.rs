@@ -4,18 +4,32 @@
 
 use crate::cli::{At, ClusterArgs, ClusterSetting, ClusterVerb, NodeArgs, NodeVerb, StatusArgs};
 use crate::look::{ask_any, end, node_list, status, wait_until_empty};
+use quorate_base::text::shell_quote;
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How long a change of the cluster may take: a leader may have to be elected for it, and a node
 /// that becomes the first of a cluster writes its tables before.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Asks the first of the nodes that answers.
+/// The answer for a moment after `quorate cluster init`, and how soon to ask again.
+const BEING_FOUNDED: &str = "TRYAGAIN the cluster is being founded";
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Asks the first of the nodes that answers. Waits for a cluster that is being founded, so that a
+/// script can go on right after `quorate cluster init`.
 fn ask(at: &At, args: &[&str]) -> Result<Value, String> {
-    ask_any(at, args, PATIENCE)
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        match ask_any(at, args, PATIENCE) {
+            Err(why) if why.starts_with(BEING_FOUNDED) && Instant::now() < deadline => {
+                std::thread::sleep(RETRY_PAUSE);
+            }
+            answer => return answer,
+        }
+    }
 }
 
 /// `quorate cluster`.
@@ -56,7 +70,8 @@ pub(crate) fn node(args: &NodeArgs) -> ExitCode {
         NodeVerb::Drain { node, wait } => {
             let done = format!(
                 "what node '{node}' holds moves to the others; to see what is left: quorate node \
-                 drain {node} --wait{}",
+                 drain {} --wait{}",
+                shell_quote(node),
                 args.at.flags()
             );
             let drained = change("DRAIN", node, done);
@@ -97,6 +112,7 @@ fn token(at: &At, expires: u64) -> Result<String, String> {
     } else {
         format!("On each machine that is to join, within {time}:")
     };
+    let (address, token) = (shell_quote(address), shell_quote(token));
     Ok(format!("{whom}\n\n  quorate serve --join {address} --token {token}"))
 }
 

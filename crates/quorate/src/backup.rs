@@ -24,6 +24,7 @@ use crate::serve::signal;
 pub(crate) use archiving::Host;
 use archiving::{Caller, PATIENCE, Plan, about, archive, now, tell_nodes};
 use quorate_base::Millis;
+use quorate_base::text::{printable_lines, shell_quote};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -42,11 +43,11 @@ pub(crate) fn backup(args: &BackupArgs) -> ExitCode {
     };
     match done {
         Ok(said) => {
-            println!("{said}");
+            println!("{}", printable_lines(&said));
             ExitCode::SUCCESS
         }
         Err(why) => {
-            eprintln!("quorate: {why}");
+            eprintln!("quorate: {}", printable_lines(&why));
             ExitCode::FAILURE
         }
     }
@@ -86,7 +87,7 @@ fn create(at: &At, place: &Place, how: &How) -> Result<String, String> {
          bring it back with: quorate restore {} --data DIR",
         done.series,
         age(ended.saturating_sub(done.cut)),
-        place.url,
+        shell_quote(&place.url),
     ))
 }
 

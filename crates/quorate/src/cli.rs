@@ -1,8 +1,11 @@
 //! The command line.
 
 mod backup;
+mod read;
 mod restore;
 mod sim;
+#[cfg(test)]
+mod spellings;
 
 pub(crate) use backup::{BackupArgs, BackupVerb, How, Place};
 pub(crate) use restore::RestoreArgs;
@@ -10,6 +13,7 @@ pub(crate) use sim::SimArgs;
 
 use crate::config::{self, TlsSettings};
 use clap::{Args, Parser, Subcommand, ValueEnum};
+use quorate_base::text::shell_quote;
 use quorate_log::ElectionRule;
 use quorate_node::cluster::SpaceKind;
 use std::path::PathBuf;
@@ -22,7 +26,8 @@ use std::path::PathBuf;
 #[command(name = "quorate", version, arg_required_else_help = true)]
 #[command(
     after_help = "Try it:\n  quorate serve &\n  redis-cli set greeting hello\n  redis-cli get greeting\n\n\
-                  If nodes want a password, put it into QUORATE_PASSWORD; see `quorate status --help`."
+                  `quorate serve --requirepass-file FILE` makes a node ask for a password. Commands that talk to\n\
+                  such a node read the password from QUORATE_PASSWORD."
 )]
 pub(crate) struct Cli {
     #[command(subcommand)]
@@ -147,7 +152,7 @@ pub(crate) struct At {
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct Secured {
     /// Speak TLS with the nodes, whose certificates an authority signed that this machine trusts
-    #[arg(long, global = true, env = "QUORATE_TLS", value_parser = clap::builder::FalseyValueParser::new(), help_heading = "TLS")]
+    #[arg(long, global = true, env = "QUORATE_TLS", value_parser = config::switch_flag, help_heading = "TLS")]
     pub(crate) tls: bool,
 
     /// The same, and this is the authority, a PEM file
@@ -181,9 +186,10 @@ impl At {
     /// What to add to another command so that it speaks to the same nodes in the same way.
     pub(crate) fn flags(&self) -> String {
         let file = |flag, path: &Option<PathBuf>| {
-            path.as_ref().map_or(String::new(), |path| format!(" --{flag} {}", path.display()))
+            let word = path.as_ref().map(|path| shell_quote(&path.to_string_lossy()));
+            word.map_or(String::new(), |word| format!(" --{flag} {word}"))
         };
-        let nodes = self.nodes.join(",");
+        let nodes = shell_quote(&self.nodes.join(","));
         let at = if nodes == DEFAULT_AT { String::new() } else { format!(" --at {nodes}") };
         let Secured { tls, cacert, cert, key } = &self.secured;
         let tls = if *tls { " --tls" } else { "" };
@@ -197,8 +203,8 @@ pub(crate) enum ClusterVerb {
     /// Print the command that lets other machines join; a node that stands alone becomes the first
     /// of a cluster
     Token {
-        /// For how many seconds others may join with it
-        #[arg(long, value_name = "SECONDS", default_value_t = 3_600)]
+        /// How long others may join with it: seconds, or a duration such as 30m or 7d
+        #[arg(long, value_name = "TIME", default_value_t = 3_600, value_parser = config::seconds_flag)]
         expires: u64,
     },
     /// Make a node that stands alone the first of a cluster
@@ -220,7 +226,7 @@ pub(crate) enum ClusterVerb {
     Set {
         /// What to change
         setting: ClusterSetting,
-        /// Seconds, a size such as 1gb, or requests a second; `default` or `off` for a shard's
+        /// A duration such as 5m, a size such as 1gb, or requests a second; `default` or `off` for a shard's
         value: String,
     },
 }
@@ -228,7 +234,7 @@ pub(crate) enum ClusterVerb {
 /// What `quorate cluster set` changes.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum ClusterSetting {
-    /// How many seconds a node may be away until its replicas are copied to others
+    /// How long a node may be away until its replicas are copied to others
     RepairAfter,
     /// A shard that has more data is split
     ShardSize,
@@ -293,7 +299,8 @@ What it does:
   each shard without a majority goes on with the newest copy that is left;
   the nodes that do not answer are forgotten, and can never return with what they had;
   an eventual shard goes on with its other copies, without what only those nodes had;
-  a shard without any copy begins anew, empty.
+  a shard without any copy begins anew, empty;
+  a shard that could only go on outside the regions of its space stays down, unless --force is given.
 Then copies are made again on the nodes that are there. docs/recovery.md says what is lost and why.
 
 Examples:
@@ -309,6 +316,9 @@ pub(crate) struct RecoverArgs {
     /// Do it without asking
     #[arg(long)]
     pub(crate) yes: bool,
+    /// Start shards outside the regions of their space if they cannot go on inside
+    #[arg(long)]
+    pub(crate) force: bool,
 }
 
 const DRILL_ABOUT: &str = "\
@@ -431,7 +441,7 @@ pub(crate) struct SpaceOptions {
     #[arg(long, value_enum)]
     pub(crate) consensus: Option<Consensus>,
     /// The only regions that its keys may be in, separated by commas; `any` for all
-    #[arg(long, value_name = "REGION,...")]
+    #[arg(long, value_name = "REGION,...", value_parser = config::regions_flag)]
     pub(crate) regions: Option<String>,
     /// Whether an eventual space executes commands that need agreement, such as SET NX and LPOP
     #[arg(long, value_enum)]
@@ -589,13 +599,22 @@ pub(crate) struct ServeArgs {
     #[arg(
         long,
         env = "QUORATE_STATELESS",
-        value_parser = clap::builder::FalseyValueParser::new(),
+        value_parser = config::switch_flag,
         help_heading = "Cluster"
     )]
     pub(crate) stateless: bool,
     /// Serve only the connection that is standard input, and end with the parent process
     #[arg(long, hide = true)]
     pub(crate) for_parent: bool,
+
+    /// Give the default user this password, unless it has one already. Other users of the machine can
+    /// see flags: prefer --requirepass-file or QUORATE_REQUIREPASS
+    #[arg(long, value_name = "PASSWORD", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) requirepass: Option<String>,
+
+    /// Like --requirepass, with the password in a file
+    #[arg(long, value_name = "FILE")]
+    pub(crate) requirepass_file: Option<PathBuf>,
 
     /// Let clients on this machine do everything without a password, to set one that was forgotten
     #[arg(long)]
@@ -655,7 +674,7 @@ pub(crate) struct ServeArgs {
 
     /// Over how long the load of shards is measured: for tests, which cannot wait for minutes until
     /// small ones are merged
-    #[arg(long, value_name = "MS", hide = true)]
+    #[arg(long, value_name = "MS", hide = true, value_parser = config::milliseconds_flag)]
     pub(crate) load_window_ms: Option<u64>,
 
     /// This node's data was lost: begin with an empty directory, and get everything from the

@@ -1,14 +1,17 @@
 //! Settings: defaults, then a TOML file, then the environment, then flags.
 
+pub(crate) mod address;
 mod client_tls;
 mod cluster;
+pub(crate) mod environment;
 mod given;
 mod member;
 mod memory;
-mod parse;
+mod password;
 mod redis_conf;
 
 use crate::cli::{Consistency, Durability, LogFormat, Reads, ServeArgs, UnsafeCommands};
+use address::{Address, CLIENT_PORT, LOOPBACK};
 use clap::ValueEnum;
 pub(crate) use client_tls::{ClientTls, TlsSettings};
 pub(crate) use cluster::Cluster;
@@ -16,9 +19,11 @@ use cluster::ClusterSettings;
 use given::{Settings, Values};
 pub(crate) use member::PEER_PORT_OFFSET;
 pub(crate) use memory::Memory;
+pub(crate) use password::Password;
 use quorate_base::Millis;
+use quorate_base::units::{self, SECOND_MS};
 use quorate_data::eviction::Eviction;
-use quorate_node::cluster::{EVENTUAL_LEVEL, LEVEL, SpaceKind};
+use quorate_node::cluster::{EVENTUAL_LEVEL, LEVEL, SpaceKind, regions};
 use quorate_node::config::{BACKLOG_BYTES, LOAD_WINDOW_MS, SizeLimit};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -86,6 +91,8 @@ pub(crate) struct Config {
     pub(crate) token: Option<String>,
     /// It is to hold no data.
     pub(crate) stateless: bool,
+    /// For the default user, if it has none.
+    pub(crate) password: Option<Password>,
     /// Clients on this machine need no password.
     pub(crate) trust_local: bool,
     /// The directory takes the place of one that was lost.
@@ -148,7 +155,7 @@ impl Space {
 
 /// How big a space may become, and what goes then.
 fn size_limit(values: &Values) -> Result<SizeLimit, String> {
-    let bytes = values.get("max_size", MAX_SIZE, parse::bytes)?.unwrap_or(0);
+    let bytes = values.get("max_size", MAX_SIZE, units::size)?.unwrap_or(0);
     let eviction =
         values.get("eviction", &eviction_names(), |text| Eviction::named(text.as_bytes()));
     let eviction = eviction?.unwrap_or_default();
@@ -190,6 +197,8 @@ fn flags(args: &ServeArgs) -> Vec<(&'static str, Option<String>)> {
         ("memory", args.memory.clone()),
         ("log_format", args.log_format.as_ref().and_then(name_of)),
         ("log", args.log.clone()),
+        ("requirepass", args.requirepass.clone()),
+        ("requirepass_file", path(&args.requirepass_file)),
         ("name", args.name.clone()),
         ("region", args.region.clone()),
         ("zone", args.zone.clone()),
@@ -212,7 +221,7 @@ fn flags(args: &ServeArgs) -> Vec<(&'static str, Option<String>)> {
 impl Default for Config {
     fn default() -> Self {
         Self {
-            listen: SocketAddr::from(([127, 0, 0, 1], 6379)),
+            listen: SocketAddr::from(([127, 0, 0, 1], CLIENT_PORT)),
             http: None,
             data: PathBuf::from("quorate-data"),
             durability: Durability::Sync,
@@ -235,6 +244,7 @@ impl Default for Config {
             join: None,
             token: None,
             stateless: false,
+            password: None,
             trust_local: false,
             replace: false,
             load_window_ms: LOAD_WINDOW_MS,
@@ -253,6 +263,20 @@ fn workers(text: &str) -> Option<u16> {
     text.parse().ok().filter(|workers| *workers <= WORKERS_MAX)
 }
 
+fn boolean(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" | "1" | "y" | "t" => Some(true),
+        "false" | "no" | "off" | "0" | "n" | "f" => Some(false),
+        _ => None,
+    }
+}
+
+/// `HOST:PORT` of the node to join.
+fn join_address(text: &str) -> Result<String, String> {
+    let address = Address::parse(text).map_err(|why| format!("invalid --join: {why}"))?;
+    Ok(address.or(LOOPBACK, CLIENT_PORT + PEER_PORT_OFFSET))
+}
+
 fn level(text: &str) -> Option<u32> {
     text.parse().ok().filter(|level| (1..=LEVEL).contains(level))
 }
@@ -260,7 +284,7 @@ fn level(text: &str) -> Option<u32> {
 /// The same for flags, which the command line checks: their values stay text, as all are put together
 /// later.
 pub(crate) fn address_flag(text: &str) -> Result<String, String> {
-    let address = parse::address(text, Ipv4Addr::LOCALHOST.into());
+    let address = address::to_listen(text, Ipv4Addr::LOCALHOST.into());
     address.map(|_| text.to_owned()).ok_or_else(|| format!("expected {ADDRESS}"))
 }
 
@@ -269,17 +293,38 @@ pub(crate) fn workers_flag(text: &str) -> Result<String, String> {
 }
 
 pub(crate) fn size_flag(text: &str) -> Result<u64, String> {
-    parse::bytes(text).ok_or_else(|| format!("expected {MAX_SIZE}"))
+    units::size(text).ok_or_else(|| format!("expected {MAX_SIZE}"))
 }
 
 /// Bytes a second.
 pub(crate) fn rate_flag(text: &str) -> Result<u64, String> {
-    let rate = parse::bytes(text.trim_end_matches("/s")).filter(|rate| *rate > 0);
+    let rate = units::size(text.trim().trim_end_matches("/s")).filter(|rate| *rate > 0);
     rate.ok_or_else(|| "expected bytes a second, such as 50mb".into())
 }
 
 pub(crate) fn duration_flag(text: &str) -> Result<u64, String> {
-    parse::duration(text).ok_or_else(|| "expected a time such as 12h or 7d".into())
+    units::duration_ms(text, None).map_err(|why| why.to_string())
+}
+
+/// A duration in whole seconds, the unit of a bare number.
+pub(crate) fn seconds_flag(text: &str) -> Result<u64, String> {
+    let ms = units::duration_ms(text, Some(SECOND_MS)).map_err(|why| why.to_string())?;
+    Ok(ms.div_ceil(SECOND_MS))
+}
+
+/// A duration in milliseconds, the unit of a bare number.
+pub(crate) fn milliseconds_flag(text: &str) -> Result<u64, String> {
+    units::duration_ms(text, Some(1)).map_err(|why| why.to_string())
+}
+
+/// The variable of a flag without a value: on, unless it says no.
+pub(crate) fn switch_flag(text: &str) -> Result<bool, std::convert::Infallible> {
+    Ok(boolean(environment::unquoted(text)) != Some(false))
+}
+
+/// Checked here too, because nodes of earlier releases take an empty list for all regions.
+pub(crate) fn regions_flag(text: &str) -> Result<String, &'static str> {
+    regions::parse(text).map(|names| if names.is_empty() { "any".into() } else { names.join(",") })
 }
 
 pub(crate) fn eviction_flag(text: &str) -> Result<String, String> {
@@ -304,23 +349,32 @@ impl Config {
     pub(crate) fn load(args: &ServeArgs) -> Result<Self, String> {
         let environment = std::env::vars_os()
             .filter_map(|(name, text)| Some((name.into_string().ok()?, text.into_string().ok()?)));
-        Self::from(args, Settings::read(args.config.as_deref(), environment, flags(args))?)
+        Self::load_with(args, environment)
+    }
+
+    /// Like [`Self::load`], with these variables.
+    pub(crate) fn load_with(
+        args: &ServeArgs,
+        variables: impl IntoIterator<Item = (String, String)>,
+    ) -> Result<Self, String> {
+        Self::from(args, Settings::read(args.config.as_deref(), variables, flags(args))?)
     }
 
     fn from(args: &ServeArgs, settings: Settings) -> Result<Self, String> {
         let Settings { values, spaces, warnings } = settings;
         let default = Self::default();
         let here = IpAddr::from(Ipv4Addr::LOCALHOST);
-        let path = |setting| values.text(setting).map(PathBuf::from);
+        let path =
+            |setting| values.text(setting).map(|text| environment::path(text.into())).transpose();
         let size = |setting, min: u64, expected| {
-            values.get(setting, expected, |text| parse::bytes(text).filter(|&bytes| bytes >= min))
+            values.get(setting, expected, |text| units::size_at_least(text, min))
         };
         let config = Self {
             listen: values
-                .get("listen", ADDRESS, |text| parse::address(text, here))?
+                .get("listen", ADDRESS, |text| address::to_listen(text, here))?
                 .unwrap_or(default.listen),
-            http: values.get("http", ADDRESS, |text| parse::address(text, here))?,
-            data: path("data").unwrap_or(default.data),
+            http: values.get("http", ADDRESS, |text| address::to_listen(text, here))?,
+            data: path("data")?.unwrap_or(default.data),
             durability: word(&values, "durability")?.unwrap_or(default.durability),
             size: size_limit(&values)?,
             reads: word(&values, "reads")?.unwrap_or(default.reads),
@@ -369,18 +423,19 @@ impl Config {
                 peer_listen: values
                     .get("cluster.peer_listen", "HOST:PORT", cluster::peer_listen)?
                     .unwrap_or_default(),
-                peer_cert: path("cluster.peer_cert").unwrap_or_default(),
-                peer_key: path("cluster.peer_key").unwrap_or_default(),
-                peer_ca: path("cluster.peer_ca").unwrap_or_default(),
+                peer_cert: path("cluster.peer_cert")?.unwrap_or_default(),
+                peer_key: path("cluster.peer_key")?.unwrap_or_default(),
+                peer_ca: path("cluster.peer_ca")?.unwrap_or_default(),
             },
             tls_settings: TlsSettings {
-                cert: path("tls.cert"),
-                key: path("tls.key"),
-                ca: path("tls.ca"),
-                only: values.get("tls.only", "true or false", parse::flag)?.unwrap_or_default(),
+                cert: path("tls.cert")?,
+                key: path("tls.key")?,
+                ca: path("tls.ca")?,
+                only: values.get("tls.only", "true or false", boolean)?.unwrap_or_default(),
             },
-            join: args.join.clone(),
-            token: args.token.clone(),
+            join: args.join.as_deref().map(join_address).transpose()?,
+            token: args.token.as_deref().map(|token| environment::unquoted(token).to_owned()),
+            password: Password::read(&values)?,
             stateless: args.stateless,
             trust_local: args.trust_local,
             replace: args.replace,
@@ -426,6 +481,13 @@ impl Config {
             return Err("--join is for a cluster that nodes can join, and --peers for one whose \
                         nodes are fixed; give one of them"
                 .into());
+        }
+        if is_fixed && self.password.is_some() {
+            return Err(
+                "requirepass needs users, and a cluster of fixed nodes (--peers) has none. Use \
+                        a cluster that nodes join, or admit clients by certificate with --tls-ca"
+                    .into(),
+            );
         }
         self.check_eventual(is_fixed)?;
         self.certificates()?;
@@ -508,6 +570,7 @@ mod tests {
             ("QUORATE_BACKLOG", "1gb"),
             ("QUORATE_LOG", "warn"),
             ("QUORATE_LOG_FORMAT", "json"),
+            ("QUORATE_REQUIREPASS", "a"),
             ("QUORATE_NAME", "a"),
             ("QUORATE_REGION", "1"),
             ("QUORATE_ZONE", "1"),
@@ -570,6 +633,34 @@ mod tests {
         ] {
             let error = load(file, "PATH", "").unwrap_err();
             assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_password_is_taken_literally_and_refused_where_it_cannot_work() {
+        let password = |file, text| load(file, "QUORATE_REQUIREPASS", text).map(|it| it.password);
+        let quoted = password("requirepass = \"'a'\"", "").unwrap();
+        assert!(quoted.is_some());
+        assert_eq!(password("", "'a'\r"), Ok(quoted.clone()));
+        assert_ne!(password("", "a"), Ok(quoted));
+        assert!(password("requirepass_file = \"f\"", "a").unwrap_err().contains("both"));
+        let fixed = "[cluster]\npeers = [\"1=a:1\", \"2=b:1\"]\nnode = 1\n";
+        assert!(password(fixed, "a").unwrap_err().contains("--peers"));
+    }
+
+    #[test]
+    fn a_variable_that_does_not_protect_the_node_is_reported() {
+        for (file, variable, text, expected) in [
+            ("", "QUORATE_PASSWORD", "secret", Some("QUORATE_REQUIREPASS")),
+            ("", "REDIS_PASSWORD", "secret", Some("QUORATE_REQUIREPASS")),
+            ("", "QUORATE_TLS", "1", Some("QUORATE_TLS_CERT")),
+            ("", "QUORATE_REQUIREPASS", "", Some("is empty")),
+            ("", "QUORATE_PASSWORD", "", None),
+            ("requirepass = \"a\"", "QUORATE_PASSWORD", "a", None),
+        ] {
+            let warnings = load(file, variable, text).unwrap().warnings.concat();
+            assert_eq!(warnings.is_empty(), expected.is_none(), "{variable}: {warnings}");
+            assert!(warnings.contains(expected.unwrap_or("")) && !warnings.contains("secret"));
         }
     }
 }

@@ -15,6 +15,7 @@ mod writer;
 
 use crate::cli::ImportArgs;
 use quorate_base::limits::VALUE_BYTES_MAX;
+use quorate_base::text::printable_lines;
 use quorate_data::parse::glob;
 use quorate_data::rdb::{Item, RdbError, RdbReader};
 use report::Progress;
@@ -50,7 +51,7 @@ pub(crate) fn import(args: &ImportArgs) -> ExitCode {
 }
 
 fn failed(why: &str) -> ExitCode {
-    eprintln!("quorate: {why}");
+    eprintln!("quorate: {}", printable_lines(&why));
     ExitCode::FAILURE
 }
 

@@ -73,7 +73,7 @@ pub(crate) struct LabArgs {
 struct Group(Vec<Who>);
 
 #[derive(Clone, Copy, Debug)]
-struct Time(Micros);
+pub(crate) struct Time(pub(crate) Micros);
 
 /// Runs an experiment, or lists them; the exit code says whether its promises were kept.
 pub(crate) fn lab(args: &LabArgs) -> ExitCode {
@@ -180,10 +180,9 @@ fn group(text: &str) -> Result<Group, String> {
     text.split(',').map(str::parse).collect::<Result<_, _>>().map(Group)
 }
 
-fn time(text: &str) -> Result<Time, String> {
-    let duration = text.trim().parse::<jiff::SignedDuration>().ok();
-    let us = duration.and_then(|duration| Micros::try_from(duration.as_micros()).ok());
-    us.map(Time).ok_or_else(|| "write a time with its unit, such as 20ms or 1.5s".into())
+pub(crate) fn time(text: &str) -> Result<Time, String> {
+    let us = quorate_base::units::duration_us(text);
+    us.map(Time).map_err(|why| format!("write a time with its unit; {why}"))
 }
 
 impl std::fmt::Display for Group {

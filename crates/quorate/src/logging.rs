@@ -1,8 +1,11 @@
 //! Log lines, for people or as JSON, on standard error.
 
 use crate::cli::LogFormat;
+use quorate_base::text::printable;
 use std::io::IsTerminal;
+use tracing_subscriber::field::MakeExt as _;
 use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::fmt::format::{FormatFields, debug_fn};
 use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
@@ -10,11 +13,26 @@ use tracing_subscriber::util::SubscriberInitExt;
 pub(crate) fn start(format: LogFormat, filter: &str) -> Result<(), String> {
     let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_target(false);
     let lines = match format {
-        LogFormat::Human => lines.with_ansi(std::io::stderr().is_terminal()).boxed(),
+        LogFormat::Human => {
+            lines.with_ansi(std::io::stderr().is_terminal()).fmt_fields(escaped_fields()).boxed()
+        }
         LogFormat::Json => lines.json().boxed(),
     };
     tracing_subscriber::registry().with(lines.with_filter(levels(filter)?)).init();
     Ok(())
+}
+
+/// Escapes every message and field, so that text of users cannot begin a line or steer a terminal,
+/// wherever it is logged. JSON has escapes of its own.
+fn escaped_fields() -> impl for<'a> FormatFields<'a> + Send + Sync {
+    let fields = debug_fn(|out, field, value| {
+        let text = printable(&format!("{value:?}"));
+        match field.name() {
+            "message" => out.write_str(&text),
+            name => write!(out, "{name}={text}"),
+        }
+    });
+    fields.delimited(" ")
 }
 
 fn levels(filter: &str) -> Result<Targets, String> {

@@ -28,6 +28,8 @@ pub(crate) mod text;
 mod top;
 pub(crate) mod verdict;
 
+use quorate_base::text::printable_lines;
+
 pub(crate) use client::{Session, ask_any};
 pub(crate) use drain::wait_until_empty;
 pub(crate) use recover::recover;
@@ -39,11 +41,11 @@ pub(crate) use top::top;
 pub(crate) fn end(result: Result<String, String>) -> std::process::ExitCode {
     match result {
         Ok(text) => {
-            println!("{text}");
+            println!("{}", printable_lines(&text));
             std::process::ExitCode::SUCCESS
         }
         Err(why) => {
-            eprintln!("quorate: {why}");
+            eprintln!("quorate: {}", printable_lines(&why));
             std::process::ExitCode::FAILURE
         }
     }

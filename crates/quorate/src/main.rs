@@ -17,15 +17,21 @@ mod lab;
 mod logging;
 mod look;
 mod page;
+mod private;
+mod rdb_file;
 mod restore;
 mod rotate_ca;
 mod serve;
 mod sim_command;
 
+use quorate_base::text::printable_lines;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    let cli = <cli::Cli as clap::Parser>::parse();
+    let cli = cli::Cli::read(std::env::args_os()).unwrap_or_else(|error| error.exit());
+    if matches!(cli.command, cli::Command::Serve(_) | cli::Command::Restore(_)) {
+        private::restrict_new_files();
+    }
     let result = match cli.command {
         cli::Command::Serve(args) => serve::serve(&args),
         cli::Command::Demo(args) => return demo::demo(&args),
@@ -45,7 +51,7 @@ fn main() -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("quorate: {error}");
+            eprintln!("quorate: {}", printable_lines(&error.to_string()));
             ExitCode::FAILURE
         }
     }

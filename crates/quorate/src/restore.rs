@@ -21,13 +21,14 @@ pub(crate) mod source;
 mod tables;
 pub(crate) mod trial;
 mod walk;
-mod when;
+pub(crate) mod when;
 
 use crate::cli::{Place, RestoreArgs};
 use crate::look::text::{age, bytes, count};
 use crate::serve::{Restored, Restoring};
 use quorate_archive::About;
 use quorate_base::Millis;
+use quorate_base::text::{printable, printable_lines, shell_quote};
 use source::{Moment, Source};
 use std::fmt::Write as _;
 use std::io::IsTerminal as _;
@@ -43,11 +44,11 @@ const REFRESH: Duration = Duration::from_millis(250);
 pub(crate) fn restore(args: &RestoreArgs) -> ExitCode {
     match run(args) {
         Ok((text, code)) => {
-            println!("{text}");
+            println!("{}", printable_lines(&text));
             code
         }
         Err(why) => {
-            eprintln!("quorate: {why}");
+            eprintln!("quorate: {}", printable_lines(&why));
             ExitCode::FAILURE
         }
     }
@@ -102,7 +103,7 @@ fn describe(moment: &Moment, now: Millis) -> String {
     let cut = moment.cut();
     let name = match &*cut.about.name {
         "" => "the node".to_owned(),
-        name => format!("the cluster '{name}'"),
+        name => format!("the cluster '{}'", printable(name)),
     };
     format!("{name} as of {}, {} ago", when::show(cut.time), age(now.saturating_sub(cut.time)))
 }
@@ -134,7 +135,7 @@ fn restore_to(
 
 /// What to do with a directory that was restored.
 fn what_next(dir: &Path, about: &About, restored: &Restored) -> String {
-    let (dir, mut text) = (dir.display(), String::new());
+    let (dir, mut text) = (shell_quote(&dir.to_string_lossy()), String::new());
     let spaces = spaces_file(about);
     if restored.cluster.is_some() {
         let _ = write!(
@@ -155,7 +156,8 @@ fn what_next(dir: &Path, about: &About, restored: &Restored) -> String {
         let _ = write!(
             text,
             "\n\nSpace '{space}' is to be in certain regions only, and is here all the same. Say with \
-             --region where this node is; `quorate space show {space}` tells where it should be."
+             --region where this node is; `quorate space show {}` tells where it should be.",
+            shell_quote(space)
         );
     }
     text

@@ -22,6 +22,7 @@ mod damage;
 mod datadir;
 mod drill;
 mod exchange;
+mod first_password;
 mod found;
 mod gathered;
 mod http;
@@ -32,6 +33,7 @@ mod membership;
 mod observed;
 mod peers;
 mod queue;
+mod redis_files;
 mod renewal;
 mod restored;
 mod shard_events;
@@ -55,6 +57,7 @@ use inbox::{Inboxes, Input};
 use known::Known;
 use membership::MembershipThread;
 use observed::Observed;
+use quorate_base::text::printable;
 use quorate_drivers::journal::JournalDriver;
 use quorate_drivers::start::StartError;
 use quorate_drivers::store::StoreDriver;
@@ -213,6 +216,7 @@ impl Fatal {
     /// Says why and ends the process at once: nothing that was not acknowledged may be any more.
     pub(crate) fn stop(&self, reason: &str) {
         tracing::error!("{reason}; the node stops: restart it to recover what is on disk");
+        let reason = printable(reason);
         eprintln!("quorate: {reason}; the node stops: restart it to recover what is on disk");
         std::process::exit(1);
     }
@@ -249,6 +253,8 @@ pub(crate) fn serve(args: &ServeArgs) -> Result<(), ServeError> {
     let files = config.certificates().map_err(ServeError::Config)?;
     let brought = files.map(Tls::brought).transpose()?;
     let mut dir = DataDir::open(&config)?;
+    let warnings = [crate::private::warning(&dir.path), redis_files::warning(&dir.path)];
+    warnings.iter().flatten().for_each(|warning| tracing::warn!("{warning}"));
     let membership = match fixed {
         Some(fixed) => Membership::Fixed(fixed),
         None => membership::join(&config, &mut dir, brought.as_ref())?
@@ -534,6 +540,11 @@ impl Node {
         of_thread.map_or(Ok(()), peers::Links::start)?;
         // It ends with the process: what it does is on disk before it counts.
         spawn("member".into(), move || thread.run())?;
+        // Before the page is served, which has the same users.
+        if let Some(password) = &config.password {
+            first_password::apply(password, &node.inboxes)?;
+            node.is_open = false;
+        }
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -879,7 +890,7 @@ fn exposure(listen: SocketAddr, is_open: bool) -> Option<String> {
     (is_open && !listen.ip().is_loopback()).then(|| {
         format!(
             "whoever reaches {listen} can read and change everything: no password is set. Set one with \
-             ACL SETUSER default resetpass '>PASSWORD' (docs/users.md), or listen on 127.0.0.1"
+             --requirepass-file FILE or ACL SETUSER default resetpass '>PASSWORD' (docs/users.md), or listen on 127.0.0.1"
         )
     })
 }
@@ -906,7 +917,9 @@ fn introduce_member(start: &membership::Start) -> String {
     let nodes = map.nodes.len();
     format!(
         "  node        {node} '{}' of {nodes} in cluster '{}'\n  peers       at {}\n",
-        own.name, map.name, own.peer_address
+        printable(&own.name),
+        printable(&map.name),
+        own.peer_address
     )
 }
 

@@ -2,6 +2,7 @@
 
 use crate::cli::{Consensus, SimArgs};
 use quorate_base::rare::{RarePath, Reached};
+use quorate_base::text::shell_quote;
 use quorate_node::cluster::elections::name_of;
 use quorate_sim::{Kind, Options, Outcome, SECOND, Stats, load, page, run_seed};
 use std::io::{IsTerminal as _, Write as _};
@@ -102,7 +103,9 @@ fn options(args: &SimArgs) -> Result<Options, String> {
     };
     let kinds = match &args.faults {
         Some(names) if names.as_slice() == ["none"] => Vec::new(),
-        Some(names) => names.iter().map(|name| name.parse()).collect::<Result<Vec<Kind>, _>>()?,
+        Some(names) => {
+            names.iter().map(|name| name.trim().parse()).collect::<Result<Vec<Kind>, _>>()?
+        }
         None => Kind::ALL.to_vec(),
     };
     let (grows, most) = (args.grow || args.reshape || args.eventual, quorate_sim::NODES_MAX);
@@ -250,7 +253,8 @@ fn command(args: &SimArgs, seed: u64) -> String {
         ("faults", args.faults.as_ref().map(|names| names.join(","))),
     ];
     for (name, value) in options {
-        command += &value.map_or(String::new(), |value| format!(" --{name} {value}"));
+        command +=
+            &value.map_or(String::new(), |value| format!(" --{name} {}", shell_quote(&value)));
     }
     for (name, is_given) in [
         ("grow", args.grow),

@@ -1,8 +1,13 @@
 //! What `quorate sim` takes.
 
 use super::Consensus;
+use crate::config::seconds_flag;
 use clap::Args;
+use quorate_base::units::{self, DurationError};
 use std::path::PathBuf;
+
+/// The longest that the faults of a seed may last.
+const FAULT_SECONDS_MAX: u64 = 3_600;
 
 const SIM_ABOUT: &str = "\
 Runs clusters of the real node code in a simulated world: time, network and disks are simulated, and
@@ -69,11 +74,11 @@ pub(crate) struct SimArgs {
     /// Which faults may happen, separated by commas; all if it is not given
     #[arg(long, value_delimiter = ',')]
     pub(crate) faults: Option<Vec<String>>,
-    /// Begin no further seed after so many minutes
-    #[arg(long)]
+    /// Begin no further seed after this many minutes, or after a duration such as 1h30m
+    #[arg(long, value_parser = minutes)]
     pub(crate) minutes: Option<f64>,
     /// Simulated seconds with faults of each seed
-    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    #[arg(long, default_value_t = 20, value_parser = fault_seconds)]
     pub(crate) seconds: u64,
     /// How shards elect their leaders; each seed draws if it is not given
     #[arg(long, value_enum)]
@@ -95,6 +100,24 @@ pub(crate) struct SimArgs {
     #[arg(long, value_name = "FILE")]
     pub(crate) html: Option<PathBuf>,
     /// From which second on to draw a run that keeps its promises [default: its last fault]
-    #[arg(long, value_name = "SECONDS", requires_all = ["html", "seed"])]
+    #[arg(long, value_name = "SECONDS", requires_all = ["html", "seed"], value_parser = seconds)]
     pub(crate) at: Option<f64>,
+}
+
+fn fault_seconds(text: &str) -> Result<u64, String> {
+    let seconds = Some(seconds_flag(text)?).filter(|it| (1..=FAULT_SECONDS_MAX).contains(it));
+    seconds.ok_or_else(|| format!("expected 1 to {FAULT_SECONDS_MAX} seconds"))
+}
+
+fn minutes(text: &str) -> Result<f64, String> {
+    number_or_duration(text, 60e6).map_err(|why| why.to_string())
+}
+
+fn seconds(text: &str) -> Result<f64, String> {
+    number_or_duration(text, 1e6).map_err(|why| why.to_string())
+}
+
+/// A bare number as it is, or a duration in units of `unit_us`.
+fn number_or_duration(text: &str, unit_us: f64) -> Result<f64, DurationError> {
+    text.trim().parse().or_else(|_| Ok(units::duration_us(text)? as f64 / unit_us))
 }

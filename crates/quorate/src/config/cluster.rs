@@ -1,5 +1,6 @@
 //! Settings of a cluster: who its nodes are, and which of them this one is.
 
+use super::address::{self, Address, LOOPBACK};
 use quorate_base::ids::NodeId;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -54,8 +55,9 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// The cluster that `settings` describe; `None` for a node that stands alone.
     pub(crate) fn new(settings: &ClusterSettings) -> Result<Option<Self>, String> {
-        let peers = settings.peers.split(',').map(str::trim);
-        let peers: Vec<&str> = peers.filter(|peer| !peer.is_empty()).collect();
+        // White space separates peers, except around their `=`.
+        let peers = settings.peers.split('=').map(str::trim).collect::<Vec<_>>().join("=");
+        let peers: Vec<&str> = address::list(&peers).collect();
         let node = settings.node;
         if peers.is_empty() {
             if node != 0 || !settings.name.is_empty() {
@@ -130,7 +132,8 @@ fn parse_peers(peers: &[&str]) -> Result<BTreeMap<NodeId, String>, String> {
         if id == 0 {
             return Err(wrong("ids begin with 1"));
         }
-        let address = checked_address(address.trim()).map_err(|why| wrong(&why))?;
+        let address = Address::parse(address.trim_matches(['"', '\''])).map_err(wrong)?;
+        let address = address.with_port(LOOPBACK).ok_or_else(|| wrong("expected HOST:PORT"))?;
         if let Some((other, _)) = map.iter().find(|(_, known)| **known == address) {
             return Err(wrong(&format!("node {other} has the same address")));
         }
@@ -143,18 +146,8 @@ fn parse_peers(peers: &[&str]) -> Result<BTreeMap<NodeId, String>, String> {
 
 /// Where this node waits for others: a port alone is one of all addresses.
 pub(super) fn peer_listen(text: &str) -> Option<String> {
-    match text.strip_prefix(':').unwrap_or(text).parse::<u16>() {
-        Ok(port) => Some(format!("0.0.0.0:{port}")),
-        Err(_) => checked_address(text).ok(),
-    }
-}
-
-/// `HOST:PORT`; whether the host exists shows when it is dialled.
-fn checked_address(text: &str) -> Result<String, String> {
-    let well_formed = text.rsplit_once(':').is_some_and(|(host, port)| {
-        !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0)
-    });
-    if well_formed { Ok(text.to_owned()) } else { Err("expected HOST:PORT".into()) }
+    let address = Address::parse(text).ok()?;
+    Some(address.or("0.0.0.0", address.port?))
 }
 
 fn ids(peers: &BTreeMap<NodeId, String>) -> String {

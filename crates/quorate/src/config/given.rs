@@ -3,6 +3,7 @@
 //! All of it is text until the setting says what it expects, so that every place may spell a value
 //! as people do, and a value that is wrong is named with its place.
 
+use super::environment::{unquoted, without_line_end};
 use super::redis_conf;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,7 +12,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 /// Each setting: its name in the file with its table, its flag if it has one, and its variable.
-const SETTINGS: [(&str, &str, &str); 29] = [
+const SETTINGS: [(&str, &str, &str); 31] = [
     ("listen", "--listen", "QUORATE_LISTEN"),
     ("http", "--http", "QUORATE_HTTP"),
     ("data", "--data", "QUORATE_DATA"),
@@ -25,6 +26,8 @@ const SETTINGS: [(&str, &str, &str); 29] = [
     ("backlog", "", "QUORATE_BACKLOG"),
     ("log_format", "--log-format", "QUORATE_LOG_FORMAT"),
     ("log", "--log", "QUORATE_LOG"),
+    ("requirepass", "--requirepass", "QUORATE_REQUIREPASS"),
+    ("requirepass_file", "--requirepass-file", "QUORATE_REQUIREPASS_FILE"),
     ("name", "--name", "QUORATE_NAME"),
     ("region", "--region", "QUORATE_REGION"),
     ("zone", "--zone", "QUORATE_ZONE"),
@@ -60,6 +63,19 @@ const OTHER_VARIABLES: [&str; 12] = [
     "QUORATE_CERT",
     "QUORATE_KEY",
     "QUORATE_BLESS",
+];
+
+/// Variables that seem to protect a node and do not, with the variable of the setting that does.
+const INEFFECTIVE_VARIABLES: [(&str, &str); 9] = [
+    ("QUORATE_PASSWORD", "QUORATE_REQUIREPASS"),
+    ("QUORATE_USER", "QUORATE_REQUIREPASS"),
+    ("REDIS_PASSWORD", "QUORATE_REQUIREPASS"),
+    ("VALKEY_PASSWORD", "QUORATE_REQUIREPASS"),
+    ("REDISCLI_AUTH", "QUORATE_REQUIREPASS"),
+    ("QUORATE_TLS", "QUORATE_TLS_CERT"),
+    ("QUORATE_CACERT", "QUORATE_TLS_CERT"),
+    ("QUORATE_CERT", "QUORATE_TLS_CERT"),
+    ("QUORATE_KEY", "QUORATE_TLS_CERT"),
 ];
 
 /// What a `[[space]]` has.
@@ -155,23 +171,51 @@ impl Settings {
         if let Some(path) = file {
             settings.read_file(&path.display().to_string(), &text_of(path)?)?;
         }
-        for (variable, text) in environment {
-            settings.read_variable(&variable.to_ascii_uppercase(), &text);
+        let variables =
+            environment.into_iter().map(|(name, text)| (name.to_ascii_uppercase(), text));
+        let variables: Vec<_> = variables.collect();
+        for (variable, text) in &variables {
+            settings.read_variable(variable, text);
         }
         for (setting, text) in flags {
             let (_, flag, _) =
                 SETTINGS.iter().find(|(name, ..)| *name == setting).expect("a setting");
             settings.values.give(setting, text.unwrap_or_default(), Place::Flag(flag));
         }
+        for (variable, text) in &variables {
+            settings.warnings.extend(settings.false_protection(variable, text));
+        }
         Ok(settings)
+    }
+
+    /// A warning if a variable suggests a password or TLS that no setting provides.
+    fn false_protection(&self, variable: &str, text: &str) -> Option<String> {
+        // `QUORATE_REQUIREPASS` stands for its `_FILE` too.
+        let is_given = |wanted: &str| {
+            let mut settings = SETTINGS.iter().filter(|(.., name)| name.starts_with(wanted));
+            settings.any(|(setting, ..)| self.values.0.contains_key(setting))
+        };
+        if unquoted(text).is_empty() {
+            let is_password =
+                matches!(variable, "QUORATE_REQUIREPASS" | "QUORATE_REQUIREPASS_FILE");
+            return (is_password && !is_given("QUORATE_REQUIREPASS"))
+                .then(|| format!("{variable} is empty, so it sets no password"));
+        }
+        let (_, wanted) = INEFFECTIVE_VARIABLES.iter().find(|(name, _)| *name == variable)?;
+        (!is_given(wanted)).then(|| {
+            format!(
+                "{variable} is set, but a node does not read it and it protects nothing here; the \
+                 setting for a node is {wanted}"
+            )
+        })
     }
 
     fn read_variable(&mut self, variable: &str, text: &str) {
         if let Some((setting, _, name)) = SETTINGS.iter().find(|(.., name)| *name == variable) {
             // Files of variables for containers are often written with quotes, which stay.
-            let text = text.trim();
-            let quoted = ['"', '\''].iter().find_map(|q| text.strip_prefix(*q)?.strip_suffix(*q));
-            return self.values.give(setting, quoted.unwrap_or(text).into(), Place::Variable(name));
+            let text =
+                if *setting == "requirepass" { without_line_end(text) } else { unquoted(text) };
+            return self.values.give(setting, text.into(), Place::Variable(name));
         }
         let Some(own) = variable.strip_prefix(PREFIX) else { return };
         if OTHER_VARIABLES.contains(&variable) {
@@ -186,6 +230,8 @@ impl Settings {
     }
 
     fn read_file(&mut self, file: &str, text: &str) -> Result<(), String> {
+        // TOML has no line ends of a carriage return alone, which some editors write.
+        let text = &if text.contains('\n') { text.to_owned() } else { text.replace('\r', "\n") };
         let line = |at: usize| Place::Line {
             file: file.to_owned(),
             line: text.as_bytes()[..at.min(text.len())].iter().filter(|b| **b == b'\n').count() + 1,
@@ -341,6 +387,10 @@ fn hint(text: &str, at: usize, names_quotes: bool) -> &'static str {
     let line = text[from..].lines().next().unwrap_or_default();
     if line.contains(['“', '”', '„', '‘', '’']) {
         "; quotes must be plain: \""
+    } else if line.contains(|c: char| c.is_whitespace() && !c.is_ascii()) {
+        "; this line has a no-break space or the like: replace it with a plain one"
+    } else if line.starts_with("```") {
+        "; remove the lines with ```, which are Markdown"
     } else if !names_quotes && line.contains('=') && !line.contains(['"', '\'']) {
         "; text needs quotes, as in memory = \"4 GiB\""
     } else {
@@ -391,6 +441,9 @@ mod tests {
             ),
             ("memory = 4 GiB", "quoted"),
             ("memory = “4 GiB”", "quotes must be plain"),
+            ("memory =\u{a0}\"4 GiB\"", "no-break space"),
+            ("```toml\nworkers = 1\n```", "Markdown"),
+            ("workers = 1\rcolour = 1", "line 2: 'colour'"),
             ("workers = [[1]]", "expected a text or a number"),
         ] {
             let error = read(text).unwrap_err();

@@ -1,6 +1,7 @@
 //! What a node says of itself to the others of a cluster that it joins or begins.
 
-use super::{Config, parse};
+use super::Config;
+use super::address::{self, Address};
 use quorate_base::ids::NodeId;
 use quorate_node::cluster::Member;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
@@ -19,7 +20,7 @@ impl Config {
     pub(crate) fn peer_listen(&self) -> Result<SocketAddr, String> {
         let text = &self.cluster_settings.peer_listen;
         if !text.is_empty() {
-            return parse::address(text, Ipv4Addr::UNSPECIFIED.into())
+            return address::to_listen(text, Ipv4Addr::UNSPECIFIED.into())
                 .ok_or_else(|| format!("invalid peer_listen '{text}': its host has no address"));
         }
         let port = self.listen.port().checked_add(PEER_PORT_OFFSET).ok_or_else(|| {
@@ -79,22 +80,17 @@ impl Config {
         known: Option<&Member>,
         way: Option<IpAddr>,
     ) -> Result<String, String> {
-        let port = listen.port();
-        let advertise = self.advertise.as_str();
-        if !advertise.is_empty() {
-            let has_port = advertise.parse::<IpAddr>().is_err()
-                && advertise.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-            return match advertise.parse::<IpAddr>() {
-                _ if has_port => Ok(advertise.into()),
-                Ok(ip) => Ok(SocketAddr::new(ip, port).to_string()),
-                Err(_) if !advertise.contains(':') => Ok(format!("{advertise}:{port}")),
-                Err(_) => {
-                    Err(format!("invalid advertise '{advertise}': expected HOST or HOST:PORT"))
-                }
-            };
+        let given = Some(&self.advertise).filter(|text| !text.is_empty());
+        let given = given.map(|text| Address::parse(text)).transpose();
+        let given = given.map_err(|why| format!("invalid advertise: {why}"))?;
+        let port = given.as_ref().and_then(|given| given.port).unwrap_or(listen.port());
+        if let Some(host) = given.and_then(|given| given.host) {
+            return Ok(format!("{host}:{port}"));
         }
         if !listen.ip().is_unspecified() {
-            return Ok(listen.to_string());
+            let mut own = listen;
+            own.set_port(port);
+            return Ok(own.to_string());
         }
         let known = known.and_then(|known| known.peer_address.rsplit_once(':'));
         // A name was given once; an address counts as long as it is this machine's.
@@ -150,6 +146,8 @@ mod tests {
             ("0.0.0.0:6379", "10.1.1.1:99", "", "", "10.1.1.1:99 10.1.1.1:6379"),
             ("0.0.0.0:6379", "", "db1", "", "db1:7379 db1:6379"),
             ("0.0.0.0:6379", "", "db1:5", "", "db1:5 db1:6379"),
+            ("0.0.0.0:6379", "", "5", "", "10.9.8.7:5 10.9.8.7:6379"),
+            ("0.0.0.0:6379", "", "tcp://db1:5\r", "", "db1:5 db1:6379"),
             ("0.0.0.0:6379", "", "::1", "", "[::1]:7379 [::1]:6379"),
             ("0.0.0.0:6380", "", "", "db1:7379", "db1:7380 db1:6380"),
             ("0.0.0.0:6379", "", "", "127.0.0.1:7379", "127.0.0.1:7379 127.0.0.1:6379"),

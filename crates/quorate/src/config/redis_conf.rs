@@ -1,6 +1,6 @@
 //! Recognises a `redis.conf`, and says what it sets in the words of our own file.
 
-use super::parse;
+use quorate_base::units;
 use quorate_data::eviction::Eviction;
 use std::fmt::Write as _;
 
@@ -45,7 +45,7 @@ pub(super) fn translate(text: &str) -> Option<String> {
         host => host.to_owned(),
     };
     let _ = write!(out, "\n  listen = \"{host}:{port}\"");
-    if let Some(bytes) = value("maxmemory").and_then(parse::bytes).filter(|bytes| *bytes > 0) {
+    if let Some(bytes) = value("maxmemory").and_then(units::size).filter(|bytes| *bytes > 0) {
         let policy = value("maxmemory-policy").and_then(|name| Eviction::named(name.as_bytes()));
         let _ = match policy.filter(|policy| *policy != Eviction::Never) {
             Some(policy) => {
@@ -60,6 +60,9 @@ pub(super) fn translate(text: &str) -> Option<String> {
             out += "\n  durability = \"relaxed\"     # on disk within a second, as with everysec";
         }
         None => {}
+    }
+    if value("requirepass").is_some() {
+        out += "\n  requirepass_file = \"FILE\"   # with the password as its only line";
     }
     if value("requirepass").is_some() || words.iter().any(|(name, _)| name == "user") {
         out += "\n\nUsers and passwords are kept with the data: docs/users.md.";
@@ -76,14 +79,17 @@ mod tests {
 
     #[test]
     fn a_redis_conf_is_told_in_our_words() {
-        let text = "# Redis\nbind * -::*\nport 6380\nmaxmemory 4gb\nappendfsync everysec\nrequirepass \"x\"\n";
+        let text = "# Redis\nbind * -::*\nport 6380\nmaxmemory 4gb\nappendfsync everysec\nrequirepass \"secret\"\n";
         let told = translate(text).unwrap();
         for part in
             ["listen = \"0.0.0.0:6380\"", "memory = \"4294967296\"", "\"relaxed\"", "users.md"]
         {
             assert!(told.contains(part), "{told}");
         }
-        assert!(!told.contains("requirepass"), "passwords are not repeated");
+        assert!(
+            told.contains("requirepass_file") && !told.contains("secret"),
+            "passwords are not repeated"
+        );
         let told = translate(&format!("{text}maxmemory-policy allkeys-lru\n")).unwrap();
         assert!(told.contains("max_size = \"4294967296\"\n  eviction = \"allkeys-lru\""), "{told}");
         assert_eq!(translate("port = 6380"), None);

@@ -2,6 +2,7 @@
 
 use crate::certificates::{self, TlsError};
 use crate::cli::{At, Secured};
+use crate::config::environment;
 use crate::dial::connect_now;
 use quorate_resp::{ReplyDecoder, Value as Reply, write_request};
 use rustls::pki_types::ServerName;
@@ -211,7 +212,12 @@ impl Session {
 /// The user and the password to log in with. They are no options: others could see these.
 fn login() -> Option<(String, String)> {
     let password = std::env::var("QUORATE_PASSWORD").ok()?;
-    Some((std::env::var("QUORATE_USER").unwrap_or_else(|_| "default".into()), password))
+    let password = environment::without_line_end(&password).to_owned();
+    match environment::variable("QUORATE_USER") {
+        // A user with `nopass` logs in with any password, the empty one included.
+        Some(user) => Some((user, password)),
+        None => (!password.is_empty()).then(|| ("default".into(), password)),
+    }
 }
 
 fn connect(address: &str) -> Result<TcpStream, String> {

@@ -5,6 +5,7 @@ use super::survey::{Survey, numbers};
 use super::text::count;
 use super::verdict::kept_from_leaving;
 use crate::cli::At;
+use quorate_base::text::{printable_lines, shell_quote};
 use std::time::Duration;
 
 /// How often somebody who waits is told how far it is.
@@ -52,7 +53,8 @@ pub(crate) fn wait_until_empty(at: &At, node: &str) -> Result<String, String> {
             }
             Some(0) => {
                 return Ok(format!(
-                    "node '{node}' holds nothing any more; to forget it: quorate node remove {node}{}",
+                    "node '{node}' holds nothing any more; to forget it: quorate node remove {}{}",
+                    shell_quote(node),
                     at.flags()
                 ));
             }
@@ -66,7 +68,7 @@ pub(crate) fn wait_until_empty(at: &At, node: &str) -> Result<String, String> {
         if in_vain == LOOKS_IN_VAIN
             && let Some(why) = explain(at, &survey, id)
         {
-            println!("{why}");
+            println!("{}", printable_lines(&why));
         }
         std::thread::sleep(LOOK_AGAIN);
     }

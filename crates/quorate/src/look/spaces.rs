@@ -5,7 +5,10 @@ use super::end;
 use super::survey::Survey;
 use super::text::{Cell, cell, table};
 use crate::cli::{Consistency, SpaceArgs, SpaceOptions, SpaceVerb};
+use quorate_base::text::{printable, shell_quote};
 use quorate_node::cluster::elections::name_of;
+use quorate_node::cluster::regions;
+use quorate_node::status::MemberStatus;
 use serde_json::Value;
 use std::process::ExitCode;
 use std::thread::sleep;
@@ -35,7 +38,8 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
             let kind = consistency.map(|consistency| consistency.kind().name());
             words.extend(kind.into_iter().flat_map(|kind| ["CONSISTENCY".into(), kind.into()]));
             words.extend(words_of(options));
-            let made = format!("space '{name}' has the keys that begin with '{prefix}'");
+            let made =
+                format!("space '{name}' has the keys that begin with '{}'", printable(prefix));
             let made = match consistency {
                 Some(Consistency::Eventual) => format!(
                     "{made}\nit serves on both sides of a cut once `quorate space show {name}` says settled"
@@ -81,6 +85,15 @@ fn promised(args: &SpaceArgs, spaces: &Value) -> &'static str {
 
 /// What to know of a space that is to have more copies than there are nodes.
 fn missing_nodes(args: &SpaceArgs, name: &str, options: &SpaceOptions) -> String {
+    let regions = options.regions.as_deref().and_then(|text| regions::parse(text).ok());
+    if let Some(regions) = regions.filter(|regions| !regions.is_empty()) {
+        // The change is made, so a question that fails now only costs a warning.
+        let replicas = options.replicas.map(u64::from);
+        let replicas = replicas.or_else(|| ask(args, &["SHOW", name]).ok()?["replicas"].as_u64());
+        let altered = matches!(args.verb, SpaceVerb::Alter { .. }).then_some(name);
+        let survey = Survey::take(&args.at);
+        return region_warnings(survey.members(), &regions, replicas.unwrap_or(0), altered);
+    }
     let Some(wanted) = options.replicas else { return String::new() };
     let survey = Survey::take(&args.at);
     let nodes = survey.members().iter().filter(|member| !member.gateway).count();
@@ -93,6 +106,41 @@ fn missing_nodes(args: &SpaceArgs, name: &str, options: &SpaceOptions) -> String
     format!(
         "\n{wanted} copies take as many nodes: with {nodes} there are fewer{odd} until others join"
     )
+}
+
+/// Lines about regions without nodes, or with fewer nodes than `replicas`. `altered` names the space
+/// if it had replicas before.
+fn region_warnings(
+    members: &[MemberStatus],
+    regions: &[String],
+    replicas: u64,
+    altered: Option<&str>,
+) -> String {
+    if members.is_empty() {
+        return String::new();
+    }
+    let nodes_in = |region: &String| {
+        let holders = members.iter().filter(|member| !member.gateway && !member.draining);
+        holders.filter(|member| member.region == *region).count()
+    };
+    let mut text = String::new();
+    for region in regions.iter().filter(|region| nodes_in(region) == 0) {
+        text +=
+            &format!("\nwarning: region '{}' has no node that can hold data", printable(region));
+    }
+    let nodes: usize = regions.iter().map(nodes_in).sum();
+    if (nodes as u64) < replicas {
+        let there = format!("{replicas} replicas need as many nodes, and its regions have {nodes}");
+        text += &match altered {
+            None => format!("\nwarning: {there}: it has fewer replicas until others join"),
+            Some(name) => format!(
+                "\nwarning: {there}: replicas outside stay until others join, or until: quorate space \
+                 alter {} --replicas {nodes}",
+                shell_quote(name)
+            ),
+        };
+    }
+    text
 }
 
 fn words_of(options: &SpaceOptions) -> Vec<String> {
@@ -164,7 +212,7 @@ fn field(space: &Value, name: &str) -> String {
         // Older releases have no other kind, and do not name it.
         Value::Null if name == "consistency" => "strong".into(),
         _ if name == "consensus" && is_eventual(space) => "-".into(),
-        Value::String(text) => text.clone(),
+        Value::String(text) => printable(text),
         Value::Null => String::new(),
         other => other.to_string(),
     }
@@ -245,5 +293,27 @@ mod tests {
         assert!(is_too_old(older, &create) && is_too_old(older, &["DROP", "a", "KEEP", "strong"]));
         assert!(!is_too_old(older, &create[..4]));
         assert!(!is_too_old("ERR space 'a' exists", &create));
+    }
+
+    #[test]
+    fn a_prefix_is_shown_as_text() {
+        let text = show(&json!({"name": "s", "prefix": "x\u{1b}[31m\r\nstate settled"}));
+        assert!(text.contains(r"x\x1b[31m\r\nstate settled"), "{text}");
+    }
+
+    #[test]
+    fn regions_with_too_few_nodes_are_named() {
+        let member = |region: &str| MemberStatus { region: region.into(), ..Default::default() };
+        let members = [member("eu"), member("us"), MemberStatus { gateway: true, ..member("ap") }];
+        let warnings = |regions: &str, replicas, altered| {
+            region_warnings(&members, &regions::parse(regions).unwrap(), replicas, altered)
+        };
+        assert_eq!(warnings("eu,us", 2, None), "");
+        assert_eq!(
+            warnings("eu,ap", 1, None),
+            "\nwarning: region 'ap' has no node that can hold data"
+        );
+        assert!(warnings("eu", 3, None).contains("its regions have 1: it has fewer replicas"));
+        assert!(warnings("eu", 3, Some("a b")).ends_with("quorate space alter 'a b' --replicas 1"));
     }
 }

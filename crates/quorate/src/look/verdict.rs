@@ -148,14 +148,6 @@ pub(crate) fn health(problems: &[Problem]) -> Health {
     problems.iter().map(|problem| problem.health).max().unwrap_or(Health::Healthy)
 }
 
-/// A name as one word for a shell: people copy these commands, and a node may be called anything.
-fn quoted(name: &str) -> String {
-    if name.chars().all(|c| c.is_alphanumeric() || "-_.:@".contains(c)) {
-        return name.to_owned();
-    }
-    format!("'{}'", name.replace('\'', r"'\''"))
-}
-
 /// Nodes in a sentence: `the node`, `node 2`, `nodes 1, 2 and 3`.
 fn called(nodes: &[NodeId]) -> String {
     match nodes {

@@ -19,13 +19,16 @@ struct Wanted {
     rename: Option<Vec<u8>>,
 }
 
-/// Restores a moment for a while and copies keys of it to the node at `address`.
+/// Restores a moment for a while and copies keys of it to the first node in the list `address` that answers.
 pub(super) fn take_over(
     moment: &Moment,
     address: &str,
     args: &RestoreArgs,
 ) -> Result<(String, ExitCode), String> {
-    let at = At { nodes: vec![address.to_owned()], secured: args.secured.clone() };
+    let at = At {
+        nodes: address.split(',').map(str::to_owned).collect(),
+        secured: args.secured.clone(),
+    };
     let mut report = Report::default();
     // Whoever cannot be reached need not be waited for.
     let mut writer = Writer::open(&at, (args.replace, false), &mut report)?;

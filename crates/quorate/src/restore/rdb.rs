@@ -5,10 +5,9 @@ use super::trial::{Client, Scratch, Trial};
 use super::walk::walk;
 use crate::backup::Host;
 use crate::look::text::count;
+use crate::rdb_file;
 use quorate_data::commands::read_libraries;
-use quorate_data::rdb::RdbWriter;
 use quorate_resp::Value;
-use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
 
@@ -21,12 +20,12 @@ pub(crate) type Sink<'a> = dyn FnMut(&[u8]) -> Result<(), String> + 'a;
 /// Restores a moment for a while, and writes what a node then has; what was written.
 pub(super) fn write(moment: &Moment, path: &Path) -> Result<String, String> {
     let failed = |error| format!("cannot write {}: {error}", path.display());
+    rdb_file::check_replaceable(path).map_err(failed)?;
     // Whatever is there now is no worse than half a file.
-    let unfinished = path.with_added_extension("part");
-    let mut file = File::create(&unfinished).map_err(failed)?;
+    let mut file = rdb_file::create(&rdb_file::unfinished(path)).map_err(failed)?;
     let trial = Trial::start(moment)?;
     let keys = export(moment, trial, &mut |piece| file.write_all(piece).map_err(failed))?;
-    file.sync_all().and_then(|()| std::fs::rename(&unfinished, path)).map_err(failed)?;
+    rdb_file::publish(&file, path).map_err(failed)?;
     Ok(format!("{} has {}", path.display(), count(keys as usize, "key")))
 }
 
@@ -46,9 +45,7 @@ fn export(
     (trial, mut client): (Trial, Client),
     sink: &mut Sink<'_>,
 ) -> Result<u64, String> {
-    let ctime = (moment.cut().time / 1_000).to_string();
-    let about = [("redis-ver", "7.2.5"), ("redis-bits", "64"), ("ctime", &ctime)];
-    let mut writer = RdbWriter::new(&about);
+    let mut writer = rdb_file::writer(moment.cut().time / 1_000);
     if let Value::Bulk(payload) = client.ask(&["FUNCTION", "DUMP"])? {
         let libraries = read_libraries(&payload).map_err(|error| error.to_string())?;
         libraries.iter().for_each(|code| writer.library(code));

@@ -4,6 +4,7 @@ use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan as _, Zoned};
 use quorate_base::Millis;
+use quorate_base::units::{DurationError, duration_ms};
 
 /// What is expected of them.
 const EXPECTED: &str = "a time such as 20:15, \"2026-12-24 20:15\", 2026-12-24T20:15:00Z, \"10 minutes \
@@ -15,17 +16,26 @@ const MILLIS_MIN: u64 = 100_000_000_000;
 /// A moment. Without a time zone it is that of this machine, and without a day the last such time before
 /// `now`.
 pub(crate) fn parse(text: &str, now: Millis) -> Result<Millis, String> {
-    parse_in(text, now, &TimeZone::system())
-        .ok_or_else(|| format!("'{text}' is no time: expected {EXPECTED}"))
+    parse_in(text, now, &TimeZone::system()).ok_or_else(|| match time_ago(text) {
+        Some(Err(why @ DurationError::AmbiguousUnit)) => format!("'{text}' is no time: {why}"),
+        _ => format!("'{text}' is no time: expected {EXPECTED}"),
+    })
+}
+
+/// The duration in `10 minutes ago` or `-1h30m`; `None` for a text of another form.
+fn time_ago(text: &str) -> Option<Result<Millis, DurationError>> {
+    let text = text.trim();
+    let before_ago = text.to_ascii_lowercase().strip_suffix("ago").map(str::len);
+    let duration = before_ago.map(|end| &text[..end]).or_else(|| text.strip_prefix('-'))?;
+    Some(duration_ms(duration, None))
 }
 
 fn parse_in(text: &str, now: Millis, zone: &TimeZone) -> Option<Millis> {
     let text = text.trim();
-    let lower = text.to_ascii_lowercase();
-    if let Some(ago) = lower.strip_suffix("ago").or_else(|| lower.strip_prefix('-')) {
-        return now.checked_sub(span(ago)?);
+    if let Some(ago) = time_ago(text) {
+        return now.checked_sub(ago.ok()?);
     }
-    if lower == "now" {
+    if text.eq_ignore_ascii_case("now") {
         return Some(now);
     }
     if let Some(time) = since_1970(text.trim_start_matches('@')) {
@@ -62,28 +72,6 @@ fn since_1970(text: &str) -> Option<Millis> {
     }
     let millis: u64 = format!("{fraction:0<3}")[..3].parse().ok()?;
     whole.checked_mul(1_000)?.checked_add(millis)
-}
-
-/// `10 minutes`, `1h30m`, `2 d`.
-fn span(text: &str) -> Option<Millis> {
-    let (mut rest, mut total) = (text.trim(), None);
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit())?;
-        let number = rest[..digits].parse::<u64>().ok()?;
-        rest = rest[digits..].trim_start();
-        let letters = rest.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(rest.len());
-        let seconds = match &rest[..letters] {
-            "s" | "sec" | "secs" | "second" | "seconds" => 1,
-            "m" | "min" | "mins" | "minute" | "minutes" => 60,
-            "h" | "hour" | "hours" => 3_600,
-            "d" | "day" | "days" => 86_400,
-            "w" | "week" | "weeks" => 7 * 86_400,
-            _ => return None,
-        };
-        rest = rest[letters..].trim_start();
-        total = Some(number.checked_mul(seconds * 1_000)?.checked_add(total.unwrap_or(0))?);
-    }
-    total
 }
 
 /// A moment in the time zone of this machine, in whole seconds.

@@ -13,15 +13,15 @@
 //! ```
 
 use crate::config::{Cluster, Config, DEFAULT_SPACE_SHARDS};
+use crate::private;
 use crate::serve::belongs::Belongs;
-use crate::serve::{ServeError, damage};
+use crate::serve::{ServeError, damage, redis_files};
 use quorate_base::codec::{put_bytes, put_varint};
 use quorate_base::hash::hash64;
 use quorate_base::ids::NodeId;
 use quorate_data::place::{SpaceMap, SpaceShards};
 use quorate_node::cluster::SpaceKind;
 use quorate_node::link::Incarnation;
-use quorate_storage::durable;
 use serde::{Deserialize, Serialize};
 use std::fs::{File, TryLockError};
 use std::io::{Read, Write};
@@ -123,7 +123,7 @@ impl DataDir {
     pub(crate) fn open(config: &Config) -> Result<Self, ServeError> {
         let path = &config.data;
         let dir = |doing, source| ServeError::DataDir { doing, path: path.clone(), source };
-        durable::create_dir_all(path).map_err(|e| dir("create", e))?;
+        private::create_dir(path).map_err(|e| dir("create", e))?;
         let path = path.canonicalize().map_err(|e| dir("find", e))?;
         let lock = lock(&path)?;
         if path.join(RESTORING).exists() {
@@ -195,6 +195,7 @@ impl Identity {
             if dir.join("journal").exists() || dir.join("store").exists() {
                 return Err(ServeError::NoIdentity(path));
             }
+            redis_files::check_first_start(dir)?;
             let identity = Self::new(config, ClusterIdentity::of(config)?)
                 .map_err(|e| file("draw random numbers for", e))?;
             if !config.replace {

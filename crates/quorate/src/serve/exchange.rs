@@ -14,7 +14,7 @@ mod apply;
 mod follow;
 mod save;
 mod send;
-mod trusted;
+pub(super) mod trusted;
 
 use crate::serve::inbox::{Inboxes, Input};
 use crate::serve::membership::Client;

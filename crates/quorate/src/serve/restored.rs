@@ -10,6 +10,7 @@
 //! ```
 
 use crate::config::Config;
+use crate::private;
 use crate::serve::ServeError;
 use crate::serve::belongs::Belongs;
 use crate::serve::datadir::{self, Identity, RESTORING, SpaceIdentity, lock, write_file};
@@ -20,7 +21,6 @@ use quorate_base::ShardId;
 use quorate_data::table::Mark;
 use quorate_drivers::start::only_replica;
 use quorate_node::cluster::MetaShard;
-use quorate_storage::durable;
 use quorate_storage::store::{Store, StoreOptions};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -53,7 +53,7 @@ impl Restoring {
     /// Takes an empty directory, which is created if missing, or one that was not restored completely.
     pub(crate) fn begin(path: &Path) -> Result<Self, ServeError> {
         let failed = |doing, source| ServeError::DataDir { doing, path: path.to_owned(), source };
-        durable::create_dir_all(path).map_err(|source| failed("create", source))?;
+        private::create_dir(path).map_err(|source| failed("create", source))?;
         let path = path.canonicalize().map_err(|source| failed("find", source))?;
         let entries = std::fs::read_dir(&path).map_err(|source| failed("read", source))?;
         let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));

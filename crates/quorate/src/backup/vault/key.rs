@@ -20,8 +20,11 @@ impl Key {
                 .map_err(|error| VaultError::Key(format!("{shown} cannot be read: {error}")))?;
             return Self::parse(&String::from_utf8_lossy(&text), &shown).map(Some);
         }
-        let Some(text) = std::env::var_os(VARIABLE) else { return Ok(None) };
-        Self::parse(&text.to_string_lossy(), VARIABLE).map(Some)
+        let text = crate::config::environment::variable(VARIABLE);
+        if text.is_none() && std::env::var_os(VARIABLE).is_some() {
+            eprintln!("quorate: {VARIABLE} is empty, so no key is used");
+        }
+        text.map(|text| Self::parse(&text, VARIABLE)).transpose()
     }
 
     /// `place` is where `text` comes from.

@@ -8,6 +8,7 @@
 mod directory;
 pub(super) mod s3;
 
+use crate::config::environment;
 use directory::Directory;
 use s3::Bucket;
 use std::fmt::{Display, Formatter};
@@ -39,13 +40,13 @@ type Result<T> = std::result::Result<T, StorageError>;
 impl Storage {
     /// What a user names. Reaches for nothing yet.
     pub(super) fn parse(url: &str) -> Result<Self> {
-        Self::parse_with(url, &|name| std::env::var(name).ok())
+        Self::parse_with(url, &|name| environment::variable(name))
     }
 
     /// `variable` looks into the environment.
     fn parse_with(url: &str, variable: &dyn Fn(&str) -> Option<String>) -> Result<Self> {
         let wrong = |why| StorageError::Url(url.to_owned(), why);
-        let path = match url.split_once("://") {
+        let path = match environment::unquoted(url).split_once("://") {
             Some(("file", path)) if path.starts_with('/') => unescape(path).ok_or(wrong(
                 "what follows a % has to be the number of a byte, in two hexadecimal digits",
             ))?,
@@ -56,13 +57,15 @@ impl Storage {
                 return Ok(Self::Bucket(Box::new(bucket)));
             }
             Some(_) => return Err(wrong("nothing is known of such URLs")),
-            None if url.is_empty() => return Err(wrong("it is empty")),
+            None if environment::unquoted(url).is_empty() => return Err(wrong("it is empty")),
             None if url.starts_with("s3:") || url.starts_with("file:") => {
                 return Err(wrong("two slashes belong behind the colon"));
             }
             None => url.to_owned(),
         };
-        Ok(Self::Directory(Directory::new(path.into())))
+        let path =
+            environment::path(path.into()).map_err(|_| wrong("there is no home directory"))?;
+        Ok(Self::Directory(Directory::new(path)))
     }
 
     /// The names of all folders.

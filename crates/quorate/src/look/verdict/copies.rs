@@ -1,10 +1,11 @@
 //! Replicas: too few, too old, or where they should not be.
 
 use super::Health::Degraded;
-use super::{Problem, called, quoted};
+use super::{Problem, called};
 use crate::look::survey::{Led, Survey, numbers};
 use crate::look::text::count;
 use quorate_base::ids::NodeId;
+use quorate_base::text::shell_quote;
 use quorate_node::status::{StuckCause, StuckStatus};
 use std::collections::BTreeMap;
 
@@ -63,7 +64,10 @@ fn stuck_alike(survey: &Survey, alike: &[&StuckStatus]) -> Option<Problem> {
     } else {
         format!("{copies} can go to no other node{there}")
     };
-    let region = first.regions.first().map_or(String::new(), |r| format!(" with --region {r}"));
+    let region = first
+        .regions
+        .first()
+        .map_or(String::new(), |r| format!(" with --region {}", shell_quote(r)));
     let room = if first.lacks_room { "make room there, or " } else { "" };
     let join = format!("{room}let another node join{region}");
     let problem = |what: String, advice: String| {
@@ -74,14 +78,14 @@ fn stuck_alike(survey: &Survey, alike: &[&StuckStatus]) -> Option<Problem> {
             let member = survey.member(first.node).filter(|member| member.draining)?;
             let what = format!("{name} cannot be emptied: {lacks}");
             let problem = problem(what, format!("{join}, or let this one hold data again"));
-            Some(problem.run(format!("quorate node undrain {}", quoted(&member.name))))
+            Some(problem.run(format!("quorate node undrain {}", shell_quote(&member.name))))
         }
         StuckCause::Gone => Some(problem(format!("{name} is gone, and {lacks}"), join)),
         StuckCause::Region => {
             let space = &first.space;
             let what = format!("space {space} has data on {name}, where it may not be: {lacks}");
             let problem = problem(what, format!("{join}, or let it be in any region"));
-            Some(problem.run(format!("quorate space alter {} --regions any", quoted(space))))
+            Some(problem.run(format!("quorate space alter {} --regions any", shell_quote(space))))
         }
         StuckCause::Unknown => None,
     }

@@ -1,11 +1,12 @@
 //! Whom a survey did not reach, and what nobody serves for that reason.
 
 use super::Health::{Degraded, Down};
-use super::{Problem, called, quoted};
+use super::{Problem, called};
 use crate::look::client::Silence;
 use crate::look::survey::{Asked, Led, Survey, numbers};
 use crate::look::text::count;
 use quorate_base::ids::NodeId;
+use quorate_base::text::shell_quote;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -145,7 +146,7 @@ fn silent(survey: &Survey, asked: &Asked, Silence { why, refuses }: &Silence) ->
             "start it again, or look at its log"
         });
     };
-    let remove = format!("quorate node remove {}", quoted(&member.name));
+    let remove = format!("quorate node remove {}", shell_quote(&member.name));
     match survey.copies_on(node) {
         // What changes the cluster needs a majority, too.
         _ if is_majority_lost => problem("start it again, or look at its log"),
@@ -157,14 +158,14 @@ fn silent(survey: &Survey, asked: &Asked, Silence { why, refuses }: &Silence) ->
         .run("quorate recover"),
         Some(0) => problem("start it again, or forget it, as others have what it held").run(remove),
         _ if member.draining => problem("what it held is copied to other nodes; then forget it")
-            .run(format!("quorate node drain {} --wait", quoted(&member.name)))
+            .run(format!("quorate node drain {} --wait", shell_quote(&member.name)))
             .run(remove),
         _ if member.gateway => problem("start it again, or forget it").run(remove),
         _ => problem(
             "start it again, or look at its log; if it is gone for good, have what it held copied \
              to other nodes, and forget it",
         )
-        .run(format!("quorate node drain {} --wait", quoted(&member.name)))
+        .run(format!("quorate node drain {} --wait", shell_quote(&member.name)))
         .run(remove),
     }
 }

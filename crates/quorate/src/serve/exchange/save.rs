@@ -2,13 +2,13 @@
 
 use super::trusted::Trusted;
 use crate::backup::{self, Host};
+use crate::rdb_file::{self, DUMP_NAME};
 use crate::restore::rdb::{self, Sink};
 use crate::restore::trial::Scratch;
 use crate::serve::inbox::Inboxes;
 use crate::serve::observed::Observed;
 use quorate_data::commands::read_libraries;
 use quorate_data::export::each_key;
-use quorate_data::rdb::RdbWriter;
 use quorate_node::{CutTable, DISK_RESERVE_BYTES};
 use quorate_resp::Value;
 use std::fs;
@@ -17,11 +17,6 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
-
-/// The file that stays, and what is written before it has this name, or none.
-const NAME: &str = "dump.rdb";
-const NEW_NAME: &str = "dump.rdb.new";
-const PASSING_NAME: &str = "replica.rdb";
 
 /// The directory in which the data of a cluster is put together.
 const SCRATCH_NAME: &str = "rdb.tmp";
@@ -82,25 +77,26 @@ pub(super) fn remove_scratch(dir: &Path) {
 
 impl File {
     pub(super) fn write(self, saver: &Saver) -> Result<Written, String> {
-        let path = self.dir.join(if self.keeps { NEW_NAME } else { PASSING_NAME });
-        let written = self.write_to(&path, saver, |sink| match &self.content {
+        let path = self.dir.join(DUMP_NAME);
+        let failed = |error| format!("cannot write {}: {error}", path.display());
+        if self.keeps {
+            rdb_file::check_replaceable(&path).map_err(failed)?;
+        }
+        let unfinished = rdb_file::unfinished(&path);
+        let written = self.write_to(&unfinished, saver, |sink| match &self.content {
             Content::Tables(tables) => of_tables(tables, &libraries(&saver.inboxes)?, sink),
             Content::Cluster => of_cluster(&self.dir, saver, sink),
         });
+        let written = written.and_then(|written| {
+            if self.keeps {
+                rdb_file::publish(&written.file, &path).map_err(failed)?;
+            }
+            Ok(written)
+        });
         if written.is_err() {
-            let _ = fs::remove_file(&path);
+            let _ = fs::remove_file(&unfinished);
         }
-        let failed = |error| format!("cannot write {}: {error}", path.display());
-        let written = written?;
-        if self.keeps {
-            written
-                .file
-                .sync_all()
-                .and_then(|()| fs::rename(&path, self.dir.join(NAME)))
-                .and_then(|()| fs::File::open(&self.dir)?.sync_all())
-                .map_err(failed)?;
-        }
-        Ok(written)
+        written
     }
 
     /// `fill` returns how many keys it has written.
@@ -111,13 +107,7 @@ impl File {
         fill: impl FnOnce(&mut Sink<'_>) -> Result<u64, String>,
     ) -> Result<Written, String> {
         let failed = |error| format!("cannot write {}: {error}", path.display());
-        let mut file = fs::File::options()
-            .create(true)
-            .truncate(true)
-            .read(true)
-            .write(true)
-            .open(path)
-            .map_err(failed)?;
+        let mut file = rdb_file::create(path).map_err(failed)?;
         if !self.keeps {
             // It lives as long as it is open.
             fs::remove_file(path).map_err(failed)?;
@@ -138,9 +128,7 @@ fn of_tables(
     sink: &mut Sink<'_>,
 ) -> Result<u64, String> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let ctime = now.as_secs().to_string();
-    let about = [("redis-ver", "7.2.5"), ("redis-bits", "64"), ("ctime", &ctime)];
-    let mut writer = RdbWriter::new(&about);
+    let mut writer = rdb_file::writer(now.as_secs());
     libraries.iter().for_each(|code| writer.library(code));
     let (mut keys, mut last) = (0, None);
     for cut in tables {

@@ -10,14 +10,14 @@ use std::net::TcpStream;
 /// How much is read at once.
 const READ_BYTES: usize = 64 << 10;
 
-pub(super) struct Trusted {
+pub(in crate::serve) struct Trusted {
     pub(super) socket: TcpStream,
     pub(super) replies: ReplyDecoder,
     buffer: Vec<u8>,
 }
 
 impl Trusted {
-    pub(super) fn connect(inboxes: &Inboxes) -> Result<Self, String> {
+    pub(in crate::serve) fn connect(inboxes: &Inboxes) -> Result<Self, String> {
         let failed = |error| format!("The node cannot connect with itself: {error}");
         let socket = Self::open(inboxes).map_err(failed)?;
         Ok(Self { socket, replies: ReplyDecoder::default(), buffer: vec![0; READ_BYTES] })
@@ -62,7 +62,7 @@ impl Trusted {
     }
 
     /// Executes a command.
-    pub(super) fn ask(&mut self, args: &[&str]) -> Result<Value, String> {
+    pub(in crate::serve) fn ask(&mut self, args: &[&str]) -> Result<Value, String> {
         let mut request = Vec::new();
         write_request(&mut request, args);
         let reply = self.socket.write_all(&request).and_then(|()| self.receive());

@@ -1,0 +1,82 @@
+//! Reads the command line, with the rules that hold for all options alike: an empty variable is
+//! unset, paths may begin with `~`, keywords have any case, and addresses of nodes become `HOST:PORT`.
+
+use super::{Cli, Command, Secured};
+use crate::config::address::{self, Address, CLIENT_PORT, LOOPBACK};
+use crate::config::environment;
+use clap::builder::{PathBufValueParser, TypedValueParser as _};
+use clap::error::ErrorKind;
+use clap::{Arg, CommandFactory as _, FromArgMatches as _};
+use std::any::TypeId;
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+impl Cli {
+    /// Parses a command line, whose first word is the program.
+    pub(crate) fn read(
+        words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
+    ) -> Result<Self, clap::Error> {
+        let matches = with_common_rules(Self::command()).try_get_matches_from(words)?;
+        let mut cli = Self::from_arg_matches(&matches)?;
+        // Not a value parser: the message of one would repeat a URL's password.
+        cli.command
+            .normalize_addresses()
+            .map_err(|why| clap::Error::raw(ErrorKind::InvalidValue, why + "\n"))?;
+        Ok(cli)
+    }
+}
+
+fn with_common_rules(command: clap::Command) -> clap::Command {
+    let with_rules = |mut arg: Arg| {
+        if arg.get_env().is_some_and(|name| environment::variable(name).is_none()) {
+            arg = arg.env(None);
+        }
+        if arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
+            arg = arg.value_parser(PathBufValueParser::new().try_map(environment::path));
+        }
+        if arg.get_action().takes_values() && !arg.get_possible_values().is_empty() {
+            arg = arg.ignore_case(true);
+        }
+        arg
+    };
+    command.mut_args(with_rules).mut_subcommands(with_common_rules)
+}
+
+impl Command {
+    fn normalize_addresses(&mut self) -> Result<(), String> {
+        let at = match self {
+            Self::Status(args) => &mut args.at,
+            Self::Top(args) => &mut args.at,
+            Self::Cluster(args) => &mut args.at,
+            Self::Node(args) => &mut args.at,
+            Self::Recover(args) => &mut args.at,
+            Self::Space(args) => &mut args.at,
+            Self::Import(args) => &mut args.at,
+            Self::Backup(args) => &mut args.at,
+            Self::Restore(args) => {
+                if let Some(into) = &mut args.into {
+                    *into = node_addresses(into, &mut args.secured)
+                        .map_err(|why| format!("invalid --into: {why}"))?
+                        .join(",");
+                }
+                return Ok(());
+            }
+            Self::Serve(_) | Self::Demo(_) | Self::Drill(_) | Self::Sim(_) | Self::Lab(_) => {
+                return Ok(());
+            }
+        };
+        at.nodes = node_addresses(&at.nodes.join(","), &mut at.secured)
+            .map_err(|why| format!("invalid --at or QUORATE_AT: {why}"))?;
+        Ok(())
+    }
+}
+
+/// `HOST:PORT` of each node in a list. A `rediss://` URL switches TLS on.
+fn node_addresses(text: &str, secured: &mut Secured) -> Result<Vec<String>, &'static str> {
+    let addresses = address::list(text).map(Address::parse).collect::<Result<Vec<_>, _>>()?;
+    if addresses.is_empty() {
+        return Err("expected at least one HOST:PORT");
+    }
+    secured.tls |= addresses.iter().any(|address| address.wants_tls);
+    Ok(addresses.iter().map(|address| address.or(LOOPBACK, CLIENT_PORT)).collect())
+}
