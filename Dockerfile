@@ -7,7 +7,7 @@ RUN cargo build --release --locked --bin quorate
 
 FROM debian:bookworm-slim
 RUN useradd --system --user-group --no-create-home quorate \
-    && install --directory --owner quorate --group quorate --mode 750 /data
+    && install --directory --owner quorate --group quorate --mode 700 /data
 COPY --from=build /source/target/release/quorate /usr/local/bin/quorate
 USER quorate
 VOLUME /data
