@@ -207,7 +207,9 @@ fn who_does_not_answer_is_told_with_the_reason() {
     let page = text(&status(&address, &[]));
     other.join().expect("it does not panic");
     assert!(page.contains("what answers there is no Quorate"), "{page}");
-    assert!(text(&status("no-port", &[])).contains("HOST:PORT"));
+    let malformed = status("127.0.0.1:port", &[]);
+    assert_eq!(malformed.status.code(), Some(2));
+    assert!(String::from_utf8_lossy(&malformed.stderr).contains("HOST:PORT"));
     let top = quorate().arg("top").output().expect("the binary runs");
     let said = String::from_utf8_lossy(&top.stderr).into_owned();
     assert!(!top.status.success() && said.contains("needs a terminal"), "{said}");
