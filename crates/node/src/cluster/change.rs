@@ -11,6 +11,7 @@ use crate::cluster::definitions;
 use crate::cluster::definitions::Definitions;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
+use quorate_base::text::shell_quote;
 use quorate_base::{Millis, ShardId};
 use quorate_data::database::DATABASES;
 use quorate_log::ElectionRule;
@@ -439,7 +440,8 @@ impl Change {
                 if member.weight > 0 && !member.draining {
                     return Err(format!(
                         "ERR node '{}' is to hold data; drain it first: quorate node drain {}",
-                        member.name, member.name
+                        member.name,
+                        shell_quote(&member.name)
                     ));
                 }
                 if let copies @ 1.. = map.copies_on(node) {
@@ -518,7 +520,8 @@ fn admit(
             return Err(format!(
                 "ERR node {other} has the name '{}'; choose another with --name, or, if that node \
                  is gone for good, drain it first, then remove it: quorate node drain {}",
-                candidate.name, candidate.name
+                candidate.name,
+                shell_quote(&candidate.name)
             ));
         }
         _ if map.nodes.len() >= NODES_MAX => {

@@ -116,7 +116,7 @@ fn show_help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         ("NODE FORGET <node>", "Removes a node that is gone for good, with what it held."),
         ("OUTCOME <id>", "What became of a command that was answered UNKNOWN <id>."),
         (
-            "RECOVER LIST|<shard> [ANEW]",
+            "RECOVER LIST|<shard> [ANEW] [FORCE]",
             "Has a shard go on without the majority that is lost; see quorate recover.",
         ),
         ("SEEN", "A token for what this connection has read and written in eventual spaces."),

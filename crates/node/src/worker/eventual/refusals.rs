@@ -117,9 +117,10 @@ fn check(space: &Space, command: &str, merging: Option<Merging>) -> Result<(), S
         Some(Merging::NeedsAgreement) if !space.allows_unsafe => Err(format!(
             "EVENTUAL This {} needs copies that agree, and space '{name}' is eventual: clients at two copies \
              could each be told that only they had succeeded, or get the same element. Use a strong space, or \
-             accept that with `quorate space alter {name} --unsafe-commands allow` (on a node that stands alone: \
+             accept that with `quorate space alter {} --unsafe-commands allow` (on a node that stands alone: \
              unsafe_commands = \"allow\" in its [[space]])",
-            command()
+            command(),
+            quorate_base::text::shell_quote(name)
         )),
         Some(Merging::Refused) => Err(format!(
             "EVENTUAL This {} needs one order of all changes, and space '{name}' is eventual. Use a strong space",
