@@ -597,7 +597,12 @@ fn a_killed_process_leaves_a_persisted_state() {
     let (mut model, mut at) = (Model::new(), 0);
     for _ in 0..15 {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["a_killed_process_leaves_a_persisted_state", "--nocapture", "--test-threads=1"])
+            .args([
+                "a_killed_process_leaves_a_persisted_state",
+                "--ignored",
+                "--nocapture",
+                "--test-threads=1",
+            ])
             .env(CHILD_DIR, dir.path())
             .stdout(Stdio::piped())
             .spawn()
