@@ -11,18 +11,25 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use rustls::ServerConfig;
 use std::net::{IpAddr, TcpListener};
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_rustls::TlsAcceptor;
 
-/// Connections at a time; further ones wait to be accepted. Beyond half of them none is kept open
-/// after its reply, so that browsers do not keep health checks out.
-/// At the bound: the next waits to be accepted.
-const CONNECTIONS_MAX: usize = 32;
+/// Connections at a time.
+/// At the bound: the one that has been idle longest is closed for a new one.
+const CONNECTIONS_MAX: usize = 128;
+
+/// With more connections than this, none is kept open after its reply.
+const CROWDED: usize = 16;
+
+/// How long a connection has to send a request before it may be closed for a new one.
+const GRACE: Duration = Duration::from_millis(100);
 
 /// How long a connection may be idle, or take to send the head of a request. Who looks regularly does so
 /// every 5, 10 or 15 seconds: none of that meets the moment in which the connection is closed.
@@ -59,22 +66,64 @@ pub(crate) async fn serve(listener: TcpListener, router: Router, tls: Option<Tls
     let listener = listener.expect("a listening socket can be polled");
     let server =
         Arc::new(Server { router, tls, places: Arc::new(Semaphore::new(CONNECTIONS_MAX)) });
+    let mut open: Vec<(AbortHandle, Arc<Activity>)> = Vec::new();
     loop {
-        let place = Arc::clone(&server.places).acquire_owned().await;
-        let place = place.expect("the semaphore is never closed");
         match listener.accept().await {
             Ok((stream, from)) => {
-                let server = Arc::clone(&server);
-                tokio::spawn(async move {
-                    server.greet(stream, from.ip()).await;
+                let place = take_place(&server.places, &mut open).await;
+                let (server, activity) = (Arc::clone(&server), Arc::new(Activity::new()));
+                let own = Arc::clone(&activity);
+                let task = tokio::spawn(async move {
+                    server.greet(stream, from.ip(), &own).await;
                     drop(place);
                 });
+                open.push((task.abort_handle(), activity));
             }
             Err(error) => {
                 tracing::warn!(%error, "an HTTP connection could not be accepted");
                 sleep(ACCEPT_RETRY).await;
             }
         }
+    }
+}
+
+/// Waits for a free place, and closes idle connections for it, so that they do not keep health checks out.
+async fn take_place(
+    places: &Arc<Semaphore>,
+    open: &mut Vec<(AbortHandle, Arc<Activity>)>,
+) -> OwnedSemaphorePermit {
+    loop {
+        open.retain(|(task, _)| !task.is_finished());
+        if places.available_permits() == 0 {
+            let idle = open.iter().filter(|(_, activity)| activity.is_idle());
+            if let Some((task, _)) = idle.min_by_key(|(_, activity)| *activity.begun()) {
+                task.abort();
+            }
+        }
+        if let Ok(place) = timeout(GRACE, Arc::clone(places).acquire_owned()).await {
+            return place.expect("the semaphore is never closed");
+        }
+    }
+}
+
+/// What a connection is doing.
+struct Activity {
+    /// When it was accepted, or its last request began.
+    begun: Mutex<Instant>,
+    is_answering: AtomicBool,
+}
+
+impl Activity {
+    fn new() -> Self {
+        Self { begun: Mutex::new(Instant::now()), is_answering: AtomicBool::new(false) }
+    }
+
+    fn begun(&self) -> MutexGuard<'_, Instant> {
+        self.begun.lock().expect("no holder of this lock panics")
+    }
+
+    fn is_idle(&self) -> bool {
+        !self.is_answering.load(Ordering::Relaxed) && self.begun().elapsed() >= GRACE
     }
 }
 
@@ -86,7 +135,7 @@ struct Server {
 
 impl Server {
     /// Whoever sends nonsense, or is too slow, is its own trouble.
-    async fn greet(&self, stream: TcpStream, address: IpAddr) -> Option<()> {
+    async fn greet(&self, stream: TcpStream, address: IpAddr, activity: &Activity) -> Option<()> {
         // A socket without it still works, only slower.
         let _ = stream.set_nodelay(true);
         if let Some(tls) = &self.tls {
@@ -95,27 +144,29 @@ impl Server {
             if first == [HANDSHAKE] {
                 let handshake = TlsAcceptor::from(tls()).accept(stream);
                 let stream = timeout(IDLE_PATIENCE, handshake).await.ok()?.ok()?;
-                return self.converse(stream, Caller { address, has_tls: true }).await;
+                return self.converse(stream, Caller { address, has_tls: true }, activity).await;
             }
         }
-        self.converse(stream, Caller { address, has_tls: false }).await
+        self.converse(stream, Caller { address, has_tls: false }, activity).await
     }
 
     async fn converse(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin,
         caller: Caller,
+        activity: &Activity,
     ) -> Option<()> {
-        let begun = Mutex::new(Instant::now());
-        let begun = || begun.lock().expect("no holder of this lock panics");
         let router = TowerToHyperService::new(self.router.clone());
         let service = service_fn(|mut request: hyper::Request<_>| {
-            *begun() = Instant::now();
+            *activity.begun() = Instant::now();
+            activity.is_answering.store(true, Ordering::Relaxed);
             request.extensions_mut().insert(caller);
-            let is_crowded = self.places.available_permits() < CONNECTIONS_MAX / 2;
+            let is_crowded = self.places.available_permits() < CONNECTIONS_MAX - CROWDED;
             let response = router.call(request);
             async move {
-                response.await.map(|mut response| {
+                let response = response.await;
+                activity.is_answering.store(false, Ordering::Relaxed);
+                response.map(|mut response| {
                     if is_crowded {
                         response
                             .headers_mut()
@@ -131,7 +182,7 @@ impl Server {
             .max_buf_size(HEAD_BYTES_MAX)
             .serve_connection(TokioIo::new(stream), service);
         // A request that is done is followed by another, or its connection ends for want of one.
-        let deadline = || *begun() + REQUEST_PATIENCE;
+        let deadline = || *activity.begun() + REQUEST_PATIENCE;
         let takes_too_long = async {
             while Instant::now() < deadline() {
                 sleep_until(deadline()).await;

@@ -148,3 +148,18 @@ fn many_viewers_do_not_keep_their_connections() {
     let answer = rest(send(site.http, b"GET /api/cluster HTTP/1.1\r\nHost: localhost\r\n\r\n"));
     assert!(answer.contains("connection: close"), "{answer}");
 }
+
+#[test]
+fn idle_connections_are_closed_for_a_health_check() {
+    use std::io::{ErrorKind, Read as _};
+    let site = Site::start(&[]);
+    let idle: Vec<_> =
+        (0..140).map(|_| TcpStream::connect(site.http).expect("it listens")).collect();
+    assert_eq!(get(site.http, "/health/live").0, 200);
+    // Had the check waited for their timeout, none of the first 128 would be open.
+    let is_open = |mut stream: &TcpStream| {
+        stream.set_nonblocking(true).expect("a socket of ours");
+        stream.read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+    };
+    assert!(!is_open(&idle[0]) && is_open(&idle[100]));
+}
