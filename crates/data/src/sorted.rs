@@ -177,7 +177,7 @@ impl Sorted {
 
     /// About how many bytes of memory the elements take.
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.groups.len() * size_of::<Group>()
     }
 
     /// The value of `sub`.
@@ -387,6 +387,8 @@ impl Sorted {
         if self.groups.is_empty() {
             let chunk = Chunk::new(sub);
             self.bytes += chunk.bytes();
+            // Most collections never have a second group, and `push` alone would reserve four.
+            self.groups.reserve_exact(1);
             self.groups.push(Group::new(vec![chunk]));
             self.index();
         }
@@ -745,7 +747,7 @@ mod tests {
                 warm(&[(&map, name(n).into()), (&empty, Sub::new()), (&map, Sub::new())]);
             }
             let chunks = map.groups.iter().flat_map(|group| &group.chunks);
-            prop_assert_eq!(map.bytes(), chunks.map(Chunk::bytes).sum::<usize>());
+            prop_assert_eq!(map.bytes, chunks.map(Chunk::bytes).sum::<usize>());
         }
     }
 
