@@ -9,10 +9,10 @@ use super::end;
 use super::survey::{Survey, numbers};
 use super::text::count;
 use crate::cli::{At, RecoverArgs};
-use quorate_base::text::printable;
+use quorate_base::text::{printable, shell_quote};
 use quorate_node::cluster::copies::CopyState;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -131,9 +131,12 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
     stuck.retain(|stuck| !gone.is_empty() || stuck.was_left_down);
     let (down, stuck): (Vec<_>, Vec<_>) =
         stuck.into_iter().partition(|stuck| stuck.is_outside && !args.force);
+    let mut still_down: Vec<String> = staying_down(&down).into_iter().collect();
+    still_down.extend(eventual_spaces_down(at, &survey, &left)?);
+    let still_down = (!still_down.is_empty()).then(|| still_down.join(". "));
     if gone.is_empty() && stuck.is_empty() {
         let nothing = "All nodes answer: there is nothing to recover.";
-        return staying_down(&down).map_or(Ok(nothing.into()), Err);
+        return still_down.map_or(Ok(nothing.into()), Err);
     }
     let bereft = if gone.is_empty() { Bereft::default() } else { find_bereft(&survey) };
     print!("{}", forecast(&left, &gone, (&stuck, &down), &bereft));
@@ -145,7 +148,7 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
         0 => format!("{} forgotten", count(gone.len(), "node")),
         shards => format!("{} without a majority, and now served again", count(shards, "shard")),
     };
-    match staying_down(&down) {
+    match still_down {
         Some(rest) => Err(format!("{done}. {rest}")),
         None => Ok(format!(
             "{done}. Further copies are made by themselves, if there are nodes for them: quorate status"
@@ -162,6 +165,34 @@ fn staying_down(down: &[Stuck]) -> Option<String> {
             shard_list(down.iter())
         )
     })
+}
+
+/// What to do about each eventual space that has lost a shard and has no node left in its regions.
+fn eventual_spaces_down(at: &At, survey: &Survey, left: &[Left]) -> Result<Vec<String>, String> {
+    let empty = find_bereft(survey).empty;
+    let lost = survey.eventual_shards().iter().filter(|it| empty.contains(&it.shard.into()));
+    let lost: BTreeSet<_> = lost.map(|it| Some(it.space)).collect();
+    let spaces = survey.answers().flat_map(|facts| &facts.spaces);
+    let names: BTreeSet<_> = spaces.filter(|it| lost.contains(&it.id)).map(|it| &it.name).collect();
+    let hosts = numbers(survey).into_iter().filter_map(|node| survey.member(node));
+    let hosts: Vec<_> = hosts.filter(|member| !member.gateway).collect();
+    let mut advice = Vec::new();
+    for name in names {
+        let space = command(at, &left[0].address, &["QUORATE", "SPACE", "SHOW", name], PATIENCE)??;
+        let regions = space["regions"].as_str().unwrap_or_default();
+        let has_host = |region: &str| hosts.iter().any(|member| member.region == region);
+        if !regions.is_empty() && !regions.split(',').any(has_host) {
+            advice.push(format!(
+                "Left down, because no node is left in its regions ({}): the eventual space '{}'. It \
+                 restarts when a node joins there, or outside after: quorate space alter {} --regions any{}",
+                printable(regions),
+                printable(name),
+                shell_quote(name),
+                at.flags()
+            ));
+        }
+    }
+    Ok(advice)
 }
 
 fn shard_list<'a>(shards: impl Iterator<Item = &'a Stuck>) -> String {

@@ -50,3 +50,25 @@ fn shards_stay_down_until_their_region_has_a_node_or_recovery_is_forced() {
     assert!(is_done && text.contains("OUTSIDE their regions"), "{text}");
     eventually("the other is served", || serves("ap:1").then_some(()));
 }
+
+#[test]
+#[ignore = "long"]
+fn an_eventual_space_without_a_node_in_its_regions_is_reported_as_down() {
+    let (_turn, place) = (alone(), Place::new());
+    let us = place.start("us", &["--region", "us"]);
+    let mut eu = place.join("eu", &token(&us, ""), &["--region", "eu"]);
+    wait_until_healthy(&us);
+    let create = "space create eve --prefix eve: --shards 1 --regions eu --consistency eventual";
+    assert!(said(&us, create).0);
+    eventually("it settles", || (!said(&us, "space list").1.contains("moving")).then_some(()));
+    eu.kill();
+    eventually("the lost node is forgotten", || {
+        let (is_done, text) = said(&us, "recover --yes");
+        assert!(!is_done, "{text}");
+        text.contains("the eventual space 'eve'").then_some(())
+    });
+    let (is_done, text) = said(&us, "recover --yes");
+    assert!(!is_done && text.contains("space alter eve --regions any"), "{text}");
+    eventually("the rule is lifted", || said(&us, "space alter eve --regions any").0.then_some(()));
+    eventually("it is served", || (us.client().line("SET eve:1 v").text() == "OK").then_some(()));
+}
