@@ -51,7 +51,7 @@ pub(crate) fn import(args: &ImportArgs) -> ExitCode {
 }
 
 fn failed(why: &str) -> ExitCode {
-    eprintln!("quorate: {}", printable_lines(&why));
+    eprintln!("quorate: {}", printable_lines(why));
     ExitCode::FAILURE
 }
 

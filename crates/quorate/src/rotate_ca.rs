@@ -18,8 +18,8 @@ const NO_ROTATION: &str = "none";
 /// What `quorate cluster rotate-ca` takes.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RotateCaArgs {
-    /// How many seconds to wait for the nodes; a rotation that has started continues afterwards
-    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    /// How long to wait for the nodes, in seconds or such as 5m; a rotation that has started continues afterwards
+    #[arg(long, value_name = "TIME", default_value_t = 60, value_parser = crate::config::seconds_flag)]
     timeout: u64,
 }
 

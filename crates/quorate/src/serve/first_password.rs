@@ -37,7 +37,7 @@ pub(super) fn apply(password: &Password, inboxes: &Inboxes) -> Result<(), ServeE
     loop {
         match set_if_missing(password, &mut |words| node.ask(words)) {
             Ok(Login::Nothing) => {
-                tracing::info!("requirepass: the default user has a password now")
+                tracing::info!("requirepass: the default user has a password now");
             }
             Ok(Login::ThisPassword) => {}
             Ok(Login::Other) => tracing::warn!(
