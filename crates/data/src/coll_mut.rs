@@ -22,6 +22,8 @@ pub struct CollMut<'a> {
     existed: bool,
     /// WATCH does not see what changes.
     quiet: bool,
+    /// A quiet change wakes blocked commands.
+    wakes: bool,
     /// Whoever copies the shard must know which elements change.
     followed: bool,
     /// What the log says of whether it is left empty.
@@ -72,6 +74,7 @@ impl<'a> CollMut<'a> {
             state,
             existed,
             quiet: false,
+            wakes: true,
             followed: false,
             doomed: false,
             bytes_before,
@@ -194,6 +197,11 @@ impl<'a> CollMut<'a> {
         self.quiet = self.existed;
     }
 
+    /// From now on quiet changes do not wake blocked commands either.
+    pub fn wake_nobody(&mut self) {
+        self.wakes = false;
+    }
+
     /// Counts as a change even if nothing else does, so that an empty stream can be created.
     pub fn touch(&mut self) {
         self.begin();
@@ -231,7 +239,7 @@ impl<'a> CollMut<'a> {
         });
         self.keyspace.recorder.open(&coll.key, coll.kind, !existed);
         let version = match (self.quiet, existed) {
-            (true, _) => self.keyspace.bump_quietly(&coll.key),
+            (true, _) => self.keyspace.bump_quietly(&coll.key, self.wakes),
             (_, true) => self.keyspace.bump_within(&coll.key),
             (_, false) => self.keyspace.bump(&coll.key),
         };

@@ -10,7 +10,7 @@ mod keys;
 mod merging;
 
 pub use crate::commands::FAMILIES;
-pub use ctx::{Block, Ctx, OnTimeout};
+pub use ctx::{Block, Ctx, OnTimeout, Wanted};
 pub use keys::{KeyPositions, KeyUse, Keys};
 pub use merging::Merging;
 pub(crate) use merging::has_option;

@@ -13,7 +13,7 @@
 //! The effects fit a shard only while its keys are as they were copied. Whoever brings all this
 //! together sees to that (`node/src/distributed_txn/copies.rs`).
 
-use crate::command::{Ctx, Keys, OnTimeout, Spec, flag};
+use crate::command::{Ctx, Keys, OnTimeout, Spec, Wanted, flag};
 use crate::db::Db;
 use crate::distributed_txn::TransactionId;
 use crate::effects::{HEADER_BYTES, adopted, event_effect};
@@ -106,7 +106,7 @@ fn wait(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         }
     }
     // Whoever asked ends it.
-    ctx.block(0, OnTimeout::Null, None);
+    ctx.block(0, OnTimeout::Null, Wanted::Change, None);
     Ok(())
 }
 

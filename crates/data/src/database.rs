@@ -11,6 +11,10 @@
 //! of databases. Each database that is in use has shards of its own (`place.rs`): what is about all
 //! of its keys costs as much as it has.
 //!
+//! A key of database 0 whose own name begins like a marker gets the prefix [`ESCAPE`], so no name that a
+//! client writes reaches another database. The escaped key keeps the shard and place of its name.
+//! Release 591f9c0 stored such keys without the prefix; `Db::adopt_unescaped` renames them on first use.
+//!
 //! A command whose keys do not tell its database, because it may have none or others, has the marker
 //! in front of its own name as well: `\0db3dbsize`. See [`within`] and [`of_command`].
 
@@ -28,6 +32,9 @@ const MARKERS: [&[u8]; DATABASES as usize] = [
     b"\0dba", b"\0dbb", b"\0dbc", b"\0dbd", b"\0dbe", b"\0dbf",
 ];
 
+/// Precedes a name of database 0 that would otherwise read as a marker, or as this prefix.
+const ESCAPE: &[u8] = b"\0db0\xffname:";
+
 /// What the keys of a database begin with, inside.
 #[inline]
 pub fn marker(database: u8) -> &'static [u8] {
@@ -44,7 +51,7 @@ fn split_marked(key: &[u8]) -> (u8, &[u8]) {
     match key {
         [0, b'd', b'b', digit @ b'1'..=b'9', name @ ..] => (digit - b'0', name),
         [0, b'd', b'b', digit @ b'a'..=b'f', name @ ..] => (digit - b'a' + 10, name),
-        _ => (0, key),
+        _ => (0, unescape(key)),
     }
 }
 
@@ -56,7 +63,30 @@ pub fn name(key: &[u8]) -> &[u8] {
 
 /// What a key is called inside.
 pub fn key(database: u8, name: &[u8]) -> Vec<u8> {
-    [marker(database), name].concat()
+    [prefix(database, name), name].concat()
+}
+
+fn prefix(database: u8, name: &[u8]) -> &'static [u8] {
+    if database == 0 && needs_escape(name) { ESCAPE } else { marker(database) }
+}
+
+/// Whether a name of database 0 differs from what it is called inside.
+#[inline]
+pub fn needs_escape(name: &[u8]) -> bool {
+    split(name).1.len() != name.len()
+}
+
+/// A key without [`ESCAPE`]: what decides its space, slot and place.
+#[inline]
+pub fn unescape(key: &[u8]) -> &[u8] {
+    key.strip_prefix(ESCAPE).unwrap_or(key)
+}
+
+/// The name of a key that a shard of `database` holds. Unlike [`name`] it is also right for keys that
+/// release 591f9c0 stored without [`ESCAPE`].
+#[inline]
+pub fn name_in(database: u8, key: &[u8]) -> &[u8] {
+    if database == 0 { unescape(key) } else { name(key) }
 }
 
 /// The database whose keys a space has that has only those with this prefix.
@@ -88,7 +118,7 @@ pub fn within<'a>(
     names.clear();
     let mut put = |database: u8, name: &[u8]| {
         let start = names.len();
-        names.extend_from_slice(marker(database));
+        names.extend_from_slice(prefix(database, name));
         names.extend_from_slice(name);
         start..names.len()
     };
@@ -134,16 +164,6 @@ pub fn without<'a>(spec: &'static Spec, args: &[&'a [u8]]) -> Call<'a> {
 /// `MOVE key db` by what it became inside, and its keys: the second is the same one in that database.
 pub fn moved<'a>(spec: &Spec, args: &[&'a [u8]]) -> Option<(&'static Spec, [&'a [u8]; 2])> {
     (spec.name == MOVE_TO.name).then(|| (&MOVE, [args[1], args[2]]))
-}
-
-/// Whether a command of a client in database 0 names a key of another one as it is called inside.
-pub fn names_other<R>(spec: &Spec<R>, args: &[&[u8]]) -> bool {
-    if args.iter().all(|arg| split(arg).0 == 0) {
-        return false;
-    }
-    let mut positions = KeyPositions::new();
-    spec.key_positions(args, &mut positions);
-    positions.iter().filter_map(|&at| args.get(at)).any(|key| split(key).0 > 0)
 }
 
 /// The database of a command, if its keys do not tell it; 0 if they do.

@@ -4,6 +4,7 @@
 
 use crate::coll_mut::CollMut;
 use crate::copies::{COPIED_BYTES_MAX, TOO_MUCH};
+use crate::database;
 use crate::entry::{Coll, EXPIRES, Entry, Kind};
 use crate::error::Error;
 use crate::events::Classes;
@@ -17,6 +18,10 @@ use crate::uses::Usage;
 use quorate_base::{Millis, ShardId};
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
+
+/// Replicas of an eventual space cannot merge a rename.
+const UNESCAPED_EVENTUAL: &str = "ERR This key is stored in an older format, which an eventual space \
+                                  cannot convert: drop the space with KEEP and use the key once";
 
 /// Shards by id, and the map from keys to them.
 pub struct Db {
@@ -266,8 +271,11 @@ impl Db {
     }
 
     /// The live entry of a key that a value refers to. On copies of keys it is noted, and missing
-    /// unless it was copied.
+    /// unless it was copied. The cluster's own keys are always missing.
     pub(crate) fn referred(&mut self, key: &[u8]) -> Result<Option<&Entry>, Error> {
+        if self.map.is_reserved(key) {
+            return Ok(None);
+        }
         if let Some((referred, bytes)) = &mut self.referred {
             if referred.insert(key.to_vec()) {
                 *bytes += key.len();
@@ -279,7 +287,26 @@ impl Db {
                 return Ok(None);
             }
         }
+        self.adopt_unescaped(key)?;
         self.entry(key)
+    }
+
+    /// Gives a key that release 591f9c0 stored under its plain name the escaped name `key`; see
+    /// `database.rs`. Both names have the same shard and place. The shard must be here.
+    pub fn adopt_unescaped(&mut self, key: &[u8]) -> Result<(), Error> {
+        let plain = database::unescape(key);
+        if plain.len() == key.len() {
+            return Ok(());
+        }
+        let (place, keyspace) = self.at(key);
+        keyspace.load_head(place, plain)?;
+        if keyspace.peek(place, plain).is_none() {
+            return Ok(());
+        }
+        if keyspace.eventual().is_some() {
+            return Err(Error::text(UNESCAPED_EVENTUAL));
+        }
+        Ok(keyspace.rename((place, plain), (place, key))?)
     }
 
     /// Has the keys noted that values refer to.

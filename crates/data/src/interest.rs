@@ -214,12 +214,12 @@ impl Interest {
         }
     }
 
-    /// Wakes who waits for `key`, whose value was changed in place, though watchers see no change.
-    pub(crate) fn wake(&mut self, key: &[u8]) {
+    /// The value of `key` was changed in place, though watchers see no change.
+    pub(crate) fn changed_quietly(&mut self, key: &[u8], wakes: bool) {
         if let Some(trail) = &mut self.trail {
             trail.note(key, true);
         }
-        self.expired(key);
+        if wakes { self.expired(key) } else { self.note_change(key) }
     }
 
     /// Wakes who waits for `key`, which has expired: to watchers that is no change, and whoever copies

@@ -258,7 +258,8 @@ impl Db {
             let mut flow = ControlFlow::Continue(());
             let mut from = Some(u64::from(slot) << HASH_BITS);
             while let Some(place) = from.filter(|place| *place < end && flow.is_continue()) {
-                (_, from) = keyspace.walk(place, STEP_KEYS, &mut |name, _| {
+                (_, from) = keyspace.walk(place, STEP_KEYS, &mut |key, _| {
+                    let name = crate::database::name_in(0, key);
                     if flow.is_continue() && slot_of(name) == slot {
                         flow = visit(name);
                     }

@@ -260,7 +260,7 @@ impl Keyspace {
     }
 
     /// What the keys in memory take there, without the room that others have left in the index.
-    pub(crate) fn held_bytes(&self) -> u64 {
+    pub fn held_bytes(&self) -> u64 {
         let keys = self.index.len() - self.tombs.count;
         (self.entry_bytes - self.tombs.bytes + keys * PLACE_BYTES) as u64
     }
@@ -1017,8 +1017,8 @@ impl Keyspace {
     }
 
     /// The same for one that watchers of the key do not see.
-    pub(crate) fn bump_quietly(&mut self, key: &[u8]) -> u64 {
-        self.interest.wake(key);
+    pub(crate) fn bump_quietly(&mut self, key: &[u8], wakes: bool) -> u64 {
+        self.interest.changed_quietly(key, wakes);
         self.recorder.bump()
     }
 

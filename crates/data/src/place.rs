@@ -22,6 +22,7 @@ pub const PLACES: u64 = 1 << 63;
 /// `seed`. Keys sort by it in memory, on disk and under SCAN.
 #[inline]
 pub fn place_hash(seed: u64, key: &[u8]) -> u64 {
+    let key = database::unescape(key);
     u64::from(slot_of(key)) << HASH_BITS | hash64(seed, key) >> (64 - HASH_BITS)
 }
 
@@ -104,7 +105,8 @@ pub const META_PREFIX: &[u8] = b"\0quorate:";
 impl Part {
     /// Whether `key`, which has this place hash, is one of them.
     pub fn contains(&self, place: u64, key: &[u8]) -> bool {
-        (self.first..=self.last).contains(&slot_at(place)) && key.starts_with(&self.prefix)
+        (self.first..=self.last).contains(&slot_at(place))
+            && database::unescape(key).starts_with(&self.prefix)
     }
 
     /// `first varint │ last varint │ prefix`.
@@ -212,6 +214,12 @@ impl SpaceMap {
         self.meta
     }
 
+    /// Whether `key` is one of the cluster's own, which no client may read or write.
+    #[inline]
+    pub fn is_reserved(&self, key: &[u8]) -> bool {
+        self.meta.is_some() && key.starts_with(META_PREFIX)
+    }
+
     /// The seed of the place hash.
     pub fn seed(&self) -> u64 {
         self.seed
@@ -297,6 +305,7 @@ impl SpaceMap {
         {
             return space;
         }
+        let key = database::unescape(key);
         // Most maps have the empty prefix alone, and comparing nothing costs a call as well.
         self.spaces
             .iter()

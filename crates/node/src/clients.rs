@@ -10,6 +10,8 @@
 //! databases.rs    SELECT                    copies.rs   WAIT
 //! fanout.rs       commands over the whole keyspace; scan.rs: SCAN
 //! long_input.rs   very long commands        unread.rs   replies that clients do not take
+//! key_names.rs    reserved names            memory.rs   what clients make a node remember
+//! swap.rs         SWAPDB in a cluster       waiters.rs  which blocked command is woken
 //! timed.rs        how long clients wait for their replies
 //! ```
 
@@ -21,13 +23,17 @@ pub(crate) mod databases;
 pub(crate) mod events;
 pub(crate) mod fanout;
 pub(crate) mod job;
+pub(crate) mod key_names;
 pub(crate) mod listeners;
 pub(crate) mod long_input;
+pub(crate) mod memory;
 pub(crate) mod output;
 pub(crate) mod pubsub;
 pub(crate) mod scan;
 pub(crate) mod subscribers;
+pub(crate) mod swap;
 pub(crate) mod timed;
 pub(crate) mod tracking;
 pub(crate) mod transaction;
 pub(crate) mod unread;
+pub(crate) mod waiters;

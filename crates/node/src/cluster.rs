@@ -25,6 +25,7 @@ pub(crate) mod known;
 pub mod layout;
 pub mod regions;
 mod restored;
+pub(crate) mod swaps;
 #[cfg(test)]
 mod tests;
 
@@ -104,6 +105,15 @@ pub(crate) const AUTHORS_LEVEL: u32 = 12;
 
 /// The level from which on a cluster may follow a Redis server.
 pub(crate) const SOURCE_LEVEL: u32 = 12;
+
+/// The level from which on names of database 0 that look like those of other databases are escaped.
+pub(crate) const ESCAPE_LEVEL: u32 = 13;
+
+/// The level from which on `SWAPDB` pauses the databases on all nodes before it takes effect.
+pub(crate) const SWAP_LEVEL: u32 = 13;
+
+/// The level from which on request ids carry a signature.
+pub(crate) const SIGNED_IDS_LEVEL: u32 = 13;
 
 /// The level from which on scripts that leave their node say which database has which number there.
 pub(crate) const NUMBERS_LEVEL: u32 = 12;

@@ -137,6 +137,19 @@ impl Cluster {
 }
 
 impl Config {
+    /// The ids of this node's clients follow this one. Each node has a range of its own, so an id that
+    /// is sent to the wrong node (`CLIENT TRACKING … REDIRECT`, `CLIENT KILL`) names no client there.
+    pub fn client_ids_from(&self) -> u64 {
+        /// Ids stay below 2^53, which JavaScript reads exactly, for the first 131,072 nodes.
+        const CLIENT_BITS: u32 = 36;
+        /// Ids are RESP integers, so they stay below 2^63.
+        const NODES: u64 = 1 << (63 - CLIENT_BITS);
+        // A standalone node keeps its clients when it becomes node 1.
+        let earlier_nodes =
+            self.cluster.as_ref().map_or(0, |cluster| cluster.node.saturating_sub(1));
+        (earlier_nodes % NODES) << CLIENT_BITS
+    }
+
     /// A share of [`Config::memory_bytes_max`] for one worker.
     pub(crate) fn worker_memory_bytes(&self) -> u64 {
         self.memory_bytes_max / u64::from(self.workers)

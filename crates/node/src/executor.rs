@@ -18,6 +18,7 @@
 use crate::protocol::request::Args;
 use quorate_base::{Index, Millis, Prng, ShardId};
 use quorate_data::command::Block;
+use quorate_data::database;
 use quorate_data::settings::Settings;
 use quorate_data::{Ctx, Db, Error, Spec};
 use quorate_resp::{Proto, Reply};
@@ -71,6 +72,11 @@ impl Call<'_> {
         settings: &Settings,
         out: &mut Vec<u8>,
     ) -> Result<Option<Block>, Error> {
+        for arg in self.args.iter().filter(|arg| database::unescape(arg).len() < arg.len()) {
+            if self.shards.contains(&db.map().place(arg).shard) {
+                db.adopt_unescaped(arg)?;
+            }
+        }
         let mut ctx = Ctx {
             db,
             prng,

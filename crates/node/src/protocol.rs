@@ -24,4 +24,5 @@ pub mod peer;
 pub(crate) mod plan;
 pub(crate) mod replies;
 pub(crate) mod request;
+pub(crate) mod request_ids;
 pub(crate) mod shard_event;

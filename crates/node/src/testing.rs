@@ -612,7 +612,11 @@ mod caching;
 #[cfg(test)]
 mod changes;
 #[cfg(test)]
+mod client_memory;
+#[cfg(test)]
 mod clients;
+#[cfg(test)]
+mod clock_steps;
 pub mod cluster;
 #[cfg(test)]
 mod corners;
@@ -635,6 +639,8 @@ mod layout;
 #[cfg(test)]
 mod loading;
 #[cfg(test)]
+mod local_commands;
+#[cfg(test)]
 mod long;
 #[cfg(test)]
 mod map_repair;
@@ -649,6 +655,8 @@ mod pipelines;
 #[cfg(test)]
 mod regions;
 #[cfg(test)]
+mod reserved_keys;
+#[cfg(test)]
 mod room;
 #[cfg(test)]
 mod rotate_ca;
@@ -659,6 +667,8 @@ mod sources;
 #[cfg(test)]
 mod spellings;
 #[cfg(test)]
+mod swaps;
+#[cfg(test)]
 mod swarm;
 #[cfg(test)]
 mod together;
@@ -668,6 +678,8 @@ mod tools;
 mod users;
 #[cfg(test)]
 mod waiting;
+#[cfg(test)]
+mod wakeups;
 
 #[cfg(test)]
 mod tests {

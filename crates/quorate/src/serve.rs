@@ -430,7 +430,7 @@ impl Node {
             observed: Arc::clone(&observed),
             shard_events: Arc::default(),
             fatal: Fatal,
-            last_conn: Arc::new(AtomicU64::new(0)),
+            last_conn: Arc::new(AtomicU64::new(node_config.client_ids_from())),
             connected: Arc::default(),
             stop: Arc::default(),
             shown: shown.clone(),

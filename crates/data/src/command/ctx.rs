@@ -34,6 +34,23 @@ pub struct Block {
     pub on_timeout: OnTimeout,
     /// The arguments to execute when a key changes, where they differ from those received.
     pub rewritten: Option<Vec<Vec<u8>>>,
+    /// What it waits for.
+    pub wanted: Wanted,
+}
+
+/// What a blocked command waits for.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Wanted {
+    /// An element of a list, which it takes.
+    ListElement,
+    /// A member of a sorted set, which it takes.
+    SortedSetMember,
+    /// An entry of a stream that this group has not delivered, which it takes.
+    GroupEntry(Vec<u8>),
+    /// An entry of a stream, which stays there for other readers.
+    StreamEntry,
+    /// Any change: another shard decides what it takes.
+    Change,
 }
 
 /// The reply of a command that waited in vain.
@@ -52,6 +69,7 @@ impl Ctx<'_> {
         &mut self,
         timeout_ms: u64,
         on_timeout: OnTimeout,
+        wanted: Wanted,
         rewritten: Option<Vec<Vec<u8>>>,
     ) {
         if self.in_transaction {
@@ -61,6 +79,6 @@ impl Ctx<'_> {
             }
             return;
         }
-        self.blocked = Some(Block { timeout_ms, on_timeout, rewritten });
+        self.blocked = Some(Block { timeout_ms, on_timeout, rewritten, wanted });
     }
 }

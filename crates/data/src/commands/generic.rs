@@ -256,7 +256,7 @@ const RANDOMKEY: Spec = Spec::read("randomkey", 1, Keys::All, randomkey)
 
 fn randomkey(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     match ctx.db.random_key(database::of_command(args), ctx.prng)? {
-        Some(key) => ctx.reply.bulk(database::name(&key)),
+        Some(key) => ctx.reply.bulk(database::name_in(database::of_command(args), &key)),
         None => ctx.reply.null(),
     }
     Ok(())
@@ -271,7 +271,7 @@ fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (mut names, mut count) = (Vec::new(), 0);
     let mut replies = Reply::new(&mut names, ctx.reply.proto());
     ctx.db.each_key(database::of_command(args), &mut |key, _| {
-        let name = database::name(key);
+        let name = database::name_in(database::of_command(args), key);
         if parse::glob(args[1], name) {
             replies.bulk(name);
             count += 1;
@@ -291,7 +291,7 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (mut names, mut found) = (Vec::new(), 0);
     let mut replies = Reply::new(&mut names, ctx.reply.proto());
     let mut visit = |key: &[u8], its_kind: Kind| {
-        let name = database::name(key);
+        let name = database::name_in(database::of_command(args), key);
         if kind.is_none_or(|kind| parse::is_word(kind, its_kind.name()))
             && options.pattern.is_none_or(|pattern| parse::glob(pattern, name))
         {

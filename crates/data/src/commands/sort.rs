@@ -53,7 +53,7 @@ impl<'a> Pattern<'a> {
             Self::Nothing => return Ok(None),
             Self::Key { database, before, after, field } => (database, before, after, field),
         };
-        let key = [database::marker(database), before, element, after].concat();
+        let key = database::key(database, &[before, element, after].concat());
         let Some(entry) = db.referred(&key)? else { return Ok(None) };
         Ok(match field {
             None => entry.value(),

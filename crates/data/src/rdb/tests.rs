@@ -219,7 +219,7 @@ fn what_is_written_is_read() {
     writer.database(0, 3);
     let mut file = writer.take();
     for key in ["a", "l", "z"] {
-        writer.key(h.db.entry(key.as_bytes()).unwrap().unwrap());
+        writer.key(0, h.db.entry(key.as_bytes()).unwrap().unwrap());
     }
     file.extend(writer.finish());
     let found = read_in(&file, 5, 1 << 20).unwrap();

@@ -47,13 +47,13 @@ impl RdbWriter {
         put_len(&mut self.out, 0);
     }
 
-    /// Adds a key.
-    pub fn key(&mut self, entry: &Entry) {
+    /// Adds a key of a shard of the database that is called `inside`.
+    pub fn key(&mut self, inside: u8, entry: &Entry) {
         self.expiry(entry.expiry());
         self.value.clear();
         write(&mut self.value, entry);
         self.out.push(self.value[0]);
-        put_string(&mut self.out, database::name(entry.key()));
+        put_string(&mut self.out, database::name_in(inside, entry.key()));
         self.out.extend_from_slice(&self.value[1..]);
     }
 

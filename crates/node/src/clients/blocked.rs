@@ -1,11 +1,12 @@
 //! Commands that wait for a key to change: BLPOP and its like.
 //!
 //! A blocked job is registered with the shard of each of its keys, which travels with its
-//! waiters. A change of such a key wakes them in the order in which they came; each executes its
+//! waiters. A change of such a key wakes those that it may serve (`waiters.rs`); each executes its
 //! command again and goes on waiting if that still finds nothing.
 
 use crate::clients::conn::Parked;
 use crate::clients::job::{Job, State, Work};
+use crate::clients::waiters::{Waiter, Waiters};
 use crate::protocol::ids::{JobId, home};
 use crate::protocol::message::Message;
 use crate::protocol::request::Origin;
@@ -32,12 +33,19 @@ impl Worker {
             for key in &keys {
                 let shard = self.shard_of_waiter(&job, key);
                 let slot = &mut self.shards[shard];
-                slot.blocked.entry(key.clone()).or_default().push_back((self.id, job.id));
+                slot.blocked.entry(key.clone()).or_default().add(&block.wanted, (self.id, job.id));
                 self.shards.db.shard(shard).interest().add_waiter(key);
             }
             job.keys = keys;
             job.retried = true;
             self.stats.blocked += u64::from(is_clients(&job));
+        } else {
+            for key in &job.keys {
+                let shard = self.shard_of_waiter(&job, key);
+                if let Some(waiters) = self.shards[shard].blocked.get_mut(key) {
+                    waiters.on_nothing_found(&block.wanted);
+                }
+            }
         }
         let (id, late) = (job.id, job.late);
         self.jobs.insert(id, job);
@@ -64,14 +72,8 @@ impl Worker {
         if let Some(replica) = &mut slot.replica {
             replica.offers.retain(|offer| offer.key != key);
         }
-        let waiters: Vec<_> = slot.blocked.get(key).into_iter().flatten().copied().collect();
-        for (worker, job) in waiters {
-            if worker == self.id {
-                self.wake(job);
-            } else {
-                self.tell(worker, Message::Wake { job });
-            }
-        }
+        let woken = slot.blocked.get_mut(key).map(Waiters::on_change).unwrap_or_default();
+        woken.into_iter().for_each(|waiter| wake_anywhere(self, waiter));
     }
 
     /// Tries a blocked job again.
@@ -123,11 +125,13 @@ impl Worker {
         let interest = self.shards.db.shard(shard).interest();
         let Some(job) = job else { return interest.unwatch(key) };
         interest.remove_waiter(key);
-        if let Some(waiters) = slot.blocked.get_mut(key) {
-            waiters.retain(|waiter| *waiter != (worker, job));
-            if waiters.is_empty() {
-                slot.blocked.remove(key);
-            }
+        let Some(waiters) = slot.blocked.get_mut(key) else { return };
+        let next = waiters.remove((worker, job));
+        if waiters.is_empty() {
+            slot.blocked.remove(key);
+        }
+        if let Some(next) = next {
+            wake_anywhere(self, next);
         }
     }
 
@@ -207,6 +211,14 @@ impl Worker {
             let mut job = self.jobs.remove(&id).expect("it was just here");
             self.unregister(&mut job);
         }
+    }
+}
+
+fn wake_anywhere(worker: &mut Worker, (home, job): Waiter) {
+    if home == worker.id {
+        worker.wake(job);
+    } else {
+        worker.tell(home, Message::Wake { job });
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::clients::copies::Written;
 use crate::clients::databases::Selected;
+use crate::clients::memory::Charges;
 use crate::clients::output::Output;
 use crate::clients::timed::Timed;
 use crate::clients::tracking::ClientTracking;
@@ -11,6 +12,7 @@ use crate::protocol::plan::Division;
 use crate::protocol::request::Args;
 use crate::users::rights::Access;
 use crate::worker::command::Command;
+use crate::worker::local_commands::LocalCommands;
 use quorate_base::Millis;
 use quorate_resp::{Decoder, Proto, Reply};
 use std::collections::BTreeSet;
@@ -65,6 +67,9 @@ pub(crate) struct Conn {
     /// What it selects if the transaction is executed whose answer it waits for.
     pub(crate) selecting: Option<Selected>,
     pub(crate) multi: Option<Multi>,
+    /// What is to run here when the transaction that it waits for has been executed.
+    pub(crate) local_commands: Option<Box<LocalCommands>>,
+    pub(crate) memory: Charges,
     /// A queued transaction of it is being executed.
     pub(crate) in_exec: bool,
     pub(crate) watched: Vec<Watched>,
@@ -160,8 +165,10 @@ pub(crate) enum ReplyMode {
 #[derive(Debug, Default)]
 pub(crate) struct Multi {
     pub(crate) queued: Vec<(Command, Args)>,
-    /// What was asked to be queued.
+    /// What the queued commands take.
     pub(crate) bytes: usize,
+    /// It became too long and was emptied; further commands get this error.
+    pub(crate) overflow: Option<&'static str>,
     /// A command could not be queued, so EXEC will refuse.
     pub(crate) aborted: bool,
     /// Where the client was before.
@@ -207,6 +214,8 @@ impl Conn {
             selected: Selected::default(),
             selecting: None,
             multi: None,
+            local_commands: None,
+            memory: Charges::default(),
             in_exec: false,
             watched: Vec::new(),
             watching: Vec::new(),
@@ -258,7 +267,33 @@ impl Conn {
     pub(crate) fn is_full(&self) -> bool {
         let owed_max =
             if self.parked == Some(Parked::Full) { OWED_BYTES_MAX / 2 } else { OWED_BYTES_MAX };
-        self.unsent + self.output.len() > self.unread_max || self.output.owed_bytes() > owed_max
+        // The replies of one turn lie in one buffer, which takes up to twice its length while it grows.
+        self.output.len() > UNREAD_BYTES_MAX
+            || self.unsent + self.output.len() > self.unread_max
+            || self.output.owed_bytes() > owed_max
+    }
+
+    /// What it makes the node remember now.
+    #[inline]
+    pub(crate) fn charges(&mut self) -> &mut Charges {
+        // A parked `WATCH` has been charged and has not watched its keys yet.
+        if self.watched.is_empty() && self.parked.is_none() {
+            self.memory.watched = 0;
+        }
+        self.memory.queued = self.multi.as_ref().map_or(0, |multi| multi.bytes);
+        &mut self.memory
+    }
+
+    /// `CLIENT CACHING` applies to one command or transaction, which has ended.
+    pub(crate) fn end_caching_mark(&mut self) {
+        if let Some(tracking) = &mut self.tracking {
+            tracking.is_marked = false;
+        }
+    }
+
+    /// Whether it has so much unread that it is closed instead of being sent another message.
+    pub(crate) fn is_subscriber_full(&self) -> bool {
+        self.unsent + self.output.len() > SUBSCRIBER_BYTES_MAX
     }
 
     /// How many channels, patterns and sharded channels it is subscribed to.

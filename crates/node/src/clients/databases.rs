@@ -7,7 +7,7 @@
 //! A node that stands alone has shards for each database. In a cluster a database gets its own when it
 //! is selected for the first time: the client waits until the cluster map says that they are founded.
 //!
-//! SWAPDB changes which database has which number, for all nodes at once (`cluster/definitions.rs`).
+//! SWAPDB changes which database has which number, for all nodes at once (`clients/swap.rs`).
 
 pub(crate) mod worker;
 

@@ -1,8 +1,9 @@
 //! Who listens to keyspace events at every node.
 //!
 //! A node of Redis Cluster tells only of its own keys, so clients that know clusters subscribe at
-//! each. Here every node tells of all keys, and such a client would get each event several times. It
-//! gets from each node only what that node's keys do, if
+//! each. Here every node tells of all keys, and such a client would get each event several times.
+//! That is the default, because an address does not prove that connections belong to one client. With
+//! `notify-dedupe-by-address`, a subscriber gets from each node only the events of that node's keys if
 //!
 //! - connections from its address have asked for the cluster's map, and
 //! - as many of them are subscribed to the same at every node that leads shards.
@@ -26,6 +27,8 @@ const ADDRESSES_MAX: usize = 1_000;
 /// What this worker and others know.
 #[derive(Debug, Default)]
 pub(crate) struct Listeners {
+    /// The setting that turns the rule on.
+    pub(crate) by_address: bool,
     own: Listening,
     others: BTreeMap<(NodeId, WorkerId), Listening>,
 }
@@ -74,6 +77,7 @@ mod tests {
     #[test]
     fn only_who_knows_the_cluster_and_is_everywhere_gets_a_part() {
         let mut all = Listeners {
+            by_address: true,
             own: listening(&[("client", 1), ("plain", 1), ("one", 1), ("more", 2)], &[]),
             others: BTreeMap::from([
                 ((2, 0), listening(&[("client", 1), ("plain", 1), ("more", 1)], &["one", "more"])),

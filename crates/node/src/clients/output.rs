@@ -178,6 +178,12 @@ impl Output {
         self.queue.iter().rposition(is_owed).map(|at| self.first + at as u64)
     }
 
+    /// The first reserved place that is not filled.
+    pub(crate) fn first_owed(&self) -> Option<u64> {
+        let is_owed = |chunk: &Chunk| matches!(chunk, Chunk::Remote { reply: None, .. });
+        self.queue.iter().position(is_owed).map(|at| self.first + at as u64)
+    }
+
     /// How many reserved places are not filled.
     pub(crate) fn owed(&self) -> usize {
         self.owed

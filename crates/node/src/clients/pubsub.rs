@@ -6,7 +6,9 @@
 //! published after a confirmation was read reaches that subscriber.
 
 use crate::clients::conn::{Conn, Parked};
+use crate::clients::memory;
 use crate::clients::subscribers::Shape;
+use crate::config::Config;
 use crate::protocol::ids::{ConnId, WorkerId};
 use crate::protocol::message::{AskedSubscribers, Kind, Message, Registration};
 use crate::protocol::peer::Address;
@@ -197,23 +199,33 @@ const SUBS: &[SessionSpec] = &[
     command("channels", -2, ASKING, pubsub)
         .doc("[pattern]", "Names the channels that have subscribers."),
     Spec::help(pubsub),
-    command("numpat", 2, ASKING, pubsub)
-        .doc("", "SubscriberCounts the patterns that have subscribers."),
+    command("numpat", 2, ASKING, pubsub).doc("", "Counts the patterns that have subscribers."),
     command("numsub", -2, ASKING, pubsub)
-        .doc("[channel...]", "SubscriberCounts the subscribers of channels."),
+        .doc("[channel...]", "Counts the subscribers of channels."),
     command("shardchannels", -2, ASKING, pubsub)
         .doc("[pattern]", "Names the sharded channels that have subscribers."),
     command("shardnumsub", -2, ASKING, pubsub)
-        .doc("[channel...]", "SubscriberCounts the subscribers of sharded channels."),
+        .doc("[channel...]", "Counts the subscribers of sharded channels."),
 ];
 
 const SUBSCRIBED: [&[u8]; 3] = [b"subscribe", b"psubscribe", b"ssubscribe"];
 const UNSUBSCRIBED: [&[u8]; 3] = [b"unsubscribe", b"punsubscribe", b"sunsubscribe"];
 
+/// The connection and every worker keep the name of a subscription.
+fn cost(config: &Config, name: &[u8]) -> usize {
+    memory::cost(name, usize::from(config.workers) + 1)
+}
+
 impl Worker {
     fn subscribe(&mut self, conn: &mut Conn, kind: Kind, names: &[&[u8]]) {
+        let new = names.iter().filter(|name| !conn.subscriptions[kind as usize].contains(**name));
+        let bytes = new.map(|name| cost(&self.config, name)).sum();
+        if let Err(text) = self.client_memory.admit(conn.charges(), bytes) {
+            return conn.error(text);
+        }
         for &name in names {
             if conn.subscriptions[kind as usize].insert(name.to_vec()) {
+                conn.memory.subscriptions += cost(&self.config, name);
                 let registration = self.pubsub.change(kind, name, conn.id, true);
                 self.announce(&registration);
                 self.note_listener(&conn.peer, kind, name, true);
@@ -234,6 +246,7 @@ impl Worker {
         }
         for name in slices {
             if conn.subscriptions[kind as usize].remove(name) {
+                conn.memory.subscriptions -= cost(&self.config, name);
                 let registration = self.pubsub.change(kind, name, conn.id, false);
                 self.announce(&registration);
                 self.note_listener(&conn.peer, kind, name, false);
@@ -244,6 +257,7 @@ impl Worker {
 
     /// Ends all subscriptions of a client without telling it.
     pub(crate) fn unsubscribe_all(&mut self, conn: &mut Conn) {
+        conn.memory.subscriptions = 0;
         for kind in [Kind::Channel, Kind::Pattern, Kind::Sharded] {
             for name in std::mem::take(&mut conn.subscriptions[kind as usize]) {
                 let registration = self.pubsub.change(kind, &name, conn.id, false);
@@ -330,7 +344,7 @@ impl Worker {
                 continue;
             };
             let conn = &mut client.conn;
-            if conn.unsent + conn.output.len() > crate::clients::conn::SUBSCRIBER_BYTES_MAX {
+            if conn.is_subscriber_full() {
                 self.cut_off(id, "that is more than a subscriber may");
             } else {
                 push_message(conn, &message);

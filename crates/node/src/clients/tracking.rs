@@ -16,13 +16,16 @@
 //!   is reserved for such a reply, the key stays remembered.
 //! - *Own changes can be spared* (`NOLOOP`): the change of a key then names its author, who goes on
 //!   keeping the key and hears of the next change by somebody else.
+//! - *Scripts read keys that they do not name.* The worker that runs one reports these keys to the
+//!   listeners, which track them for all their clients that have called a script and may read them.
 //! - *What may have been missed is forgotten.* Whoever begins to lead a shard tells the listeners
 //!   that all may have changed; so does a link that was lost, once the node behind it tells again.
 
-mod worker;
+pub(crate) mod worker;
 
+use crate::clients::memory;
 use crate::protocol::ids::{ConnId, WorkerId};
-use crate::protocol::message::{Forget, TrackingMode, TrackingOptions};
+use crate::protocol::message::{Forget, TrackingMode, TrackingOptions, UnnamedReads};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use smallvec::SmallVec;
@@ -66,6 +69,12 @@ pub(crate) struct Tracking {
     trackers: BTreeSet<ConnId>,
     /// Which of them have read which key.
     keys: BTreeMap<Vec<u8>, SmallVec<[ConnId; 2]>>,
+    /// What the names in `keys` take.
+    key_bytes: usize,
+    /// Keys were added in this turn.
+    has_grown: bool,
+    /// The trackers that have called a script, and as which user.
+    script_callers: BTreeMap<ConnId, Vec<u8>>,
     /// Workers of this node that are told of changes.
     here: BTreeSet<WorkerId>,
     /// Workers of other nodes, with the link at which they asked.
@@ -112,7 +121,40 @@ impl Tracking {
     }
 
     /// Whether anybody is told of changes at this worker's shards.
-    fn has_listeners(&self) -> bool {
+    pub(crate) fn has_listeners(&self) -> bool {
         !self.here.is_empty() || !self.elsewhere.is_empty()
+    }
+
+    fn add_reader(&mut self, key: Vec<u8>, conn: ConnId) {
+        let cost = memory::cost(&key, 1);
+        let readers = self.keys.entry(key).or_default();
+        if readers.is_empty() {
+            self.key_bytes += cost;
+            self.has_grown = true;
+        }
+        if !readers.contains(&conn) {
+            readers.push(conn);
+        }
+    }
+}
+
+/// The keys that one run of a script reads.
+#[derive(Debug)]
+pub(crate) struct ScriptReads {
+    named: BTreeSet<Vec<u8>>,
+    unnamed: BTreeSet<Vec<u8>>,
+}
+
+impl ScriptReads {
+    pub(crate) fn new(named: Vec<Vec<u8>>) -> Self {
+        Self { named: named.into_iter().collect(), unnamed: BTreeSet::new() }
+    }
+
+    pub(crate) fn note(&mut self, keys: Vec<Vec<u8>>) {
+        self.unnamed.extend(keys.into_iter().filter(|key| !self.named.contains(key)));
+    }
+
+    pub(crate) fn finish(self, may_be_stale: bool) -> UnnamedReads {
+        UnnamedReads { keys: self.unnamed.into_iter().collect(), may_be_stale }
     }
 }

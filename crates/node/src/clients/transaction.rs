@@ -5,8 +5,10 @@
 //! nothing.
 
 use crate::clients::conn::{Conn, Watched};
-use crate::clients::databases::worker::OTHERS;
 use crate::clients::job::Work;
+use crate::clients::tracking::worker::changes_tracking;
+use crate::clients::{key_names, memory};
+use crate::cluster::ESCAPE_LEVEL;
 use crate::executor::Mode;
 use crate::protocol::request::Args;
 use crate::session::{SessionSpec, command, is_in_slot};
@@ -63,14 +65,17 @@ fn watch(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         return;
     }
     let inside = conn.selected.inside;
-    if inside > 0 {
-        let keys: Vec<Vec<u8>> = args[1..].iter().map(|key| database::key(inside, key)).collect();
-        let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
-        watch_keys(worker, conn, &keys);
-    } else if database::names_other(&WATCH, args) {
-        conn.error(OTHERS);
-    } else {
-        watch_keys(worker, conn, &args[1..]);
+    let keys: Vec<Vec<u8>> = args[1..].iter().map(|key| database::key(inside, key)).collect();
+    let args: Vec<&[u8]> = [args[0]].into_iter().chain(keys.iter().map(Vec::as_slice)).collect();
+    let may_escape = worker.all_know(ESCAPE_LEVEL);
+    let checked = key_names::check(worker.shards.db.map(), may_escape, &WATCH, &args);
+    let cost = keys.iter().map(|key| memory::cost(key, 2)).sum();
+    match checked.and_then(|()| worker.client_memory.admit(conn.charges(), cost)) {
+        Ok(()) => {
+            conn.memory.watched += cost;
+            watch_keys(worker, conn, &args[1..]);
+        }
+        Err(text) => conn.error(text),
     }
 }
 
@@ -197,8 +202,13 @@ impl Worker {
         }
         conn.reply().array(multi.queued.len());
         conn.in_exec = true;
+        let mut may_track_now = false;
         for (command, args) in &multi.queued {
             let args = args.slices();
+            may_track_now |= changes_tracking(*command);
+            if may_track_now {
+                self.note_queued_read(conn, *command, &args);
+            }
             match command {
                 Command::Data(spec) => {
                     let mut list = ShardList::new();
@@ -214,6 +224,7 @@ impl Worker {
             }
         }
         conn.in_exec = false;
+        conn.end_caching_mark();
     }
 
     /// Watches keys whose shards are here.

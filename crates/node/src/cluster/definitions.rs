@@ -9,10 +9,15 @@
 //!          5 │ setting │ value
 //!          6 │ number u8 │ number u8                 two databases are swapped: one more setting
 //!          7 │ server, or nothing                    the cluster follows it: one more setting
+//!          8 │ number u8 │ number u8                 a swap begins, see `clients/swap.rs`: one more setting
+//!          9 │ id varint │ commit u8                 the swaps up to this one end
 //! server   node │ port │ host                        numbers are varints
 //! ```
 
-use crate::cluster::{DATABASES_LEVEL, EVENTS_LEVEL, SOURCE_LEVEL, TOGETHER_LEVEL, USERS_LEVEL};
+use crate::cluster::swaps::Swaps;
+use crate::cluster::{
+    DATABASES_LEVEL, EVENTS_LEVEL, SOURCE_LEVEL, SWAP_LEVEL, TOGETHER_LEVEL, USERS_LEVEL,
+};
 use crate::script::libraries::{self, Libraries};
 use crate::users::{self, Users};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
@@ -28,6 +33,11 @@ const OF_USERS: u8 = 4;
 const OF_SETTINGS: u8 = 5;
 const SWAP: u8 = 6;
 const FOLLOW: u8 = 7;
+const BEGIN_SWAP: u8 = 8;
+const END_SWAPS: u8 = 9;
+
+/// Stands for the reply to a `SWAPDB` that has begun: its client waits for the end.
+pub(crate) const SWAP_BEGUN: &[u8] = b"+BEGUN\r\n";
 
 /// Settings that all nodes have alike, by name, as `CONFIG SET` takes them. One that was never set,
 /// or is empty, is as the nodes' configuration has it.
@@ -35,6 +45,9 @@ pub(crate) type SharedSettings = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// Which database has which number, as a setting: a byte each.
 const NUMBERS: &[u8] = b"databases";
+
+/// The state of swaps, as a setting.
+const SWAPS: &[u8] = b"swaps";
 
 /// Which server the cluster follows, as a setting: the number of the change, and the server.
 const SOURCE: &[u8] = b"source";
@@ -130,6 +143,13 @@ pub(crate) enum Change {
     Setting(Vec<u8>, Vec<u8>),
     /// Two databases have each other's number from now on.
     SwapDatabases(u8, u8),
+    /// Two databases are to be swapped once all nodes have paused them.
+    BeginSwap(u8, u8),
+    /// The pending swaps take effect, or are aborted, unless one has begun after this one.
+    EndSwaps {
+        through: u64,
+        commit: bool,
+    },
     /// The cluster follows this server from now on, or none.
     Follow(Option<Server>),
 }
@@ -139,6 +159,15 @@ impl Definitions {
     pub(crate) fn numbers(&self) -> Numbers {
         let set = self.settings.get(NUMBERS).and_then(|set| set.as_slice().try_into().ok());
         set.and_then(Numbers::of).unwrap_or_default()
+    }
+
+    /// The swaps of databases that were begun.
+    pub(crate) fn swaps(&self) -> Swaps {
+        self.settings.get(SWAPS).and_then(|set| Swaps::decode(set)).unwrap_or_default()
+    }
+
+    fn set_swaps(&mut self, swaps: &Swaps) {
+        Arc::make_mut(&mut self.settings).insert(SWAPS.to_vec(), swaps.encode());
     }
 
     /// Who changes the data.
@@ -201,6 +230,13 @@ impl Change {
                 out
             }
             Self::SwapDatabases(one, other) => vec![SWAP, *one, *other],
+            Self::BeginSwap(one, other) => vec![BEGIN_SWAP, *one, *other],
+            Self::EndSwaps { through, commit } => {
+                let mut out = vec![END_SWAPS];
+                put_varint(&mut out, *through);
+                out.push(u8::from(*commit));
+                out
+            }
             Self::Follow(server) => {
                 [vec![FOLLOW], server.as_ref().map_or_else(Vec::new, Server::encode)].concat()
             }
@@ -211,6 +247,13 @@ impl Change {
         match bytes {
             &[SWAP, one, other] => {
                 (one.max(other) < DATABASES).then_some(Self::SwapDatabases(one, other))
+            }
+            &[BEGIN_SWAP, one, other] => {
+                (one.max(other) < DATABASES).then_some(Self::BeginSwap(one, other))
+            }
+            [END_SWAPS, rest @ ..] => {
+                let mut reader = Reader::new(rest);
+                Some(Self::EndSwaps { through: reader.varint()?, commit: reader.u8()? == 1 })
             }
             [FOLLOW] => Some(Self::Follow(None)),
             [FOLLOW, rest @ ..] => Server::decode(rest).map(|server| Self::Follow(Some(server))),
@@ -229,6 +272,7 @@ impl Change {
         match bytes.first() {
             Some(&OF_SETTINGS) => EVENTS_LEVEL,
             Some(&SWAP) => DATABASES_LEVEL,
+            Some(&(BEGIN_SWAP | END_SWAPS)) => SWAP_LEVEL,
             Some(&FOLLOW) => SOURCE_LEVEL,
             Some(&OF_USERS) => USERS_LEVEL,
             _ => TOGETHER_LEVEL,
@@ -260,6 +304,19 @@ impl Change {
                 }
                 Ok(())
             }
+            Self::BeginSwap(one, other) => {
+                let mut swaps = definitions.swaps();
+                swaps.begin(one, other);
+                definitions.set_swaps(&swaps);
+                Ok(())
+            }
+            Self::EndSwaps { through, commit } => {
+                let mut swaps = definitions.swaps();
+                let committed = swaps.end(through, commit, definitions.numbers());
+                definitions.set_swaps(&swaps);
+                let mut changes = committed.into_iter().map(|(a, b)| Self::SwapDatabases(a, b));
+                changes.try_for_each(|change| change.apply(definitions))
+            }
             Self::Follow(server) => {
                 let mut value = Vec::new();
                 put_varint(&mut value, definitions.authority().number + 1);
@@ -279,7 +336,9 @@ impl Change {
             Self::Users(users::Change::Set(..))
             | Self::Setting(..)
             | Self::SwapDatabases(..)
+            | Self::EndSwaps { .. }
             | Self::Follow(_) => reply.ok(),
+            Self::BeginSwap(..) => reply.raw(SWAP_BEGUN),
             Self::Users(users::Change::Remove(names)) => reply.int(names.len() as i64),
         }
         out

@@ -4,7 +4,7 @@
 //! transaction of its own they would be in each other's way. So those that name a key of the same
 //! shard first stand in one *line*: while one is under way the others wait, and then all of them
 //! execute one after the other on the same copies and are committed together, as if they were one
-//! transaction. Each client gets its own reply.
+//! transaction, if the same user called them. Each client gets its own reply.
 //!
 //! A client may send more of them without waiting for answers, as those who pipeline do: they execute in
 //! this order. If nothing can be committed, each goes on alone: what one of them needs must not fail the
@@ -19,6 +19,7 @@ use crate::protocol::parts::members_of;
 use crate::protocol::plan::{Division, Rider, Whole};
 use crate::protocol::replies;
 use crate::protocol::request::{InternalRequest, Origin};
+use crate::script::functions::user_of_call;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_base::ShardId;
@@ -99,6 +100,11 @@ impl TransactionRequest {
     }
 }
 
+/// The restricted user on whose behalf a script executes; none for a user who may do everything.
+fn user_of(what: &TransactionRequest) -> Option<Vec<u8>> {
+    user_of_call(what.division.whole.as_ref()?.commands.first()?)
+}
+
 impl Worker {
     /// Whether this is a single script, which may share a transaction with others.
     pub(crate) fn is_lone_script(&self, whole: &Whole) -> bool {
@@ -132,7 +138,10 @@ impl Worker {
         let is_alone = |what: &TransactionRequest| {
             what.division.whole.as_ref().is_none_or(|whole| whole.is_alone)
         };
-        let count = waiting.iter().take(most).take_while(|what| !is_alone(what)).count();
+        // They share a request id, by which each of their clients can ask for all replies.
+        let user = waiting.front().and_then(user_of);
+        let may_join = |what: &&TransactionRequest| !is_alone(what) && user_of(what) == user;
+        let count = waiting.iter().take(most).take_while(may_join).count();
         let mut next: Vec<TransactionRequest> =
             waiting.drain(..count.max(1).min(waiting.len())).collect();
         // Who stands in a line is not late as long as that moves.

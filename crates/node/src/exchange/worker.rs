@@ -184,9 +184,10 @@ impl Worker {
 
     /// Hands out a table that contains the cut, and nothing behind it.
     pub(crate) fn hand_out_table(&mut self, shard: ShardId) {
-        let database = self.database_inside(self.shards.db.map().database_of(shard)).number;
+        let inside = self.shards.db.map().database_of(shard);
+        let database = self.database_inside(inside).number;
         let table = self.shards.db.shard(shard).table_snapshot();
-        self.turn.effects.push(Effect::Cut(CutTable { shard, database, table }));
+        self.turn.effects.push(Effect::Cut(CutTable { shard, database, inside, table }));
     }
 }
 

@@ -25,12 +25,14 @@ use crate::protocol::peer::message::{Body, PeerMessage};
 use crate::protocol::peer::placement::Order;
 use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin};
+use crate::protocol::request_ids::RequestIds;
 use crate::replication::replica::Replica;
 use crate::script::functions;
 use crate::worker::replicas::ClusterParts;
 use crate::worker::{Pause, Worker};
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
+use quorate_base::text::shell_quote;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_data::database;
 use quorate_data::keyspace::Expiry;
@@ -274,7 +276,8 @@ impl Worker {
             return match id {
                 Some(id) if id == self.links.node || self.links.is_up(id) => Err(format!(
                     "ERR node '{node}' is there; only one that is gone for good may be forgotten. \
-                     Drain it instead (quorate node drain {node})"
+                     Drain it instead (quorate node drain {})",
+                    shell_quote(node)
                 )),
                 _ => Ok(()),
             };
@@ -312,7 +315,8 @@ impl Worker {
         if shards > 0 {
             return Err(format!(
                 "ERR node '{node}' has replicas of {shards} shards; drain it first (quorate node \
-                 drain {node}) and wait until it is empty"
+                 drain {}) and wait until it is empty",
+                shell_quote(node)
             ));
         }
         Ok(())
@@ -478,6 +482,7 @@ impl Worker {
         let new = Arc::new(KnownMap::new(Arc::clone(map)));
         let old = std::mem::replace(&mut dynamic.map, Arc::clone(&new));
         self.follow_map_functions(&map.functions);
+        self.turn.request_ids = RequestIds::of(map);
         self.links.link(map.nodes.keys().copied().collect());
         if (&old.spaces, &old.moving) != (&map.spaces, &map.moving) {
             self.follow_places(map);

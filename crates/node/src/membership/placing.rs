@@ -224,7 +224,7 @@ impl Worker {
             && let Some(replica) = &mut slot.replica
             && let Some(key) = keys_of(spec, args).first()
         {
-            replica.meter.look(slot_of(key));
+            replica.meter.look(slot_of(quorate_data::database::unescape(key)));
         }
     }
 

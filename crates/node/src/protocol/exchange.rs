@@ -77,6 +77,8 @@ pub struct CutTable {
     pub shard: ShardId,
     /// The database of its keys, as clients number it.
     pub database: u8,
+    /// The same database as it is inside, which tells how its keys are named.
+    pub inside: u8,
     /// The same state for as long as it lives.
     pub table: Box<dyn Table>,
 }

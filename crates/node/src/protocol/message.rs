@@ -137,6 +137,12 @@ pub enum Message {
         /// It tells of a key that another node leads.
         foreign: bool,
     },
+    /// The sender's clients make it remember this many bytes; see `clients/memory.rs`.
+    ClientMemory(usize),
+    /// For the home of the meta shard.
+    SwapReady(SwapReady),
+    /// For a worker whose clients track keys.
+    UnnamedReads(UnnamedReads),
     /// The sender's clients have not taken so many bytes of their replies.
     Unread(usize),
     /// What the shards have of spaces with a size that this worker leads.
@@ -259,6 +265,26 @@ impl Message {
                 | Self::Source(..)
         )
     }
+}
+
+/// A worker has paused the databases of the pending swaps; see `clients/swap.rs`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SwapReady {
+    /// The id of the last of these swaps.
+    pub(crate) through: u64,
+    pub(crate) worker: WorkerId,
+    /// How many workers its node has.
+    pub(crate) workers: WorkerId,
+    /// The nodes that it has a link to.
+    pub(crate) linked: Vec<NodeId>,
+}
+
+/// Keys that a script has read without naming them; see `clients/tracking.rs`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnnamedReads {
+    pub(crate) keys: Vec<Vec<u8>>,
+    /// The script ran on a read set, so a change of a key may have been reported before this.
+    pub(crate) may_be_stale: bool,
 }
 
 /// A command executed by another worker than its client's.

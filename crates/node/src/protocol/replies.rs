@@ -1,5 +1,6 @@
 //! What a client is told when a cluster cannot give it its command's own reply, as bytes.
 
+use crate::protocol::request_ids::RequestIds;
 use quorate_base::ShardId;
 use quorate_data::requests::RequestId;
 use quorate_resp::{Proto, Reply};
@@ -16,11 +17,11 @@ pub(crate) fn no_quorum(why: &str) -> Vec<u8> {
 }
 
 /// `UNKNOWN`: the request may have been executed.
-pub(crate) fn unknown(shard: ShardId, id: RequestId) -> Vec<u8> {
+pub(crate) fn unknown(ids: &RequestIds, shard: ShardId, id: RequestId) -> Vec<u8> {
     error(&format!(
         "UNKNOWN {} the command may or may not have been executed; QUORATE OUTCOME <id> tells \
          later",
-        format_id(shard, id)
+        ids.format(shard, id)
     ))
 }
 
@@ -33,26 +34,13 @@ pub(crate) fn forgotten() -> Vec<u8> {
     out
 }
 
-/// The name of a request as its client sees it.
-pub(crate) fn format_id(shard: ShardId, id: RequestId) -> String {
-    format!("{shard}-{:016x}-{}", id.session, id.number)
-}
-
-/// Reads what [`format_id`] wrote.
-pub(crate) fn parse_id(text: &[u8]) -> Option<(ShardId, RequestId)> {
-    let mut parts = std::str::from_utf8(text).ok()?.split('-');
-    let shard = parts.next()?.parse().ok()?;
-    let session = u64::from_str_radix(parts.next()?, 16).ok()?;
-    let number = parts.next()?.parse().ok()?;
-    parts.next().is_none().then_some((shard, RequestId { session, number }))
-}
-
 /// Whether a leader refuses a write for a state that may pass. It keeps no record of that, and may execute
 /// the same request when it comes again.
 pub(crate) fn is_passing_refusal(reply: &[u8]) -> bool {
-    const BEGINNINGS: [&str; 7] = [
+    const BEGINNINGS: [&str; 8] = [
         "MISCONF ",
         "OOM ",
+        "TRYAGAIN SWAPDB ",
         "READONLY ",
         "EXECABORT ",
         "EVENTUAL The write was not executed",

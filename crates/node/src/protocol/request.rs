@@ -157,6 +157,8 @@ pub(crate) struct PendingRequest {
     ///
     /// [`Authority::number`]: crate::cluster::definitions::Authority::number
     pub(crate) authority: u64,
+    /// How many `SWAPDB`s its gateway knew of when it took the request in; see `clients/swap.rs`.
+    pub(crate) swaps_known: u64,
 }
 
 /// Who is to be answered.

@@ -23,7 +23,7 @@ use super::libraries::{Function, Libraries, Library, Policy};
 use super::{SINCE, libraries};
 use crate::clients::conn::{Conn, Parked};
 use crate::cluster::NUMBERS_LEVEL;
-use crate::cluster::definitions::{Change, Definitions, Known, Numbers, Version};
+use crate::cluster::definitions::{Change, Definitions, Known, Numbers, SWAP_BEGUN, Version};
 use crate::protocol::ids::{ConnId, home};
 use crate::protocol::message::{Forwarded, Message, Question};
 use crate::protocol::peer::message::Body;
@@ -124,6 +124,13 @@ impl<'a> Since<'a> {
     }
 }
 
+/// The restricted user that a call names, if it has left its client's worker.
+pub(crate) fn user_of_call(args: &Args) -> Option<Vec<u8>> {
+    let has_since = args.first().ends_with(SINCE.as_bytes());
+    let since = has_since.then(|| Since::parse(args.slices()[1])).flatten()?;
+    since.user.map(<[u8]>::to_vec)
+}
+
 impl Functions {
     pub(super) fn is_wide(&self, name: &[u8]) -> bool {
         !self.wide.is_empty() && self.wide.contains(&name.to_ascii_lowercase())
@@ -143,6 +150,7 @@ impl Worker {
         self.follow_users(&known.definitions.users);
         self.follow_settings(&known.definitions.settings);
         self.follow_numbers(known.definitions.numbers());
+        self.follow_swaps(known.definitions.swaps());
         self.follow_authority(known.definitions.authority());
         let functions = &mut self.functions;
         let old = std::mem::replace(&mut functions.known, known.clone());
@@ -406,6 +414,11 @@ impl Worker {
         conn.output.fill(slot, Vec::new());
         conn.parked = None;
         match read_answer(answer) {
+            Some((known, reply)) if reply == SWAP_BEGUN => {
+                let (slot, swap) = (conn.output.reserve(0), known.definitions.swaps().last_id());
+                conn.parked = Some(Parked::Slot(slot));
+                self.swapping.wait(id, slot, swap, self.turn.now.mono);
+            }
             Some((known, reply)) => self.ask(conn, &Question::Functions { known, reply }),
             None => conn.error("ERR invalid answer from another node"),
         }

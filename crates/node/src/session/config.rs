@@ -174,6 +174,8 @@ impl Worker {
         let letters = settings.get(NOTIFY.as_bytes()).map_or(&b""[..], Vec::as_slice);
         // What a newer release knows besides is not told here.
         self.set_events(Classes::parse(letters).unwrap_or_default());
+        self.listeners.by_address =
+            settings.get(BY_ADDRESS.as_bytes()).is_some_and(|it| it == b"yes");
     }
 
     /// How big the default space may become.
@@ -219,6 +221,9 @@ const APPENDFSYNC: &str = "appendfsync";
 
 /// All nodes have it alike, and it is kept.
 const NOTIFY: &str = "notify-keyspace-events";
+
+/// Whether keyspace events follow the rule of `clients/listeners.rs`. It is shared and kept, too.
+const BY_ADDRESS: &str = "notify-dedupe-by-address";
 
 /// How big the default space may become, and what goes then.
 const MAXMEMORY: &str = "maxmemory";
@@ -296,6 +301,7 @@ fn fixed(worker: &Worker) -> Vec<(&'static str, String)> {
         ),
         ("requirepass", String::new()),
         ("unixsocket", String::new()),
+        (BY_ADDRESS, text(if worker.listeners.by_address { "yes" } else { "no" })),
     ]
 }
 
@@ -384,7 +390,13 @@ fn change(worker: &mut Worker, conn: &mut Conn, mut values: Vec<(String, String)
         }
         return worker.ask_meta(conn, Change::SizeDefault(new_size(&values)), true);
     }
-    match values.iter().position(|(name, _)| name == NOTIFY) {
+    let is_shared = |(name, _): &(String, String)| [NOTIFY, BY_ADDRESS].contains(&&**name);
+    if values.iter().filter(|value| is_shared(value)).count() > 1 {
+        return conn.error(&format!(
+            "ERR CONFIG SET failed - set {NOTIFY} and {BY_ADDRESS} one at a time"
+        ));
+    }
+    match values.iter().position(is_shared) {
         None => worker.ask(conn, &Question::ConfigSet(values)),
         Some(at) => {
             let shared = values.remove(at);
@@ -423,6 +435,8 @@ fn valid(worker: &Worker, pairs: &[(String, &[u8])]) -> Result<Vec<(String, Stri
             appendfsync(worker, text)
         } else if name == NOTIFY {
             notify(text)
+        } else if name == BY_ADDRESS {
+            accepted::one_of(&["yes", "no"], text).ok_or("argument must be 'yes' or 'no'".into())
         } else if [MAXMEMORY, MAXMEMORY_POLICY].contains(&&**name) {
             size_setting(name, text)
         } else if fixed

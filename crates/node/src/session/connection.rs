@@ -29,7 +29,7 @@ pub(crate) const COMMANDS: &[SessionSpec] = &[
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 
-const PING: SessionSpec = command("ping", -1, flag::FAST | flag::FOR_SUBSCRIBERS, ping)
+pub(crate) const PING: SessionSpec = command("ping", -1, flag::FAST | flag::FOR_SUBSCRIBERS, ping)
     .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
     .doc("[message]", "Tells that the server is there.");
 

@@ -2,20 +2,21 @@
 
 use super::{SessionSpec, command};
 use crate::clients::conn::Conn;
+use crate::clients::memory;
 use crate::cluster::EVENTS_LEVEL;
 use crate::protocol::ids::WorkerId;
 use crate::protocol::message::{Question, TrackingMode, TrackingOptions};
 use crate::worker::Worker;
 use quorate_data::command::flag;
 use quorate_data::parse::{integer, is_word};
+use std::collections::BTreeSet;
 
 const ANY: u32 = flag::NOSCRIPT | flag::LOADING | flag::STALE;
 
-pub(super) const TRACKING: SessionSpec =
-    command("tracking", -3, ANY | flag::NO_MULTI_IN_CLUSTER, tracking).doc(
-        "ON|OFF [REDIRECT client-id] [(PREFIX prefix)...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
-        "Has changes told of keys whose values the client keeps, or not.",
-    );
+pub(super) const TRACKING: SessionSpec = command("tracking", -3, ANY, tracking).doc(
+    "ON|OFF [REDIRECT client-id] [(PREFIX prefix)...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
+    "Has changes told of keys whose values the client keeps, or not.",
+);
 
 fn tracking(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let options = match parse(&args[3..]) {
@@ -26,6 +27,9 @@ fn tracking(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         word if is_word(word, "on") => {
             if let Err(text) = check(conn, &options) {
                 return conn.error(&text);
+            }
+            if let Err(text) = worker.client_memory.admit(conn.charges(), cost(&options)) {
+                return conn.error(text);
             }
             if !worker.has_level(EVENTS_LEVEL) {
                 return conn.error("ERR Clients cannot keep values before all nodes are upgraded");
@@ -81,6 +85,13 @@ fn parse(mut args: &[&[u8]]) -> Result<TrackingOptions, String> {
 
 const NO_REDIRECT: &str = "ERR The client ID you want redirect to does not exist";
 
+const NO_REDIRECT_HERE: &str = "ERR The client ID you want redirect to does not exist at this node: \
+                                both connections must go to the same node";
+
+fn cost(options: &TrackingOptions) -> usize {
+    options.prefixes.iter().map(|prefix| memory::cost(prefix, 1)).sum()
+}
+
 /// Whether the options fit each other, and what the connection has asked for before.
 fn check(conn: &Conn, options: &TrackingOptions) -> Result<(), String> {
     let broadcasts = options.mode == TrackingMode::Broadcast;
@@ -102,25 +113,32 @@ fn check(conn: &Conn, options: &TrackingOptions) -> Result<(), String> {
                     client, and then re-enabling it with a different mode."
             .into());
     }
-    let earlier = old.map_or(&[][..], |old| &old.prefixes);
-    let shown = |prefix: &[u8]| String::from_utf8_lossy(prefix).into_owned();
-    for (at, prefix) in options.prefixes.iter().enumerate() {
-        let overlaps = |other: &&Vec<u8>| other.starts_with(prefix) || prefix.starts_with(other);
-        let clash = earlier.iter().find(overlaps).map(|other| ("an existing", other));
-        let clash = clash.or_else(|| {
-            let others = &options.prefixes[at + 1..];
-            others.iter().find(overlaps).map(|other| ("another provided", other))
-        });
-        if let Some((which, other)) = clash {
+    let earlier: BTreeSet<&[u8]> =
+        old.iter().flat_map(|old| &old.prefixes).map(Vec::as_slice).collect();
+    let mut provided = BTreeSet::new();
+    for prefix in &options.prefixes {
+        let clash = overlapping(&earlier, prefix).map(|other| (&prefix[..], "an existing", other));
+        let clash =
+            clash.or_else(|| Some((overlapping(&provided, prefix)?, "another provided", prefix)));
+        if let Some((prefix, which, other)) = clash {
             return Err(format!(
                 "ERR Prefix '{}' overlaps with {which} prefix '{}'. Prefixes for a single client \
                  must not overlap.",
-                shown(prefix),
-                shown(other)
+                String::from_utf8_lossy(prefix),
+                String::from_utf8_lossy(other)
             ));
         }
+        provided.insert(prefix);
     }
     Ok(())
+}
+
+/// Among prefixes that do not overlap each other, only the neighbours of `prefix` can overlap it.
+fn overlapping<'a>(prefixes: &BTreeSet<&'a [u8]>, prefix: &'a [u8]) -> Option<&'a [u8]> {
+    let shorter = prefixes.range(..prefix).next_back().filter(|other| prefix.starts_with(other));
+    shorter
+        .or_else(|| prefixes.range(prefix..).next().filter(|other| other.starts_with(prefix)))
+        .copied()
 }
 
 impl Worker {
@@ -134,7 +152,7 @@ impl Worker {
     ) {
         if options.redirect != 0 && has_redirect == 0 {
             self.tell_listening(conn);
-            return conn.error(NO_REDIRECT);
+            return conn.error(if self.in_cluster() { NO_REDIRECT_HERE } else { NO_REDIRECT });
         }
         if options.mode == TrackingMode::Broadcast {
             if let Some(old) = &conn.tracking {
@@ -143,15 +161,17 @@ impl Worker {
             if options.prefixes.is_empty() {
                 options.prefixes.push(Vec::new());
             }
+            options.prefixes.sort_unstable();
+            options.prefixes.dedup();
         }
+        conn.memory.prefixes = cost(&options);
         let redirect_worker = has_redirect.saturating_sub(1) as WorkerId;
         self.begin_tracking(conn, options, redirect_worker);
     }
 }
 
-pub(super) const CACHING: SessionSpec =
-    command("caching", 3, ANY | flag::NO_MULTI_IN_CLUSTER, caching)
-        .doc("YES|NO", "Has the keys of the next command tracked, or not.");
+pub(super) const CACHING: SessionSpec = command("caching", 3, ANY, caching)
+    .doc("YES|NO", "Has the keys of the next command tracked, or not.");
 
 fn caching(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let Some(tracking) = &mut conn.tracking else {

@@ -2,7 +2,8 @@
 
 use crate::Durability;
 use crate::archive::Archived;
-use crate::protocol::ids::{JobId, Owner, WorkerId};
+use crate::clients::waiters::Waiters;
+use crate::protocol::ids::Owner;
 use crate::replication::replica::Replica;
 use crate::shards::damage::Damage;
 use quorate_base::{Index, ShardId, Term};
@@ -23,8 +24,8 @@ pub(crate) struct Shard {
     pub(crate) persists: usize,
     /// Outputs that wait for an index, ascending.
     pub(crate) waiting: VecDeque<(Index, Owner)>,
-    /// Jobs blocked on keys, oldest first.
-    pub(crate) blocked: HashMap<Vec<u8>, VecDeque<(WorkerId, JobId)>>,
+    /// Jobs blocked on keys.
+    pub(crate) blocked: HashMap<Vec<u8>, Waiters>,
     /// A flush that was cut and waits until its index is committed.
     pub(crate) flush: Option<Flush>,
     /// Drop what is in memory once it is flushed.

@@ -34,7 +34,7 @@ fn cluster_with(nodes: usize, config: Config, options: &str) -> Cluster {
     cluster
 }
 
-fn three() -> Cluster {
+pub(super) fn three() -> Cluster {
     cluster_with(3, config(1), "SHARDS 1")
 }
 

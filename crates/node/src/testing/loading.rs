@@ -185,3 +185,28 @@ fn shards_that_fit_are_loaded_and_of_the_others_only_what_is_used() {
         node.check(client, "GET k7", &format!("$1000|{value}|"));
     }
 }
+
+/// Empty shards must not use up the flushes that make room, or be counted as room.
+#[test]
+fn reads_keep_to_the_memory_budget_beside_unused_shards() {
+    const BUDGET: u64 = 200_000;
+    let mut config = Node::config(1, 8, Durability::Sync);
+    config.memory_bytes_max = BUDGET;
+    let mut node = Node::with_config(config);
+    let map = node.workers[0].shards.db.map().clone();
+    let keys = (0..).map(|n| format!("k{n}")).filter(|key| map.place(key.as_bytes()).shard >= 4);
+    let keys: Vec<String> = keys.take(100).collect();
+    let client = node.client();
+    for key in &keys {
+        node.check(client, &format!("SETRANGE {key} 9999 v"), ":10000|");
+    }
+    node.flush_all();
+    node.restart();
+    let client = node.client();
+    for key in &keys {
+        node.check(client, &format!("STRLEN {key}"), ":10000|");
+        node.advance(1);
+        let held: usize = node.workers[0].shards.db.iter().map(Keyspace::memory_bytes).sum();
+        assert!(held as u64 <= BUDGET / 10 * 11, "{held} bytes after {key}");
+    }
+}

@@ -170,7 +170,7 @@ fn the_setting_waits_until_all_nodes_know_it() {
 
 /// A client made for Redis Cluster subscribes at every node, each of which tells there of its own keys.
 #[test]
-fn who_knows_the_cluster_and_listens_at_every_node_gets_each_event_once() {
+fn a_subscriber_at_every_node_gets_each_event_once_only_if_the_setting_says_so() {
     let (mut cluster, listeners) = cluster_with_listeners();
     let client = cluster.nodes[2].client();
     cluster.wait(2, client, "CLUSTER SLOTS", 1_000);
@@ -187,6 +187,13 @@ fn who_knows_the_cluster_and_listens_at_every_node_gets_each_event_once() {
         expected.sort_unstable();
         expected
     };
+    let expected = write(&mut cluster, 0);
+    for (at, &listener) in listeners.iter().enumerate() {
+        assert_eq!(told_sorted(&mut cluster, at, listener), expected, "node {at}");
+    }
+    let set = cluster.wait(2, client, "CONFIG SET notify-dedupe-by-address yes", 1_000);
+    assert_eq!(set, "+OK|");
+    cluster.advance(100);
     let expected = write(&mut cluster, 1);
     let mut all = Vec::new();
     for (at, &listener) in listeners.iter().enumerate() {

@@ -1,8 +1,9 @@
 //! From the words of a request to the command it names, and where that executes.
 
 use crate::clients::conn::{Conn, Multi, Parked, ReplyMode};
-use crate::clients::databases::worker::{OTHERS, may_name_others};
 use crate::clients::job::Work;
+use crate::clients::key_names;
+use crate::clients::swap::{self, Admission};
 use crate::protocol::ids::WorkerId;
 use crate::protocol::message::{Forwarded, Message};
 use crate::protocol::request::Args;
@@ -20,7 +21,7 @@ use smallvec::SmallVec;
 use std::ops::ControlFlow;
 
 /// The reply to a command that a transaction cannot take any more.
-const TRANSACTION_TOO_LONG: &[u8] = b"ERR The transaction is too long: split it into smaller ones";
+const TRANSACTION_TOO_LONG: &str = "ERR The transaction is too long: split it into smaller ones";
 
 /// The reply to writes while the node follows another server.
 pub(crate) const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
@@ -149,7 +150,13 @@ impl Worker {
                 self.refuse(conn, error.as_bytes());
                 return ControlFlow::Continue(());
             }
-            if self.is_paused_for(conn, command, args)
+            let admission = swap::worker::admit(&self.swapping, conn, command, self.turn.now.mono);
+            if let Admission::Refuse(text) = admission {
+                self.refuse(conn, text.as_bytes());
+                return ControlFlow::Continue(());
+            }
+            if admission == Admission::Hold
+                || self.is_paused_for(conn, command, args)
                 || self.is_throttled_for(conn, command)
                 || self.waits_for_readers(command)
             {
@@ -184,7 +191,7 @@ impl Worker {
         command: Command,
         args: &[&[u8]],
     ) -> ControlFlow<()> {
-        if (conn.selected.inside > 0) | command.names_database() {
+        if (conn.selected.inside > 0) | command.names_database() | key_names::may_be_special(args) {
             return self.execute_within(conn, command, args);
         }
         self.execute_here(conn, command, args)
@@ -216,17 +223,19 @@ impl Worker {
                     }
                 }
             }
-            let multi = conn.multi.as_mut().expect("it was just here");
             let args = Args::new(args);
-            multi.bytes += args.memory_bytes();
-            if multi.bytes > self.config.query_buffer_bytes_max {
-                multi.queued.clear();
-                self.refuse(conn, TRANSACTION_TOO_LONG);
-            } else if let Err(text) = self.note_queued(conn, command, &args.slices()) {
+            let (bytes, bytes_max) = (args.memory_bytes(), self.config.query_buffer_bytes_max);
+            let admitted = self.client_memory.admit(conn.charges(), bytes);
+            let multi = conn.multi.as_mut().expect("it was just here");
+            let is_too_long = multi.bytes + bytes > bytes_max;
+            let refusal = if is_too_long { Some(TRANSACTION_TOO_LONG) } else { admitted.err() };
+            if let Some(text) = multi.overflow.or(refusal) {
+                (multi.queued, multi.bytes, multi.overflow) = (Vec::new(), 0, Some(text));
                 self.refuse(conn, text.as_bytes());
             } else {
-                let multi = conn.multi.as_mut().expect("it was just here");
-                multi.queued.push((command, args));
+                multi.bytes += bytes;
+                self.note_queued(conn, command, &args.slices());
+                conn.multi.as_mut().expect("it was just here").queued.push((command, args));
                 conn.reply().simple("QUEUED");
             }
             return ControlFlow::Continue(());
@@ -277,6 +286,7 @@ impl Worker {
             && !self.stopping
             && !self.lacks_room(self.config.query_buffer_bytes_max)
             && self.pause.is_none()
+            && !self.swapping.is_pending()
             && self.exchange.source().is_none()
             && !self.unread.stops_all()
             && !conn.unsettled
@@ -317,8 +327,9 @@ impl Worker {
 
     /// Whether the answer to a command cannot be part of that to EXEC.
     fn is_answered_apart(&self, command: Command, args: &[&[u8]]) -> bool {
+        let flags = command.flags() | command.with_args(args).flags();
         command.with_args(args).is(flag::NO_MULTI)
-            || self.in_cluster() && command.is(flag::NO_MULTI_IN_CLUSTER)
+            || self.in_cluster() && flags & flag::NO_MULTI_IN_CLUSTER != 0
     }
 
     /// Refuses writes that could not be made durable. On a full disk, commands whose arguments have
@@ -387,9 +398,6 @@ impl Worker {
         }
         let mut shards = ShardList::new();
         self.shards_of(spec, args, &mut shards);
-        if self.are_others(&shards) && !may_name_others(conn, spec) {
-            return conn.error(OTHERS);
-        }
         let command = Command::Data(spec);
         if shards.iter().all(|&shard| self.shards.is_free(shard)) {
             if self.is_near(&shards, spec, args) {
@@ -431,13 +439,6 @@ impl Worker {
                 _ => out.extend(map.shards_of(database::of_command(args))),
             }
         }
-    }
-
-    /// Whether some of these shards have keys of other databases than 0.
-    #[inline]
-    pub(crate) fn are_others(&self, shards: &ShardList) -> bool {
-        let map = self.shards.db.map();
-        shards.iter().any(|&shard| map.database_of(shard) > 0)
     }
 
     fn forward(&mut self, conn: &mut Conn, worker: WorkerId, command: Command, args: &[&[u8]]) {

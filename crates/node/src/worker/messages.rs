@@ -129,6 +129,7 @@ impl Worker {
             PeerMessage::Changed { all, keys } => {
                 self.on_changes(Changes { keys, all, ..Changes::default() });
             }
+            PeerMessage::UnnamedReads(reads) => self.on_unnamed_reads(reads),
             PeerMessage::ChangedOwn(own) => {
                 let node = self.links.node;
                 let own = own.into_iter().map(|(client, key)| ((node, client), key)).collect();
@@ -193,6 +194,7 @@ impl Worker {
             PeerMessage::Removed { index } => self.on_removed(shard, index),
             PeerMessage::Map(bytes) => self.on_map(from, &bytes),
             PeerMessage::Report(report) => self.on_report(*report),
+            PeerMessage::SwapReady(ready) => self.swapping.on_ready(from, ready),
             PeerMessage::Order(order) => self.on_order(order),
             PeerMessage::Claim { reaches } => self.on_claim(from, shard, &reaches),
             PeerMessage::Copies(message) => self.on_copy_message(from, shard, message),
@@ -215,6 +217,7 @@ impl Worker {
             | PeerMessage::Tracked { .. }
             | PeerMessage::Changed { .. }
             | PeerMessage::ChangedOwn(_)
+            | PeerMessage::UnnamedReads(_)
             | PeerMessage::Listening { .. }
             | PeerMessage::Subscribers { .. }
             | PeerMessage::Subscribed { .. }

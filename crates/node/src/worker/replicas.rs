@@ -122,6 +122,7 @@ impl Worker {
         let early = self.cluster.early_questions.deadline();
         [
             tracking,
+            self.swapping.deadline(),
             early,
             first,
             slowness,
@@ -158,6 +159,7 @@ impl Worker {
         self.tick_waits();
         self.tick_tokens();
         self.tick_tracking();
+        self.tick_swaps();
         self.answer_early_questions();
         self.tick_dynamic();
         self.check_slowness();

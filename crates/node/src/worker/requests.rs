@@ -67,9 +67,11 @@ impl Worker {
         let (flags, spec) = self.facts_of(&body);
         let (writes, blocks) = (flags & flag::WRITES != 0, flags & flag::BLOCKING != 0);
         let authority = self.exchange.authority().number;
+        let swaps_known = self.swapping.swaps_known();
         let space = origin.client().and_then(|_| self.shards.db.map().space_of_shard(shard));
         let space = space.map(|space| space.id);
-        let new = New { origin, proto, body, id, authority, writes, blocks, spec, space };
+        let new =
+            New { origin, proto, body, id, authority, swaps_known, writes, blocks, spec, space };
         if self.shards.gateway(shard).admit(&mut self.turn, new) {
             self.pump_requests(shard);
             self.keep_timing_requests(shard);
@@ -136,12 +138,19 @@ impl Worker {
 
     fn send_request(&mut self, shard: ShardId, target: Target, mut request: Request) {
         request.author = request.author.filter(|client| self.tracking.is_spared(*client));
+        if self.swapping.may_renew(request.swaps_known)
+            && self.facts_of(&request.body).0 & flag::BLOCKING != 0
+        {
+            request.swaps_known = self.swapping.swaps_known();
+        }
         match target {
             Target::Here => {
-                let Request { ticket, round, name, author, authority, proto, body } = request;
+                let Request { ticket, round, name, author, authority, swaps_known, proto, body } =
+                    request;
                 let author = author.map(|client| (self.links.node, client));
                 let reply_to = ReplyTo::Here(ticket);
-                let asked = PendingRequest { shard, reply_to, name, author, authority };
+                let asked =
+                    PendingRequest { shard, reply_to, name, author, authority, swaps_known };
                 if let Err(why) = self.serve_sent(asked, proto, body) {
                     self.refused(shard, None, round, ticket, why);
                 }

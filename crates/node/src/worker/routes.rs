@@ -27,6 +27,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::slot::slot_of;
 use quorate_data::Spec;
 use quorate_data::command::{KeyPositions, flag};
+use quorate_data::database::unescape;
 use quorate_data::place::SpaceShards;
 
 impl Worker {
@@ -99,11 +100,12 @@ impl Worker {
             Redirects::Writes | Redirects::All => {}
         }
         let leader = self.route_to(shard).filter(|leader| *leader != self.links.node)?;
-        let mut keys = positions.iter().filter_map(|&at| args.get(at));
+        let mut keys = positions.iter().filter_map(|&at| args.get(at)).copied();
         let first = keys.next()?;
-        let (slot, default) = (slot_of(first), self.default_space().id);
-        let fits =
-            |key: &&[u8]| slot_of(key) == slot && self.shards.db.map().space_of(key).id == default;
+        let (slot, default) = (slot_of(unescape(first)), self.default_space().id);
+        let fits = |key: &[u8]| {
+            slot_of(unescape(key)) == slot && self.shards.db.map().space_of(key).id == default
+        };
         if !conn.watched.is_empty() || !fits(first) || !keys.all(fits) {
             return None;
         }

@@ -4,16 +4,18 @@
 //! divided among its shards, or executes on copies of its keys if it needs them together.
 
 use crate::clients::conn::{Conn, Parked, Watched};
-use crate::clients::databases::worker::{OTHERS, may_name_others};
 use crate::protocol::ids::{ConnId, home};
 use crate::protocol::message::{Message, Requested};
 use crate::protocol::peer::message::Body;
 use crate::protocol::plan::{Division, Step, Whole};
 use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin};
+use crate::protocol::request_ids::ParsedId;
+use crate::users::rights::Access;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::worker::dispatch::ShardList;
+use crate::worker::local_commands::{self, LocalCommands};
 use quorate_base::ShardId;
 use quorate_base::codec::Reader;
 use quorate_data::command::{KeyPositions, Keys, Split, flag};
@@ -29,9 +31,6 @@ enum Undivided {
     /// This is the client's reply.
     Wrong(String),
 }
-
-/// What a client is told that asks for the cluster's own keys.
-pub(crate) const OWN_KEYS: &str = "ERR Keys that begin with \\0quorate: are the cluster's own";
 
 /// Whether a command names keys, and its values may name further ones: `SORT … BY`.
 pub(crate) fn refers_to_keys(spec: &Spec) -> bool {
@@ -61,12 +60,6 @@ impl Worker {
         }
         let mut shards = ShardList::new();
         self.shards_of(spec, args, &mut shards);
-        if shards.iter().any(|shard| self.shards.db.map().meta() == Some(*shard)) {
-            return conn.error(OWN_KEYS);
-        }
-        if self.are_others(&shards) && !may_name_others(conn, spec) {
-            return conn.error(OTHERS);
-        }
         self.note_used(conn, &shards);
         if spec.flags & flag::WRITES != 0 {
             conn.written.note(&shards);
@@ -196,9 +189,6 @@ impl Worker {
             keys.iter().map(|key| self.shards.db.map().place(key).shard).collect();
         shards.sort_unstable();
         shards.dedup();
-        if shards.iter().any(|shard| self.shards.db.map().meta() == Some(*shard)) {
-            return conn.error(OWN_KEYS);
-        }
         let new: Vec<&[u8]> = keys
             .iter()
             .copied()
@@ -243,17 +233,17 @@ impl Worker {
         if shards.is_empty() {
             return self.execute_queued(conn, shards);
         }
-        if shards.iter().any(|shard| self.shards.db.map().meta() == Some(*shard)) {
-            conn.end_multi();
-            self.unwatch(conn);
-            return conn.error(OWN_KEYS);
-        }
         conn.written.note(shards);
         self.note_used(conn, shards);
         let selected = conn.selected;
+        local_commands::load_scripts(self, conn);
+        let multi = conn.multi.as_mut().expect("EXEC was seen to follow MULTI");
+        let local = LocalCommands::take_from(&mut multi.queued);
+        let owed = conn.output.owed();
         self.exec_at_leaders(conn, shards);
+        conn.local_commands = local.filter(|_| conn.output.owed() > owed);
         let selects = conn.selected != selected;
-        if has_scripts || selects {
+        if has_scripts || selects || conn.local_commands.is_some() {
             conn.wait_for_last();
             conn.selecting = Some(selected).filter(|_| selects && conn.parked.is_some());
         }
@@ -369,8 +359,13 @@ impl Worker {
         if !self.in_cluster() {
             return conn.error("ERR This node stands alone: it never leaves an outcome open");
         }
-        match replies::parse_id(id) {
-            Some((shard, id)) if shard < self.shards.db.map().shards() => {
+        // A user who may read and write everything learns nothing new from another user's reply.
+        let needs_signature = !matches!(conn.access, Access::Free);
+        match self.turn.request_ids.parse(id) {
+            Some(parsed) if needs_signature && !parsed.is_authentic => conn.error(
+                "NOPERM This user may only ask for an id that it received in an UNKNOWN error",
+            ),
+            Some(ParsedId { shard, id, .. }) if shard < self.shards.db.map().shards() => {
                 self.ask_shard(conn, shard, Body::Outcome(id), false);
             }
             _ => conn.error("ERR Invalid request id: it is the word after UNKNOWN in the error"),

@@ -8,6 +8,7 @@ use crate::archive::ARCHIVE;
 use crate::clients::conn::Conn;
 use crate::clients::copies::COPIES;
 use crate::clients::job::{Job, Work};
+use crate::clients::key_names::RESERVED;
 use crate::eventual::tokens::SEEN;
 use crate::executor::{Done, Mode, TRANSACTION_BYTES_MAX, TRANSACTION_TOO_LARGE, keys_of, owned};
 use crate::protocol::ids::JobId;
@@ -17,8 +18,9 @@ use crate::protocol::peer::{Address, PARCEL_BYTES_MAX};
 use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin, PendingRequest, ReplyTo};
 use crate::stats::calls::Caller;
+use crate::turn::Turn;
 use crate::worker::Worker;
-use crate::worker::command::Command;
+use crate::worker::command::{Command, Commands};
 use crate::worker::dispatch::READ_ONLY;
 use crate::worker::eventual::CONFLICTS;
 use quorate_base::codec::put_varint;
@@ -40,7 +42,7 @@ impl Worker {
     /// Another node's gateway asks for something.
     pub(crate) fn on_request_of(&mut self, node: NodeId, shard: ShardId, request: Request) {
         let Some(link) = self.links.session(node) else { return };
-        let Request { ticket, round, name, author, authority, proto, body } = request;
+        let Request { ticket, round, name, author, authority, swaps_known, proto, body } = request;
         let replica = self.shards.replica(shard);
         let entry = replica.rounds.entry(node).or_insert((link, round));
         if entry.0 != link {
@@ -55,7 +57,7 @@ impl Worker {
         entry.1 = round;
         let reply_to = ReplyTo::Peer { node, link, ticket };
         let author = author.map(|client| (node, client));
-        let asked = PendingRequest { shard, reply_to, name, author, authority };
+        let asked = PendingRequest { shard, reply_to, name, author, authority, swaps_known };
         let Err(why) = self.serve_sent(asked, proto, body) else { return };
         self.shards.replica(shard).rounds.insert(node, (link, round + 1));
         let message = PeerMessage::Refused { round, ticket, why };
@@ -106,6 +108,15 @@ impl Worker {
                 return Err(Refusal::NotLeader);
             }
             self.hold_answer(asked, 0, 0, replies::error(READ_ONLY));
+            return Ok(());
+        }
+        let map = self.shards.db.map();
+        let refusal = match map.meta() {
+            Some(meta) if meta == shard => Some(RESERVED),
+            _ => self.swapping.fence(map.database_of(shard), asked.swaps_known),
+        };
+        if let Some(text) = refusal.filter(|_| is_about_keys(&self.commands, &body)) {
+            self.hold_answer(asked, 0, 0, replies::error(text));
             return Ok(());
         }
         if is_copy && let Some(refusal) = self.refusal_of_copy(shard, &body) {
@@ -229,7 +240,9 @@ impl Worker {
             RequestState::New => return Ok(false),
             RequestState::NoSession => return Err(Refusal::NoSession),
             RequestState::Executed(index, Outcome::Reply(reply)) => (index, reply),
-            RequestState::Executed(index, Outcome::NotKept) => (index, lost_reply(asked.shard, id)),
+            RequestState::Executed(index, Outcome::NotKept) => {
+                (index, lost_reply(&self.turn, asked.shard, id))
+            }
             // Under another name it may be tried again.
             RequestState::Executed(index, Outcome::Void) if transactions => (index, vec![BUSY]),
             RequestState::Executed(_, Outcome::Void) => {
@@ -246,7 +259,7 @@ impl Worker {
             }
             RequestState::Forgotten => {
                 self.turn.mark(RarePath::RequestVoid);
-                let id = replies::format_id(asked.shard, id);
+                let id = self.turn.request_ids.format(asked.shard, id);
                 let text = format!("UNKNOWN {id} the command was given up before");
                 (0, replies::error(&text))
             }
@@ -483,7 +496,7 @@ impl Worker {
                     Outcome::NotKept => {
                         reply.array(2);
                         reply.bulk(b"EXECUTED");
-                        done.reply.extend(lost_reply(shard, id));
+                        done.reply.extend(lost_reply(&self.turn, shard, id));
                     }
                     Outcome::Void => {
                         reply.array(1);
@@ -631,8 +644,29 @@ impl Worker {
     }
 }
 
-fn lost_reply(shard: ShardId, id: RequestId) -> Vec<u8> {
-    let id = replies::format_id(shard, id);
+/// Whether a request reads or writes keys on behalf of a client.
+fn is_about_keys(commands: &Commands, body: &Body) -> bool {
+    match body {
+        Body::Command(args) | Body::Part { args, .. } => {
+            matches!(commands.get(args.first()), Some(Command::Data(_)))
+        }
+        Body::Exec { .. }
+        | Body::Watch(_)
+        | Body::Look { .. }
+        | Body::Prepare { .. }
+        | Body::Decide { .. } => true,
+        Body::Open(_)
+        | Body::Outcome(_)
+        | Body::Explain(_)
+        | Body::Change(_)
+        | Body::Deliver(_)
+        | Body::Settle { .. }
+        | Body::RequestState(_) => false,
+    }
+}
+
+fn lost_reply(turn: &Turn, shard: ShardId, id: RequestId) -> Vec<u8> {
+    let id = turn.request_ids.format(shard, id);
     replies::error(&format!(
         "UNKNOWN {id} the command was executed; its reply was too long to keep"
     ))

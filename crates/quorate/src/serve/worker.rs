@@ -419,7 +419,7 @@ impl Shared {
             }
             client.wake.notify_one();
         }
-        client.is_long.set(client.is_long.get() || bytes.len() >= REGION_BYTES);
+        client.is_long.set(client.is_long.get() || unsent.len() + bytes.len() >= REGION_BYTES);
         unsent.push(bytes);
         unsent.take(sent);
         let bytes = unsent.len();
@@ -611,6 +611,9 @@ impl Shared {
         self.clients.borrow_mut().remove(&conn);
         self.outlets.connected.fetch_sub(1, Ordering::Relaxed);
         self.step(Event::Disconnected { conn });
+        if client.is_long.get() {
+            tokio::task::spawn_local(give_back_later());
+        }
     }
 
     /// Reads for as long as nothing changes for the client, which spares setting up anew what else its
@@ -702,7 +705,7 @@ impl Shared {
     }
 }
 
-/// Gives back the memory of a reply that was sent.
+/// Gives back the memory of replies that were sent, or dropped with their client.
 async fn give_back_later() {
     tokio::time::sleep(allocator::KEPT).await;
     allocator::give_back();

@@ -541,3 +541,16 @@ fn flip_byte(path: &Path, at: u64) {
     byte[0] ^= 0x10;
     file.write_all_at(&byte, at).expect("a file of ours");
 }
+
+#[test]
+fn invalidations_are_not_redirected_to_a_namesake_at_another_node() {
+    let _turn = alone();
+    let cluster = Cluster::start(&["--workers", "1"]);
+    let mut listeners: Vec<_> = (0..20).map(|_| cluster.client(0)).collect();
+    let _namesakes: Vec<_> = (0..100).map(|_| cluster.client(1)).collect();
+    let id = listeners[19].line("CLIENT ID").number().expect("an id");
+    let redirect = format!("CLIENT TRACKING ON REDIRECT {id}");
+    let refused = cluster.client(1).line(&redirect).text();
+    assert!(refused.contains("both connections must go to the same node"), "{refused}");
+    assert_eq!(listeners[0].line(&redirect).text(), "OK");
+}

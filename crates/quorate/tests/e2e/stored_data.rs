@@ -34,6 +34,47 @@ fn data_of_each_release_opens_whole() {
     }
 }
 
+/// Release 591f9c0 had no databases, so it stored these names like any other.
+#[test]
+#[ignore = "needs the released binaries"]
+fn keys_of_591f9c0_that_look_like_those_of_other_databases_open_whole() {
+    let data = TempDir::new().expect("a temporary directory");
+    let newer = Launch::new(data.path(), &["--workers", "2"]);
+    let older = Launch { program: released("591f9c0"), ..newer.clone() };
+    let mut node = Node::launch(free_address(), older);
+    let mut client = node.client();
+    client.call(&["SET", "\0dbase", "value", "EXAT", "4102444800"]);
+    client.call(&["RPUSH", "\0db1list", "a", "b"]);
+    client.call(&["SET", "\0db2unread", "saved"]);
+    node.terminate();
+    node.launch = newer;
+    node.start_again();
+
+    let names = |client: &mut Client| {
+        let mut names: Vec<_> = client.line("KEYS *").items().iter().map(Value::text).collect();
+        names.sort();
+        names
+    };
+    let all = ["\0db1list", "\0db2unread", "\0dbase"];
+    let mut client = node.client();
+    assert_eq!(names(&mut client), all);
+    assert_eq!(client.call(&["GET", "\0dbase"]).text(), "value");
+    assert_eq!(client.call(&["RPUSH", "\0db1list", "c"]).number(), Some(3));
+    client.line("SELECT 10");
+    assert_eq!(client.line("SETNX se other").number(), Some(1));
+    assert_eq!(client.line("SAVE").text(), "OK");
+    let saved = std::fs::read(data.path().join("dump.rdb")).expect("SAVE wrote it");
+    assert!(all.iter().all(|name| saved.windows(name.len()).any(|it| it == name.as_bytes())));
+
+    node.kill();
+    node.start_again();
+    let mut client = node.client();
+    assert_eq!(names(&mut client), all);
+    assert_eq!(client.call(&["EXPIRETIME", "\0dbase"]).number(), Some(4_102_444_800));
+    assert_eq!(client.call(&["DEL", all[0], all[1], all[2]]).number(), Some(3));
+    assert_eq!(client.line("DBSIZE").number(), Some(0));
+}
+
 fn check(release: Option<&Path>, end: fn(&mut Node) -> crate::support::Exit) {
     let data = TempDir::new().expect("a temporary directory");
     let newer = Launch::new(data.path(), &["--workers", "2"]);

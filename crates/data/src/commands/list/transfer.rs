@@ -3,7 +3,7 @@
 use super::edit::{ListMut, Shrink};
 use super::{End, reply_and_drop};
 use crate::apart::Halves;
-use crate::command::{Ctx, KeyUse, Keys, OnTimeout, Spec, Timeout, Wait};
+use crate::command::{Ctx, KeyUse, Keys, OnTimeout, Spec, Timeout, Wait, Wanted};
 use crate::database;
 use crate::entry::Kind;
 use crate::error::Error;
@@ -97,7 +97,7 @@ fn blmpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (keys, end, count) = parse_mpop(args, 2)?;
     let timeout = parse::timeout_seconds(args[1])?;
     if !pop_first_list(ctx, keys, end, count)? {
-        ctx.block(timeout, OnTimeout::NullArray, None);
+        ctx.block(timeout, OnTimeout::NullArray, Wanted::ListElement, None);
     }
     Ok(())
 }
@@ -144,7 +144,7 @@ fn pop_or_block(ctx: &mut Ctx<'_>, args: &[&[u8]], end: End) -> Result<(), Error
         ctx.reply.bulk(&element);
         return Ok(());
     }
-    ctx.block(timeout, OnTimeout::NullArray, None);
+    ctx.block(timeout, OnTimeout::NullArray, Wanted::ListElement, None);
     Ok(())
 }
 
@@ -216,7 +216,7 @@ fn move_or_block(
     if has_list(ctx, from.0)? || ctx.in_transaction {
         return move_or_null(ctx, from, to);
     }
-    ctx.block(timeout_ms, OnTimeout::NullArray, None);
+    ctx.block(timeout_ms, OnTimeout::NullArray, Wanted::ListElement, None);
     Ok(())
 }
 

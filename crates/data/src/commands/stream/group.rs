@@ -230,7 +230,7 @@ fn xack(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         return Ok(());
     };
     let ids = parse_ids(&args[3..])?;
-    let mut stream = Editor::open_quietly(ctx.db, args[1])?;
+    let mut stream = Editor::open_silently(ctx.db, args[1])?;
     let mut acknowledged = 0;
     for id in ids {
         if let Some(pending) = stream.view().pending_entry(&group, id) {

@@ -157,7 +157,7 @@ fn xclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         _ => now,
     };
 
-    let mut stream = Editor::open_quietly(ctx.db, args[1])?;
+    let mut stream = Editor::open_silently(ctx.db, args[1])?;
     if claim.last > group.last {
         group.last = claim.last;
         stream.put_group(args[2], &group);
@@ -265,7 +265,7 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let group = require_group(ctx, args[1], args[2])?;
     let now = ctx.now;
 
-    let mut stream = Editor::open_quietly(ctx.db, args[1])?;
+    let mut stream = Editor::open_silently(ctx.db, args[1])?;
     let is_new = stream.view().consumer(&group, args[3]).is_none();
     let consumer = stream.note_consumer(&group, args[3], now, false)?;
     let (mut claimed, mut deleted) = (Vec::new(), Vec::new());

@@ -4,7 +4,7 @@ use super::group::CONSUMER_CREATED;
 use super::id::Id;
 use super::progress::Progress;
 use super::store::{Consumer, Editor, Group, PENDING_BYTES, View, reply_entry};
-use crate::command::{Ctx, KeyPositions, KeyUse, Keys, OnTimeout, Spec, Wait};
+use crate::command::{Ctx, KeyPositions, KeyUse, Keys, OnTimeout, Spec, Wait, Wanted};
 use crate::database;
 use crate::error::Error;
 use crate::events::Classes;
@@ -115,7 +115,7 @@ fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
             let before = args.len() - request.ids.len();
             args[..before].iter().map(|arg| arg.to_vec()).chain(ids).collect()
         });
-        wait(ctx, request.block_ms, rewritten);
+        wait(ctx, request.block_ms, Wanted::StreamEntry, rewritten);
     }
     Ok(())
 }
@@ -159,11 +159,11 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let count = request.count.min(count);
     let mut served = Served::new(ctx.reply.proto());
     for (key, &start) in request.keys.iter().zip(&starts) {
-        let mut stream = Editor::open_quietly(ctx.db, key)?;
+        let mut stream = Editor::open_silently(ctx.db, key)?;
         let group = stream.view().group(group_name).expect("the group was seen above");
         let waits = start == Start::New && stream.view().last().is_none_or(|id| id <= group.last);
         if waits && ctx.retried {
-            // Noting the time would be a change that wakes whoever waits for one.
+            // Its time was noted when it began to wait.
             continue;
         }
         let delivers = !waits && start == Start::New && !request.no_ack;
@@ -184,14 +184,14 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         }
     }
     if !served.finish(&mut ctx.reply) {
-        wait(ctx, request.block_ms, None);
+        wait(ctx, request.block_ms, Wanted::GroupEntry(group_name.to_vec()), None);
     }
     Ok(())
 }
 
-fn wait(ctx: &mut Ctx<'_>, block_ms: Option<u64>, rewritten: Option<Vec<Vec<u8>>>) {
+fn wait(ctx: &mut Ctx<'_>, block_ms: Option<u64>, wanted: Wanted, rewritten: Option<Vec<Vec<u8>>>) {
     match block_ms {
-        Some(ms) => ctx.block(ms, OnTimeout::NullArray, rewritten),
+        Some(ms) => ctx.block(ms, OnTimeout::NullArray, wanted, rewritten),
         None => ctx.reply.null_array(),
     }
 }

@@ -246,6 +246,14 @@ impl<'a> Editor<'a> {
         Ok(stream)
     }
 
+    /// The same for a change that cannot serve a blocked command either: of consumers, deliveries and
+    /// acknowledgements.
+    pub(super) fn open_silently(db: &'a mut Db, key: &[u8]) -> Result<Self, Error> {
+        let mut stream = Self::open_quietly(db, key)?;
+        stream.coll.wake_nobody();
+        Ok(stream)
+    }
+
     pub(super) fn close(mut self) {
         self.coll.set_aux(&self.header.encode());
     }

@@ -1,7 +1,7 @@
 //! Taking the members with the lowest or highest scores, blocking or not.
 
 use super::element::{Members, check_ranks, remove_ranks};
-use crate::command::{Ctx, KeyUse, Keys, OnTimeout, Spec, Timeout, Wait};
+use crate::command::{Ctx, KeyUse, Keys, OnTimeout, Spec, Timeout, Wait, Wanted};
 use crate::database;
 use crate::entry::Kind;
 use crate::error::Error;
@@ -95,7 +95,7 @@ fn pop_blocking(ctx: &mut Ctx<'_>, args: &[&[u8]], end: End) -> Result<(), Error
     let timeout_ms = parse::timeout_seconds(timeout)?;
     match first_of(ctx, keys)? {
         Some(key) => pop(ctx, key, end, 1, Shape::KeyFlat)?,
-        None => ctx.block(timeout_ms, OnTimeout::NullArray, None),
+        None => ctx.block(timeout_ms, OnTimeout::NullArray, Wanted::SortedSetMember, None),
     }
     Ok(())
 }
@@ -132,7 +132,7 @@ fn bzmpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let timeout_ms = parse::timeout_seconds(args[1])?;
     match first_of(ctx, keys)? {
         Some(key) => pop(ctx, key, end, count, Shape::KeyPairs)?,
-        None => ctx.block(timeout_ms, OnTimeout::NullArray, None),
+        None => ctx.block(timeout_ms, OnTimeout::NullArray, Wanted::SortedSetMember, None),
     }
     Ok(())
 }

@@ -114,24 +114,30 @@ fn what_keys_are_called_inside_is_nobodys_business() {
     node.check(client, "SELECT 1", "+OK|");
     node.check(client, "SET k 1", "+OK|");
     node.check(client, "SELECT 0", "+OK|");
-    for line in [
-        "GET \"\\x00db1k\"",
-        "MGET a \"\\x00db1k\"",
-        "WATCH \"\\x00db1k\"",
-        "COPY \"\\x00db1k\" k DB 2",
-        "EVAL \"return 1\" 1 \"\\x00db1k\"",
-    ] {
-        assert!(node.run(client, line).starts_with("-ERR Keys that begin with"), "{line}");
-    }
-    let inner = "EVAL \"return redis.call('GET', '\\\\0db1k')\" 0";
-    assert!(
-        node.run(client, inner).contains("Keys that begin with"),
-        "{}",
-        node.run(client, inner)
+    node.check(client, r#"GET "\x00db1k""#, "$-1|");
+    node.check(client, r#"SET "\x00db1k" 0"#, "+OK|");
+    node.check(client, r#"MGET k "\x00db1k""#, "*2|$-1|$1|0|");
+    node.check(client, r#"EVAL "return redis.call('GET', '\\0db1k')" 0"#, "$1|0|");
+    node.check(
+        client,
+        r#"EVAL "return {#KEYS[2], redis.call('GET', KEYS[2])}" 2 a "\x00db1k""#,
+        "*2|:5|$1|0|",
     );
+    assert_eq!(node.send(client, b"KEYS *\r\n"), b"*1\r\n$5\r\n\0db1k\r\n");
+    node.check(client, "RPUSH names k", ":1|");
+    node.check(client, r#"SORT names BY nosort GET "\x00db1*""#, "*1|$1|0|");
+    node.check(client, r#"WATCH "\x00db1k""#, "+OK|");
+    node.check(client, r#"INCR "\x00db1k""#, ":1|");
     node.run(client, "MULTI");
-    assert!(node.run(client, "GET \"\\x00db1k\"").starts_with("-ERR Keys that begin with"));
-    node.run(client, "DISCARD");
+    node.check(client, "EXEC", "*-1|");
+    node.check(client, "SELECT 1", "+OK|");
+    node.check(client, r#"COPY k "\x00db2z" DB 0"#, ":1|");
+    node.check(client, "SELECT 2", "+OK|");
+    node.check(client, "DBSIZE", ":0|");
+    node.check(client, "SELECT 0", "+OK|");
+    node.restart();
+    let client = node.client();
+    node.check(client, r#"GET "\x00db2z""#, "$1|1|");
     assert!(node.run(client, "\"\\x00db1dbsize\"").starts_with("-ERR unknown command"));
     node.check(client, "SET v \"\\x00db1k\"", "+OK|");
     node.check(client, "GET \"\\x00db\"", "$-1|");

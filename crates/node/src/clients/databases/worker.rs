@@ -2,9 +2,10 @@
 
 use super::{Selected, Waiting};
 use crate::clients::conn::{Conn, Multi, Parked, Redirects};
+use crate::clients::key_names;
 use crate::cluster::change::NOT_YET;
 use crate::cluster::definitions::{Change as Definition, Numbers};
-use crate::cluster::{Change, DATABASES_LEVEL};
+use crate::cluster::{Change, DATABASES_LEVEL, ESCAPE_LEVEL, SWAP_LEVEL};
 use crate::membership::members::NEVER;
 use crate::protocol::event::Effect;
 use crate::protocol::request::Args;
@@ -38,10 +39,6 @@ const UNUSED: &str =
 
 const FIXED: &str = "ERR There are no databases but 0 in a cluster of fixed nodes (--peers), but in one \
                      that nodes can join";
-
-/// What a client in database 0 is told that names keys as they are called inside.
-pub(crate) const OTHERS: &str = "ERR Keys that begin with \\0db and a digit from 1 to f are those of \
-                                 other databases: SELECT these";
 
 impl Worker {
     /// A database by the number that clients know.
@@ -151,30 +148,15 @@ impl Worker {
         }
     }
 
-    /// Why a transaction that is being queued cannot take a command. What it selects later commands are
-    /// for.
-    pub(crate) fn note_queued(
-        &self,
-        conn: &mut Conn,
-        command: Command,
-        args: &[&[u8]],
-    ) -> Result<(), &'static str> {
-        match command {
-            Command::Data(spec)
-                if !may_name_others(conn, spec) && database::names_other(spec, args) =>
-            {
-                return Err(OTHERS);
-            }
-            Command::Session(spec) if spec.name == SELECT.name => {
-                // What is wrong with it is said when it is executed.
-                conn.selected = self.selectable(conn, args[1]).unwrap_or(conn.selected);
-            }
-            _ => {}
+    /// A `SELECT` that is queued in a transaction applies to the commands queued after it.
+    pub(crate) fn note_queued(&self, conn: &mut Conn, command: Command, args: &[&[u8]]) {
+        if command.name() == SELECT.name {
+            // What is wrong with it is said when it is executed.
+            conn.selected = self.selectable(conn, args[1]).unwrap_or(conn.selected);
         }
-        Ok(())
     }
 
-    /// A command of a client that is not in database 0, or that names another one.
+    /// A command of a client that is not in database 0, or that names another one or a special key.
     #[cold]
     pub(crate) fn execute_within(
         &mut self,
@@ -193,27 +175,34 @@ impl Worker {
             }
         }
         let mut names = std::mem::take(&mut self.names);
-        let (spec, args) = self.within(spec, args, conn.selected.inside, &mut names);
-        let flow = self.execute_here(conn, Command::Data(spec), &args);
-        drop(args);
+        let flow = match self.within(spec, args, conn.selected.inside, &mut names) {
+            Ok((spec, args)) => self.execute_here(conn, Command::Data(spec), &args),
+            Err(text) => {
+                self.refuse(conn, text.as_bytes());
+                ControlFlow::Continue(())
+            }
+        };
         self.names = names;
         flow
     }
 
-    /// See [`database::within`].
+    /// See [`database::within`]; refuses reserved names.
     fn within<'a>(
         &mut self,
         spec: &'static Spec,
         args: &[&'a [u8]],
         inside: u8,
         names: &'a mut Vec<u8>,
-    ) -> database::Call<'a> {
+    ) -> Result<database::Call<'a>, &'static str> {
         let is_other = || database::named(spec, args).is_some_and(|number| number > 0);
         if !self.databases.is_told && !self.in_cluster() && (inside > 0 || is_other()) {
             self.databases.is_told = true;
             self.turn.effects.push(Effect::UsesDatabases);
         }
-        database::within(spec, args, inside, |number| self.database(number).inside, names)
+        let inside_of = |number| self.database(number).inside;
+        let (spec, args) = database::within(spec, args, inside, inside_of, names);
+        key_names::check(self.shards.db.map(), self.all_know(ESCAPE_LEVEL), spec, &args)?;
+        Ok((spec, args))
     }
 
     /// The same for a command of a script, whose connection this is.
@@ -228,7 +217,7 @@ impl Worker {
         if self.unready(conn, Command::Data(spec), args).is_some() {
             return Err(UNUSED.into());
         }
-        Ok(self.within(spec, args, conn.selected.inside, names))
+        Ok(self.within(spec, args, conn.selected.inside, names)?)
     }
 
     /// [`Worker::check_access`] for a command as it is called inside.
@@ -257,12 +246,8 @@ impl Worker {
         map.shards_of(database::of_command(args)).collect()
     }
 
-    /// Whether a client may use the database that `COPY … DB db` or `MOVE key db` names, and name these
-    /// keys.
+    /// Whether a client may use the database that `COPY … DB db` or `MOVE key db` names.
     fn check_named(&self, conn: &Conn, spec: &'static Spec, args: &[&[u8]]) -> Result<(), String> {
-        if conn.selected.inside == 0 && database::names_other(spec, args) {
-            return Err(OTHERS.into());
-        }
         let names_other = database::named(spec, args).is_some_and(|number| number > 0);
         if names_other && conn.redirects != Redirects::Never {
             let what = if spec.is(flag::FAST) { "MOVE" } else { "Copying to another database" };
@@ -296,7 +281,12 @@ impl Worker {
             return conn.error(OUT_OF_RANGE);
         }
         let [one, other] = numbers;
-        self.change_definitions(conn, &Definition::SwapDatabases(one, other));
+        let change = if self.in_cluster() && self.has_level(SWAP_LEVEL) {
+            Definition::BeginSwap(one, other)
+        } else {
+            Definition::SwapDatabases(one, other)
+        };
+        self.change_definitions(conn, &change);
     }
 
     /// Goes on with other numbers. What a client watches under one that was swapped counts as changed,
@@ -338,11 +328,4 @@ impl Conn {
         self.selected = multi.began_in;
         Some(multi)
     }
-}
-
-/// Whether the keys of a command may be called what they are inside: a client in database 0 has no
-/// business with others, unless a command says so.
-pub(crate) fn may_name_others(conn: &Conn, spec: &Spec) -> bool {
-    let is_made = spec.is(flag::INTERNAL) && !spec.is(flag::SCRIPT);
-    conn.selected.inside > 0 || spec.names_database || is_made || spec.keys.are_all()
 }

@@ -77,7 +77,7 @@ impl Worker {
     /// Whether a client gets the events of other nodes' keys from these nodes.
     pub(crate) fn hears_elsewhere(&self, peer: &str, kind: Kind, name: &[u8]) -> bool {
         let address = address_of(peer);
-        if !self.listeners.own.subscriptions.contains_key(address) {
+        if !self.listeners.by_address || !self.listeners.own.subscriptions.contains_key(address) {
             return false;
         }
         let shards = self.shards.db.map().user_shards();

@@ -1,10 +1,13 @@
 //! The worker's side: it remembers what its clients read, and tells them what has changed.
 
-use super::{ASK_AGAIN_MS, Asked, CONFIRM_MS, ClientTracking};
+use super::{ASK_AGAIN_MS, Asked, CONFIRM_MS, ClientTracking, Tracking};
 use crate::clients::conn::{Conn, Parked};
+use crate::clients::memory;
 use crate::executor::keys_of;
 use crate::protocol::ids::{ConnId, WorkerId};
-use crate::protocol::message::{Forget, Message, Question, TrackingMode, TrackingOptions};
+use crate::protocol::message::{
+    Forget, Message, Question, TrackingMode, TrackingOptions, UnnamedReads,
+};
 use crate::protocol::peer::Address;
 use crate::protocol::peer::message::PeerMessage;
 use crate::worker::Worker;
@@ -29,25 +32,63 @@ impl Worker {
         if !remembers || goes_on {
             return;
         }
-        self.remember(conn.id, command, args);
+        self.remember(conn, command, args);
         if command.is(flag::EXECUTES_QUEUED) {
             for (command, args) in conn.multi.iter().flat_map(|multi| &multi.queued) {
-                self.remember(conn.id, *command, &args.slices());
+                self.remember(conn, *command, &args.slices());
             }
         }
     }
 
-    fn remember(&mut self, conn: ConnId, command: Command, args: &[&[u8]]) {
-        let Command::Data(spec) = command else { return };
-        if spec.flags & (flag::READONLY | flag::SCRIPT) == 0 {
+    /// The same for a queued command that executes after `CLIENT TRACKING` or `CLIENT CACHING`.
+    pub(crate) fn note_queued_read(&mut self, conn: &Conn, command: Command, args: &[&[u8]]) {
+        if conn.tracking.as_ref().is_some_and(|tracking| tracking.remembers()) {
+            self.remember(conn, command, args);
+        }
+    }
+
+    fn remember(&mut self, conn: &Conn, command: Command, args: &[&[u8]]) {
+        if command.is(flag::SCRIPT) {
+            self.tracking.script_callers.insert(conn.id, conn.user.clone());
+        }
+        let keys = keys_read(command, args);
+        if !keys.is_empty() {
+            self.make_room(conn.id, keys.len());
+            keys.into_iter().for_each(|key| self.tracking.add_reader(key, conn.id));
+        }
+    }
+
+    /// Tells all listeners what a script has read. The report precedes those of later changes.
+    pub(crate) fn report_unnamed_reads(&mut self, reads: &UnnamedReads) {
+        if reads.keys.is_empty() {
             return;
         }
-        let keys = keys_of(spec, args);
-        self.make_room(conn, keys.len());
-        for key in keys {
-            let readers = self.tracking.keys.entry(key).or_default();
-            if !readers.contains(&conn) {
-                readers.push(conn);
+        for &(node, worker) in self.tracking.elsewhere.keys() {
+            let message = PeerMessage::UnnamedReads(reads.clone());
+            self.links.post_in_order(node, Address::Worker(worker), message);
+        }
+        for worker in self.tracking.here.clone() {
+            if worker == self.id {
+                self.on_unnamed_reads(reads.clone());
+            } else {
+                self.tell(worker, Message::UnnamedReads(reads.clone()));
+            }
+        }
+    }
+
+    /// The report does not say whose script it was, so it counts for every client that calls scripts.
+    pub(crate) fn on_unnamed_reads(&mut self, UnnamedReads { keys, may_be_stale }: UnnamedReads) {
+        for (conn, user) in self.tracking.script_callers.clone() {
+            let Some(user) = self.functions.known.definitions.users.get(&user).cloned() else {
+                continue;
+            };
+            let rights = self.rights_of(&user);
+            let readable = keys.iter().filter(|key| rights.may_read(database::name(key)));
+            let readable: Vec<Vec<u8>> = readable.cloned().collect();
+            if !may_be_stale {
+                readable.into_iter().for_each(|key| self.tracking.add_reader(key, conn));
+            } else if !readable.is_empty() {
+                self.tracking.late.push((conn, Forget::Keys(readable)));
             }
         }
     }
@@ -114,30 +155,19 @@ impl Worker {
         // Each key, and the client that needs not forget it.
         let keys: BTreeSet<(Vec<u8>, Option<ConnId>)> =
             changes.keys.into_iter().map(|key| (key, None)).chain(own).collect();
-        for (id, prefixes) in self.broadcasts() {
-            let fits = |key: &[u8]| prefixes.iter().any(|p| database::name(key).starts_with(p));
-            let others = keys.iter().filter(|(key, author)| *author != Some(id) && fits(key));
-            let mut keys: Vec<Vec<u8>> = others.map(|(key, _)| key.clone()).collect();
-            keys.dedup();
-            if !keys.is_empty() {
-                self.have_forget(id, Forget::Keys(keys));
-            }
+        let clients = self.tracking.trackers.iter().filter_map(|id| self.clients.get(id));
+        let broadcasts: Vec<_> = clients.filter_map(|it| broadcast(&it.conn, &keys)).collect();
+        for (id, keys) in broadcasts {
+            self.have_forget(id, Forget::Keys(keys));
         }
         keys.into_iter().for_each(|(key, author)| self.forget_key(key, author, None));
-    }
-
-    fn broadcasts(&self) -> Vec<(ConnId, Vec<Vec<u8>>)> {
-        let clients = self.tracking.trackers.iter().filter_map(|id| self.clients.get(id));
-        let options = |conn: &Conn| conn.tracking.as_ref().map(|tracking| tracking.options.clone());
-        let all = clients.filter_map(|client| Some((client.conn.id, options(&client.conn)?)));
-        let broadcasts = all.filter(|(_, options)| options.mode == TrackingMode::Broadcast);
-        broadcasts.map(|(id, options)| (id, options.prefixes)).collect()
     }
 
     /// The replies to what the client has sent that is `executing` come before what it is told now.
     /// The `author` of a change goes on keeping the key.
     fn forget_key(&mut self, key: Vec<u8>, author: Option<ConnId>, executing: Option<ConnId>) {
         let Some(mut readers) = self.tracking.keys.remove(&key) else { return };
+        self.tracking.key_bytes -= memory::cost(&key, 1);
         for id in readers.iter().filter(|id| Some(**id) != author) {
             let what = Forget::Keys(vec![key.clone()]);
             match executing {
@@ -149,6 +179,7 @@ impl Worker {
         readers
             .retain(|id| Some(*id) == author || Some(*id) != executing && self.may_read_later(*id));
         if !readers.is_empty() {
+            self.tracking.key_bytes += memory::cost(&key, 1);
             self.tracking.keys.insert(key, readers);
         }
     }
@@ -160,6 +191,7 @@ impl Worker {
             readers.retain(|id| self.may_read_later(*id));
             !readers.is_empty()
         });
+        self.tracking.key_bytes = keys.keys().map(|key| memory::cost(key, 1)).sum();
         self.tracking.keys = keys;
         let new: BTreeSet<ConnId> = self.tracking.waiting.iter().map(|(id, ..)| *id).collect();
         for id in self.tracking.trackers.difference(&new).copied().collect::<Vec<_>>() {
@@ -189,6 +221,10 @@ impl Worker {
             return self.pass_on(worker, to, (self.id, id), what);
         }
         if conn.proto == Proto::Resp3 {
+            // Pushes come whether or not it reads, so pausing its commands does not bound them.
+            if conn.unsent + conn.output.len() > self.client_memory.client_bytes_max() {
+                return self.cut_off(id, "that is more than a client that tracks keys may");
+            }
             write_behind(conn, |reply| {
                 reply.push(2);
                 reply.bulk(b"invalidate");
@@ -216,6 +252,9 @@ impl Worker {
             };
         };
         let conn = &mut client.conn;
+        if conn.is_subscriber_full() {
+            return self.cut_off(to, "that is more than a subscriber may");
+        }
         let is_subscriber = conn.subscription_count() > 0;
         match conn.proto {
             Proto::Resp3 => write_behind(conn, |reply| {
@@ -253,6 +292,9 @@ impl Worker {
 
     /// Tells clients that were executing something when it came.
     pub(crate) fn tell_late(&mut self) {
+        if std::mem::take(&mut self.tracking.has_grown) {
+            trim(self);
+        }
         for (id, what) in std::mem::take(&mut self.tracking.late) {
             self.have_forget(id, what);
         }
@@ -288,6 +330,8 @@ impl Worker {
     pub(crate) fn end_tracking(&mut self, conn: &mut Conn) {
         let Some(ended) = conn.tracking.take() else { return };
         self.tracking.trackers.remove(&conn.id);
+        self.tracking.script_callers.remove(&conn.id);
+        conn.memory.prefixes = 0;
         self.tracking.waiting.retain(|(id, ..)| *id != conn.id);
         if ended.options.no_loop || self.tracking.trackers.is_empty() {
             self.tell_listening(conn);
@@ -296,6 +340,7 @@ impl Worker {
             return;
         }
         self.tracking.keys.clear();
+        self.tracking.key_bytes = 0;
         self.tracking.asked.clear();
         for node in self.links.in_reach().collect::<Vec<_>>() {
             let message = PeerMessage::Track { ticket: 0, worker: self.id };
@@ -419,6 +464,76 @@ impl Worker {
         }
         self.answer_confirmed();
     }
+}
+
+/// Keeps a client from caching the reply to a command whose reads were not tracked.
+pub(crate) fn invalidate_after_reply(
+    table: &mut Tracking,
+    conn: &Conn,
+    command: Command,
+    args: &[&[u8]],
+) {
+    let is_caching = conn.tracking.as_ref().is_some_and(|tracking| {
+        tracking.remembers() || tracking.options.mode == TrackingMode::Broadcast
+    });
+    let keys = keys_read(command, args);
+    if is_caching && !keys.is_empty() {
+        table.late.push((conn.id, Forget::Keys(keys)));
+    }
+}
+
+/// Whether the commands after this one in a transaction may be tracked though those before it are not.
+pub(crate) fn changes_tracking(command: Command) -> bool {
+    command.name() == "client"
+}
+
+/// The keys whose values a client may cache after this command.
+fn keys_read(command: Command, args: &[&[u8]]) -> Vec<Vec<u8>> {
+    match command {
+        Command::Data(spec) if spec.flags & (flag::READONLY | flag::SCRIPT) != 0 => {
+            keys_of(spec, args)
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Has clients forget keys until the table keeps to its bounds, which one command may have exceeded.
+fn trim(worker: &mut Worker) {
+    let keys_max = worker.settings.tracking_table_max_keys.div_ceil(worker.config.workers.into());
+    let keys_max = if keys_max == 0 { usize::MAX } else { keys_max };
+    let bytes_max = worker.client_memory.tracking_bytes_max();
+    let (mut count, mut bytes) = (worker.tracking.keys.len(), worker.tracking.key_bytes);
+    let mut excess = Vec::new();
+    for key in worker.tracking.keys.keys() {
+        if count <= keys_max && bytes <= bytes_max {
+            break;
+        }
+        (count, bytes) = (count - 1, bytes - memory::cost(key, 1));
+        excess.push(key.clone());
+    }
+    excess.into_iter().for_each(|key| worker.forget_key(key, None, None));
+}
+
+/// The changed keys that a client in broadcast mode is told of; none if there are none.
+fn broadcast(
+    conn: &Conn,
+    changed: &BTreeSet<(Vec<u8>, Option<ConnId>)>,
+) -> Option<(ConnId, Vec<Vec<u8>>)> {
+    let options = &conn.tracking.as_ref()?.options;
+    if options.mode != TrackingMode::Broadcast {
+        return None;
+    }
+    // The prefixes are sorted, and overlap only if the first is empty.
+    let fits = |name: &[u8]| {
+        let up_to_name = options.prefixes.partition_point(|prefix| &prefix[..] <= name);
+        let before = &options.prefixes[..up_to_name];
+        before.first().into_iter().chain(before.last()).any(|prefix| name.starts_with(prefix))
+    };
+    let others = changed.iter().filter(|(_, author)| *author != Some(conn.id));
+    let mut keys: Vec<_> =
+        others.map(|(key, _)| key).filter(|key| fits(database::name(key))).cloned().collect();
+    keys.dedup();
+    (!keys.is_empty()).then_some((conn.id, keys))
 }
 
 /// Writes a message behind all replies that the connection is owed. One that waits for something

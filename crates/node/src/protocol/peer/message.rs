@@ -2,8 +2,9 @@
 //!
 //! ```text
 //! 1 RAFT      bytes of the shard's log
-//! 2 REQUEST   ticket │ round │ what follows u8: the sum of 1, 2 and 4 │ [1: session u64 │ number │ floor]
-//!             │ [2: the client, who is not told of his own changes] │ [4: authority] │ proto u8 │ body
+//! 2 REQUEST   ticket │ round │ what follows u8: the sum of 1, 2, 4 and 8 │ [1: session u64 │ number │ floor]
+//!             │ [2: the client, who is not told of his own changes] │ [4: authority]
+//!             │ [8: swaps known] │ proto u8 │ body
 //! 3 ANSWER    ticket │ reply
 //! 4 REFUSED   round │ ticket │ why u8: 0 the whole round, 1 the session is not known
 //! 5 CANCEL    ticket │ how u8: 0 nobody waits, 1 as if its time were over, 2 with an error
@@ -33,6 +34,8 @@
 //! 39 SOURCE    up u8 │ syncing u8 │ offset │ heard │ left out │ id: see `exchange.rs`
 //! 40 COPIES    see `copies.rs`
 //! 41 and 42 are not for workers: see `status/parcel.rs`
+//! 43 SWAP READY  through │ worker │ workers │ count │ node …: see `clients/swap.rs`
+//! 44 UNNAMED READS  may be stale u8 │ count │ key …: see `clients/tracking.rs`
 //! 60 is not for workers: see `proof.rs`
 //!
 //! body        1 COMMAND args │ 2 PART map │ args │ 3 EXEC count × ( key │ live u8 │ token ), count × args
@@ -55,7 +58,9 @@
 use crate::cluster::Change;
 use crate::protocol::exchange::SourceFacts;
 use crate::protocol::ids::{ConnId, WorkerId};
-use crate::protocol::message::{AskedSubscribers, Kind, Listening, Sizes, SubscriberCounts};
+use crate::protocol::message::{
+    AskedSubscribers, Kind, Listening, Sizes, SubscriberCounts, SwapReady, UnnamedReads,
+};
 use crate::protocol::moment::Moment;
 use crate::protocol::peer::copies::CopyMessage;
 use crate::protocol::peer::delivery::Delivery;
@@ -193,6 +198,10 @@ pub(crate) enum PeerMessage {
     },
     /// Keys that clients of the receiver have changed who are not told of that.
     ChangedOwn(Vec<(ConnId, Vec<u8>)>),
+    /// For the leader of the meta group.
+    SwapReady(SwapReady),
+    /// For a worker whose clients track keys.
+    UnnamedReads(UnnamedReads),
     /// How it stands with the server that the cluster follows by the sender; its address is known.
     Source(Box<SourceFacts>),
     /// Who listens to keyspace events at a worker of the sender.
@@ -219,6 +228,7 @@ pub(crate) struct Request {
     pub(crate) author: Option<ConnId>,
     /// See [`PendingRequest`](crate::protocol::request::PendingRequest).
     pub(crate) authority: u64,
+    pub(crate) swaps_known: u64,
     pub(crate) proto: Proto,
     pub(crate) body: Body,
 }
@@ -311,8 +321,9 @@ impl PeerMessage {
                 put_varint(out, request.ticket);
                 put_varint(out, request.round);
                 let (named, signed) = (request.name.is_some(), request.author.is_some());
-                let ruled = request.authority > 0;
-                out.push(u8::from(named) | u8::from(signed) << 1 | u8::from(ruled) << 2);
+                let (ruled, swapped) = (request.authority > 0, request.swaps_known > 0);
+                let present = [named, signed, ruled, swapped].into_iter().zip(0..);
+                out.push(present.map(|(is_present, bit)| u8::from(is_present) << bit).sum());
                 if let Some((id, floor)) = request.name {
                     out.extend_from_slice(&id.session.to_le_bytes());
                     put_varint(out, id.number);
@@ -321,8 +332,11 @@ impl PeerMessage {
                 if let Some(author) = request.author {
                     put_varint(out, author);
                 }
-                if request.authority > 0 {
+                if ruled {
                     put_varint(out, request.authority);
+                }
+                if swapped {
+                    put_varint(out, request.swaps_known);
                 }
                 out.push(if request.proto == Proto::Resp3 { 3 } else { 2 });
                 request.body.encode(out);
@@ -492,6 +506,16 @@ impl PeerMessage {
             }
             Self::Changed { all, keys } => {
                 out.extend([35, u8::from(*all)]);
+                keys.iter().for_each(|key| put_bytes(out, key));
+            }
+            Self::SwapReady(SwapReady { through, worker, workers, linked }) => {
+                out.push(43);
+                let head = [*through, u64::from(*worker), u64::from(*workers), linked.len() as u64];
+                head.iter().chain(linked).for_each(|number| put_varint(out, *number));
+            }
+            Self::UnnamedReads(UnnamedReads { keys, may_be_stale }) => {
+                out.extend([44, u8::from(*may_be_stale)]);
+                put_varint(out, keys.len() as u64);
                 keys.iter().for_each(|key| put_bytes(out, key));
             }
             Self::ChangedOwn(own) => {
@@ -692,6 +716,20 @@ impl PeerMessage {
                 }
                 Self::Changed { all, keys }
             }
+            43 => Self::SwapReady(SwapReady {
+                through: reader.varint()?,
+                worker: WorkerId::try_from(reader.varint()?).ok()?,
+                workers: WorkerId::try_from(reader.varint()?).ok()?,
+                linked: (0..reader.varint()?).map(|_| reader.varint()).collect::<Option<_>>()?,
+            }),
+            44 => {
+                let may_be_stale = flag(&mut reader)?;
+                let keys = (0..reader.varint()?).map(|_| reader.bytes().map(<[u8]>::to_vec));
+                Self::UnnamedReads(UnnamedReads {
+                    keys: keys.collect::<Option<_>>()?,
+                    may_be_stale,
+                })
+            }
             38 => {
                 let mut own = Vec::new();
                 while !reader.is_empty() {
@@ -762,7 +800,7 @@ impl Request {
         body: impl FnOnce(&mut Reader<'_>) -> Option<Body>,
     ) -> Option<Self> {
         let (ticket, round) = (reader.varint()?, reader.varint()?);
-        let follows = reader.u8().filter(|follows| *follows < 8)?;
+        let follows = reader.u8().filter(|follows| *follows < 16)?;
         let name = if follows & 1 != 0 {
             let id = RequestId { session: reader.u64()?, number: reader.varint()? };
             Some((id, reader.varint()?))
@@ -771,12 +809,22 @@ impl Request {
         };
         let author = if follows & 2 != 0 { Some(reader.varint()?) } else { None };
         let authority = if follows & 4 != 0 { reader.varint()? } else { 0 };
+        let swaps_known = if follows & 8 != 0 { reader.varint()? } else { 0 };
         let proto = match reader.u8()? {
             2 => Proto::Resp2,
             3 => Proto::Resp3,
             _ => return None,
         };
-        Some(Self { ticket, round, name, author, authority, proto, body: body(reader)? })
+        Some(Self {
+            ticket,
+            round,
+            name,
+            author,
+            authority,
+            swaps_known,
+            proto,
+            body: body(reader)?,
+        })
     }
 }
 
@@ -985,6 +1033,7 @@ mod tests {
                 name: Some((id, 299)),
                 author: Some(300),
                 authority: 300,
+                swaps_known: 400,
                 proto: Proto::Resp3,
                 body,
             })
@@ -1074,6 +1123,16 @@ mod tests {
             PeerMessage::Track { ticket: 300, worker: 3 },
             PeerMessage::Tracked { ticket: 300, by: 3, of: 300 },
             PeerMessage::Changed { all: true, keys: vec![b"k".to_vec()] },
+            PeerMessage::SwapReady(SwapReady {
+                through: 300,
+                worker: 1,
+                workers: 2,
+                linked: vec![4, 5],
+            }),
+            PeerMessage::UnnamedReads(UnnamedReads {
+                keys: vec![b"k".to_vec()],
+                may_be_stale: true,
+            }),
             PeerMessage::ChangedOwn(vec![(300, b"k".to_vec())]),
             PeerMessage::Listening {
                 worker: 3,

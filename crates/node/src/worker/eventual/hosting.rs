@@ -27,6 +27,7 @@ use crate::worker::Worker;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{CopyBug, Mutation, active};
 use quorate_base::{Millis, ShardId};
+use quorate_data::clock;
 use quorate_data::eventual::{Context, CopyId, Dot};
 use quorate_log::CopyName;
 
@@ -332,7 +333,11 @@ impl Worker {
             for batch in batches {
                 let (index, keyspace) =
                     (self.shards[shard].log.next_index(), self.shards.db.shard(shard));
-                match keyspace.adopt_batch(index, self.turn.now.wall.max(keyspace.now()), batch) {
+                match keyspace.adopt_batch(
+                    index,
+                    clock::advance(keyspace.now(), self.turn.now.wall),
+                    batch,
+                ) {
                     Ok(own) => own.into_iter().for_each(|own| self.log_merged(shard, own)),
                     Err(_) if self.look_at_damage(shard) => return,
                     // It makes no sense, and will not when it is offered again.

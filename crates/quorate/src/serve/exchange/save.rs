@@ -138,7 +138,7 @@ fn of_tables(
         }
         let mut written = Ok(());
         let read = each_key(&*cut.table, now.as_millis() as u64, &mut |entry| {
-            writer.key(entry);
+            writer.key(cut.inside, entry);
             keys += 1;
             if writer.len() >= PIECE_BYTES {
                 written = sink(&writer.take());
@@ -185,7 +185,7 @@ mod tests {
         }
         let table = MemoryTable::default();
         table.apply(&h.db.shard(0).cut(h.index - 1, 1));
-        vec![CutTable { shard: 0, database: 0, table: Box::new(table) }]
+        vec![CutTable { shard: 0, database: 0, inside: 0, table: Box::new(table) }]
     }
 
     /// A node that has room on its disk, or not.

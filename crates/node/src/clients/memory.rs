@@ -1,0 +1,123 @@
+//! What clients make a node remember: subscriptions, tracking prefixes, watched keys and queued
+//! transactions.
+//!
+//! All clients of a node share one budget, of which one client may take half. Each worker counts its own
+//! clients and tells the others when the sum has changed by much. Replies that are not read have a budget
+//! of their own (`unread.rs`).
+
+use crate::config::Config;
+use crate::protocol::event::Effect;
+use crate::protocol::ids::WorkerId;
+use crate::protocol::message::Message;
+use crate::turn::Turn;
+
+/// The budget is `maxmemory-clients`, but no more than the memory for data, unless that is below this.
+const SMALL_NODE_BYTES: usize = 256 << 20;
+
+/// The smallest budget for what clients make a node remember; see `docs/installing.md`.
+/// At the bound: `SUBSCRIBE`, `WATCH`, `CLIENT TRACKING` and commands in `MULTI` are refused (`OOM`).
+const BUDGET_BYTES_MIN: usize = 32 << 20;
+
+/// What a remembered name takes besides its bytes.
+const NAME_OVERHEAD_BYTES: usize = 96;
+
+/// Other workers hear of the sum again when it has changed by this part of the budget.
+const REPORTED_PART: usize = 64;
+
+const CLIENT_FULL: &str = "OOM This connection has too many subscriptions, watched keys, tracking \
+                           prefixes or queued commands for the memory of this node";
+const NODE_FULL: &str = "OOM The clients of this node together have too many subscriptions, watched \
+                         keys, tracking prefixes or queued commands for its memory";
+
+/// The account of one worker.
+#[derive(Debug)]
+pub(crate) struct ClientMemory {
+    budget: usize,
+    worker: WorkerId,
+    /// By worker; of the others as last heard.
+    used: Vec<usize>,
+    /// What the others last heard of this one.
+    reported: usize,
+}
+
+/// The bytes that one client is charged.
+#[derive(Debug, Default)]
+pub(crate) struct Charges {
+    pub(crate) subscriptions: usize,
+    pub(crate) prefixes: usize,
+    pub(crate) watched: usize,
+    pub(crate) queued: usize,
+    /// The sum as its worker last noted it.
+    noted: usize,
+}
+
+/// What a name takes that is kept in this many places.
+pub(crate) fn cost(name: &[u8], places: usize) -> usize {
+    (name.len() + NAME_OVERHEAD_BYTES) * places
+}
+
+impl ClientMemory {
+    pub(crate) fn new(worker: WorkerId, config: &Config) -> Self {
+        let data_bytes = usize::try_from(config.memory_bytes_max).unwrap_or(usize::MAX);
+        let budget = config.unread_bytes_total.min(data_bytes.max(SMALL_NODE_BYTES));
+        let used = vec![0; usize::from(config.workers)];
+        Self { budget: budget.max(BUDGET_BYTES_MIN), worker, used, reported: 0 }
+    }
+
+    /// The share of the budget that one client may have.
+    pub(crate) fn client_bytes_max(&self) -> usize {
+        self.budget / 2
+    }
+
+    /// How many bytes of key names this worker's tracking table may have.
+    pub(crate) fn tracking_bytes_max(&self) -> usize {
+        self.budget / 2 / self.used.len()
+    }
+
+    /// Whether a client may have `bytes` more remembered; the caller charges them.
+    pub(crate) fn admit(
+        &mut self,
+        charges: &mut Charges,
+        bytes: usize,
+    ) -> Result<(), &'static str> {
+        self.note(charges);
+        if charges.noted + bytes > self.client_bytes_max() {
+            Err(CLIENT_FULL)
+        } else if self.used.iter().sum::<usize>() + bytes > self.budget {
+            Err(NODE_FULL)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Brings the account up to date with a client's state.
+    #[inline]
+    pub(crate) fn note(&mut self, charges: &mut Charges) {
+        let bytes = charges.subscriptions + charges.prefixes + charges.watched + charges.queued;
+        let used = &mut self.used[usize::from(self.worker)];
+        *used = *used + bytes - std::mem::replace(&mut charges.noted, bytes);
+    }
+
+    /// A client is gone.
+    pub(crate) fn forget(&mut self, charges: &Charges) {
+        self.used[usize::from(self.worker)] -= charges.noted;
+    }
+
+    pub(crate) fn heard(&mut self, worker: WorkerId, bytes: usize) {
+        self.used[usize::from(worker)] = bytes;
+    }
+
+    /// Tells the other workers this one's sum, if they should know.
+    #[inline]
+    pub(crate) fn report(&mut self, turn: &mut Turn) {
+        let used = self.used[usize::from(self.worker)];
+        if used.abs_diff(self.reported) <= self.budget / REPORTED_PART / self.used.len() {
+            return;
+        }
+        self.reported = used;
+        for to in (0..self.used.len() as WorkerId).filter(|to| *to != self.worker) {
+            turn.effects
+                .push(Effect::Message { to, message: Box::new(Message::ClientMemory(used)) });
+        }
+    }
+}

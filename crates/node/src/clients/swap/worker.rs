@@ -1,0 +1,124 @@
+//! The worker's entry points for `SWAPDB` in a cluster.
+
+use super::{Admission, CHECK_MS, END_MS, READY_MS, REPEAT_MS, Swapping, is_due};
+use crate::clients::conn::{Conn, Parked};
+use crate::cluster::swaps::Swaps;
+use crate::cluster::{Change, definitions};
+use crate::protocol::message::{Message, SwapReady};
+use crate::protocol::peer::Address;
+use crate::protocol::peer::message::PeerMessage;
+use crate::protocol::replies;
+use crate::worker::Worker;
+use crate::worker::command::Command;
+use quorate_base::Millis;
+use quorate_data::command::{Keys, flag};
+
+impl Worker {
+    /// Follows the agreed state of swaps, after the numbers of the databases.
+    pub(crate) fn follow_swaps(&mut self, swaps: Swaps) {
+        let swapping = &mut self.swapping;
+        if swapping.swaps == swaps {
+            return;
+        }
+        if swaps.ended > swapping.swaps.last_id() {
+            swapping.missed = swaps.ended;
+        }
+        swapping.swaps = swaps;
+        (swapping.since, swapping.check_at) = (self.turn.now.mono, self.turn.now.mono);
+        (swapping.reported_at, swapping.proposed_at) = (None, None);
+        swapping.ready.clear();
+        swapping.draining.clear();
+        if swapping.is_pending() {
+            let conns = self.clients.values().map(|client| &client.conn);
+            swapping
+                .draining
+                .extend(conns.filter_map(|conn| Some((conn.id, conn.output.awaits()?))));
+        } else {
+            self.release_held();
+        }
+    }
+
+    /// Answers `SWAPDB`s that have ended, and takes the next step of those that are pending.
+    pub(crate) fn tick_swaps(&mut self) {
+        let now = self.turn.now.mono;
+        if self.swapping.deadline().is_none_or(|at| now < at) {
+            return;
+        }
+        let is_late = now >= self.swapping.since + READY_MS;
+        self.swapping.check_at = now + if is_late { REPEAT_MS } else { CHECK_MS };
+        for (caller, error) in self.swapping.take_answered(now) {
+            let reply = error.map_or_else(|| b"+OK\r\n".to_vec(), replies::error);
+            self.on_reply(caller.conn, caller.slot, reply);
+        }
+        if !self.swapping.is_pending() {
+            return;
+        }
+        report_if_drained(self);
+        end_if_decided(self);
+        if now >= self.swapping.since + END_MS {
+            // They are refused now.
+            self.release_held();
+        }
+    }
+}
+
+/// Whether a client's command may execute while swaps are pending.
+pub(crate) fn admit(swapping: &Swapping, conn: &Conn, command: Command, now: Millis) -> Admission {
+    let may_use_any = command.names_database()
+        || command.flags() & (flag::SCRIPT | flag::EXECUTES_QUEUED) != 0
+        || matches!(command.keys(), Keys::Everywhere)
+        || command.name() == "swapdb";
+    if may_use_any {
+        swapping.admit(None, now)
+    } else if command.needs_shards() {
+        swapping.admit(Some(conn.selected.number), now)
+    } else {
+        Admission::Proceed
+    }
+}
+
+fn report_if_drained(worker: &mut Worker) {
+    worker.swapping.draining.retain(|(id, last)| {
+        let Some(conn) = worker.clients.get(id).map(|client| &client.conn) else { return false };
+        // A blocked command may wait for ever, and stays in the database in which it began.
+        let is_blocked = |slot| conn.parked == Some(Parked::Slot(slot));
+        conn.output.first_owed().is_some_and(|first| first <= *last && !is_blocked(first))
+    });
+    let leader = worker.cluster.dynamic.as_ref().and_then(|dynamic| dynamic.meta_leader);
+    let (Some(leader), Some((meta, home))) = (leader, worker.meta_home()) else { return };
+    let swapping = &mut worker.swapping;
+    if !swapping.draining.is_empty() || !is_due(&mut swapping.reported_at, worker.turn.now.mono) {
+        return;
+    }
+    let ready = SwapReady {
+        through: swapping.swaps.last_id(),
+        worker: worker.id,
+        workers: worker.config.workers,
+        linked: worker.links.in_reach().collect(),
+    };
+    if leader != worker.links.node {
+        worker.links.post(leader, Address::Shard(meta), &PeerMessage::SwapReady(ready));
+    } else if home == worker.id {
+        swapping.on_ready(leader, ready);
+    } else {
+        worker.tell(home, Message::SwapReady(ready));
+    }
+}
+
+fn end_if_decided(worker: &mut Worker) {
+    let (Some(map), Some((meta, home))) = (worker.cluster_map(), worker.meta_home()) else {
+        return;
+    };
+    if home != worker.id || !worker.shards.speaks_for(meta) {
+        return;
+    }
+    let (swaps, now) = (&worker.swapping.swaps, worker.turn.now.mono);
+    let paused: Vec<u8> = swaps.pending_numbers().map(|it| worker.database(it).inside).collect();
+    let through = swaps.last_id();
+    if let Some(commit) = worker.swapping.decide(map, worker.links.node, &paused, now)
+        && is_due(&mut worker.swapping.proposed_at, now)
+    {
+        let change = definitions::Change::EndSwaps { through, commit };
+        worker.tell_meta(Change::Functions(change.encode()));
+    }
+}
