@@ -9,7 +9,7 @@
 //! place u64 BE │ 1 │ generation u64 BE │ sub   val
 //! 0x80                                         the requests executed (`requests.rs`)
 //! 0x81                                         transactions over several shards (`distributed_txn.rs`)
-//! 0x82                                         how handovers stand (`ownership.rs`)
+//! 0x82                                         how handovers stand (`slot_ownership.rs`)
 //! 0x83 to 0x86                                 what copies of an eventual space know (`eventual.rs`)
 //! 0x90                                         what the node keeps here (`kept.rs`)
 //! ```

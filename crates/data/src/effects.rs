@@ -23,7 +23,7 @@
 //! 15 DECIDED   session u64 │ number varint │ shards
 //! 16 FORGOTTEN count varint │ count × ( session u64 │ number varint )
 //! 17 VERSIONS  count varint │ count × ( key │ version varint )   nothing has happened to these keys
-//! 18 TENURE    record                          how handovers stand, see `ownership.rs`
+//! 18 TENURE    record                          how handovers stand, see `slot_ownership.rs`
 //! 19 EVENT     name │ key                      what whoever leads tells when it makes this true
 //! 20 ADDED     amount │ before                 the SET or PUT that follows is a sum
 //! 21 KEEPS                                     the SET that follows leaves the expiry as it is

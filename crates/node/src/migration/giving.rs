@@ -3,7 +3,7 @@
 //! The cluster map lists what is to be handed over (`cluster/layout.rs`). The leader of the shard
 //! that gives drives it; what it sends are requests to the other shard like those of clients, so
 //! they find its leader, are committed there, and execute once. Each side's log says how it stands
-//! (`data/src/ownership.rs`).
+//! (`data/src/slot_ownership.rs`).
 //!
 //! ```text
 //!  who gives                                         who gets

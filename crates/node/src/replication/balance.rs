@@ -13,7 +13,7 @@
 //! does not ask for any for [`WARY_MS`], and not while it is slow: else it would lose and get them
 //! again and again. One that is slow whenever it leads waits twice as long each time.
 //!
-//! Where nodes come and go, the leader of the meta group plans this (`moving.rs`). Nodes of
+//! Where nodes come and go, the leader of the meta group plans this. Nodes of
 //! releases that do not know the question neither ask nor answer, and keep what they lead.
 
 use crate::membership::placing::near;
