@@ -40,6 +40,9 @@ pub enum Mutation {
     Unguarded(ElectionGuard),
     /// The copies of an eventual space do something wrong.
     Copies(CopyBug),
+    /// A guard of the node is missing. Random runs rarely need these, so each has a scenario in
+    /// `node/src/testing/guards/`.
+    Without(NodeGuard),
 }
 
 /// A deliberate bug of eventual spaces.
@@ -82,6 +85,49 @@ pub enum ElectionGuard {
     TakeBehindShared,
     /// It gives up nothing that it knows to be committed.
     KeepCommitted,
+}
+
+/// A check in the node that only a rare order of events needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum NodeGuard {
+    /// A read waits for proof that its replica still leads.
+    ReadBarrier,
+    /// A leader that refuses a request drops the rest of that round.
+    DropRefusedRound,
+    /// A link accepts only the next frame in sequence.
+    FrameSequence,
+    /// A replica accepts only chunks of the snapshot that it is installing.
+    ChunkOfSnapshot,
+    /// A read-only transaction in one shard waits for the commit of what it read.
+    ExecAwaitsCommit,
+    /// A shard's part of a read over several shards waits for the commit of what it read.
+    LookAwaitsCommit,
+    /// A coordinator that reports a transaction as not committed makes it void.
+    VoidWhenAsked,
+    /// A decision that waited for a lock is refused if its transaction became void meanwhile.
+    RefuseVoidDecision,
+    /// A coordinator sends a decision to the participants only after it is committed.
+    DecisionCommitted,
+    /// The target of a migration accepts only pieces of the current attempt.
+    PieceOfAttempt,
+    /// The source of a migration accepts only answers to the current attempt.
+    AnswerOfAttempt,
+    /// The target of a migration drops the keys of earlier attempts.
+    DropEarlierAttempt,
+    /// The source lets the target open the keys only after the seal is committed.
+    SealCommitted,
+    /// The source lets the target open the keys only with the last changes.
+    OpenWithLastChanges,
+    /// A leader serves nothing while its cluster map is older than the shard's last migration.
+    MapFloor,
+}
+
+impl NodeGuard {
+    /// Whether the guard is in force: always, unless a test has switched it off.
+    #[inline]
+    pub fn is_on(self) -> bool {
+        !active(Mutation::Without(self))
+    }
 }
 
 impl Mutation {

@@ -36,7 +36,7 @@ pub use crate::protocol::peer::PARCEL_BYTES_MAX;
 use quorate_base::Millis;
 use quorate_base::hash::hash64;
 use quorate_base::ids::NodeId;
-use quorate_base::mutation::{Mutation, active};
+use quorate_base::mutation::{Mutation, NodeGuard, active};
 
 /// What this release speaks; both sides must speak the same.
 pub const LINK_VERSION: u32 = 1;
@@ -402,7 +402,7 @@ impl Link {
             return Err(LinkError::TooLong { bytes: body_bytes as u64 });
         }
         let sequence = u64_at(bytes, 8);
-        if sequence != self.received {
+        if sequence != self.received && NodeGuard::FrameSequence.is_on() {
             return Err(LinkError::Sequence { expected: self.received, found: sequence });
         }
         Ok(Head { body_bytes, body_check: u64_at(bytes, 16) })

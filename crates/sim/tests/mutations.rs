@@ -25,6 +25,7 @@ fn circumstances(mutation: Mutation) -> (Vec<Kind>, Option<&'static str>, u64) {
         Mutation::DenySent => (vec![Kind::Crash, Kind::Partition], Some("counters"), 0),
         Mutation::KeepMoment => (vec![Kind::Network, Kind::Partition], Some("backups"), 3),
         Mutation::Unguarded(_) => unreachable!("the tests of crates/log find these"),
+        Mutation::Without(_) => unreachable!("the tests of crates/node find these"),
         Mutation::Copies(_) => unreachable!("these have worlds of their own"),
     }
 }

@@ -10,6 +10,7 @@ use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_base::ShardId;
 use quorate_base::codec::put_bytes;
+use quorate_base::mutation::NodeGuard;
 use quorate_data::command::Split;
 use quorate_data::distributed_txn::{Foreseen, Foresight, TransactionId};
 use quorate_data::requests::RequestState;
@@ -39,7 +40,9 @@ impl Worker {
         replies.iter().for_each(|answer| put_bytes(&mut reply, answer));
         // Counting may leave what it has counted with the key.
         let changed = done.changed || read.changed;
-        Done { reply, changed, observed: done.observed.max(read.observed) }
+        let observed = done.observed.max(read.observed);
+        let observed = if NodeGuard::LookAwaitsCommit.is_on() { observed } else { 0 };
+        Done { reply, changed, observed }
     }
 
     /// Executes a part, takes it back, and keeps it until the transaction is decided.
@@ -155,7 +158,8 @@ impl Worker {
         let shard = asked.shard;
         self.shards.touch(&mut self.turn, shard);
         let (id, _) = asked.name.expect("a decision has the name of its transaction");
-        if self.shards.db.shard(shard).fate(id) != RequestState::New {
+        let is_void = self.shards.db.shard(shard).fate(id) != RequestState::New;
+        if is_void && NodeGuard::RefuseVoidDecision.is_on() {
             // While it waited for a lock, a shard that has prepared it was told that it is void.
             return Err(vec![BUSY]);
         }

@@ -14,7 +14,7 @@ use crate::worker::command::Command;
 use crate::worker::dispatch::ShardList;
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::ids::NodeId;
-use quorate_base::mutation::{Mutation, active};
+use quorate_base::mutation::{Mutation, NodeGuard, active};
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_data::Spec;
@@ -106,7 +106,10 @@ impl Worker {
             Piece::Keys(items) => (items, false),
             Piece::Open(items) => (items, true),
         };
-        let Some(share) = share.filter(|share| share.role == Role::Incoming(*attempt)) else {
+        let is_current = |share: &Share| {
+            share.role == Role::Incoming(*attempt) || !NodeGuard::PieceOfAttempt.is_on()
+        };
+        let Some(share) = share.filter(is_current) else {
             self.turn.mark(RarePath::AttemptRefused);
             return Ok(None);
         };
@@ -155,7 +158,7 @@ impl Worker {
         }
         let (of, at) = self.shards.replica(shard).moves.clearing;
         let at = if of == *attempt { at } else { part.places().start };
-        if self.shards.db.shard(shard).keys_held() > 0 {
+        if self.shards.db.shard(shard).keys_held() > 0 && NodeGuard::DropEarlierAttempt.is_on() {
             let (_, next) = self.shards.db.drop_some(shard, part, at, DROP_KEYS_MAX)?;
             if let Some(next) = next {
                 self.shards.replica(shard).moves.clearing = (*attempt, next);
@@ -196,7 +199,7 @@ impl Worker {
         if dynamic.map.last_handover == 0 && ownership.is_plain() && ownership.floor == 0 {
             return Ok(true);
         }
-        if dynamic.map.version < ownership.floor {
+        if dynamic.map.version < ownership.floor && NodeGuard::MapFloor.is_on() {
             self.turn.mark(RarePath::MapTooOld);
             return Err(Refusal::NotLeader);
         }

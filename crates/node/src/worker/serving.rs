@@ -25,7 +25,7 @@ use crate::worker::dispatch::READ_ONLY;
 use crate::worker::eventual::CONFLICTS;
 use quorate_base::codec::put_varint;
 use quorate_base::ids::NodeId;
-use quorate_base::mutation::Mutation;
+use quorate_base::mutation::{Mutation, NodeGuard};
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId, mutation};
 use quorate_data::command::flag;
@@ -48,7 +48,7 @@ impl Worker {
         if entry.0 != link {
             *entry = (link, round);
         }
-        if round < entry.1 {
+        if round < entry.1 && NodeGuard::DropRefusedRound.is_on() {
             self.turn.mark(RarePath::RoundDropped);
             // If it was refused before it began, the gateway did not take that for this round.
             let message = PeerMessage::Refused { round, ticket, why: Refusal::NotLeader };
@@ -405,7 +405,8 @@ impl Worker {
         }
         Reply::new(&mut reply, proto).array(commands.len());
         replies.iter().for_each(|answer| reply.extend_from_slice(answer));
-        Done { reply, observed: done.observed.max(observed), ..done }
+        let read = if NodeGuard::ExecAwaitsCommit.is_on() { done.observed } else { 0 };
+        Done { reply, observed: read.max(observed), ..done }
     }
 
     /// Whether a key has changed since WATCH. The answer depends on what was read.
@@ -527,7 +528,7 @@ impl Worker {
             changed = true;
         }
         if !changed {
-            let read = self.read_barrier(shard);
+            let read = if NodeGuard::ReadBarrier.is_on() { self.read_barrier(shard) } else { 0 };
             let is_hasty = mutation::active(Mutation::AnswerUncommitted);
             let seen = if is_hasty { 0 } else { observed.min(self.shards.latest_index(shard)) };
             return self.hold_answer(asked, seen, read, reply);

@@ -6,6 +6,7 @@ use crate::executor::Done;
 use crate::protocol::peer::message::Body;
 use crate::protocol::request::InternalRequest;
 use crate::worker::Worker;
+use quorate_base::mutation::NodeGuard;
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId};
 use quorate_data::distributed_txn::TransactionId;
@@ -42,6 +43,7 @@ impl Worker {
             self.take_up_transactions(shard);
         }
         let (now, commit) = (self.turn.now.mono, self.shards.commits[shard as usize]);
+        let commit = if NodeGuard::DecisionCommitted.is_on() { commit } else { Index::MAX };
         let duties = &mut self.shards.replica(shard).duties;
         let mut agreed = Vec::new();
         while let Some((_, id)) = duties.fresh.pop_front_if(|(index, _)| *index <= commit) {
@@ -171,7 +173,7 @@ impl Worker {
             let observed = decided.index;
             return Done { reply: b":1\r\n".to_vec(), changed: false, observed };
         }
-        if keyspace.fate(id) == RequestState::New {
+        if keyspace.fate(id) == RequestState::New && NodeGuard::VoidWhenAsked.is_on() {
             keyspace.void_request(id);
             self.turn.mark(RarePath::TransactionVoid);
         }

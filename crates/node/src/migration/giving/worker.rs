@@ -14,7 +14,7 @@ use crate::protocol::shard_event::ShardEventKind;
 use crate::upkeep::read_ahead::Reader;
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
-use quorate_base::mutation::{Mutation, active};
+use quorate_base::mutation::{Mutation, NodeGuard, active};
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId};
 use quorate_data::migration::Limits;
@@ -153,7 +153,8 @@ impl Worker {
         let (now, throttled) = (self.turn.now.mono, self.throttled);
         let Some(giving) = &self.shards.replica(shard).moves.giving else { return };
         let (id, sealed, since) = (giving.handover.id, giving.sealed, giving.sealed_at);
-        if sealed.is_some_and(|index| !self.is_agreed(shard, index)) {
+        let is_pending = sealed.is_some_and(|index| !self.is_agreed(shard, index));
+        if is_pending && NodeGuard::SealCommitted.is_on() {
             return self.lift_late_seal(shard, id, since);
         }
         let Some(giving) = &mut self.shards.replica(shard).moves.giving else { return };
@@ -249,7 +250,8 @@ impl Worker {
         if seals && !sealed {
             self.seal(shard, attempt);
         }
-        Ok(match (sealed && is_last, idle) {
+        let opens = sealed && (is_last || !NodeGuard::OpenWithLastChanges.is_on());
+        Ok(match (opens, idle) {
             (true, _) => Some(Piece::Open(items)),
             (_, true) => None,
             _ => Some(Piece::Keys(items)),
@@ -356,7 +358,7 @@ impl Worker {
         // While another node is asked to lead nothing can be noted, and this one may go on leading.
         let answer = answer.filter(|_| self.shards.speaks_for(shard));
         let Some(giving) = &mut self.shards.replica(shard).moves.giving else { return };
-        if giving.attempt != attempt {
+        if giving.attempt != attempt && NodeGuard::AnswerOfAttempt.is_on() {
             return;
         }
         giving.waits = false;

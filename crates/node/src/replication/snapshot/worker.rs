@@ -12,7 +12,7 @@ use crate::shards::damage::Damage;
 use crate::upkeep::read_ahead::Reader;
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
-use quorate_base::mutation::Mutation;
+use quorate_base::mutation::{Mutation, NodeGuard};
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId, mutation};
 use quorate_data::Keyspace;
@@ -139,7 +139,8 @@ impl Worker {
         }
         let now = self.turn.now.mono;
         let Phase::Installing(install) = &mut self.shards.replica(shard).phase else { return };
-        if (install.from, install.transfer, install.next) != (from, chunk.transfer, chunk.number) {
+        let is_foreign = (install.from, install.transfer) != (from, chunk.transfer);
+        if is_foreign && NodeGuard::ChunkOfSnapshot.is_on() || install.next != chunk.number {
             return;
         }
         install.next += 1;
