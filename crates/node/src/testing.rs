@@ -635,6 +635,8 @@ mod eviction;
 #[cfg(test)]
 mod growth;
 #[cfg(test)]
+mod guards;
+#[cfg(test)]
 mod layout;
 #[cfg(test)]
 mod loading;
