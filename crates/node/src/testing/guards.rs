@@ -5,10 +5,12 @@
 //! ```text
 //! network.rs       a cluster whose messages the scenario delays
 //! replication.rs   reads, pipelines, links and snapshots
+//! transactions.rs  transactions over several shards
 //! ```
 
 mod network;
 mod replication;
+mod transactions;
 
 use quorate_base::mutation::{Mutation, NodeGuard, set};
 
