@@ -6,8 +6,10 @@
 //! network.rs       a cluster whose messages the scenario delays
 //! replication.rs   reads, pipelines, links and snapshots
 //! transactions.rs  transactions over several shards
+//! migration.rs     keys that move to another shard
 //! ```
 
+mod migration;
 mod network;
 mod replication;
 mod transactions;
