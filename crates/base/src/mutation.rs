@@ -35,6 +35,14 @@ pub enum Mutation {
     SealLocked,
     /// A node that is told of a moment for backups does not pass it on.
     KeepMoment,
+    /// The patterns of `SORT` read the cluster's own keys.
+    SortReadsReserved,
+    /// `SWAPDB` is answered as soon as it is committed, and other nodes follow when they hear of it.
+    SwapInOnePhase,
+    /// The leader of a transaction's keys executes its commands about the connection.
+    ForwardSessionCommands,
+    /// A phase of a rotation of the authority ends when most nodes have confirmed it.
+    RotateByMajority,
     /// A guard of elections is missing. The tests of `quorate_log` find these: most take more nodes
     /// and terms than the simulator's runs have.
     Unguarded(ElectionGuard),
@@ -132,7 +140,7 @@ impl NodeGuard {
 
 impl Mutation {
     /// All that the simulator must find.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 18] = [
         Self::AckBeforeSync,
         Self::AckUnsynced,
         Self::SkipQuorum,
@@ -147,6 +155,10 @@ impl Mutation {
         Self::ServeSealed,
         Self::SealLocked,
         Self::KeepMoment,
+        Self::SortReadsReserved,
+        Self::SwapInOnePhase,
+        Self::ForwardSessionCommands,
+        Self::RotateByMajority,
     ];
 }
 

@@ -34,7 +34,7 @@ mod twins;
 mod zset;
 
 pub use dump::{dump_libraries, read_libraries};
-pub(crate) use generic::{MOVE, MOVE_TO, named_database};
+pub(crate) use generic::{MOVE, MOVE_TO, named_database, type_name};
 pub(crate) use hyperloglog::united;
 pub(crate) use stream::{block_option, waits_from_end};
 pub(crate) use string::decimal;

@@ -14,6 +14,7 @@
 //! together sees to that (`node/src/distributed_txn/copies.rs`).
 
 use crate::command::{Ctx, Keys, OnTimeout, Spec, Wanted, flag};
+use crate::commands::type_name;
 use crate::db::Db;
 use crate::distributed_txn::TransactionId;
 use crate::effects::{HEADER_BYTES, adopted, event_effect};
@@ -39,9 +40,12 @@ pub const TOO_MUCH: &str = "ERR The keys of this command lie in several shards a
 pub(crate) const MALFORMED: Error = Error::text("ERR invalid effects from another node");
 
 /// What nodes ask the shards of a command for. Scripts must not: these commands trust their caller.
-pub const COMMANDS: &[Spec] = &[COPY, ADOPT, AWAIT, crate::apart::TRY];
+pub const COMMANDS: &[Spec] = &[COPY, PROBE, ADOPT, AWAIT, crate::apart::TRY];
 
 pub(crate) const OF_NODES: u32 = flag::NOSCRIPT | flag::INTERNAL;
+
+/// `keys|type key`: as `TYPE`, but no client has looked for the key, so it is no miss.
+pub const PROBE: Spec = Spec::read("keys|type", 2, Keys::FIRST, type_name).with(OF_NODES);
 
 /// The shard to which the node has confined these commands.
 pub(crate) fn only(ctx: &Ctx<'_>) -> ShardId {

@@ -15,6 +15,7 @@ use crate::place::{Place, SpaceMap};
 use crate::scan::Cursors;
 use crate::sorted::Sorted;
 use crate::uses::Usage;
+use quorate_base::mutation::{self, Mutation};
 use quorate_base::{Millis, ShardId};
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
@@ -273,7 +274,7 @@ impl Db {
     /// The live entry of a key that a value refers to. On copies of keys it is noted, and missing
     /// unless it was copied. The cluster's own keys are always missing.
     pub(crate) fn referred(&mut self, key: &[u8]) -> Result<Option<&Entry>, Error> {
-        if self.map.is_reserved(key) {
+        if self.map.is_reserved(key) && !mutation::active(Mutation::SortReadsReserved) {
             return Ok(None);
         }
         if let Some((referred, bytes)) = &mut self.referred {

@@ -25,6 +25,7 @@ pub(crate) mod known;
 pub mod layout;
 pub mod regions;
 mod restored;
+pub(crate) mod rollout;
 pub(crate) mod swaps;
 #[cfg(test)]
 mod tests;
@@ -111,6 +112,12 @@ pub(crate) const ESCAPE_LEVEL: u32 = 13;
 
 /// The level from which on `SWAPDB` pauses the databases on all nodes before it takes effect.
 pub(crate) const SWAP_LEVEL: u32 = 13;
+
+/// From which level on nodes confirm changes of users, functions and settings.
+pub(crate) const ROLLOUT_LEVEL: u32 = 13;
+
+/// From which level on shards tell the type of a key without a `keymiss` event.
+pub(crate) const PROBE_LEVEL: u32 = 13;
 
 /// The level from which on request ids carry a signature.
 pub(crate) const SIGNED_IDS_LEVEL: u32 = 13;

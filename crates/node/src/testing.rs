@@ -46,6 +46,11 @@ const PLACE_SEED: u64 = 7;
 /// Deliveries after which a node that does not come to rest is said to hang.
 const DELIVERIES_MAX: usize = 100_000;
 
+/// The version of the users, functions and settings that a worker of a cluster with a map knows.
+pub fn definitions_version(worker: &Worker) -> u64 {
+    worker.functions.known.version.1
+}
+
 /// A node, its disk and its clients.
 pub struct Node {
     /// The workers.
@@ -123,11 +128,16 @@ impl Node {
 
     /// An empty node with a shard for each database beside 0.
     pub fn with_databases(workers: WorkerId) -> Self {
+        Self::with_config(Self::config_with_databases(workers))
+    }
+
+    /// The configuration of such a node.
+    pub fn config_with_databases(workers: WorkerId) -> Config {
         let mut config = Self::config(workers, SHARDS, Durability::Sync);
         config.map = config.map.with_databases(1);
         let count = 1 + config.map.databases().len();
         config.spaces.resize(count, Space { name: "database".into(), ..Space::default() });
-        Self::with_config(config)
+        config
     }
 
     /// The configuration of a node of one space that stands alone.
@@ -650,6 +660,8 @@ mod map_repair;
 mod notifications;
 #[cfg(test)]
 mod old_maps;
+#[cfg(test)]
+mod one_server;
 #[cfg(test)]
 mod partial;
 #[cfg(test)]

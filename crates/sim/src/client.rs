@@ -88,6 +88,8 @@ pub(crate) struct Clients {
     moves_ppm: u64,
     /// No client begins anything new.
     pub(crate) stopping: bool,
+    /// A sequential load is to make its last checks.
+    pub(crate) is_ending: bool,
     /// The run is judged, and they make the backup that follows it.
     pub(crate) are_backing_up: bool,
     pub(crate) requests: u64,
@@ -124,6 +126,7 @@ impl Clients {
             moved: 0,
             moves_ppm: if shape.eventual.is_some() { MOVES_PPM } else { 0 },
             stopping: false,
+            is_ending: false,
             are_backing_up: false,
             requests: 0,
             replies: 0,
@@ -209,7 +212,7 @@ impl Clients {
             State::Connecting => wishes.extend(self.give_up(client, now)),
             State::Open if self.all[client].open_requests > 0 => {
                 let until = self.all[client].sent_at + self.all[client].patience_us;
-                if now >= until && !self.is_stopping(client) {
+                if now >= until && !self.is_stopping(client) && self.load.sequential().is_none() {
                     wishes.extend(self.give_up(client, now));
                 } else {
                     wishes.push(self.look_at(client, until.max(now + SECOND)));
@@ -304,6 +307,9 @@ impl Clients {
                         let _ = finale.reply(now, &bytes);
                     }
                     _ => self.load.reply(client, now, &bytes),
+                }
+                if let Some(load) = self.load.sequential() {
+                    self.all[client].open_requests = load.awaits_reply(client).into();
                 }
                 if self.all[client].open_requests > 0 {
                     return Vec::new();

@@ -23,6 +23,7 @@
 
 mod backups;
 mod blobs;
+mod equivalence;
 pub(crate) mod eventual;
 mod finale;
 mod groups;
@@ -57,6 +58,11 @@ pub trait Load {
     /// A client's connection is gone.
     fn disconnected(&mut self, client: usize, now_us: u64);
 
+    /// This load, if it has only one command under way at a time.
+    fn sequential(&mut self) -> Option<&mut dyn Sequential> {
+        None
+    }
+
     /// The reads, each one request with one reply, that [`Load::finish`] needs.
     fn final_requests(&self) -> Vec<Vec<u8>>;
 
@@ -69,6 +75,30 @@ pub trait Load {
 
     /// What happened so far.
     fn tally(&self) -> Tally;
+}
+
+/// A load that sends one command at a time. Its clients never give up a connection, because a command
+/// that was given up could be executed at any later time.
+pub trait Sequential {
+    /// Tells the load the state of the cluster.
+    fn observe(&mut self, now_us: u64, conditions: Conditions);
+
+    /// Whether a client waits for a reply. The driver cannot count: `SUBSCRIBE` has several or none.
+    fn awaits_reply(&self, client: usize) -> bool;
+
+    /// Whether it has made its last checks.
+    fn is_done(&self) -> bool;
+}
+
+/// What a [`Sequential`] load knows of the cluster beyond its replies.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Conditions {
+    /// No fault lasts, and all nodes run and are linked.
+    pub is_healthy: bool,
+    /// The oldest and the newest version of users, functions and settings among the running nodes.
+    pub definitions: (u64, u64),
+    /// The load is to make its last checks.
+    pub is_ending: bool,
 }
 
 /// The replies to [`Load::final_requests`].
@@ -186,7 +216,7 @@ impl Default for Options {
 }
 
 /// The names that [`by_name`] knows.
-pub const NAMES: [&str; 16] = [
+pub const NAMES: [&str; 17] = [
     "registers",
     "counters",
     "lists",
@@ -203,10 +233,11 @@ pub const NAMES: [&str; 16] = [
     "outcomes",
     "blobs",
     "backups",
+    "equivalence",
 ];
 
 /// Those whose last reads give something else later.
-pub(crate) const TIMED: [&str; 2] = ["expiry", "groups"];
+pub(crate) const TIMED: [&str; 3] = ["expiry", "groups", "backups"];
 
 /// The clients of an eventual space, which is promised other things than the loads of [`by_name`] check.
 pub(crate) fn of_eventual_space(options: Options) -> Box<dyn Load> {
@@ -233,6 +264,7 @@ pub(crate) fn of_eventual_space(options: Options) -> Box<dyn Load> {
 /// | `outcomes` | RPUSH LRANGE; after UNKNOWN, QUORATE OUTCOME | as `lists`, with the outcomes told |
 /// | `backups` | amounts from account to account, an archiver | each cut, started again, has the same sum |
 /// | `blobs` | SET APPEND GET, RPUSH LRANGE, RENAME; some values are big | linearizable; every byte |
+/// | `equivalence` | any command of the command table, one at a time | replies, messages and data against a standalone node |
 pub fn by_name(name: &str, options: Options) -> Option<Box<dyn Load>> {
     fn play<P: players::Play + 'static>(play: P, options: &Options) -> Box<dyn Load> {
         Box::new(players::Players::new(play, options))
@@ -256,6 +288,7 @@ pub fn by_name(name: &str, options: Options) -> Option<Box<dyn Load>> {
         "blobs" => keyed(blobs::BlobKind::new(options.blob_bytes_max), options),
         "mixed" => play(mixed::Mixed::new(options), &options),
         "backups" => play(backups::Backups::new(options), &options),
+        "equivalence" => Box::new(equivalence::Equivalence::new(options)),
         "outcomes" => {
             keyed(kinds::ListKind::new("outcome"), Options { ask_outcomes: true, ..options })
         }

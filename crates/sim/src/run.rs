@@ -167,9 +167,15 @@ pub struct Failure {
 
 /// Runs a seed. If it breaks a promise, looks for a smaller schedule that does and tells its story.
 pub fn run_seed(seed: u64, options: &Options) -> Outcome {
+    // Databases and users need a cluster that nodes can join.
+    let grows = options.grows || options.load == Some("equivalence");
+    let options = &Options { grows, ..options.clone() };
     let mut shape = Shape::draw(seed, options);
-    if !options.eventual && draw_load(seed, &shape, options) == "blobs" {
-        shape.fit_big_values(seed);
+    match draw_load(seed, &shape, options) {
+        _ if options.eventual => {}
+        "blobs" => shape.fit_big_values(seed),
+        "equivalence" => shape.fit_one_stream(seed, options),
+        _ => {}
     }
     let faults = schedule(seed, &shape, options.faults_us);
     let focus = options.focus.or_else(|| faults.iter().map(|it| it.at).max()).unwrap_or(0);
@@ -235,7 +241,8 @@ fn run_once(
 fn draw_load(seed: u64, shape: &Shape, options: &Options) -> &'static str {
     // How wrong a clock may be is unbounded when it jumps: expiry can then be at any time.
     let fits = |name: &&str| *name != "expiry" || !shape.kinds.contains(&Kind::Clock);
-    let apart = ["spans", "together", "waits", "groups", "scans", "blobs", "backups"];
+    let apart =
+        ["spans", "together", "waits", "groups", "scans", "blobs", "backups", "equivalence"];
     let drawable = load::NAMES.into_iter().filter(|name| !apart.contains(name));
     let names: Vec<&str> = drawable.filter(fits).collect();
     let drawn = match one(&mut part(seed, 5), &names) {
@@ -245,6 +252,7 @@ fn draw_load(seed: u64, shape: &Shape, options: &Options) -> &'static str {
         "queues" if part(seed, 12).below(2) == 0 => "waits",
         "outcomes" if part(seed, 18).below(2) == 0 => "groups",
         "lists" if options.reshapes && part(seed, 25).below(2) == 0 => "scans",
+        "sets" if options.grows && part(seed, 90).below(2) == 0 => "equivalence",
         "registers" if part(seed, 57).below(3) == 0 => "backups",
         "mixed" if part(seed, 52).below(3) == 0 => "blobs",
         name => name,
@@ -277,7 +285,15 @@ fn make_load(seed: u64, shape: &Shape, options: &Options) -> Box<dyn Load> {
             ..load_options
         });
     }
-    load::by_name(draw_load(seed, shape, options), load_options)
+    let name = draw_load(seed, shape, options);
+    let tolerance_us = match name {
+        // Clocks may jump by 1,000 s several times.
+        "equivalence" if shape.kinds.contains(&Kind::Clock) => 20_000 * SECOND,
+        // The reference executes a command when its outcome is known.
+        "equivalence" => 100 * SECOND,
+        _ => load_options.tolerance_us,
+    };
+    load::by_name(name, load::Options { tolerance_us, ..load_options })
         .expect("the names are those of the loads")
 }
 

@@ -21,6 +21,9 @@ use std::collections::BTreeSet;
 /// The most nodes of a cluster here.
 pub const NODES_MAX: usize = 7;
 
+/// What nodes call their release. A seed's run must not change with the real one.
+pub(crate) const VERSION: &str = "0.0.0";
+
 /// Of each shard of a growing cluster.
 const REPLICAS: u8 = 3;
 
@@ -223,6 +226,16 @@ impl Shape {
         self.knobs.load_pairs = one(&mut prng, &[LOAD_PAIRS, 100]);
     }
 
+    /// Plain clients that hardly pause, and nodes that know every command from the start.
+    /// Only a healthy cluster must deliver every message, so some seeds have no faults.
+    pub(crate) fn fit_one_stream(&mut self, seed: u64, options: &Options) {
+        if !options.all_kinds && ppm(&mut part(seed, 92), 200_000) {
+            self.kinds.clear();
+        }
+        (self.follows, self.level) = (false, LEVEL);
+        self.knobs.think_us = MILLISECOND;
+    }
+
     /// The ids of all nodes.
     pub(crate) fn ids(&self) -> Vec<NodeId> {
         (1..=self.nodes as NodeId).collect()
@@ -280,9 +293,9 @@ impl Shape {
         self.sites.get(node).map(|site| site.client_address.clone()).filter(|it| !it.is_empty())
     }
 
-    /// What nodes call their release. A seed's run must not change with it.
+    /// What nodes call their release.
     fn version(&self) -> &'static str {
-        if self.sites.is_empty() { "0.0.0" } else { env!("CARGO_PKG_VERSION") }
+        if self.sites.is_empty() { VERSION } else { env!("CARGO_PKG_VERSION") }
     }
 
     fn durability(&self) -> Durability {

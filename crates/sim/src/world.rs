@@ -8,12 +8,14 @@
 //! world/growth.rs  nodes join and leave
 //! world/members.rs what nodes know of the cluster, and whom they let in
 //! world/upgrade.rs nodes become another release, one after the other
+//! world/rotation.rs the certificate authority is rotated
 //! world/recovery.rs most replicas are gone for good, and what is left goes on
 //! world/copies.rs  copies of nodes start beside them
 //! world/eventual.rs an eventual space is made and changed, and its copies come to rest
 //! world/witness.rs which of its writes a lost node had alone, and which were made anew
 //! world/promptness.rs its copies answer while they are cut off
 //! world/inspect.rs what the replicas say of themselves is looked at now and then
+//! world/sequential.rs a load of one command at a time is told the cluster's state
 //! world/end.rs     faults stop, everything is answered, replicas are compared
 //! world/backup.rs  then a backup is made and restored
 //! ```
@@ -29,6 +31,8 @@ mod links;
 mod members;
 mod promptness;
 mod recovery;
+mod rotation;
+mod sequential;
 mod turn;
 mod upgrade;
 mod witness;
@@ -184,10 +188,12 @@ pub(crate) struct World {
     /// Where nodes come and go.
     growth: Option<growth::Growth>,
     upgrade: upgrade::Upgrade,
+    rotations: Option<rotation::Rotations>,
     copies: Option<copies::Copies>,
     /// Where there is an eventual space.
     operator: Option<eventual::Operator>,
     witness: witness::Witness,
+    last_fault_at: Option<Micros>,
     /// No fault begins any more.
     pub(crate) healed: bool,
     /// Why the run ends here.
@@ -209,6 +215,7 @@ impl World {
         let mut world = Self {
             faults,
             growth: shape.grows.then(|| growth::Growth::new(seed, &shape)),
+            rotations: rotation::Rotations::draw(seed, &shape),
             ..Self::unplanned(seed, shape, load, trace)
         };
         if let Some(growth) = &world.growth {
@@ -256,10 +263,12 @@ impl World {
             tally: crate::load::Tally::default(),
             reached: Reached::default(),
             growth: None,
+            rotations: None,
             upgrade: upgrade::Upgrade::new(seed),
             copies: shape.copies.then(|| copies::Copies::new(seed)),
             operator: shape.eventual.as_ref().map(|_| eventual::Operator::new(seed, shape.nodes)),
             witness: witness::Witness::default(),
+            last_fault_at: None,
             healed: false,
             violation: None,
             cues: None,
@@ -308,6 +317,7 @@ impl World {
             What::Packet(packet) => self.on_packet(packet),
             What::LookAtLink { node, peer, session } => self.look_at_link(node, peer, session),
             What::Look { client, look } => {
+                self.tell_conditions();
                 let wishes = self.clients.look(client, self.now, look, self.shape.nodes);
                 self.grant(client, wishes);
             }
@@ -317,6 +327,7 @@ impl World {
                     self.trace.add([self.now, client as u64, 17]);
                     self.trace.add_bytes(bytes);
                 }
+                self.tell_conditions();
                 let wishes = self.clients.receive(client, self.now, conn, what);
                 self.grant(client, wishes);
             }

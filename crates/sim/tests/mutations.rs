@@ -24,6 +24,10 @@ fn circumstances(mutation: Mutation) -> (Vec<Kind>, Option<&'static str>, u64) {
         Mutation::SealLocked => (vec![Kind::Crash], Some("spans"), 13),
         Mutation::DenySent => (vec![Kind::Crash, Kind::Partition], Some("counters"), 0),
         Mutation::KeepMoment => (vec![Kind::Network, Kind::Partition], Some("backups"), 3),
+        Mutation::SortReadsReserved => (vec![], Some("equivalence"), 0),
+        Mutation::SwapInOnePhase => (vec![], Some("equivalence"), 0),
+        Mutation::ForwardSessionCommands => (vec![], Some("equivalence"), 0),
+        Mutation::RotateByMajority => (vec![Kind::Partition], Some("counters"), 0),
         Mutation::Unguarded(_) => unreachable!("the tests of crates/log find these"),
         Mutation::Without(_) => unreachable!("the tests of crates/node find these"),
         Mutation::Copies(_) => unreachable!("these have worlds of their own"),
@@ -40,6 +44,7 @@ fn options(mutation: Mutation) -> Options {
         return Options { kinds, load, ..options };
     }
     Options {
+        grows: mutation == Mutation::RotateByMajority,
         nodes,
         shards,
         kinds,

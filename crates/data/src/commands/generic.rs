@@ -89,7 +89,7 @@ const TYPE: Spec = Spec::read("type", 2, Keys::FIRST, type_name)
     .uses(KeyUse::LOOK)
     .doc("key", "Tells the type of a key.");
 
-fn type_name(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
+pub(crate) fn type_name(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let name = ctx.db.entry_untouched(args[1])?.map_or("none", |entry| entry.kind().name());
     ctx.reply.simple(name);
     Ok(())

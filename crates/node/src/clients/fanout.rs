@@ -53,6 +53,23 @@ struct Whole {
     then: Option<Box<Change>>,
     /// Pages of a walk that had no keys, and were not worth an answer.
     empty_pages: usize,
+    /// It deletes keys, and some shard has or may have done its part.
+    has_deleted: bool,
+}
+
+impl Whole {
+    /// The reply when a shard has failed. That shard's error may say that nothing was executed.
+    fn failure(&self, error: Vec<u8>) -> Vec<u8> {
+        if !self.has_deleted {
+            return error;
+        }
+        let cause = error[1..].split(|byte| *byte == b' ').next().unwrap_or_default();
+        replies::error(&format!(
+            "UNKNOWN FLUSH may have emptied only some shards, because one answered {}; repeat the \
+             command",
+            cause.escape_ascii()
+        ))
+    }
 }
 
 /// Whose parts are needed.
@@ -149,8 +166,18 @@ impl Worker {
         let slot = conn.output.reserve(0);
         conn.parked = Some(Parked::Soon(slot));
         let (conn, proto, until) = (conn.id, conn.proto, self.turn.now.mono + REQUEST_MS);
-        let empty_pages = 0;
-        self.gather(Whole { conn, slot, proto, how, scope, command, until, then, empty_pages });
+        self.gather(Whole {
+            conn,
+            slot,
+            proto,
+            how,
+            scope,
+            command,
+            until,
+            then,
+            empty_pages: 0,
+            has_deleted: false,
+        });
     }
 
     fn gather(&mut self, mut whole: Whole) {
@@ -200,6 +227,8 @@ impl Worker {
         let gathers = &mut self.cluster.gathers;
         let Some(gather) = gathers.running.get_mut(&number) else { return };
         gather.anew |= reply.first() == Some(&ANEW);
+        // Only FLUSHDB and FLUSHALL are answered like this.
+        gather.whole.has_deleted |= reply.starts_with(b"+OK") || reply.starts_with(b"-UNKNOWN");
         gather.parts.insert(shard, reply);
         gather.missing -= 1;
         if gather.missing > 0 {
@@ -246,7 +275,7 @@ impl Worker {
                 self.gather(whole);
             } else {
                 let text = "TRYAGAIN keys are going from one shard to another";
-                self.on_reply(whole.conn, whole.slot, replies::error(text));
+                self.on_reply(whole.conn, whole.slot, whole.failure(replies::error(text)));
             }
         }
     }
@@ -257,7 +286,7 @@ impl Gather {
     fn conclude(self, start: usize) -> Vec<u8> {
         let mut parts: Vec<Vec<u8>> = self.parts.into_values().collect();
         if let Some(error) = parts.iter().find(|part| part.first() == Some(&b'-')) {
-            return error.clone();
+            return self.whole.failure(error.clone());
         }
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, self.whole.proto);

@@ -76,10 +76,7 @@ pub(crate) fn join(
         names.extend(bulks(row));
     }
     end = group_start(end);
-    let place = |name: &[u8]| match database {
-        0 => place_hash(seed, name),
-        _ => place_hash(seed, &database::key(database, name)),
-    };
+    let place = |name: &[u8]| place_hash(seed, &database::key(database, name));
     names.retain(|name| place(name) < end);
     reply.array(2);
     reply.bulk(cursor_at(end).to_string().as_bytes());

@@ -15,6 +15,8 @@
 //! are a minority of every shard of these databases, after their read leases have ended. When such a node
 //! returns it may still use the old numbers for a moment, so every request says how many swaps its node
 //! knew of, and leaders refuse one that missed a swap of their database ([`Swapping::fence`]).
+//! A command causes requests until it is answered, and other workers send them too. So a node counts a
+//! swap as known only when none of its workers has a command from before it.
 
 pub(crate) mod worker;
 
@@ -62,6 +64,10 @@ pub(crate) struct Swapping {
     since: Millis,
     /// Clients with commands from before that, and the reply slot of the last one.
     draining: Vec<(ConnId, u64)>,
+    /// The last swap before which each worker of this node has no command left.
+    drained: BTreeMap<WorkerId, u64>,
+    /// The last swap for which that is true of all of them.
+    known: u64,
     /// When it last reported to the meta group, and when it last proposed the end.
     reported_at: Option<Millis>,
     proposed_at: Option<Millis>,
@@ -94,10 +100,16 @@ impl Swapping {
         self.swaps.is_pending()
     }
 
-    /// What a request says for [`Swapping::fence`]. A pending swap counts: a worker that knows of it
+    /// Whether some commands must wait.
+    #[inline]
+    pub(crate) fn holds_commands(&self) -> bool {
+        self.is_pending() || self.known < self.swaps.last_id()
+    }
+
+    /// What a request says for [`Swapping::fence`]. A pending swap counts: a node that knows of it
     /// does not use the old numbers any more.
     pub(crate) fn swaps_known(&self) -> u64 {
-        self.swaps.last_id()
+        self.known
     }
 
     /// Whether a blocked request that knew of this many swaps may pass the fence when it is sent again.
@@ -114,7 +126,9 @@ impl Swapping {
 
     /// For a command on the database with this number, or, without one, on any database.
     fn admit(&self, number: Option<u8>, now: Millis) -> Admission {
-        match self.swaps.pending_numbers().any(|paused| number.is_none_or(|it| it == paused)) {
+        let is_paused = |paused| number.is_none_or(|it| it == paused);
+        // After a missed swap, requests would be refused until the node has drained.
+        match self.swaps.pending_numbers().any(is_paused) || self.known < self.swaps.ended {
             false => Admission::Proceed,
             true if now < self.since + END_MS => Admission::Hold,
             true => Admission::Refuse(STUCK),
@@ -134,7 +148,7 @@ impl Swapping {
     }
 
     pub(crate) fn deadline(&self) -> Option<Millis> {
-        (self.is_pending() || !self.callers.is_empty()).then_some(self.check_at)
+        (self.holds_commands() || !self.callers.is_empty()).then_some(self.check_at)
     }
 
     /// Takes the callers that can be answered, each with its error if the swap did not take effect.

@@ -25,6 +25,7 @@ mod tests;
 use super::ClusterMap;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
+use quorate_base::mutation::{self, Mutation};
 use std::collections::BTreeSet;
 
 /// The level from which the authority can be rotated.
@@ -193,7 +194,9 @@ impl CaChange {
 /// removing a node can end a phase too.
 pub(super) fn advance(map: &mut ClusterMap) {
     let Some(rotation) = &map.ca.rotation else { return };
-    if map.nodes.keys().any(|node| !rotation.confirmed.contains(node)) {
+    let missing = map.nodes.keys().filter(|node| !rotation.confirmed.contains(node)).count();
+    let is_minority = 2 * missing < map.nodes.len();
+    if missing > 0 && !(is_minority && mutation::active(Mutation::RotateByMajority)) {
         return;
     }
     let next = match rotation.phase {

@@ -28,7 +28,7 @@
 
 pub(crate) mod answered;
 
-use crate::cluster::{SCRIPT_KEYS_LEVEL, TOGETHER_LEVEL, WAITING_LEVEL};
+use crate::cluster::{PROBE_LEVEL, SCRIPT_KEYS_LEVEL, TOGETHER_LEVEL, WAITING_LEVEL};
 use crate::distributed_txn::apart::Apart;
 use crate::distributed_txn::copies::answered::Copied;
 use crate::distributed_txn::driver::{
@@ -51,7 +51,7 @@ use quorate_base::codec::Reader;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_data::command::flag;
-use quorate_data::copies::TOO_MUCH;
+use quorate_data::copies::{PROBE, TOO_MUCH};
 use quorate_data::distributed_txn::PREPARED_BYTES_MAX;
 use quorate_data::{Db, Spec};
 use quorate_resp::Proto;
@@ -242,7 +242,8 @@ impl Worker {
         for key in &keys {
             let shard = self.shards.db.map().place(key).shard;
             if picks {
-                division.add(shard, Args::new(&[b"type", key]));
+                let probe = if self.all_know(PROBE_LEVEL) { PROBE.name } else { "type" };
+                division.add(shard, Args::new(&[probe.as_bytes(), key]));
             } else if may_try {
                 division.add(shard, whole.ask_for(key));
             } else {

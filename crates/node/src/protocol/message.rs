@@ -141,6 +141,15 @@ pub enum Message {
     ClientMemory(usize),
     /// For the home of the meta shard.
     SwapReady(SwapReady),
+    /// See `clients/swap.rs`.
+    SwapDrained {
+        /// The last swap from before which the sender has no command left.
+        own: u64,
+        /// The last one for which it knows that of all workers.
+        all: u64,
+    },
+    /// See `cluster/rollout.rs`.
+    AwaitVersion(crate::cluster::rollout::Asker),
     /// For a worker whose clients track keys.
     UnnamedReads(UnnamedReads),
     /// The sender's clients have not taken so many bytes of their replies.

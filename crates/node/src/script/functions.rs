@@ -15,7 +15,7 @@
 //!  libraries: every worker of this node takes them over, then the client is answered
 //! ```
 //!
-//! So whoever asks the node that loaded a library finds its functions. A call that leaves a node
+//! The reply also waits for the other nodes (`cluster/rollout.rs`), but only for those in reach. A call that leaves a node
 //! says how new the libraries there are, and a leader that knows older ones has it sent again.
 
 use super::commands::name_since;
@@ -24,6 +24,7 @@ use super::{SINCE, libraries};
 use crate::clients::conn::{Conn, Parked};
 use crate::cluster::NUMBERS_LEVEL;
 use crate::cluster::definitions::{Change, Definitions, Known, Numbers, SWAP_BEGUN, Version};
+use crate::cluster::rollout;
 use crate::protocol::ids::{ConnId, home};
 use crate::protocol::message::{Forwarded, Message, Question};
 use crate::protocol::peer::message::Body;
@@ -33,6 +34,7 @@ use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_base::ShardId;
 use quorate_base::codec::{Reader, put_bytes};
+use quorate_base::mutation::{self, Mutation};
 use quorate_data::command::{Keys, flag};
 use quorate_data::database;
 use quorate_data::{Ctx, Error, Spec};
@@ -160,6 +162,7 @@ impl Worker {
             new.is_some_and(|new| old.is_some_and(|old| new.code == old.code))
         });
         functions.wide.clear();
+        rollout::confirm_known(self);
     }
 
     fn tell_functions(&mut self, known: &Known) {
@@ -407,26 +410,38 @@ impl Worker {
         self.tell(worker, Message::Forward(forwarded));
     }
 
-    /// What a client wanted changed is committed: it is answered once every worker here knows.
+    /// What a client wanted changed is committed.
     pub(crate) fn on_functions_changed(&mut self, id: ConnId, slot: u64, answer: &[u8]) {
-        let Some(mut client) = self.clients.remove(&id) else { return };
-        let conn = &mut client.conn;
-        conn.output.fill(slot, Vec::new());
-        conn.parked = None;
         match read_answer(answer) {
-            Some((known, reply)) if reply == SWAP_BEGUN => {
-                let (slot, swap) = (conn.output.reserve(0), known.definitions.swaps().last_id());
-                conn.parked = Some(Parked::Slot(slot));
-                self.swapping.wait(id, slot, swap, self.turn.now.mono);
+            Some((known, reply))
+                if reply != SWAP_BEGUN && !mutation::active(Mutation::SwapInOnePhase) =>
+            {
+                rollout::begin(self, id, slot, answer, known.version);
             }
-            Some((known, reply)) => self.ask(conn, &Question::Functions { known, reply }),
-            None => conn.error("ERR invalid answer from another node"),
+            _ => reply_to_change(self, id, slot, answer),
         }
-        if conn.parked.is_none() {
-            self.resumed.push(id);
-        }
-        self.put_back(client);
     }
+}
+
+/// Answers a client whose change is committed, once every worker of this node knows it.
+pub(crate) fn reply_to_change(worker: &mut Worker, id: ConnId, slot: u64, answer: &[u8]) {
+    let Some(mut client) = worker.clients.remove(&id) else { return };
+    let conn = &mut client.conn;
+    conn.output.fill(slot, Vec::new());
+    conn.parked = None;
+    match read_answer(answer) {
+        Some((known, reply)) if reply == SWAP_BEGUN => {
+            let (slot, swap) = (conn.output.reserve(0), known.definitions.swaps().last_id());
+            conn.parked = Some(Parked::Slot(slot));
+            worker.swapping.wait(id, slot, swap, worker.turn.now.mono);
+        }
+        Some((known, reply)) => worker.ask(conn, &Question::Functions { known, reply }),
+        None => conn.error("ERR invalid answer from another node"),
+    }
+    if conn.parked.is_none() {
+        worker.resumed.push(id);
+    }
+    worker.put_back(client);
 }
 
 impl libraries::Change {

@@ -230,3 +230,15 @@ fn keys_that_a_command_creates_in_another_shard_were_not_missed() {
     assert_eq!(missed, ["keymiss a0"], "{told:?}");
     assert_eq!(told.iter().filter(|event| event.starts_with("rename_to")).count(), 8);
 }
+
+#[test]
+fn a_blocking_pop_over_several_shards_misses_no_keys() {
+    let mut cluster = layout::cluster_of(3, 1);
+    let (writer, subscriber) = (cluster.nodes[0].client(), cluster.nodes[0].client());
+    assert_eq!(cluster.wait(0, writer, "CONFIG SET notify-keyspace-events Elm", 6_000), "+OK|");
+    assert_eq!(cluster.wait(0, writer, "RPUSH h one", 6_000), ":1|");
+    cluster.run(0, subscriber, "PSUBSCRIBE __keyevent*");
+    assert_eq!(cluster.wait(0, writer, "BLPOP a b c d e f g h 1", 6_000), "*2|$1|h|$3|one|");
+    cluster.advance(100);
+    assert_eq!(told(&cluster.nodes[0].text(subscriber)), ["lpop h"]);
+}

@@ -115,3 +115,25 @@ fn a_blocked_command_does_not_hold_a_swap_up_and_outlasts_a_failover() {
     cluster.advance(500);
     assert_eq!(cluster.nodes[at].text(blocked), "*2|$4|jobs|$3|one|");
 }
+
+/// These take several rounds of requests, between which the node hears of the swap.
+#[test]
+fn a_node_that_missed_a_swap_does_not_write_several_keys_to_the_old_database() {
+    let keys: Vec<String> = (0..8).map(|n| format!("key{n}")).collect();
+    let pairs: String = keys.iter().map(|key| format!(" {key} late")).collect();
+    for workers in [1, 2] {
+        let mut cluster = filled(workers);
+        let stale = client_in(&mut cluster, 2, 0);
+        cluster.isolate(2, true);
+        cluster.advance(3_000);
+        let client = client_in(&mut cluster, 0, 1);
+        assert_eq!(cluster.wait(0, client, "SWAPDB 0 1", 10_000), "+OK|");
+        cluster.isolate(2, false);
+        cluster.nodes[2].feed(stale, format!("MSET{pairs}\r\n").as_bytes());
+        cluster.advance(6_000);
+        let reply = cluster.nodes[2].text(stale);
+        assert_eq!(cluster.wait(0, client, "DBSIZE", 6_000), ":1|", "{reply}");
+        assert_eq!(cluster.wait(2, stale, &format!("MSET{pairs}"), 6_000), "+OK|");
+        assert_eq!(cluster.wait(2, stale, "DBSIZE", 6_000), ":9|");
+    }
+}

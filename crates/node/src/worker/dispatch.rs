@@ -286,7 +286,7 @@ impl Worker {
             && !self.stopping
             && !self.lacks_room(self.config.query_buffer_bytes_max)
             && self.pause.is_none()
-            && !self.swapping.is_pending()
+            && !self.swapping.holds_commands()
             && self.exchange.source().is_none()
             && !self.unread.stops_all()
             && !conn.unsettled

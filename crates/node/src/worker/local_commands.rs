@@ -12,6 +12,7 @@ use crate::protocol::request::Args;
 use crate::session::connection::{PING, SELECT};
 use crate::worker::Worker;
 use crate::worker::command::Command;
+use quorate_base::mutation::{self, Mutation};
 use quorate_data::command::Channels;
 use quorate_resp::{Reply, take_value};
 
@@ -24,7 +25,9 @@ pub(crate) struct LocalCommands {
 impl LocalCommands {
     /// Replaces the local commands among `queued`; none if it has none.
     pub(crate) fn take_from(queued: &mut [(Command, Args)]) -> Option<Box<Self>> {
-        if !queued.iter().any(|(command, _)| is_local(*command)) {
+        if !queued.iter().any(|(command, _)| is_local(*command))
+            || mutation::active(Mutation::ForwardSessionCommands)
+        {
             return None;
         }
         let local = Box::new(Self { queued: queued.to_vec() });

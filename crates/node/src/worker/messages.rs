@@ -2,6 +2,7 @@
 //! comes or goes.
 
 use crate::cluster::LEVEL;
+use crate::cluster::rollout::{self, Asker};
 use crate::links::VERY_LONG_BYTES;
 use crate::protocol::event::Effect;
 use crate::protocol::ids::WorkerId;
@@ -72,6 +73,7 @@ impl Worker {
         }
         self.links.forget_removed();
         self.survey_without(node);
+        rollout::release_replies(self);
         self.track_link(node, false);
         self.forget_listeners(node);
         self.on_follower_gone(node);
@@ -139,6 +141,12 @@ impl Worker {
                 self.answer_survey(from, worker, ticket, &asked);
             }
             PeerMessage::Subscribed { ticket, found } => self.on_subscribed(from, ticket, found),
+            PeerMessage::AwaitVersion { worker, version } => {
+                rollout::on_asked(self, Asker { node: from, worker, version });
+            }
+            PeerMessage::KnowsVersion { version, by, of } => {
+                rollout::on_confirmed(self, from, version, (by, of));
+            }
             PeerMessage::Moment(moment) => self.hear_moment(moment),
             PeerMessage::About(about) => self.on_about(from, about),
             PeerMessage::Source(facts) => self.on_source_of_node(from, &facts),
@@ -221,6 +229,8 @@ impl Worker {
             | PeerMessage::Listening { .. }
             | PeerMessage::Subscribers { .. }
             | PeerMessage::Subscribed { .. }
+            | PeerMessage::AwaitVersion { .. }
+            | PeerMessage::KnowsVersion { .. }
             | PeerMessage::Sizes { .. }
             | PeerMessage::Source(_)
             | PeerMessage::Taken { .. }

@@ -3,6 +3,7 @@
 use crate::clients::copies::CopyWaits;
 use crate::clients::subscribers::Surveys;
 use crate::cluster::LONG_LEVEL;
+use crate::cluster::rollout::{self, Rollouts};
 use crate::distributed_txn::driver::Transactions;
 use crate::distributed_txn::locks::Waiting;
 use crate::distributed_txn::recovery::Duties;
@@ -32,6 +33,7 @@ pub(crate) struct ClusterParts {
     outputs: Outputs,
     pub(crate) gathers: crate::clients::fanout::Gathers,
     pub(crate) surveys: Surveys,
+    pub(crate) rollouts: Rollouts,
     pub(crate) waits: CopyWaits,
     pub(crate) tokens: crate::eventual::tokens::TokenWaits,
     pub(crate) early_questions: EarlyQuestions,
@@ -129,6 +131,7 @@ impl Worker {
             dynamic,
             waits,
             surveys,
+            self.cluster.rollouts.deadline(),
             copies,
             self.cluster.tokens.deadline(),
             self.cluster.balance.next,
@@ -156,6 +159,7 @@ impl Worker {
         }
         self.time_out_transactions();
         self.end_surveys();
+        rollout::release_replies(self);
         self.tick_waits();
         self.tick_tokens();
         self.tick_tracking();

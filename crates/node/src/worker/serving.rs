@@ -112,7 +112,9 @@ impl Worker {
         }
         let map = self.shards.db.map();
         let refusal = match map.meta() {
-            Some(meta) if meta == shard => Some(RESERVED),
+            Some(meta) if meta == shard && !mutation::active(Mutation::SortReadsReserved) => {
+                Some(RESERVED)
+            }
             _ => self.swapping.fence(map.database_of(shard), asked.swaps_known),
         };
         if let Some(text) = refusal.filter(|_| is_about_keys(&self.commands, &body)) {

@@ -8,7 +8,7 @@ use crate::trace::shorten;
 use quorate_archive::{Archiver, Ask, Cut, Record};
 use quorate_base::prng::Prng;
 use quorate_node::testing::backup::restored;
-use quorate_resp::Value as Reply;
+use quorate_resp::{Value as Reply, write_request};
 
 /// Accounts, which lie in different shards.
 const ACCOUNTS: u64 = 8;
@@ -33,7 +33,14 @@ pub(super) enum Tag {
     Ask(Ask),
     /// What does not end a transaction.
     Queued,
-    Transfer,
+    Transfer(Transfer),
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Transfer {
+    from: usize,
+    to: usize,
+    amount: i64,
 }
 
 /// See the module. The first client is the archiver.
@@ -43,19 +50,44 @@ pub(super) struct Backups {
     seed: u64,
     /// Where it follows another load: reads of what that has left, with their replies.
     left: Option<Vec<(Vec<u8>, Vec<u8>)>>,
+    /// The least and the most that each account can have. A refused transfer counts for neither.
+    balances: [(i64, i64); ACCOUNTS as usize],
     tally: Tally,
 }
 
 impl Backups {
     pub(super) fn new(options: Options) -> Self {
         let archiver = Archiver::new(CUT_MS[options.clients % CUT_MS.len()]);
-        Self { archiver, records: Vec::new(), seed: 0, left: None, tally: Tally::default() }
+        let (records, balances, tally) = Default::default();
+        Self { archiver, records, seed: 0, left: None, balances, tally }
     }
 
     /// One that follows another load, whose last reads each cut must answer in the same way.
     pub(super) fn after(left: Vec<(Vec<u8>, Vec<u8>)>) -> Self {
         let archiver = Archiver::new(CUT_MS[0]);
         Self { archiver, left: Some(left), ..Self::new(Options::default()) }
+    }
+
+    /// Allows for a transfer that may be executed, or with a `sign` of -1 takes that back.
+    fn widen(&mut self, Transfer { from, to, amount }: Transfer, sign: i64) {
+        self.balances[from].0 -= sign * amount;
+        self.balances[to].1 += sign * amount;
+    }
+
+    fn check_balances(&self, view: &FinalView) -> Result<(), Violation> {
+        for (account, request) in self.final_requests().iter().enumerate() {
+            let balance = match view.answer(account, request)? {
+                Reply::Bulk(digits) => String::from_utf8_lossy(&digits).parse().unwrap_or(i64::MAX),
+                _ => 0,
+            };
+            let (least, most) = self.balances[account];
+            if !(least..=most).contains(&balance) {
+                let what =
+                    format!("backups: account {account} has {balance}, not {least} to {most}");
+                return Err(Violation::new(what));
+            }
+        }
+        Ok(())
     }
 
     fn check(&self, cut: &Cut) -> Result<(), Violation> {
@@ -118,7 +150,9 @@ impl Play for Backups {
             command!["INCRBY", format!("account:{to}"), amount],
             command!["EXEC"],
         ];
-        let tags = [Tag::Queued, Tag::Queued, Tag::Queued, Tag::Transfer];
+        let transfer = Transfer { from: from as usize, to: to as usize, amount: amount as i64 };
+        self.widen(transfer, 1);
+        let tags = [Tag::Queued, Tag::Queued, Tag::Queued, Tag::Transfer(transfer)];
         commands.iter().zip(tags).for_each(|(command, tag)| requests.send(command, tag));
     }
 
@@ -138,9 +172,16 @@ impl Play for Backups {
                 self.archiver.on_answer(now_us / 1_000, &ask, answer, &mut self.records);
                 return Ok(());
             }
-            Tag::Transfer => match Answer::from(reply) {
-                Answer::Executed(_) => &mut self.tally.acknowledged,
-                Answer::Refused => &mut self.tally.refused,
+            Tag::Transfer(transfer) => match Answer::from(reply) {
+                Answer::Executed(_) => {
+                    self.balances[transfer.from].1 -= transfer.amount;
+                    self.balances[transfer.to].0 += transfer.amount;
+                    &mut self.tally.acknowledged
+                }
+                Answer::Refused => {
+                    self.widen(transfer, -1);
+                    &mut self.tally.refused
+                }
                 Answer::Unknown(_) => &mut self.tally.unknown,
                 Answer::Wrong(text) => return Err(format!("-{text}")),
             },
@@ -162,10 +203,17 @@ impl Play for Backups {
     }
 
     fn final_requests(&self) -> Vec<Vec<u8>> {
-        Vec::new()
+        let read = |account| {
+            let mut request = Vec::new();
+            write_request(&mut request, &command!["GET", format!("account:{account}")]);
+            request
+        };
+        // After another load nothing is read.
+        (0..ACCOUNTS).filter(|_| self.left.is_none()).map(read).collect()
     }
 
-    fn finish(&mut self, _: &FinalView, _: Vec<Tag>) -> Result<(), Violation> {
+    fn finish(&mut self, view: &FinalView, _: Vec<Tag>) -> Result<(), Violation> {
+        self.check_balances(view)?;
         let cuts: Vec<&Cut> = self.records.iter().filter_map(Record::cut).collect();
         let Some((last, others)) = cuts.split_last() else { return Ok(()) };
         let mut prng = Prng::new(self.seed);

@@ -6,10 +6,10 @@ mod streams;
 use super::{NAMES, Options, Tally, Violation, by_name};
 use fake::{Fake, Faults, Flaw, NO_FAULTS, SOME_FAULTS};
 
-/// All but `backups`, which asks for the log of shards: the fake has none. `tests/mutations.rs` shows that
-/// this load finds what it is there for.
+/// All but `backups` and `equivalence`, which need a real node. `tests/mutations.rs` shows that these loads
+/// find what they are there for.
 fn served() -> impl Iterator<Item = &'static str> {
-    NAMES.into_iter().filter(|name| *name != "backups")
+    NAMES.into_iter().filter(|name| !["backups", "equivalence"].contains(name))
 }
 
 fn run(name: &str, flaw: Flaw, faults: Faults, seed: u64) -> (Result<(), Violation>, Tally) {

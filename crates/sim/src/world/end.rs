@@ -33,6 +33,7 @@ impl World {
         }
         self.run_until(end + LAST_MAX + CALM);
         self.place_all();
+        self.end_sequential();
         self.answer_all();
         self.lose_most();
         self.settle_copies();

@@ -55,6 +55,7 @@ impl World {
         }
         self.note_views();
         let now = self.now;
+        self.last_fault_at = Some(now);
         self.trace.add([now, nth as u64, 22]);
         self.trace
             .tell(now, || Told::Fault { node: node_of(&planned.fault), what: planned.to_string() });

@@ -34,8 +34,8 @@ const PLACED_MAX: Micros = 120 * SECOND;
 /// What is to happen next to the cluster's nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// Newcomers may come.
-    Open,
+    /// A token is made for the node of this index.
+    Open(usize),
     /// The node of this index joins.
     Join(usize),
     /// A node is emptied, or used again, or leaves if it is empty.
@@ -65,7 +65,7 @@ impl Growth {
             repair_after_ms: magnitude(&mut prng, 500, 20_000),
             pause: magnitude(&mut prng, 50 * MILLISECOND, pause_max),
             prng,
-            step: Step::Open,
+            step: Step::Open(1),
             asked: None,
             last_ticket: FIRST_TICKET,
         }
@@ -91,7 +91,7 @@ impl World {
             return self.plan_growth();
         }
         let change = match step {
-            Step::Open | Step::Join(_) => return self.ask_to_join(),
+            Step::Open(_) | Step::Join(_) => return self.ask_to_join(),
             Step::Other if self.healed => self.calm_down(),
             Step::Other => self.draw_change(),
         };
@@ -105,7 +105,12 @@ impl World {
     fn ask_to_join(&mut self) {
         let now = self.now;
         let running = self.running();
+        let has_token = self.newest_map().is_some_and(|map| !map.tokens.is_empty());
         let Some(growth) = &mut self.growth else { return };
+        // Each phase of a rotation revokes all tokens.
+        if let (Step::Join(newcomer), false, Some(_)) = (growth.step, has_token, &self.rotations) {
+            growth.step = Step::Open(newcomer);
+        }
         growth.asked = Some((0, now));
         self.queue.push(now + PATIENCE, What::Grow);
         if running.is_empty() {
@@ -130,8 +135,8 @@ impl World {
     /// Newcomers may come from now on, or not yet.
     pub(super) fn on_token(&mut self, done: bool) {
         let Some(growth) = &mut self.growth else { return };
-        if done && growth.step == Step::Open {
-            growth.step = Step::Join(1);
+        if let (true, Step::Open(newcomer)) = (done, growth.step) {
+            growth.step = Step::Join(newcomer);
             growth.asked = None;
             self.plan_growth();
         }
@@ -154,6 +159,7 @@ impl World {
         growth.asked = None;
         self.trace.add([self.now, newcomer as u64, 34]);
         self.machines[newcomer].map = Some(map);
+        self.check_trust();
         self.plan_start(newcomer, 10 * MILLISECOND);
         self.plan_growth();
     }
@@ -310,7 +316,7 @@ impl World {
                 states.join("; ")
             ));
         }
-        if let Some(undone) = self.undone(map) {
+        if let Some(undone) = self.undone(map).or_else(|| self.unrotated(map)) {
             return Some(undone);
         }
         map.shards_in_use().into_iter().find_map(|shard| {

@@ -61,8 +61,7 @@ impl World {
                     self.plan_dial(peer, node, 0);
                 }
             }
-            Notice::NotIntroduced(_) => {}
-            Notice::Rotation(..) => unreachable!("simulated links have no certificates"),
+            Notice::NotIntroduced(_) | Notice::Rotation(..) => {}
         }
     }
 
@@ -100,6 +99,7 @@ impl World {
         if !self.healed && old.is_some_and(|old| old.level < map.level) {
             *self.happened.entry("nodes told of a higher level").or_default() += 1;
         }
+        self.check_trust();
         let map = map.clone();
         if !self.drive_membership(node, |driver, now, notices| driver.on_map(now, map, notices)) {
             self.leave(node);

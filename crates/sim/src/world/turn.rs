@@ -182,6 +182,9 @@ impl World {
                 self.trace.tell(now, || Told::Shard { node, event });
                 self.cue(Cue::Effect { node, worker, effect });
             }
+            Effect::Observe { job } if self.cues.is_none() => {
+                self.deliver(node, worker, Input::Observed(job, Box::default()));
+            }
             // Only on a stage does anybody listen, or ask for what takes these.
             Effect::Notice(_)
             | Effect::Shutdown

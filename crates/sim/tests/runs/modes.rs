@@ -70,6 +70,11 @@ fn shards_that_split_and_merge() {
 }
 
 #[test]
+fn a_cluster_answers_like_a_standalone_node() {
+    check(&Options { load: Some("equivalence"), ..small() });
+}
+
+#[test]
 fn an_eventual_space() {
     check(&Options { eventual: true, ..small() });
 }

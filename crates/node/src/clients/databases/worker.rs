@@ -13,6 +13,7 @@ use crate::session::connection::SELECT;
 use crate::users::rights::{Access, Denied};
 use crate::worker::Worker;
 use crate::worker::command::Command;
+use quorate_base::mutation::{self, Mutation};
 use quorate_base::{Millis, ShardId};
 use quorate_data::Spec;
 use quorate_data::command::flag;
@@ -281,7 +282,10 @@ impl Worker {
             return conn.error(OUT_OF_RANGE);
         }
         let [one, other] = numbers;
-        let change = if self.in_cluster() && self.has_level(SWAP_LEVEL) {
+        let change = if self.in_cluster()
+            && self.has_level(SWAP_LEVEL)
+            && !mutation::active(Mutation::SwapInOnePhase)
+        {
             Definition::BeginSwap(one, other)
         } else {
             Definition::SwapDatabases(one, other)

@@ -4,6 +4,7 @@ use super::{Admission, CHECK_MS, END_MS, READY_MS, REPEAT_MS, Swapping, is_due};
 use crate::clients::conn::{Conn, Parked};
 use crate::cluster::swaps::Swaps;
 use crate::cluster::{Change, definitions};
+use crate::protocol::ids::WorkerId;
 use crate::protocol::message::{Message, SwapReady};
 use crate::protocol::peer::Address;
 use crate::protocol::peer::message::PeerMessage;
@@ -23,17 +24,15 @@ impl Worker {
         if swaps.ended > swapping.swaps.last_id() {
             swapping.missed = swaps.ended;
         }
+        if swaps.last_id() > swapping.swaps.last_id() {
+            let conns = self.clients.values().map(|client| &client.conn);
+            swapping.draining = conns.filter_map(|it| Some((it.id, it.output.awaits()?))).collect();
+        }
         swapping.swaps = swaps;
         (swapping.since, swapping.check_at) = (self.turn.now.mono, self.turn.now.mono);
         (swapping.reported_at, swapping.proposed_at) = (None, None);
         swapping.ready.clear();
-        swapping.draining.clear();
-        if swapping.is_pending() {
-            let conns = self.clients.values().map(|client| &client.conn);
-            swapping
-                .draining
-                .extend(conns.filter_map(|conn| Some((conn.id, conn.output.awaits()?))));
-        } else {
+        if !swapping.holds_commands() {
             self.release_held();
         }
     }
@@ -50,12 +49,12 @@ impl Worker {
             let reply = error.map_or_else(|| b"+OK\r\n".to_vec(), replies::error);
             self.on_reply(caller.conn, caller.slot, reply);
         }
-        if !self.swapping.is_pending() {
-            return;
+        drain(self);
+        if self.swapping.is_pending() {
+            report_if_drained(self);
+            end_if_decided(self);
         }
-        report_if_drained(self);
-        end_if_decided(self);
-        if now >= self.swapping.since + END_MS {
+        if self.swapping.holds_commands() && now >= self.swapping.since + END_MS {
             // They are refused now.
             self.release_held();
         }
@@ -77,17 +76,44 @@ pub(crate) fn admit(swapping: &Swapping, conn: &Conn, command: Command, now: Mil
     }
 }
 
-fn report_if_drained(worker: &mut Worker) {
+/// Worker `from` has no command left from before swap `own`, and knows that of all for swap `all`.
+pub(crate) fn on_drained(worker: &mut Worker, from: WorkerId, own: u64, all: u64) {
+    let swapping = &mut worker.swapping;
+    swapping.drained.insert(from, own);
+    let of = |id| swapping.drained.get(&id).copied().unwrap_or(0);
+    let all = (0..worker.config.workers).map(of).min().unwrap_or(0).max(all);
+    let (own, is_news) = (of(worker.id), all > swapping.known);
+    swapping.known = swapping.known.max(all);
+    // The others hear of it before this worker sends them a command with the new numbers.
+    if is_news || from == worker.id {
+        worker.tell_all_others(&|| Message::SwapDrained { own, all });
+    }
+    if is_news {
+        worker.release_held();
+    }
+}
+
+fn drain(worker: &mut Worker) {
     worker.swapping.draining.retain(|(id, last)| {
         let Some(conn) = worker.clients.get(id).map(|client| &client.conn) else { return false };
         // A blocked command may wait for ever, and stays in the database in which it began.
         let is_blocked = |slot| conn.parked == Some(Parked::Slot(slot));
         conn.output.first_owed().is_some_and(|first| first <= *last && !is_blocked(first))
     });
+    let (swapping, id) = (&worker.swapping, worker.id);
+    let last = swapping.swaps.last_id();
+    if swapping.draining.is_empty() && swapping.drained.get(&id).is_none_or(|it| *it < last) {
+        on_drained(worker, id, last, 0);
+    }
+}
+
+fn report_if_drained(worker: &mut Worker) {
     let leader = worker.cluster.dynamic.as_ref().and_then(|dynamic| dynamic.meta_leader);
     let (Some(leader), Some((meta, home))) = (leader, worker.meta_home()) else { return };
     let swapping = &mut worker.swapping;
-    if !swapping.draining.is_empty() || !is_due(&mut swapping.reported_at, worker.turn.now.mono) {
+    if swapping.known < swapping.swaps.last_id()
+        || !is_due(&mut swapping.reported_at, worker.turn.now.mono)
+    {
         return;
     }
     let ready = SwapReady {

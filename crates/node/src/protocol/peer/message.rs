@@ -36,6 +36,8 @@
 //! 41 and 42 are not for workers: see `status/parcel.rs`
 //! 43 SWAP READY  through │ worker │ workers │ count │ node …: see `clients/swap.rs`
 //! 44 UNNAMED READS  may be stale u8 │ count │ key …: see `clients/tracking.rs`
+//! 45 AWAIT VERSION  source u8 │ number │ worker     46 KNOWS VERSION  source u8 │ number │ by │ of:
+//!             see `cluster/rollout.rs`
 //! 60 is not for workers: see `proof.rs`
 //!
 //! body        1 COMMAND args │ 2 PART map │ args │ 3 EXEC count × ( key │ live u8 │ token ), count × args
@@ -56,6 +58,7 @@
 //! Numbers without a type are varints; byte strings carry a varint length.
 
 use crate::cluster::Change;
+use crate::cluster::definitions::Version;
 use crate::protocol::exchange::SourceFacts;
 use crate::protocol::ids::{ConnId, WorkerId};
 use crate::protocol::message::{
@@ -198,6 +201,17 @@ pub(crate) enum PeerMessage {
     },
     /// Keys that clients of the receiver have changed who are not told of that.
     ChangedOwn(Vec<(ConnId, Vec<u8>)>),
+    /// A worker wants every worker of the receiver to say when it knows these definitions.
+    AwaitVersion {
+        worker: WorkerId,
+        version: Version,
+    },
+    /// One of so many workers does.
+    KnowsVersion {
+        version: Version,
+        by: WorkerId,
+        of: WorkerId,
+    },
     /// For the leader of the meta group.
     SwapReady(SwapReady),
     /// For a worker whose clients track keys.
@@ -513,6 +527,15 @@ impl PeerMessage {
                 let head = [*through, u64::from(*worker), u64::from(*workers), linked.len() as u64];
                 head.iter().chain(linked).for_each(|number| put_varint(out, *number));
             }
+            Self::AwaitVersion { worker, version } => {
+                out.extend([45, version.0]);
+                [version.1, u64::from(*worker)].iter().for_each(|number| put_varint(out, *number));
+            }
+            Self::KnowsVersion { version, by, of } => {
+                out.extend([46, version.0]);
+                let numbers = [version.1, u64::from(*by), u64::from(*of)];
+                numbers.iter().for_each(|number| put_varint(out, *number));
+            }
             Self::UnnamedReads(UnnamedReads { keys, may_be_stale }) => {
                 out.extend([44, u8::from(*may_be_stale)]);
                 put_varint(out, keys.len() as u64);
@@ -722,6 +745,15 @@ impl PeerMessage {
                 workers: WorkerId::try_from(reader.varint()?).ok()?,
                 linked: (0..reader.varint()?).map(|_| reader.varint()).collect::<Option<_>>()?,
             }),
+            45 => Self::AwaitVersion {
+                version: (reader.u8()?, reader.varint()?),
+                worker: WorkerId::try_from(reader.varint()?).ok()?,
+            },
+            46 => Self::KnowsVersion {
+                version: (reader.u8()?, reader.varint()?),
+                by: WorkerId::try_from(reader.varint()?).ok()?,
+                of: WorkerId::try_from(reader.varint()?).ok()?,
+            },
             44 => {
                 let may_be_stale = flag(&mut reader)?;
                 let keys = (0..reader.varint()?).map(|_| reader.bytes().map(<[u8]>::to_vec));
@@ -1123,6 +1155,8 @@ mod tests {
             PeerMessage::Track { ticket: 300, worker: 3 },
             PeerMessage::Tracked { ticket: 300, by: 3, of: 300 },
             PeerMessage::Changed { all: true, keys: vec![b"k".to_vec()] },
+            PeerMessage::AwaitVersion { worker: 3, version: (1, 300) },
+            PeerMessage::KnowsVersion { version: (1, 300), by: 3, of: 300 },
             PeerMessage::SwapReady(SwapReady {
                 through: 300,
                 worker: 1,

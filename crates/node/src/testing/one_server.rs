@@ -1,0 +1,80 @@
+//! A cluster answers like one server: cases that the simulator's load `equivalence` found.
+
+use super::cluster::Cluster;
+use super::layout::cluster_of;
+
+/// Delivers messages one by one until the client at node `at` has a reply.
+fn first_reply(cluster: &mut Cluster, at: usize, client: u64, line: &str) -> String {
+    cluster.nodes[at].feed(client, format!("{line}\r\n").as_bytes());
+    for _ in 0..10_000 {
+        let reply = cluster.nodes[at].text(client);
+        if !reply.is_empty() {
+            return reply;
+        } else if !cluster.deliver_one() {
+            cluster.advance(1);
+        }
+    }
+    panic!("{line} is not answered");
+}
+
+#[test]
+fn a_new_user_exists_at_every_worker_of_every_node_when_it_is_acknowledged() {
+    let mut cluster = cluster_of(3, 2);
+    for at in 0..3 {
+        let client = cluster.nodes[at].client();
+        let reply = first_reply(&mut cluster, at, client, &format!("ACL SETUSER u{at} on >secret"));
+        assert_eq!(reply, "+OK|");
+        for worker in cluster.nodes.iter().flat_map(|node| &node.workers) {
+            let users = &worker.functions.known.definitions.users;
+            assert!(users.get(format!("u{at}").as_bytes()).is_some(), "asked at node {at}");
+        }
+    }
+}
+
+#[test]
+fn a_change_of_users_is_acknowledged_though_a_node_is_away() {
+    let mut cluster = cluster_of(3, 1);
+    cluster.crash(2);
+    cluster.advance(3_000);
+    let client = cluster.nodes[0].client();
+    assert_eq!(cluster.wait(0, client, "ACL SETUSER someone", 6_000), "+OK|");
+}
+
+#[test]
+fn scan_finds_keys_that_look_like_escaped_ones() {
+    let mut cluster = cluster_of(3, 1);
+    let client = cluster.nodes[0].client();
+    for n in 0..20 {
+        let set = format!(r#"SET "\x00db0\xffname:{n}" v"#);
+        assert_eq!(cluster.wait(0, client, &set, 6_000), "+OK|");
+    }
+    let (mut cursor, mut found) = ("0".to_owned(), 0);
+    loop {
+        let page = cluster.wait(0, client, &format!("SCAN {cursor} COUNT 2"), 6_000);
+        found += page.matches("name:").count();
+        cursor = page.split('|').nth(2).unwrap().to_owned();
+        if cursor == "0" {
+            break;
+        }
+    }
+    assert_eq!(found, 20);
+}
+
+#[test]
+fn a_flush_that_emptied_some_shards_does_not_say_that_it_was_not_executed() {
+    let mut cluster = Cluster::new(3, 1, 6);
+    cluster.elect();
+    cluster.advance(20_000);
+    let client = cluster.nodes[0].client();
+    for n in 0..40 {
+        assert_eq!(cluster.wait(0, client, &format!("SET key{n} v"), 6_000), "+OK|");
+    }
+    // Node 2 goes on leading its shards, with node 1 as its majority.
+    assert!((0..6).any(|shard| cluster.leader(shard) == Some(2)));
+    cluster.cut(0, 2, true);
+    let reply = cluster.wait(0, client, "FLUSHALL", 20_000);
+    assert!(reply.starts_with("-UNKNOWN FLUSH may have emptied only some shards"), "{reply}");
+    cluster.cut(0, 2, false);
+    let left = cluster.wait(0, client, "DBSIZE", 6_000);
+    assert!(![":0|", ":40|"].contains(&&*left), "{left}");
+}

@@ -1,0 +1,81 @@
+//! Where a healthy cluster may answer differently from a standalone node. A test keeps the list in
+//! `docs/compatibility.md` equal to this one.
+
+use super::table::is_among;
+use quorate_resp::Value;
+
+/// One allowed difference.
+pub(super) struct Difference {
+    /// The sentence in the manual.
+    #[cfg_attr(not(test), expect(dead_code))]
+    pub(super) text: &'static str,
+    kind: Kind,
+}
+
+enum Kind {
+    /// The cluster refuses the command with an error that contains one of these.
+    Refusal(&'static [&'static str]),
+    /// The replies to these commands are about one node.
+    Local(&'static str),
+    /// `compare.rs` or `stream.rs` allows it where it applies.
+    Special,
+}
+
+pub(super) const DIFFERENCES: &[Difference] = &[
+    Difference {
+        text: "Key names that begin with `\\0quorate:` are refused in database 0.",
+        kind: Kind::Refusal(&["are the cluster's own"]),
+    },
+    Difference {
+        text: "`MULTI` cannot contain commands over all keys, `SUBSCRIBE` and the like, or `QUORATE`.",
+        kind: Kind::Refusal(&[
+            "not available in a transaction of a cluster",
+            "Command not allowed inside a transaction",
+        ]),
+    },
+    Difference {
+        text: "`CLIENT TRACKING … REDIRECT` takes only a client of the same node.",
+        kind: Kind::Refusal(&["both connections must go to the same node"]),
+    },
+    Difference {
+        text: "Commands about the server, its clients and its script cache describe the node that is \
+               asked, and `PUBLISH` counts only that node's subscribers.",
+        kind: Kind::Local(
+            "info role lastsave latency slowlog acl|log client|id client|info client|list \
+             memory|stats memory|doctor memory|malloc-stats memory|usage function|stats \
+             script|exists publish spublish wait waitaof",
+        ),
+    },
+    Difference {
+        text: "`HELLO` inside `MULTI` does not change the protocol of the replies about keys.",
+        kind: Kind::Special,
+    },
+    Difference {
+        text: "`FUNCTION LOAD` of a library that is already there, with the same code, is no error.",
+        kind: Kind::Special,
+    },
+    Difference {
+        text: "`EXEC` may fail though no watched key has changed, if such a key does not exist or has \
+               moved to another shard, or after a failover.",
+        kind: Kind::Special,
+    },
+    Difference {
+        text: "A new subscriber may get a message that was published a moment earlier at another node, \
+               and invalidations may be spurious.",
+        kind: Kind::Special,
+    },
+];
+
+/// Whether a reply is an error that only a cluster gives.
+pub(super) fn is_allowed_refusal(reply: &Value) -> bool {
+    let Value::Error(text) = reply else { return false };
+    DIFFERENCES.iter().any(|difference| match difference.kind {
+        Kind::Refusal(parts) => parts.iter().any(|part| text.contains(part)),
+        _ => false,
+    })
+}
+
+/// Whether the reply to a command depends on the node that is asked.
+pub(super) fn is_local(name: &str) -> bool {
+    DIFFERENCES.iter().any(|it| matches!(it.kind, Kind::Local(names) if is_among(name, names)))
+}

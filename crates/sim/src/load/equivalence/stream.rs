@@ -1,0 +1,572 @@
+//! The stream of commands: each goes to the cluster, then to the reference, and the answers are compared.
+
+use super::cluster::{Cluster, Conn};
+use super::compare::Comparer;
+use super::differences::is_allowed_refusal;
+use super::generator::{Call, Context, Generator, script_loads};
+use super::messages::Ledger;
+use super::reference::{Reference, Session, strings};
+use super::table::{members, text};
+use crate::chance::{one, ppm};
+use crate::load::wire::{Answer, Command, command};
+use crate::load::{Options, Tally};
+use crate::queue::{MILLISECOND, Micros, SECOND};
+use quorate_base::Prng;
+use quorate_node::ConnId;
+use quorate_resp::Value;
+use std::cell::Cell;
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+
+/// The client that audits and settles outcomes. It sends no drawn commands, so it keeps its rights.
+pub(super) const AUDITOR: usize = 0;
+
+/// How long a healthy cluster may take to deliver a message, or to close a connection.
+const DELIVERY: Micros = 2 * SECOND;
+
+/// How long the load waits for that during faults.
+const DELIVERY_WITH_FAULTS: Micros = 100 * MILLISECOND;
+
+/// How many commands a failure shows.
+const HISTORY_MAX: usize = 40;
+
+/// Commands that change users, functions or settings.
+const DEFINITIONS: &str = "acl|setuser acl|deluser config|set function|load function|delete function|flush function|restore";
+
+/// Commands that change which messages a connection can receive.
+const LISTENING: &str = "subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe hello \
+                         reset client|tracking exec";
+
+pub(super) type Checked<T = ()> = Result<T, String>;
+
+/// A connection to the cluster and its twin at the reference.
+pub(super) struct Pair {
+    pub(super) conn: Conn,
+    pub(super) twin: ConnId,
+    /// Its client id in the cluster and at the reference.
+    ids: [i64; 2],
+    pub(super) queued: Vec<Call>,
+    pub(super) ledger: Ledger,
+    /// Since when it watches keys, and whether one of them did not exist.
+    watch: Option<(Micros, bool)>,
+    /// When it last changed what it listens to.
+    listening_since: Micros,
+}
+
+/// What became of a command.
+#[derive(Debug, PartialEq)]
+pub(super) enum Fate {
+    /// Both sides executed it; the cluster's reply.
+    Executed(Value),
+    /// Neither side did.
+    Refused,
+    /// The cluster may have executed it, and the reference has not. The id to ask with, if there is one.
+    Unknown(Option<String>),
+}
+
+/// See the module.
+pub(super) struct Stream {
+    pub(super) cluster: Cluster,
+    pub(super) reference: Reference,
+    pub(super) prng: Prng,
+    pub(super) comparer: Comparer,
+    pub(super) pairs: BTreeMap<usize, Pair>,
+    /// The version of users, functions and settings that nodes must have.
+    pub(super) definitions: u64,
+    /// The cluster has a size limit.
+    pub(super) is_evicting: bool,
+    /// Some connection has redirected its invalidations.
+    redirects: bool,
+    /// Shards split and merge.
+    keys_move: bool,
+    generator: Generator,
+    history: VecDeque<String>,
+    tally: Rc<Cell<Tally>>,
+}
+
+impl Stream {
+    pub(super) fn new(
+        cluster: Cluster,
+        seed: u64,
+        options: &Options,
+        tally: Rc<Cell<Tally>>,
+    ) -> Self {
+        let mut reference = Reference::new();
+        Self {
+            cluster,
+            generator: Generator::new(&mut reference),
+            reference,
+            prng: Prng::new(seed),
+            comparer: Comparer { tolerance_ms: options.tolerance_us / MILLISECOND },
+            pairs: BTreeMap::new(),
+            definitions: 0,
+            is_evicting: false,
+            redirects: false,
+            keys_move: !options.ranked_walks,
+            history: VecDeque::new(),
+            tally,
+        }
+    }
+
+    /// The last commands, for a report.
+    pub(super) fn history(&self) -> String {
+        self.history.iter().map(|line| format!("\n  {line}")).collect()
+    }
+
+    pub(super) fn count(&self, counter: fn(&mut Tally) -> &mut u64) {
+        let mut tally = self.tally.get();
+        *counter(&mut tally) += 1;
+        self.tally.set(tally);
+    }
+
+    /// Sends one drawn command through a random connection. Returns whether a fault refused it.
+    pub(super) async fn step(&mut self) -> Checked<bool> {
+        let client = AUDITOR + 1 + self.prng.below(self.clients() as u64 - 1) as usize;
+        if !self.connect(client).await? {
+            self.cluster.sleep(MILLISECOND).await;
+            return Ok(false);
+        }
+        let session = self.session(client);
+        let call = self.draw(client, session);
+        if call.is("scan") && !session.in_multi {
+            return self.scan(client, call).await.map(|()| false);
+        } else if call.is("evalsha evalsha_ro") {
+            // Each node has a script cache of its own.
+            for load in script_loads() {
+                if self
+                    .exchange(client, &load)
+                    .await?
+                    .is_none_or(|it| !matches!(it, Value::Bulk(_)))
+                {
+                    return Ok(false);
+                }
+            }
+        }
+        let refused = self.tally.get().refused;
+        let reply = self.exchange(client, &call).await?;
+        if call.is("swapdb") && reply.is_some_and(|reply| reply.is_simple("OK")) {
+            self.write_everywhere().await?;
+        }
+        Ok(self.tally.get().refused > refused)
+    }
+
+    /// Writes to several shards through every connection, because some node may have missed a swap.
+    async fn write_everywhere(&mut self) -> Checked {
+        for client in AUDITOR + 1..self.clients() {
+            if self.connect(client).await? {
+                let value = self.cluster.now();
+                let mset =
+                    command!["MSET", "register:1", value, "register:2", value, "counter:a", value];
+                self.exchange(client, &Call::of(mset)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn clients(&self) -> usize {
+        self.cluster.state().sockets.len()
+    }
+
+    fn draw(&mut self, client: usize, session: Session) -> Call {
+        if !self.cluster.was_healthy(self.cluster.now()) && ppm(&mut self.prng, 10_000) {
+            return Call::of(command!["SWAPDB", 0, 1]);
+        }
+        if session.in_multi && ppm(&mut self.prng, 250_000) {
+            return Call::of(command!["EXEC"]);
+        } else if session.only_listens && ppm(&mut self.prng, 100_000) {
+            return Call::of(command![one(&mut self.prng, &["RESET", "UNSUBSCRIBE", "PING"])]);
+        }
+        let ids: Vec<i64> = self.pairs.range(AUDITOR + 1..).map(|(_, pair)| pair.ids[0]).collect();
+        let client_id = one(&mut self.prng, &[ids, vec![self.pairs[&client].ids[0]]].concat());
+        let mut context =
+            Context { prng: &mut self.prng, reference: &mut self.reference, client_id };
+        loop {
+            let call = self.generator.draw(&mut context);
+            // The reference cannot follow a random choice in the middle of a transaction.
+            if !(session.in_multi && call.writes_at_random()) {
+                return call;
+            }
+        }
+    }
+
+    pub(super) fn session(&mut self, client: usize) -> Session {
+        self.reference.session(self.pairs[&client].twin)
+    }
+
+    /// Gives a client's new connection a twin. Returns whether the client is connected.
+    pub(super) async fn connect(&mut self, client: usize) -> Checked<bool> {
+        self.reference.advance_to(self.cluster.now());
+        if self.pairs.get(&client).is_some_and(|pair| self.cluster.is_open(pair.conn)) {
+            return Ok(true);
+        }
+        self.drop_pair(client);
+        let Some(conn) = self.cluster.conn(client) else { return Ok(false) };
+        let Some(Value::Int(id)) = self.cluster.call(conn, &command!["CLIENT", "ID"]).await else {
+            self.cluster.hang_up(conn).await;
+            return Ok(false);
+        };
+        // A node that has just started may not have heard of the last change.
+        self.await_definitions().await;
+        let twin = self.reference.connect();
+        let (ids, listening_since) = ([id, self.reference.session(twin).id], self.cluster.now());
+        let (queued, ledger, watch) = Default::default();
+        self.pairs.insert(client, Pair { conn, twin, ids, queued, ledger, watch, listening_since });
+        Ok(true)
+    }
+
+    pub(super) async fn await_definitions(&self) {
+        let is_known = || self.cluster.state().conditions.definitions.0 >= self.definitions;
+        self.cluster.until(is_known).await;
+    }
+
+    pub(super) async fn hang_up(&mut self, client: usize) {
+        if let Some(pair) = self.pairs.get(&client) {
+            self.cluster.hang_up(pair.conn).await;
+        }
+        self.drop_pair(client);
+    }
+
+    fn drop_pair(&mut self, client: usize) {
+        if let Some(pair) = self.pairs.remove(&client) {
+            self.reference.disconnect(pair.twin);
+            // It may have been the target of a redirect, or its source.
+            self.pairs.values_mut().for_each(|pair| pair.ledger.forgive_invalidations());
+        }
+    }
+
+    /// Executes a command on both sides, whatever fails. Returns the reply if it was executed and the
+    /// connection is still usable.
+    pub(super) async fn exchange(&mut self, client: usize, call: &Call) -> Checked<Option<Value>> {
+        let began = self.cluster.now();
+        let reply = match self.attempt(client, call).await? {
+            Fate::Executed(reply) => Some(reply),
+            Fate::Refused => None,
+            Fate::Unknown(id) => self.settle(client, call, id).await.map(|()| None)?,
+        };
+        self.check_messages(began).await?;
+        Ok(reply.filter(|_| self.pairs.contains_key(&client)))
+    }
+
+    /// Sends a command to the cluster and, if that executes it, to the reference.
+    pub(super) async fn attempt(&mut self, client: usize, call: &Call) -> Checked<Fate> {
+        let (began, conn) = (self.cluster.now(), self.pairs[&client].conn);
+        let reply = self.cluster.call(conn, &call.args).await;
+        self.record(client, call, reply.as_ref());
+        let Some(reply) = reply else { return Ok(Fate::Unknown(None)) };
+        if is_allowed_refusal(&reply) || reply == Value::Null && self.may_lose_watch(client, call) {
+            self.mirror_refusal(client, call);
+            return Ok(Fate::Refused);
+        }
+        let fate = match Answer::from(reply.clone()) {
+            // The reference aborts transactions too.
+            Answer::Refused if !is_aborted(&reply) => Fate::Refused,
+            Answer::Unknown(id) => {
+                Fate::Unknown(id.filter(|id| !id.starts_with(char::is_uppercase)))
+            }
+            _ => return self.confirm(client, call, reply, began).await.map(Fate::Executed),
+        };
+        if self.cluster.was_healthy(began) {
+            return Err(format!(
+                "{} is answered {reply:?} though nothing is wrong",
+                show(&call.args)
+            ));
+        } else if fate == Fate::Refused {
+            self.count(|tally| &mut tally.refused);
+            self.mirror_refusal(client, call);
+            // Its node may be cut off for long. After a failed WATCH the sides watch different keys.
+            if call.is("watch") || ppm(&mut self.prng, 500_000) {
+                self.hang_up(client).await;
+            }
+        }
+        Ok(fate)
+    }
+
+    /// Whether this `EXEC` may fail though its watched keys are unchanged.
+    fn may_lose_watch(&self, client: usize, call: &Call) -> bool {
+        let Some((since, has_missing_key)) = self.pairs[&client].watch else { return false };
+        call.is("exec") && (has_missing_key || self.keys_move || !self.cluster.was_healthy(since))
+    }
+
+    /// A refusal spoils a transaction, or ends it.
+    fn mirror_refusal(&mut self, client: usize, call: &Call) {
+        if self.session(client).in_multi {
+            let instead = if call.is("exec") { "DISCARD" } else { "NO-SUCH-COMMAND" };
+            self.reference.execute(self.pairs[&client].twin, &command![instead]);
+        }
+    }
+
+    /// The cluster has executed a command: the reference does too, and must answer the same.
+    async fn confirm(
+        &mut self,
+        client: usize,
+        call: &Call,
+        reply: Value,
+        began: Micros,
+    ) -> Checked<Value> {
+        let (conn, could_hear) = (self.pairs[&client].conn, self.session(client).can_hear);
+        let mut expected = self.replay(client, call, &reply)?;
+        let mut actual = vec![reply.clone()];
+        while actual.len() < expected.len() && matches!(reply, Value::Array(_) | Value::Push(_)) {
+            match self.cluster.reply(conn).await {
+                Some(further) => actual.push(further),
+                None => expected.truncate(actual.len()),
+            }
+        }
+        let is_healthy = self.cluster.was_healthy(began);
+        if call.is("client|getredir client|trackinginfo") {
+            actual = actual.iter().map(|reply| self.with_reference_ids(reply)).collect();
+        }
+        // PUBSUB counts the nodes that answer.
+        if is_healthy || !call.is("pubsub") {
+            self.compare(client, call, &actual, &expected)?;
+        }
+        self.count(|tally| &mut tally.acknowledged);
+        if call.is("watch") && reply.is_simple("OK") {
+            let database = self.session(client).database;
+            let keys = self.reference.keys(database);
+            let pair = self.pairs.get_mut(&client).expect("the client is connected");
+            let watch = pair.watch.get_or_insert((began, false));
+            watch.1 |= call.args[1..].iter().any(|key| !keys.contains(key));
+        }
+        let (now, is_queueing) = (self.cluster.now(), self.session(client).in_multi);
+        let pair = self.pairs.get_mut(&client).expect("the client is connected");
+        if call.is("exec discard unwatch reset")
+            && !is_queueing
+            && !matches!(reply, Value::Error(_))
+        {
+            pair.watch = None;
+        }
+        if reply.is_simple("QUEUED") {
+            pair.queued.push(call.clone());
+        } else if call.is("multi") && reply.is_simple("OK") {
+            pair.queued.clear();
+        } else if call.is(LISTENING) {
+            pair.listening_since = now;
+            if !could_hear && self.redirects {
+                pair.ledger.begin_hearing();
+            }
+            self.pairs.values_mut().for_each(|pair| pair.ledger.forgive_invalidations());
+        }
+        if call.is(DEFINITIONS) {
+            self.definitions = self.cluster.state().conditions.definitions.1;
+            if !is_healthy {
+                self.await_definitions().await;
+            }
+        }
+        Ok(reply)
+    }
+
+    pub(super) fn compare(
+        &self,
+        client: usize,
+        call: &Call,
+        actual: &[Value],
+        expected: &[Value],
+    ) -> Checked {
+        let queued = &self.pairs[&client].queued;
+        let matches = |(actual, expected)| self.comparer.matches(call, queued, actual, expected);
+        if actual.len() == expected.len() && actual.iter().zip(expected).all(matches) {
+            return Ok(());
+        }
+        let queued = queued.iter().filter(|_| call.is("exec"));
+        let queued: String = queued.map(|call| show(&call.args) + "; ").collect();
+        Err(format!(
+            "the cluster answers {actual:?} and a standalone node {expected:?} to {queued}{}",
+            show(&call.args)
+        ))
+    }
+
+    /// Executes at the reference what the cluster answered with `reply`, with the same random choices.
+    pub(super) fn replay(
+        &mut self,
+        client: usize,
+        call: &Call,
+        reply: &Value,
+    ) -> Checked<Vec<Value>> {
+        self.reference.advance_to(self.cluster.now());
+        let mut args = call.args.clone();
+        if let (true, Value::Bulk(id)) = (call.is("xadd") && call.writes_at_random(), reply) {
+            args.iter_mut().filter(|arg| *arg == b"*").for_each(|arg| arg.clone_from(id));
+        } else if call.is("client|tracking")
+            && let Some(at) = args.iter().position(|arg| arg == b"REDIRECT")
+        {
+            self.redirects = true;
+            let is_target = |ids: &[i64; 2]| ids[0].to_string().as_bytes() == args[at + 1];
+            let ids = self.pairs.values().map(|pair| pair.ids).find(is_target);
+            args[at + 1] = ids.map_or(i64::MAX, |ids| ids[1]).to_string().into();
+        }
+        self.check_sample(client, call, reply)?;
+        let mut expected = self.reference.execute(self.pairs[&client].twin, &args);
+        match &mut expected[..] {
+            [popped] if call.is("spop") && popped != reply => {
+                let database = self.session(client).database;
+                self.collect_messages();
+                for (name, members) in [("SADD", &*popped), ("SREM", reply)] {
+                    let repair = [vec![name.into(), args[1].clone()], strings(members)].concat();
+                    self.reference.inspect(database, &repair);
+                }
+                self.pairs.values().for_each(|pair| drop(self.reference.take_messages(pair.twin)));
+            }
+            // The reference's observer has a pattern.
+            [Value::Int(count)] if call.is("pubsub|numpat") => *count -= 1,
+            _ => {}
+        }
+        Ok(expected)
+    }
+
+    /// A random choice must be among what there was to choose from.
+    fn check_sample(&mut self, client: usize, call: &Call, reply: &Value) -> Checked {
+        let (name, options): (&str, &[&str]) = match &*call.name {
+            "spop" | "srandmember" => ("SMEMBERS", &[]),
+            "hrandfield" => ("HGETALL", &[]),
+            "zrandmember" => ("ZRANGE", &["0", "-1", "WITHSCORES"]),
+            "randomkey" => ("KEYS", &["*"]),
+            _ => return Ok(()),
+        };
+        let chosen = strings(reply);
+        if chosen.is_empty() {
+            return Ok(());
+        }
+        let mut read = command![name];
+        read.extend(call.args.get(1).cloned());
+        read.extend(options.iter().map(|option| option.as_bytes().to_vec()));
+        let database = self.session(client).database;
+        let all = strings(&self.reference.inspect(database, &read));
+        if chosen.iter().all(|member| all.contains(member)) {
+            return Ok(());
+        }
+        Err(format!("{} is answered {reply:?}, which was not there", show(&call.args)))
+    }
+
+    fn with_reference_ids(&self, reply: &Value) -> Value {
+        let each = |value| self.with_reference_ids(value);
+        match reply {
+            Value::Int(id) if *id > 0 => {
+                let ids = self.pairs.values().map(|pair| pair.ids).find(|ids| ids[0] == *id);
+                Value::Int(ids.map_or(*id, |ids| ids[1]))
+            }
+            Value::Array(members) => Value::Array(members.iter().map(each).collect()),
+            Value::Map(pairs) => {
+                Value::Map(pairs.iter().map(|(k, v)| (k.clone(), each(v))).collect())
+            }
+            _ => reply.clone(),
+        }
+    }
+
+    /// Cursors differ, so a whole iteration is compared.
+    async fn scan(&mut self, client: usize, mut call: Call) -> Checked {
+        let (conn, twin) = (self.pairs[&client].conn, self.pairs[&client].twin);
+        let mut found = [Vec::new(), Vec::new()];
+        for (side, keys) in found.iter_mut().enumerate() {
+            loop {
+                let reply = match side {
+                    0 => self.cluster.call(conn, &call.args).await,
+                    _ => self.reference.execute(twin, &call.args).pop(),
+                };
+                let [Value::Bulk(cursor), page] = members(reply.as_ref()) else {
+                    // The error is compared, or tolerated, like any other.
+                    return self.exchange(client, &call).await.map(drop);
+                };
+                keys.extend_from_slice(members(Some(page)));
+                call.args[1].clone_from(cursor);
+                if cursor == b"0" {
+                    break;
+                }
+            }
+            keys.sort();
+            keys.dedup();
+        }
+        let [actual, expected] = found;
+        if actual == expected {
+            return Ok(());
+        }
+        let call = show(&call.args);
+        Err(format!("{call} finds {actual:?} in the cluster and {expected:?} on a standalone node"))
+    }
+
+    fn collect_messages(&mut self) {
+        for pair in self.pairs.values_mut() {
+            let expected = self.reference.take_messages(pair.twin);
+            pair.ledger.add(self.cluster.take_messages(pair.conn), expected);
+        }
+    }
+
+    /// Waits until every connection has received what its twin has, and is closed if its twin is.
+    pub(super) async fn check_messages(&mut self, began: Micros) -> Checked {
+        let (cluster, since) = (self.cluster.clone(), self.cluster.now());
+        let mut outstanding = None;
+        let has_waited = || {
+            self.collect_messages();
+            let mut open = self.pairs.iter().filter(|(_, pair)| cluster.is_open(pair.conn));
+            outstanding = open.find_map(|(client, pair)| {
+                let closing = self.reference.is_closed(pair.twin).then(|| "closed".into());
+                let what = closing.or_else(|| Some(format!("sent {}", pair.ledger.outstanding()?)));
+                Some(format!("client {client} is not {}", what?))
+            });
+            let patience = if cluster.was_healthy(began) { DELIVERY } else { DELIVERY_WITH_FAULTS };
+            outstanding.is_none() || cluster.now() >= since + patience
+        };
+        cluster.until(has_waited).await;
+        let is_healthy = cluster.was_healthy(began);
+        if let Some(what) = outstanding.filter(|_| is_healthy) {
+            return Err(what);
+        }
+        for client in self.pairs.keys().copied().collect::<Vec<_>>() {
+            self.check_surplus(client, is_healthy)?;
+            let pair = &self.pairs[&client];
+            if self.reference.is_closed(pair.twin) {
+                self.hang_up(client).await;
+            } else if !cluster.is_open(pair.conn) {
+                if is_healthy {
+                    return Err(format!("only the cluster has closed client {client}"));
+                }
+                self.drop_pair(client);
+            } else if cluster.has_reply(pair.conn) {
+                let reply = cluster.reply(pair.conn).await;
+                if is_healthy || !matches!(reply, Some(Value::Error(_))) {
+                    return Err(format!("client {client} gets {reply:?}, which answers nothing"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A message that the twin has not received must be a late one.
+    fn check_surplus(&mut self, client: usize, is_healthy: bool) -> Checked {
+        let pair = self.pairs.get_mut(&client).expect("the client is connected");
+        let may_be_late = !is_healthy || self.cluster.now() < pair.listening_since + DELIVERY;
+        pair.ledger.forgive_messages();
+        for message in pair.ledger.take_surplus() {
+            let parts = members(Some(&message));
+            let content = &parts[parts.len().saturating_sub(2)..];
+            let is_eviction = content.iter().any(|part| text(part).ends_with("evicted"));
+            // The observer cannot subscribe to shard channels by a pattern.
+            let is_real = text(&parts[0]) == "smessage" || self.reference.was_published(content);
+            if !(may_be_late && is_real || is_eviction && (self.is_evicting || may_be_late)) {
+                return Err(format!("only the cluster sends {message:?} to client {client}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn record(&mut self, client: usize, call: &Call, reply: Option<&Value>) {
+        if self.history.len() == HISTORY_MAX {
+            self.history.pop_front();
+        }
+        let reply = reply.map_or("the connection ends".into(), |reply| format!("{reply:?}"));
+        let (now, call) = (self.cluster.now(), show(&call.args));
+        self.history.push_back(format!("{now} µs, client {client}: {call} → {reply:.200}"));
+    }
+}
+
+/// Whether `EXEC` failed for a reason that has nothing to do with faults.
+fn is_aborted(reply: &Value) -> bool {
+    matches!(reply, Value::Error(text) if text.starts_with("EXECABORT")
+        && ["previous errors", "NOPERM", "Can't execute"].iter().any(|why| text.contains(why)))
+}
+
+/// A command for a report, with long arguments cut.
+pub(super) fn show(command: &Command) -> String {
+    let word = |arg: &Vec<u8>| format!("{:.40}", arg.escape_ascii().to_string());
+    command.iter().map(word).collect::<Vec<_>>().join(" ")
+}

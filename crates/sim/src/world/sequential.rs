@@ -1,0 +1,54 @@
+//! What the world does for a [`Sequential`](crate::load::Sequential) load.
+
+use super::World;
+use super::faults::LAST_MAX;
+use crate::load::Conditions;
+use crate::queue::{MILLISECOND, Micros, SECOND};
+use quorate_node::testing::definitions_version;
+
+/// When nothing is wrong, the load has made its last checks within this time.
+const ENDING_MAX: Micros = 60 * SECOND;
+
+impl World {
+    /// Tells the load the state of the cluster, before one of its clients acts.
+    pub(super) fn tell_conditions(&mut self) {
+        if self.clients.load.sequential().is_none() {
+            return;
+        }
+        let members = || self.machines.iter().filter(|machine| self.is_member(machine.index));
+        let slots = || members().flat_map(|it| &it.process).flat_map(|process| &process.slots);
+        let versions = || slots().map(|slot| definitions_version(&slot.worker));
+        let peers = members().count() - 1;
+        let conditions = Conditions {
+            is_healthy: self.last_fault_at.is_none_or(|at| self.now > at + LAST_MAX)
+                && members().all(|machine| machine.process.is_some())
+                && slots().all(|slot| slot.sessions.len() == peers),
+            definitions: (versions().min().unwrap_or(0), versions().max().unwrap_or(0)),
+            is_ending: self.clients.is_ending,
+        };
+        if let Some(load) = self.clients.load.sequential() {
+            load.observe(self.now, conditions);
+        }
+        if let Some(violation) = self.clients.load.violation() {
+            self.violate(violation.to_string());
+        }
+    }
+
+    /// Lets the load make its last checks.
+    pub(super) fn end_sequential(&mut self) {
+        self.clients.is_ending = true;
+        let end = self.now + ENDING_MAX;
+        while self.violation.is_none()
+            && self.clients.load.sequential().is_some_and(|it| !it.is_done())
+        {
+            if self.now >= end {
+                return self.violate(format!(
+                    "liveness: the load has not ended within {} s though nothing is wrong{}",
+                    ENDING_MAX / SECOND,
+                    self.troubles()
+                ));
+            }
+            self.run_until(self.now + 50 * MILLISECOND);
+        }
+    }
+}
