@@ -677,6 +677,8 @@ mod rotate_ca;
 #[cfg(test)]
 mod script_keys;
 #[cfg(test)]
+mod snapshots;
+#[cfg(test)]
 mod sources;
 #[cfg(test)]
 mod spellings;

@@ -85,6 +85,14 @@ impl Links {
         Some((total, if left == 0 { coming.remove(&worker) } else { None }))
     }
 
+    /// Whether a chunk of the shard's snapshot waits behind a long message to `to`.
+    pub(crate) fn has_queued_chunk(&self, to: NodeId, shard: ShardId) -> bool {
+        let mut waiting = self.links.get(&to).into_iter().flat_map(|link| &link.long.waiting);
+        waiting.any(|(address, message)| {
+            *address == Address::Shard(shard) && matches!(message, PeerMessage::Chunk(_))
+        })
+    }
+
     /// A piece that this worker sent was taken. Returns how many bytes its message has, if there is
     /// more of it.
     pub(crate) fn on_piece_taken(&mut self, from: NodeId) -> usize {

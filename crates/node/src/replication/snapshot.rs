@@ -16,6 +16,10 @@
 //! A follower that crashes in between comes back as one that has lost its state, and is sent
 //! another snapshot. Chunks are bounded, so neither side holds more of a shard than a few.
 //!
+//! The snapshots of all shards share one link to a follower, so a chunk may wait long for its turn.
+//! A transfer has not stalled while the link delivers what is ahead of it. Restarting it would put
+//! its first chunks at the end of the same queue, and none would ever finish.
+//!
 //! The leader keeps the entries after the mark until the follower has caught up: else it would need
 //! another snapshot at once wherever much is written, and so for ever. It lets go of them if the
 //! follower stands still or falls back, or if they take more than [`KEPT_BYTES_MAX`]; not because
@@ -24,10 +28,12 @@
 mod worker;
 
 use crate::cluster::SHARD_BYTES_MAX;
+use crate::links::Links;
 use crate::protocol::peer::message::Chunk;
 use crate::replication::replica::Phase;
+use crate::shards::Shards;
 use quorate_base::ids::NodeId;
-use quorate_base::{Index, Millis};
+use quorate_base::{Index, Millis, ShardId};
 use quorate_data::table::{Mark, Table, TableError, read_pairs};
 use quorate_log::Log;
 use std::collections::{BTreeMap, VecDeque};
@@ -64,6 +70,8 @@ pub(crate) struct Sending {
     /// The next chunk, and how many the follower has written.
     next: u64,
     received: u64,
+    /// When each chunk from `received` to `next` was handed to the link.
+    sent_at: VecDeque<Millis>,
     from: Vec<u8>,
     tail: Tail,
 }
@@ -121,6 +129,35 @@ impl crate::replication::replica::Replica {
     }
 }
 
+/// The snapshots that this worker sends to `peer`.
+fn transfers_to(
+    shards: &mut Shards,
+    peer: NodeId,
+) -> impl Iterator<Item = (ShardId, &mut Sending)> {
+    shards
+        .iter_mut()
+        .filter_map(move |shard| Some((shard.id, shard.replica.as_mut()?.sending.get_mut(&peer)?)))
+}
+
+/// `peer` has acknowledged a piece of a long message: the chunks in the link's queue have advanced.
+pub(crate) fn note_queue_progress(shards: &mut Shards, links: &Links, peer: NodeId, now: Millis) {
+    for (shard, sending) in transfers_to(shards, peer) {
+        if links.has_queued_chunk(peer, shard) {
+            sending.tail.moved = now;
+        }
+    }
+}
+
+/// `peer` has acknowledged a chunk that was sent at `sent_at`: those sent since have advanced in
+/// the network. Older ones have not, so a transfer that the follower ignores still stalls.
+fn note_network_progress(shards: &mut Shards, peer: NodeId, sent_at: Millis, now: Millis) {
+    for (_, sending) in transfers_to(shards, peer) {
+        if sending.sent_at.front().is_some_and(|oldest| *oldest >= sent_at) {
+            sending.tail.moved = now;
+        }
+    }
+}
+
 impl Installing {
     /// When another snapshot is asked for unless this one has gone on.
     pub(crate) fn stalls_at(&self) -> Millis {
@@ -171,6 +208,14 @@ impl Sending {
     /// Whether the follower has all of it.
     fn is_installed(&self) -> bool {
         self.table.is_none() && self.received == self.next
+    }
+
+    /// The follower has written the chunks up to `number`. Returns when that one was sent, unless
+    /// it was acknowledged before.
+    fn acknowledge(&mut self, number: u64, now: Millis) -> Option<Millis> {
+        let new = (number + 1).saturating_sub(self.received) as usize;
+        (self.received, self.tail.moved) = (self.received.max(number + 1), now);
+        self.sent_at.drain(..new.min(self.sent_at.len())).next_back()
     }
 
     /// The next piece, which ends before `until` where there is one; none when all of it was sent.

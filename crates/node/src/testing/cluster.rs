@@ -93,6 +93,13 @@ impl Cluster {
         }
     }
 
+    /// Heals all links of a node, and leaves it to the caller to deliver what follows.
+    pub fn reconnect_without_delivering(&mut self, at: usize) {
+        let node = at as NodeId + 1;
+        self.cut.retain(|&(a, b)| a != node && b != node);
+        self.update_links();
+    }
+
     /// A node crashes.
     pub fn crash(&mut self, at: usize) {
         self.up[at] = false;
@@ -282,8 +289,8 @@ impl Cluster {
         }
     }
 
-    /// Delivers until nothing is under way any more.
-    pub fn settle(&mut self) {
+    /// Reports to the nodes which links went up or down.
+    fn update_links(&mut self) {
         let count = self.nodes.len() as NodeId;
         for a in 1..=count {
             for b in a + 1..=count {
@@ -302,6 +309,11 @@ impl Cluster {
                 }
             }
         }
+    }
+
+    /// Delivers until nothing is under way any more.
+    pub fn settle(&mut self) {
+        self.update_links();
         for _ in 0..DELIVERIES_MAX {
             let mut moved = false;
             for at in 0..self.nodes.len() {
@@ -335,7 +347,8 @@ impl Cluster {
         false
     }
 
-    fn deliver(&mut self, from: NodeId, to: NodeId, parcel: &[u8]) {
+    /// Delivers a parcel that the caller took from its sender.
+    pub fn deliver(&mut self, from: NodeId, to: NodeId, parcel: &[u8]) {
         if !self.is_linked(from, to) {
             return;
         }

@@ -9,6 +9,7 @@ use crate::protocol::ids::WorkerId;
 use crate::protocol::peer::message::PeerMessage;
 use crate::protocol::peer::{self, Address, BUSY_MS};
 use crate::replication::replica::LongEntry;
+use crate::replication::snapshot::note_queue_progress;
 use crate::status::PeerAbout;
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
@@ -159,6 +160,7 @@ impl Worker {
             }
             PeerMessage::Taken { shard } => {
                 self.note_going_on(from, shard);
+                note_queue_progress(&mut self.shards, &self.links, from, self.turn.now.mono);
                 let leaving_bytes = self.links.on_piece_taken(from);
                 self.warn_of_long_work(leaving_bytes);
             }

@@ -6,7 +6,7 @@ use crate::protocol::peer::message::{Chunk, PeerMessage};
 use crate::protocol::shard_event::ShardEventKind;
 use crate::replication::replica::Phase;
 use crate::replication::snapshot::{
-    ASK_MS, Installing, KEPT_BYTES_MAX, Sending, Tail, WINDOW, keep_tails,
+    ASK_MS, Installing, KEPT_BYTES_MAX, Sending, Tail, WINDOW, keep_tails, note_network_progress,
 };
 use crate::shards::damage::Damage;
 use crate::upkeep::read_ahead::Reader;
@@ -61,8 +61,8 @@ impl Worker {
         }
         let mark = table.mark();
         let tail = Tail { after: mark.applied, moved: now, fewest: u64::MAX };
-        let (table, from) = (Some(table), Vec::new());
-        let sending = Sending { transfer, table, mark, next: 0, received: 0, from, tail };
+        let (table, sent_at, from) = (Some(table), VecDeque::new(), Vec::new());
+        let sending = Sending { transfer, table, mark, next: 0, received: 0, sent_at, from, tail };
         if replica.sending.insert(peer, sending).is_some() {
             self.turn.mark(RarePath::SnapshotStalled);
         }
@@ -83,6 +83,7 @@ impl Worker {
             let (Some(until), Some(sending)) = (until, sending) else { return };
             match sending.chunk(until.as_deref()) {
                 Ok(Some(chunk)) => {
+                    sending.sent_at.push_back(self.turn.now.mono);
                     self.links.post_in_order(
                         peer,
                         Address::Shard(shard),
@@ -120,7 +121,9 @@ impl Worker {
         let now = self.turn.now.mono;
         let sending = &mut self.shards.replica(shard).sending;
         let Some(one) = sending.get_mut(&peer).filter(|s| s.transfer == transfer) else { return };
-        (one.received, one.tail.moved) = (one.received.max(number + 1), now);
+        if let Some(sent_at) = one.acknowledge(number, now) {
+            note_network_progress(&mut self.shards, peer, sent_at, now);
+        }
         self.send_chunks(shard, peer);
     }
 

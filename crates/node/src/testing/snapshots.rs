@@ -1,0 +1,111 @@
+//! Snapshots that share a slow link.
+
+use crate::config::{Config, Durability};
+use crate::testing::Node;
+use crate::testing::cluster::Cluster;
+use quorate_base::ShardId;
+use quorate_base::ids::NodeId;
+use quorate_base::rare::RarePath;
+use std::collections::VecDeque;
+
+/// The node that falls behind.
+const BEHIND: usize = 2;
+
+/// A value that fills a chunk.
+const VALUE_BYTES: usize = 270_000;
+
+/// A slow link carries 80 kB/s, which is a chunk in 3.4 s.
+const STEP_MS: u64 = 50;
+const STEP_BYTES: usize = 4_000;
+
+/// A cluster in which [`BEHIND`] is cut off and needs a snapshot of every shard.
+fn fall_behind(shards: ShardId, keys: usize, value_bytes: usize, long_bytes: usize) -> Cluster {
+    let config = Node::config(1, shards, Durability::Sync);
+    let config = Config { long_bytes, flush_bytes: 1, retained_bytes: 1, ..config };
+    let mut cluster = Cluster::with(3, &config);
+    cluster.elect();
+    let client = cluster.nodes[0].client();
+    let write = |cluster: &mut Cluster, keys: usize, bytes: usize| {
+        for shard in 0..shards {
+            let all = (0..).map(|n| format!("k{n}"));
+            for key in all.filter(|key| config.map.place(key.as_bytes()).shard == shard).take(keys)
+            {
+                let reply = cluster.wait(0, client, &format!("SETRANGE {key} {bytes} x"), 5_000);
+                assert_eq!(reply, format!(":{}|", bytes + 1));
+            }
+        }
+        cluster.advance(500);
+    };
+    write(&mut cluster, 1, 1);
+    cluster.isolate(BEHIND, true);
+    cluster.advance(2_000);
+    write(&mut cluster, keys, value_bytes);
+    cluster
+}
+
+/// The links to [`BEHIND`], by sender. All other links deliver at once.
+#[derive(Default)]
+struct SlowLinks {
+    queues: [VecDeque<Vec<u8>>; 3],
+    /// Bytes of the first parcel of each queue that have crossed the link.
+    sent_bytes: [usize; 3],
+}
+
+impl SlowLinks {
+    /// Lets one step of time pass.
+    fn step(&mut self, cluster: &mut Cluster) {
+        let behind = BEHIND as NodeId + 1;
+        for at in 0..3 {
+            let (from, queue, sent) =
+                (at as NodeId + 1, &mut self.queues[at], &mut self.sent_bytes[at]);
+            cluster.nodes[at].advance(STEP_MS);
+            cluster.nodes[at].settle();
+            while let Some((to, parcel)) = cluster.nodes[at].parcels.pop_front() {
+                if to == behind {
+                    queue.push_back(parcel);
+                } else {
+                    cluster.deliver(from, to, &parcel);
+                }
+            }
+            *sent += STEP_BYTES;
+            while let Some(parcel) = queue.pop_front_if(|parcel| parcel.len() <= *sent) {
+                *sent -= parcel.len();
+                cluster.deliver(from, behind, &parcel);
+            }
+            if queue.is_empty() {
+                *sent = 0;
+            }
+        }
+    }
+}
+
+fn count(cluster: &Cluster, path: RarePath) -> u64 {
+    cluster.nodes.iter().map(|node| node.workers[0].reached().count(path)).sum()
+}
+
+fn check_snapshots_finish_without_restart(mut cluster: Cluster) {
+    let shards = cluster.nodes[0].tables.len() as u64;
+    cluster.reconnect_without_delivering(BEHIND);
+    let mut links = SlowLinks::default();
+    for _ in 0..200_000 / STEP_MS {
+        if count(&cluster, RarePath::SnapshotInstalled) == shards {
+            break;
+        }
+        links.step(&mut cluster);
+    }
+    let [installed, restarted] =
+        [RarePath::SnapshotInstalled, RarePath::SnapshotStalled].map(|path| count(&cluster, path));
+    assert_eq!((installed, restarted), (shards, 0), "snapshots installed and restarted");
+}
+
+/// Two of three shards have the same leader, and one chunk takes longer than the stall timeout.
+#[test]
+fn a_snapshot_that_waits_behind_a_long_message_is_not_restarted() {
+    check_snapshots_finish_without_restart(fall_behind(3, 1, 5 * VALUE_BYTES, 16_000));
+}
+
+/// Four of seven shards have the same leader, and four chunks take longer than the stall timeout.
+#[test]
+fn snapshots_that_take_turns_on_a_slow_link_are_not_restarted() {
+    check_snapshots_finish_without_restart(fall_behind(7, 5, VALUE_BYTES, 2 * VALUE_BYTES));
+}
