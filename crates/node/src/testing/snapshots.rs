@@ -1,11 +1,13 @@
-//! Snapshots that share a slow link.
+//! Snapshots that share a slow link, or arrive while a node stops.
 
 use crate::config::{Config, Durability};
+use crate::protocol::event::Event;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
+use quorate_data::table::Table as _;
 use std::collections::VecDeque;
 
 /// The node that falls behind.
@@ -108,4 +110,28 @@ fn a_snapshot_that_waits_behind_a_long_message_is_not_restarted() {
 #[test]
 fn snapshots_that_take_turns_on_a_slow_link_are_not_restarted() {
     check_snapshots_finish_without_restart(fall_behind(7, 5, VALUE_BYTES, 2 * VALUE_BYTES));
+}
+
+#[test]
+fn a_stopping_node_keeps_its_table_when_a_snapshot_arrives() {
+    let mut cluster = fall_behind(1, 2, VALUE_BYTES, 2 * VALUE_BYTES);
+    let applied = |cluster: &Cluster| cluster.nodes[BEHIND].tables[0].mark().applied;
+    cluster.nodes[BEHIND].turn(0, vec![Event::Shutdown]);
+    cluster.settle();
+    let before = applied(&cluster);
+    assert!(before > 0);
+    cluster.reconnect_without_delivering(BEHIND);
+    let mut links = SlowLinks::default();
+    // Time for the first chunk, but not for the second.
+    for _ in 0..5_000 / STEP_MS {
+        links.step(&mut cluster);
+    }
+    assert_eq!(count(&cluster, RarePath::SnapshotBegun), 1);
+    assert_eq!(applied(&cluster), before);
+    assert!(!cluster.nodes[BEHIND].workers[0].replicas()[0].lost);
+
+    cluster.crash(BEHIND);
+    cluster.restart(BEHIND);
+    cluster.advance(1_000);
+    assert_eq!(count(&cluster, RarePath::SnapshotInstalled), 1);
 }

@@ -135,7 +135,9 @@ impl Worker {
         let old =
             is_old || slot.log.copy().is_some_and(|it| !slot.log.is_lost() || it == CopyName::NONE);
         if chunk.number == 0 {
-            if old || slot.log.is_leader() {
+            // A stopping node would drop its table for a transfer that it may not finish.
+            let keeps_table = self.stopping && !slot.log.is_lost();
+            if old || keeps_table || slot.log.is_leader() {
                 return;
             }
             self.begin_install(from, shard, &chunk);
