@@ -48,6 +48,7 @@ use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::worker::routing::CROSS_SLOT;
 use quorate_base::codec::Reader;
+use quorate_base::limits::COMMAND_BYTES_MAX;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_data::command::flag;
@@ -494,6 +495,9 @@ impl Worker {
             again: None,
         });
         let real = self.turn.pretend(chance);
+        // A full disk here does not limit effects that the shards' leaders record; they check theirs.
+        let local_bytes_max =
+            std::mem::replace(&mut self.settings.command_bytes_max, COMMAND_BYTES_MAX);
         let shards: Vec<ShardId> = copied.items.keys().copied().collect();
         let mode = Mode { in_transaction: whole.exec, retried: what.in_vain.is_some() };
         let protos = whole.riders.iter().map(|rider| rider.proto);
@@ -522,6 +526,7 @@ impl Worker {
         if !whole.riders.is_empty() {
             self.cluster.transactions.lines.learn(&stopwatch);
         }
+        self.settings.command_bytes_max = local_bytes_max;
         what.division.whole.as_mut()?.ended.extend(ended);
         self.turn.end_pretence(real);
         let mut beside = self.cluster.transactions.beside.take().expect("it was just put there");

@@ -125,6 +125,46 @@ fn a_node_with_a_full_disk_hands_over_what_it_leads() {
     assert_eq!(cluster.wait(leader, client, "SET k 1", 1_000), "+OK|");
 }
 
+/// Three nodes, a client of the first, and two keys in different shards. The first key has a value
+/// larger than what a command may change on a full disk.
+fn big_value_and_key_in_another_shard() -> (Cluster, ConnId, [String; 2]) {
+    let mut cluster = Cluster::new(3, 1, 2);
+    cluster.elect();
+    let keys = [0, 1].map(|shard| {
+        let map = &cluster.nodes[0].config.map;
+        (0..).map(|n| format!("k{n}")).find(|key| map.place(key.as_bytes()).shard == shard).unwrap()
+    });
+    let client = cluster.nodes[0].client();
+    let write = format!("SETRANGE {} 1500000 x", keys[0]);
+    assert_eq!(cluster.wait(0, client, &write, 1_000), ":1500001|");
+    (cluster, client, keys)
+}
+
+#[test]
+fn a_full_disk_at_the_gateway_does_not_refuse_writes_over_several_shards() {
+    let (mut cluster, client, [from, to]) = big_value_and_key_in_another_shard();
+    cluster.nodes[0].disk_full(true);
+    cluster.advance(2_000);
+    assert!((0..2).all(|shard| cluster.leader(shard).is_some_and(|leader| leader != 0)));
+    let script = "redis.call('SET',KEYS[1],1) return redis.call('STRLEN',KEYS[2])";
+    let replies = [format!("RENAME {from} {to}"), format!("EVAL \"{script}\" 2 {from} {to}")]
+        .map(|line| cluster.wait(0, client, &line, 1_000));
+    assert_eq!(replies, ["+OK|", ":1500001|"]);
+}
+
+#[test]
+fn a_full_disk_at_the_leaders_refuses_writes_over_several_shards() {
+    let (mut cluster, client, [from, to]) = big_value_and_key_in_another_shard();
+    cluster.nodes.iter_mut().for_each(|node| node.disk_full(true));
+    cluster.advance(2_000);
+    let script = "redis.call('SET',KEYS[1],1) redis.call('SET',KEYS[2],1)";
+    for line in [format!("RENAME {from} {to}"), format!("EVAL \"{script}\" 2 {from} {to}")] {
+        assert_eq!(cluster.wait(0, client, &line, 1_000), MISCONF, "{line}");
+    }
+    assert_eq!(cluster.wait(0, client, &format!("STRLEN {from}"), 1_000), ":1500001|");
+    assert_eq!(cluster.wait(0, client, &format!("EXISTS {to}"), 1_000), ":0|");
+}
+
 #[test]
 fn what_expires_makes_room_on_a_full_disk() {
     let mut node = Node::new(1);
