@@ -9,6 +9,7 @@ use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 /// How often the line of progress is written anew.
@@ -55,11 +56,17 @@ pub(crate) fn sim(args: &SimArgs) -> ExitCode {
     let deadline = args.minutes.map(|minutes| started + Duration::from_secs_f64(minutes * 60.0));
     let shared = Shared::default();
     std::thread::scope(|scope| {
-        let run = || run_seeds(&shared, &options, first, count, deadline);
-        let workers: Vec<_> = (0..jobs).map(|_| scope.spawn(run)).collect();
-        while workers.iter().any(|worker| !worker.is_finished()) {
+        // The channel closes when the last thread ends, so a short run does not wait out the interval.
+        let (running, finished) = mpsc::channel::<()>();
+        for running in std::iter::repeat_n(running, jobs as usize) {
+            let (shared, options) = (&shared, &options);
+            scope.spawn(move || {
+                run_seeds(shared, options, first, count, deadline);
+                drop(running);
+            });
+        }
+        while finished.recv_timeout(PROGRESS) == Err(RecvTimeoutError::Timeout) {
             progress(&shared, count, started);
-            std::thread::sleep(PROGRESS);
         }
     });
     if std::io::stderr().is_terminal() {
@@ -131,6 +138,7 @@ fn options(args: &SimArgs) -> Result<Options, String> {
     if args.at.is_some_and(|at| at.is_nan() || at < 0.0) {
         return Err("--at is a number of seconds".into());
     }
+    let defaults = Options::default();
     Ok(Options {
         nodes: args.nodes,
         workers: args.workers,
@@ -143,9 +151,10 @@ fn options(args: &SimArgs) -> Result<Options, String> {
         copies: args.copies,
         elections: args.consensus.map(Consensus::rule),
         load,
+        shrink_max: if args.no_shrink { 0 } else { defaults.shrink_max },
         tells: args.seed.is_some() && args.html.is_some(),
         focus: args.at.map(|seconds| (seconds * SECOND as f64) as u64),
-        ..Options::default()
+        ..defaults
     })
 }
 
@@ -270,6 +279,7 @@ fn command(args: &SimArgs, seed: u64) -> String {
 fn failed(args: &SimArgs, outcome: &Outcome) -> ExitCode {
     let failure = outcome.failure.as_ref().expect("the caller has seen one");
     let seed = outcome.seed;
+    // `cargo xtask hunt` reads this line.
     say("1;31", &format!("Seed {seed} breaks a promise: {}", failure.what));
     println!(
         "\nEnough for it are {} of {} faults: {}",
@@ -352,6 +362,13 @@ mod tests {
         {
             assert!(options(&args(line)).is_ok(), "{line}");
         }
+    }
+
+    #[test]
+    fn failures_are_shrunk_unless_that_is_turned_off() {
+        let tries = |line| options(&args(line)).unwrap().shrink_max;
+        assert_ne!(tries(""), 0);
+        assert_eq!(tries("--no-shrink"), 0);
     }
 
     #[test]

@@ -95,6 +95,9 @@ pub(crate) struct SimArgs {
     /// Seeds run side by side; as many as there are cores if it is not given
     #[arg(long)]
     pub(crate) jobs: Option<usize>,
+    /// Report a failure with all its faults; do not search for the fewest that cause it
+    #[arg(long)]
+    pub(crate) no_shrink: bool,
     /// Where to write a space-time diagram: with --seed of that run, otherwise of a failure
     /// [default: a failure goes to quorate-sim-SEED.html]
     #[arg(long, value_name = "FILE")]
