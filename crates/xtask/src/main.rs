@@ -5,10 +5,12 @@
 //! built binary, as a user would.
 
 mod bench;
+mod hunt;
 mod long_tests;
 mod package;
 mod release;
 
+use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 use clap::{Parser, Subcommand};
@@ -29,6 +31,9 @@ enum Task {
     /// Run the tests that need tools, root or much time
     #[command(long_about = long_tests::LONG_ABOUT)]
     LongTests(long_tests::LongTestsArgs),
+    /// Run fresh seeds of all simulator modes and list those that fail
+    #[command(long_about = hunt::LONG_ABOUT)]
+    Hunt(hunt::HuntArgs),
     /// Measure Quorate beside Redis 7, Valkey 9 and etcd on this machine
     #[command(long_about = bench::LONG_ABOUT, after_long_help = bench::AFTER_HELP)]
     Bench(bench::BenchArgs),
@@ -46,6 +51,7 @@ enum Task {
 fn main() -> ExitCode {
     let outcome = match Cli::parse().task {
         Task::LongTests(args) => long_tests::run(&args),
+        Task::Hunt(args) => hunt::run(&args),
         Task::Bench(args) => bench::run(&args),
         Task::Release => release::run(),
         Task::Package(args) => package::run(&args),
@@ -58,6 +64,20 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Builds the optimised binary, unless `build` is false, and returns its path.
+fn release_binary(build: bool) -> Outcome<PathBuf> {
+    let root = bench::root();
+    if build {
+        eprintln!("building: cargo build --release -p quorate");
+        let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+        succeed(
+            Command::new(cargo).args(["build", "--release", "-p", "quorate"]).current_dir(&root),
+        )?;
+    }
+    let target = std::env::var_os("CARGO_TARGET_DIR").map_or("target".into(), PathBuf::from);
+    Ok(root.join(target).join("release/quorate"))
 }
 
 /// Runs a command, which must exit with 0.

@@ -206,20 +206,7 @@ impl Programs {
 }
 
 fn quorate(root: &Path, build: bool, workers: Option<usize>) -> Outcome<Program> {
-    if build {
-        eprintln!("building: cargo build --release -p quorate");
-        let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-        let status = Command::new(cargo)
-            .args(["build", "--release", "-p", "quorate"])
-            .current_dir(root)
-            .status()
-            .map_err(|e| format!("cannot run cargo: {e}"))?;
-        if !status.success() {
-            return Err("quorate does not build; see cargo's output above".into());
-        }
-    }
-    let target = std::env::var_os("CARGO_TARGET_DIR").map_or("target".into(), PathBuf::from);
-    let path = root.join(target).join("release/quorate");
+    let path = crate::release_binary(build)?;
     if !path.is_file() {
         return Err(format!("{} is not there; run without --no-build", path.display()));
     }
