@@ -119,6 +119,9 @@ pub(crate) const ROLLOUT_LEVEL: u32 = 13;
 /// From which level on shards tell the type of a key without a `keymiss` event.
 pub(crate) const PROBE_LEVEL: u32 = 13;
 
+/// The level from which on all nodes read sizes by shard, so that sizes by space are no longer sent.
+pub(crate) const SHARD_SIZES_LEVEL: u32 = 13;
+
 /// The level from which on request ids carry a signature.
 pub(crate) const SIGNED_IDS_LEVEL: u32 = 13;
 

@@ -2,6 +2,7 @@
 //! each shard, again and again, is looked up once.
 
 use super::{ClusterMap, Space, elections};
+use crate::protocol::message::MigrationEpoch;
 use quorate_base::ShardId;
 use quorate_data::database::DATABASES;
 use quorate_data::place::SpaceMap;
@@ -102,6 +103,16 @@ impl KnownMap {
     /// Whether a handover has ended, as this map knows.
     pub(crate) fn is_handed_over(&self, id: u64) -> bool {
         id <= self.last_handover && !self.handovers.contains(&id)
+    }
+
+    /// Whether a migration has begun and not ended.
+    pub(crate) fn is_migrating(&self, id: u64) -> bool {
+        self.handovers.contains(&id)
+    }
+
+    /// Equal in two maps only if the same migrations have begun and ended in both.
+    pub(crate) fn migration_epoch(&self) -> MigrationEpoch {
+        MigrationEpoch { last: self.last_handover, pending: self.handovers.len() as u64 }
     }
 }
 

@@ -160,8 +160,8 @@ pub enum Message {
         node: NodeId,
         /// Whose.
         worker: WorkerId,
-        /// Bytes by space.
-        sizes: Sizes,
+        /// Their sizes.
+        report: SizeReport,
     },
     /// A command that a client of the receiver is shown.
     Monitored {
@@ -623,6 +623,32 @@ pub enum Kind {
 
 /// Bytes by space.
 pub(crate) type Sizes = Vec<(SpaceId, u64)>;
+
+/// The sizes of the shards that one worker leads in spaces with a size limit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SizeReport {
+    /// From a node below level 13.
+    BySpace(Sizes),
+    /// From any other worker.
+    ByShard(ShardSizes),
+}
+
+/// Bytes by shard, and when they were measured.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ShardSizes {
+    pub(crate) epoch: MigrationEpoch,
+    /// Ascending by shard.
+    pub(crate) bytes: Vec<(ShardId, u64)>,
+}
+
+/// Changes whenever the cluster map begins or ends a migration.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct MigrationEpoch {
+    /// The id of the latest migration.
+    pub(crate) last: u64,
+    /// How many have not ended.
+    pub(crate) pending: u64,
+}
 
 /// Subscribers by the names of channels, or patterns.
 pub(crate) type SubscriberCounts = BTreeMap<Vec<u8>, u64>;

@@ -2,8 +2,10 @@
 
 use super::Node;
 use super::cluster::Cluster;
-use super::layout::{cluster_of, settle};
+use super::layout::{check, cluster_of, settle};
+use crate::cluster::Change;
 use crate::protocol::ids::ConnId;
+use quorate_base::ShardId;
 
 const BYTES: usize = 200_000;
 
@@ -208,4 +210,146 @@ fn config_set_of_a_cluster_counts_everywhere_and_stays() {
     let other = cluster.nodes[0].client();
     let get = cluster.run(0, other, "CONFIG GET maxmemory maxmemory-policy");
     assert!(get.contains("|5242880|") && get.contains("|allkeys-random|"), "{get}");
+}
+
+/// Keys in [`cache_below_its_limit`]: they fill about five sixths of it.
+const CACHED_KEYS: usize = 155;
+
+/// Three nodes with the cache `c` of one shard, and that shard.
+fn cache_below_its_limit(workers: u16, consistency: &str) -> (Cluster, ShardId) {
+    let mut cluster = cluster_of(3, workers);
+    let create = format!(
+        "QUORATE SPACE CREATE c PREFIX c: SHARDS 1 CONSISTENCY {consistency} MAXSIZE {BYTES} \
+         EVICTION allkeys-lru"
+    );
+    let shard = cluster.nodes[0].map().unwrap().next_shard();
+    check(&mut cluster, 0, &create, ":1|");
+    finish_migrations(&mut cluster);
+    write(&mut cluster, "c:k", CACHED_KEYS);
+    assert_nothing_evicted(&mut cluster, "filling");
+    (cluster, shard)
+}
+
+fn finish_migrations(cluster: &mut Cluster) {
+    for _ in 0..600 {
+        cluster.advance(100);
+        let is_done = |node: &Node| node.map().is_some_and(|map| map.moving.is_empty());
+        if cluster.nodes.iter().all(is_done) {
+            return cluster.advance(1_000);
+        }
+    }
+    panic!("still moving: {:?}", cluster.nodes[0].map().unwrap().moving);
+}
+
+fn write(cluster: &mut Cluster, prefix: &str, count: usize) {
+    for n in 0..count {
+        check(cluster, 0, &format!("SET {prefix}{n} {}", "x".repeat(1_000)), "+OK|");
+    }
+    cluster.advance(500);
+}
+
+fn cached_keys(cluster: &mut Cluster) -> usize {
+    let client = cluster.nodes[0].client();
+    keys(cluster, 0, client, "c:*")
+}
+
+#[track_caller]
+fn assert_nothing_evicted(cluster: &mut Cluster, after: &str) {
+    assert_eq!(cached_keys(cluster), CACHED_KEYS, "after {after}");
+}
+
+#[track_caller]
+fn assert_limit_holds(cluster: &mut Cluster) {
+    write(cluster, "c:more", 100);
+    let cached = cached_keys(cluster);
+    assert!((CACHED_KEYS..=200).contains(&cached), "{cached} keys");
+}
+
+/// Splits a shard in the middle and returns the new one.
+fn split(cluster: &mut Cluster, shard: ShardId) -> ShardId {
+    let new = cluster.nodes[0].map().unwrap().next_shard();
+    let reply = cluster.change(0, Change::Split { shard, at: 8_192, founder: 2 });
+    assert_eq!(reply, format!(":{new}\r\n"));
+    finish_migrations(cluster);
+    new
+}
+
+fn split_and_merge(workers: u16, consistency: &str) {
+    let (mut cluster, left) = cache_below_its_limit(workers, consistency);
+    let right = split(&mut cluster, left);
+    assert_nothing_evicted(&mut cluster, "the split");
+    assert_eq!(cluster.change(0, Change::Merge { left, right }), ":0\r\n");
+    finish_migrations(&mut cluster);
+    assert_nothing_evicted(&mut cluster, "the merge");
+    assert_limit_holds(&mut cluster);
+}
+
+#[test]
+fn a_strong_cache_below_its_limit_keeps_its_keys_in_a_split_and_a_merge() {
+    split_and_merge(2, "strong");
+}
+
+#[test]
+fn an_eventual_cache_below_its_limit_keeps_its_keys_in_a_split_and_a_merge() {
+    split_and_merge(1, "eventual");
+}
+
+#[test]
+fn a_cache_below_its_limit_keeps_its_keys_when_spaces_are_created_and_dropped() {
+    let (mut cluster, _) = cache_below_its_limit(1, "strong");
+    let create =
+        format!("QUORATE SPACE CREATE inner PREFIX c:k1 MAXSIZE {BYTES} EVICTION allkeys-lru");
+    check(&mut cluster, 0, &create, ":2|");
+    finish_migrations(&mut cluster);
+    assert_nothing_evicted(&mut cluster, "the creation");
+    check(&mut cluster, 0, "QUORATE SPACE DROP inner KEEP", ":0|");
+    finish_migrations(&mut cluster);
+    assert_nothing_evicted(&mut cluster, "the drop");
+    assert_limit_holds(&mut cluster);
+}
+
+/// Takes the leader of one of two shards away until another node leads, and brings it back.
+fn fail_over(set_away: impl Fn(&mut Cluster, usize, bool)) {
+    let (mut cluster, left) = cache_below_its_limit(1, "strong");
+    check(&mut cluster, 0, "FLUSHALL", "+OK|");
+    let right = split(&mut cluster, left);
+    write(&mut cluster, "c:k", CACHED_KEYS);
+    for shard in [left, right] {
+        let leader = cluster.leader(shard).unwrap();
+        set_away(&mut cluster, leader, true);
+        cluster.advance(3_000);
+        set_away(&mut cluster, leader, false);
+        cluster.advance(3_000);
+        assert_nothing_evicted(&mut cluster, "a failover");
+    }
+    assert_limit_holds(&mut cluster);
+}
+
+#[test]
+fn a_cache_below_its_limit_keeps_its_keys_when_a_partition_heals() {
+    fail_over(Cluster::isolate);
+}
+
+#[test]
+fn a_cache_below_its_limit_keeps_its_keys_when_a_leader_restarts() {
+    fail_over(|cluster, at, is_away| if is_away { cluster.crash(at) } else { cluster.restart(at) });
+}
+
+#[test]
+fn eviction_stops_when_the_limit_is_removed() {
+    let (mut cluster, _) = cache_below_its_limit(2, "strong");
+    assert_limit_holds(&mut cluster);
+    let before = cached_keys(&mut cluster);
+    check(&mut cluster, 0, "QUORATE SPACE ALTER c MAXSIZE 0 EVICTION noeviction", ":0|");
+    write(&mut cluster, "c:new", 100);
+    assert_eq!(cached_keys(&mut cluster), before + 100);
+
+    let limit = format!("CONFIG SET maxmemory {} maxmemory-policy allkeys-lru", BYTES / 4);
+    check(&mut cluster, 0, &limit, "+OK|");
+    write(&mut cluster, "old", 100);
+    let client = cluster.nodes[0].client();
+    assert!(keys(&mut cluster, 0, client, "old*") <= 50);
+    check(&mut cluster, 0, "CONFIG SET maxmemory 0", "+OK|");
+    write(&mut cluster, "new", 100);
+    assert_eq!(keys(&mut cluster, 0, client, "new*"), 100);
 }

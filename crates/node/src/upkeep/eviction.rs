@@ -5,9 +5,19 @@
 //! shards. While the space has room, that is the shard's equal part of it, and whoever has used that up
 //! looks again. Once the space is full, each shard gives up the same small part of what it has: its
 //! oldest keys, so that new ones stay, however few their shard has.
+//!
+//! An eviction cannot be undone, so where the size is uncertain it is underestimated:
+//!
+//! - Reports name shards. A shard that both its old and its new leader report counts once.
+//! - The source and the target of a split hold the same keys: only the larger one counts.
+//! - A report from before a migration began or ended does not count with those from after it.
+//! - A shard neither counts nor evicts until it has deleted the keys that it migrated away.
+//! - The reports of a node are dropped when its link breaks, and sent again on a new link.
 
+use crate::cluster::SHARD_SIZES_LEVEL;
+use crate::cluster::known::KnownMap;
 use crate::protocol::ids::WorkerId;
-use crate::protocol::message::{Message, Sizes};
+use crate::protocol::message::{Message, ShardSizes, SizeReport, Sizes};
 use crate::protocol::peer::Address;
 use crate::protocol::peer::message::PeerMessage;
 use crate::worker::Worker;
@@ -15,7 +25,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::{ShardId, SpaceId};
 use quorate_data::Keyspace;
 use quorate_data::eviction::{Eviction, KEEP_ALL};
-use quorate_data::place::SpaceShards;
+use quorate_data::place::{Handover, SpaceShards};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Keys that one shard evicts in one go.
@@ -37,9 +47,9 @@ const UNLOADED_PART: u64 = 10;
 #[derive(Debug, Default)]
 pub(crate) struct SpaceSizes {
     /// What the shards of other workers have, of this node (0) and of others.
-    others: BTreeMap<(NodeId, WorkerId), Sizes>,
-    /// What the others last heard of this one.
-    told: Sizes,
+    others: BTreeMap<(NodeId, WorkerId), SizeReport>,
+    /// The last report of this worker; none if a node may have missed it.
+    reported: Option<ShardSizes>,
     /// How much each shard may have, and what goes beyond it.
     goals: BTreeMap<ShardId, (Eviction, u64)>,
     /// Shards of which nothing may go, as was just found out.
@@ -71,25 +81,85 @@ impl SpaceSizes {
         !self.goals.is_empty() && keyspace.data_bytes() > Some(self.goal(keyspace.shard()).1)
     }
 
-    fn are_told(&self, sizes: &Sizes, limit: impl Fn(SpaceId) -> u64) -> bool {
-        let is_near = |((space, bytes), (other, told)): (&(SpaceId, u64), &(SpaceId, u64))| {
-            space == other && bytes.abs_diff(*told) <= limit(*space) / TOLD_PART
-        };
-        sizes.len() == self.told.len() && sizes.iter().zip(&self.told).all(is_near)
+    /// Stores the report of a worker of this node (0) or another.
+    pub(crate) fn on_report(&mut self, node: NodeId, worker: WorkerId, report: SizeReport) {
+        // A worker sends both kinds while the cluster may have older nodes.
+        let known = self.others.get(&(node, worker));
+        if !matches!((known, &report), (Some(SizeReport::ByShard(_)), SizeReport::BySpace(_))) {
+            self.others.insert((node, worker), report);
+            self.news = true;
+        }
+    }
+
+    /// A node has connected, and has none of this worker's reports.
+    pub(crate) fn on_peer_up(&mut self) {
+        (self.reported, self.news) = (None, true);
+    }
+
+    /// A node is unreachable: others may take over its shards.
+    pub(crate) fn on_peer_down(&mut self, node: NodeId) {
+        self.others.retain(|(of, _), _| *of != node);
+    }
+
+    /// A lower bound of the size of each space, given the sizes of this worker's shards.
+    fn totals(
+        &self,
+        own: &ShardSizes,
+        migrations: &[Handover],
+        space_of: impl Fn(ShardId) -> Option<SpaceId>,
+        is_reachable: impl Fn(NodeId) -> bool,
+    ) -> BTreeMap<SpaceId, u64> {
+        let mut by_space: Sizes = Vec::new();
+        let mut by_shard: BTreeMap<ShardId, u64> = BTreeMap::new();
+        for (_, report) in self.others.iter().filter(|((node, _), _)| is_reachable(*node)) {
+            match report {
+                SizeReport::BySpace(sizes) => by_space.extend(sizes),
+                SizeReport::ByShard(sizes) if sizes.epoch == own.epoch => {
+                    for &(shard, bytes) in &sizes.bytes {
+                        let least = by_shard.entry(shard).or_insert(bytes);
+                        *least = bytes.min(*least);
+                    }
+                }
+                SizeReport::ByShard(_) => {}
+            }
+        }
+        by_shard.extend(own.bytes.iter().copied());
+        for Handover { from, to, done, .. } in migrations {
+            if !done && space_of(*from) == space_of(*to) {
+                let source_bytes = by_shard.get(from).copied().unwrap_or(0);
+                by_shard.entry(*to).and_modify(|bytes| *bytes = bytes.saturating_sub(source_bytes));
+            }
+        }
+        let shards =
+            by_shard.into_iter().filter_map(|(shard, bytes)| Some((space_of(shard)?, bytes)));
+        sum_by_space(shards.chain(by_space))
+    }
+
+    /// Whether the last report is still close enough. `led` has the shards of `own`.
+    fn is_reported(&self, own: &ShardSizes, led: &[Led], limit: impl Fn(SpaceId) -> u64) -> bool {
+        let Some(last) = &self.reported else { return false };
+        let last_shards = last.bytes.iter().map(|(shard, _)| shard);
+        if last.epoch != own.epoch || !last_shards.eq(led.iter().map(|it| &it.shard)) {
+            return false;
+        }
+        let changes =
+            led.iter().zip(&last.bytes).map(|(it, (_, old))| (it.space, it.bytes.abs_diff(*old)));
+        sum_by_space(changes).into_iter().all(|(space, change)| change <= limit(space) / TOLD_PART)
     }
 }
 
-impl Worker {
-    /// What the shards of another worker have.
-    pub(crate) fn on_sizes(&mut self, of: (NodeId, WorkerId), sizes: Sizes) {
-        self.sizes.others.insert(of, sizes);
-        self.sizes.news = true;
-    }
+/// A shard that this worker leads, and the space in whose size it counts.
+struct Led {
+    shard: ShardId,
+    space: SpaceId,
+    bytes: u64,
+}
 
-    /// The same of another node's worker, which all here need to know.
-    pub(crate) fn on_sizes_of_node(&mut self, node: NodeId, worker: WorkerId, sizes: Sizes) {
-        self.tell_all_others(&|| Message::Sizes { node, worker, sizes: sizes.clone() });
-        self.on_sizes((node, worker), sizes);
+impl Worker {
+    /// Passes the report of another node's worker on to all workers of this node.
+    pub(crate) fn on_sizes_of_node(&mut self, node: NodeId, worker: WorkerId, report: SizeReport) {
+        self.tell_all_others(&|| Message::Sizes { node, worker, report: report.clone() });
+        self.sizes.on_report(node, worker, report);
     }
 
     /// Sets anew how much each shard may have.
@@ -100,27 +170,31 @@ impl Worker {
             return;
         }
         let limit = |space: SpaceId| limits.get(usize::from(space)).copied().unwrap_or_default();
-        let mut led: Vec<(ShardId, SpaceId, u64)> = Vec::new();
+        let mut led: Vec<Led> = Vec::new();
         for shard in self.shards.ids() {
             if !self.shards.speaks_for(shard) {
                 continue;
             }
             let space = self.config.map.space_of_shard(shard).map(|space| self.counted_with(space));
             let Some((space, keyspace)) = space.zip(self.shards.db.get(shard)) else { continue };
-            let bytes = keyspace.data_bytes();
+            let is_current = self.cluster_map().is_none_or(|map| agrees_with_map(keyspace, map));
+            let bytes = keyspace.data_bytes().filter(|_| is_current);
             self.shards.db.shard(shard).count_uses(limit(space).eviction.counts_uses());
             if let Some(bytes) = bytes.filter(|_| limit(space).applies()) {
-                led.push((shard, space, bytes));
+                led.push(Led { shard, space, bytes });
             }
         }
-        let mut own: BTreeMap<SpaceId, u64> = BTreeMap::new();
-        for (_, space, bytes) in &led {
-            *own.entry(*space).or_default() += bytes;
-        }
-        let own: Sizes = own.into_iter().collect();
+        let own = ShardSizes {
+            epoch: self.cluster_map().map(KnownMap::migration_epoch).unwrap_or_default(),
+            bytes: led.iter().map(|it| (it.shard, it.bytes)).collect(),
+        };
+        let map = &self.config.map;
+        let space_of = |shard| map.space_of_shard(shard).map(|space| self.counted_with(space));
+        let is_reachable = |node: NodeId| node == 0 || self.links.is_up(node);
+        let totals = self.sizes.totals(&own, map.moving(), space_of, is_reachable);
         self.sizes.goals.clear();
-        for (shard, space, bytes) in led {
-            let (limit, all) = (limit(space), self.space_bytes(space, &own));
+        for &Led { shard, space, bytes } in &led {
+            let (limit, all) = (limit(space), totals[&space]);
             let spaces = self.config.map.spaces().iter().chain(self.config.map.databases());
             let shards = spaces.filter(|other| self.counted_with(other) == space);
             let shards: u32 = shards.map(SpaceShards::count).sum();
@@ -132,7 +206,9 @@ impl Worker {
             };
             self.sizes.goals.insert(shard, (limit.eviction, goal));
         }
-        self.tell_sizes(own, |space| limit(space).bytes);
+        if !self.sizes.is_reported(&own, &led, |space| limit(space).bytes) {
+            self.tell_sizes(own, &led);
+        }
     }
 
     /// The space whose size a space counts in: all databases are in that of the default space.
@@ -140,26 +216,20 @@ impl Worker {
         if space.database() > 0 { self.default_space().id } else { space.id }
     }
 
-    /// What all shards of a space have, as far as is known.
-    fn space_bytes(&self, space: SpaceId, own: &Sizes) -> u64 {
-        let is_there = |node: NodeId| node == 0 || self.links.is_up(node);
-        let others = self.sizes.others.iter().filter(|((node, _), _)| is_there(*node));
-        let all = others.map(|(_, sizes)| sizes).chain([own]).flatten();
-        all.filter(|(other, _)| *other == space).map(|(_, bytes)| bytes).sum()
-    }
-
-    fn tell_sizes(&mut self, own: Sizes, limit: impl Fn(SpaceId) -> u64) {
-        if self.sizes.are_told(&own, limit) {
-            return;
+    fn tell_sizes(&mut self, own: ShardSizes, led: &[Led]) {
+        let (worker, report) = (self.id, SizeReport::ByShard(own.clone()));
+        self.tell_all_others(&|| Message::Sizes { node: 0, worker, report: report.clone() });
+        let mut messages = vec![PeerMessage::ShardSizes { worker, sizes: own.clone() }];
+        if !self.all_know(SHARD_SIZES_LEVEL) {
+            let sizes = sum_by_space(led.iter().map(|it| (it.space, it.bytes)));
+            messages.push(PeerMessage::Sizes { worker, sizes: sizes.into_iter().collect() });
         }
-        let worker = self.id;
-        self.tell_all_others(&|| Message::Sizes { node: 0, worker, sizes: own.clone() });
-        let linked: Vec<NodeId> = self.links.in_reach().collect();
-        for node in linked {
-            let message = PeerMessage::Sizes { worker, sizes: own.clone() };
-            self.links.post(node, Address::Worker(0), &message);
+        for node in Vec::from_iter(self.links.in_reach()) {
+            for message in &messages {
+                self.links.post(node, Address::Worker(0), message);
+            }
         }
-        self.sizes.told = own;
+        self.sizes.reported = Some(own);
     }
 
     /// Removes keys from shards that have more than they may.
@@ -200,5 +270,76 @@ impl Worker {
             self.shards.trace(&mut self.turn, shard, before);
             self.wake_waiters(shard);
         }
+    }
+}
+
+/// Whether the map lists every migration of which the shard holds keys. If not, the shard holds keys that
+/// the map assigns to another one.
+fn agrees_with_map(keyspace: &Keyspace, map: &KnownMap) -> bool {
+    let ownership = keyspace.ownership();
+    map.version >= ownership.floor && ownership.shares.iter().all(|it| map.is_migrating(it.id))
+}
+
+fn sum_by_space(sizes: impl Iterator<Item = (SpaceId, u64)>) -> BTreeMap<SpaceId, u64> {
+    let mut sums: BTreeMap<SpaceId, u64> = BTreeMap::new();
+    for (space, bytes) in sizes {
+        let sum = sums.entry(space).or_default();
+        *sum = sum.saturating_add(bytes);
+    }
+    sums
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::message::MigrationEpoch;
+
+    fn measured(last: u64, bytes: &[(ShardId, u64)]) -> ShardSizes {
+        ShardSizes { epoch: MigrationEpoch { last, pending: 0 }, bytes: bytes.to_vec() }
+    }
+
+    fn report(sizes: &mut SpaceSizes, node: NodeId, last: u64, bytes: &[(ShardId, u64)]) {
+        sizes.on_report(node, 0, SizeReport::ByShard(measured(last, bytes)));
+    }
+
+    /// The size of the only space, at a worker whose shard 1 has 100 bytes.
+    fn total(sizes: &SpaceSizes, migrations: &[Handover]) -> u64 {
+        sizes.totals(&measured(7, &[(1, 100)]), migrations, |_| Some(0), |_| true)[&0]
+    }
+
+    #[test]
+    fn a_shard_that_two_leaders_report_counts_once() {
+        let mut sizes = SpaceSizes::default();
+        report(&mut sizes, 2, 7, &[(1, 500), (2, 30)]);
+        report(&mut sizes, 3, 7, &[(2, 20)]);
+        assert_eq!(total(&sizes, &[]), 120);
+    }
+
+    #[test]
+    fn keys_of_a_split_count_once() {
+        let mut sizes = SpaceSizes::default();
+        let split = [Handover { from: 1, to: 2, ..Handover::default() }];
+        report(&mut sizes, 2, 7, &[(2, 50)]);
+        assert_eq!(total(&sizes, &split), 100);
+        report(&mut sizes, 2, 7, &[(2, 150)]);
+        assert_eq!(total(&sizes, &split), 150);
+    }
+
+    #[test]
+    fn reports_of_another_epoch_or_an_earlier_link_do_not_count() {
+        let mut sizes = SpaceSizes::default();
+        report(&mut sizes, 2, 6, &[(2, 50)]);
+        report(&mut sizes, 3, 7, &[(3, 50)]);
+        sizes.on_peer_down(3);
+        assert_eq!(total(&sizes, &[]), 100);
+    }
+
+    #[test]
+    fn sizes_by_space_count_only_for_nodes_that_send_no_others() {
+        let mut sizes = SpaceSizes::default();
+        report(&mut sizes, 2, 7, &[(2, 20)]);
+        sizes.on_report(2, 0, SizeReport::BySpace(vec![(0, 1_000)]));
+        sizes.on_report(3, 0, SizeReport::BySpace(vec![(0, 3)]));
+        assert_eq!(total(&sizes, &[]), 123);
     }
 }

@@ -6,6 +6,7 @@ use crate::cluster::rollout::{self, Asker};
 use crate::links::VERY_LONG_BYTES;
 use crate::protocol::event::Effect;
 use crate::protocol::ids::WorkerId;
+use crate::protocol::message::SizeReport;
 use crate::protocol::peer::message::PeerMessage;
 use crate::protocol::peer::{self, Address, BUSY_MS};
 use crate::replication::replica::LongEntry;
@@ -31,6 +32,7 @@ impl Worker {
         self.track_link(node, true);
         self.tell_listeners_to(node);
         self.tell_source(node);
+        self.sizes.on_peer_up();
         self.balance_after(crate::replication::balance::CALM_MS);
         let (own, quorum) = (self.links.node, self.links.has_quorum() && !self.is_dynamic());
         for shard in self.shards.ids() {
@@ -77,6 +79,7 @@ impl Worker {
         rollout::release_replies(self);
         self.track_link(node, false);
         self.forget_listeners(node);
+        self.sizes.on_peer_down(node);
         self.on_follower_gone(node);
     }
 
@@ -151,7 +154,12 @@ impl Worker {
             PeerMessage::Moment(moment) => self.hear_moment(moment),
             PeerMessage::About(about) => self.on_about(from, about),
             PeerMessage::Source(facts) => self.on_source_of_node(from, &facts),
-            PeerMessage::Sizes { worker, sizes } => self.on_sizes_of_node(from, worker, sizes),
+            PeerMessage::Sizes { worker, sizes } => {
+                self.on_sizes_of_node(from, worker, SizeReport::BySpace(sizes));
+            }
+            PeerMessage::ShardSizes { worker, sizes } => {
+                self.on_sizes_of_node(from, worker, SizeReport::ByShard(sizes));
+            }
             PeerMessage::Ping { stamp } => {
                 self.links.post(from, Address::Worker(0), &PeerMessage::Pong { stamp });
             }
@@ -234,6 +242,7 @@ impl Worker {
             | PeerMessage::AwaitVersion { .. }
             | PeerMessage::KnowsVersion { .. }
             | PeerMessage::Sizes { .. }
+            | PeerMessage::ShardSizes { .. }
             | PeerMessage::Source(_)
             | PeerMessage::Taken { .. }
             | PeerMessage::Busy

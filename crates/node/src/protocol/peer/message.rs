@@ -62,7 +62,8 @@ use crate::cluster::definitions::Version;
 use crate::protocol::exchange::SourceFacts;
 use crate::protocol::ids::{ConnId, WorkerId};
 use crate::protocol::message::{
-    AskedSubscribers, Kind, Listening, Sizes, SubscriberCounts, SwapReady, UnnamedReads,
+    AskedSubscribers, Kind, Listening, MigrationEpoch, ShardSizes, Sizes, SubscriberCounts,
+    SwapReady, UnnamedReads,
 };
 use crate::protocol::moment::Moment;
 use crate::protocol::peer::copies::CopyMessage;
@@ -173,10 +174,15 @@ pub(crate) enum PeerMessage {
         worker: WorkerId,
         asked: AskedSubscribers,
     },
-    /// What the sender's shards have of spaces with a size.
+    /// What the sender's shards have of spaces with a size, for nodes below level 13.
     Sizes {
         worker: WorkerId,
         sizes: Sizes,
+    },
+    /// The same by shard. Older nodes drop it.
+    ShardSizes {
+        worker: WorkerId,
+        sizes: ShardSizes,
     },
     /// The answer.
     Subscribed {
@@ -507,6 +513,16 @@ impl PeerMessage {
                     put_varint(out, *bytes);
                 }
             }
+            Self::ShardSizes { worker, sizes: ShardSizes { epoch, bytes } } => {
+                out.push(45);
+                for number in [u64::from(*worker), epoch.last, epoch.pending, bytes.len() as u64] {
+                    put_varint(out, number);
+                }
+                for (shard, bytes) in bytes {
+                    put_varint(out, u64::from(*shard));
+                    put_varint(out, *bytes);
+                }
+            }
             Self::Track { ticket, worker } => {
                 out.push(33);
                 put_varint(out, *ticket);
@@ -722,6 +738,15 @@ impl PeerMessage {
                     sizes.push((reader.varint()?.try_into().ok()?, reader.varint()?));
                 }
                 Self::Sizes { worker, sizes }
+            }
+            45 => {
+                let worker = reader.varint()?.try_into().ok()?;
+                let epoch = MigrationEpoch { last: reader.varint()?, pending: reader.varint()? };
+                let mut bytes = Vec::new();
+                for _ in 0..reader.varint()? {
+                    bytes.push((reader.varint()?.try_into().ok()?, reader.varint()?));
+                }
+                Self::ShardSizes { worker, sizes: ShardSizes { epoch, bytes } }
             }
             33 => Self::Track {
                 ticket: reader.varint()?,
@@ -1152,6 +1177,13 @@ mod tests {
             PeerMessage::Subscribed { ticket: 300, found: [(b"c".to_vec(), 300)].into() },
             PeerMessage::Events(vec![(b"set".to_vec(), b"k".to_vec())]),
             PeerMessage::Sizes { worker: 300, sizes: vec![(1, 300), (300, 1 << 40)] },
+            PeerMessage::ShardSizes {
+                worker: 300,
+                sizes: ShardSizes {
+                    epoch: MigrationEpoch { last: 300, pending: 2 },
+                    bytes: vec![(1, 300), (300, 1 << 40)],
+                },
+            },
             PeerMessage::Track { ticket: 300, worker: 3 },
             PeerMessage::Tracked { ticket: 300, by: 3, of: 300 },
             PeerMessage::Changed { all: true, keys: vec![b"k".to_vec()] },
