@@ -96,6 +96,15 @@ pub(crate) enum Leaving {
     Closed(Index),
 }
 
+impl EventualShard {
+    /// The replica on this node answers one of this node's requests, which may show all that it has on disk.
+    pub(crate) fn note_local_answer(&mut self, node: NodeId) {
+        if let Some(own) = &self.own {
+            self.nearest.on_seen(node, &own.durable);
+        }
+    }
+}
+
 impl OwnCopy {
     /// One whose log is committed up to `index`, where it has applied `seen`.
     pub(crate) fn new(id: CopyId, index: Index, seen: &Context) -> Self {

@@ -38,8 +38,11 @@ pub(crate) struct Nearest {
 struct Switch {
     to: Place,
     since: Millis,
-    /// When that copy was asked for the floor, and what it has said to have.
+    /// When that replica was first asked for the floor.
     asked_at: Option<Millis>,
+    /// The floor that it was last asked for. It replies once to each request.
+    asked: Context,
+    /// What it has reported to have.
     has: Context,
 }
 
@@ -71,11 +74,17 @@ impl Nearest {
         self.switch.is_some()
     }
 
-    /// The copy of a node has this on disk.
+    /// The replica of a node has this on disk, and its next answers may show it.
     pub(crate) fn on_seen(&mut self, node: NodeId, seen: &Context) {
         if self.current.is_some_and(|(_, at)| at == node) {
             self.floor.join(seen);
         }
+        self.on_durable(node, seen);
+    }
+
+    /// The replica of a node has this on disk. The floor stays: the old replica keeps merging during a
+    /// switch, and the new one would never catch up with a floor that followed it.
+    pub(crate) fn on_durable(&mut self, node: NodeId, seen: &Context) {
         if let Some(switch) = self.switch.as_mut().filter(|switch| switch.to.1 == node) {
             switch.has.join(seen);
         }
@@ -94,7 +103,13 @@ impl Nearest {
             return Step::Go;
         };
         self.switch.take_if(|switch| switch.to != to);
-        let begun = || Switch { to, since: now, asked_at: None, has: Context::default() };
+        let begun = || Switch {
+            to,
+            since: now,
+            asked_at: None,
+            asked: Context::default(),
+            has: Context::default(),
+        };
         let switch = self.switch.get_or_insert_with(begun);
         let is_late = now >= switch.since + SWITCH_MS;
         if old.is_busy && !is_late {
@@ -103,17 +118,18 @@ impl Nearest {
             (self.current, self.switch) = (Some(to), None);
             return Step::Go;
         }
-        match switch.asked_at {
-            Some(at) if now < at + SWITCH_MS => Step::Wait,
-            Some(_) if old.stays => {
-                (self.switch, self.rests_until) = (None, now + REST_MS);
-                Step::Go
+        if now < *switch.asked_at.get_or_insert(now) + SWITCH_MS {
+            if switch.asked.covers(&self.floor) {
+                return Step::Wait;
             }
-            Some(_) => Step::EndSessions,
-            None => {
-                switch.asked_at = Some(now);
-                Step::Ask(to.1)
-            }
+            // A late answer of the old replica may have raised the floor since the last request.
+            switch.asked.clone_from(&self.floor);
+            Step::Ask(to.1)
+        } else if old.stays {
+            (self.switch, self.rests_until) = (None, now + REST_MS);
+            Step::Go
+        } else {
+            Step::EndSessions
         }
     }
 }
@@ -148,6 +164,19 @@ mod tests {
         assert_eq!(nearest.steer(3, other, IDLE), Step::Wait);
         nearest.on_seen(20, &upto(6));
         assert_eq!((nearest.steer(4, other, IDLE), nearest.current), (Step::Go, other));
+    }
+
+    #[test]
+    fn only_answers_raise_the_floor_and_the_new_replica_is_asked_again() {
+        let (mut nearest, other) = (at_first_copy(), Some((2, 20)));
+        assert_eq!(nearest.steer(0, other, GONE), Step::Ask(20));
+        nearest.on_durable(10, &upto(6));
+        assert_eq!(nearest.steer(1, other, GONE), Step::Wait);
+        nearest.on_seen(10, &upto(6));
+        nearest.on_seen(20, &upto(5));
+        assert_eq!(nearest.steer(2, other, GONE), Step::Ask(20));
+        assert_eq!(nearest.steer(3, other, GONE), Step::Wait);
+        assert_eq!(nearest.steer(SWITCH_MS, other, GONE), Step::EndSessions);
     }
 
     #[test]

@@ -147,6 +147,20 @@ impl Cluster {
         }
     }
 
+    /// Lets 10 ms pass, in which messages travel one hop. All nodes must be up.
+    pub fn advance_one_hop(&mut self) {
+        let sent = self.nodes.iter_mut().map(|node| std::mem::take(&mut node.parcels));
+        for (from, parcels) in (1..).zip(Vec::from_iter(sent)) {
+            for (to, parcel) in parcels {
+                self.deliver(from, to, &parcel);
+            }
+        }
+        for node in &mut self.nodes {
+            node.advance(10);
+            node.settle();
+        }
+    }
+
     fn is_linked(&self, a: NodeId, b: NodeId) -> bool {
         let up = |node: NodeId| self.up[node as usize - 1];
         // Where nodes come and go, they are linked that know of each other.

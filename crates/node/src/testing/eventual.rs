@@ -323,6 +323,37 @@ fn a_connection_is_closed_rather_than_go_back_in_time() {
     check(&mut cluster, at, "GET e:k", "$-1|");
 }
 
+/// Moves the replica of a node away while that node has a connection that has written.
+fn move_replica_under_connection(others_write: bool) {
+    let mut cluster = three();
+    let (client, writer) = (cluster.nodes[1].client(), cluster.nodes[0].client());
+    assert_eq!(cluster.run(1, client, "INCR e:n"), ":1|");
+    cluster.join(0, 1);
+    assert_eq!(cluster.change(0, Change::Drain { node: "n2".into(), on: true }), ":0\r\n");
+    for _ in 0..3_000 {
+        if !cluster.nodes[1].hosts(SHARD) {
+            break;
+        }
+        if others_write {
+            cluster.nodes[0].feed(writer, b"INCR e:other\r\n");
+        }
+        cluster.advance_one_hop();
+    }
+    assert!(!cluster.nodes[1].hosts(SHARD));
+    assert!(!has_told(&cluster, ShardEventKind::SessionsLost));
+    assert_eq!(cluster.wait(1, client, "INCR e:n", 100), ":2|");
+}
+
+#[test]
+fn a_planned_move_closes_no_connection() {
+    move_replica_under_connection(false);
+}
+
+#[test]
+fn a_planned_move_closes_no_connection_while_other_nodes_write() {
+    move_replica_under_connection(true);
+}
+
 #[test]
 fn a_node_is_drained_while_another_is_cut_off() {
     let mut cluster = three();

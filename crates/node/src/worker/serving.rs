@@ -572,7 +572,12 @@ impl Worker {
 
     fn answer_gateway(&mut self, shard: ShardId, reply_to: ReplyTo, reply: Vec<u8>) {
         match reply_to {
-            ReplyTo::Here(ticket) => self.answered(shard, ticket, reply),
+            ReplyTo::Here(ticket) => {
+                if let Some(eventual) = &mut self.shards.replica(shard).eventual {
+                    eventual.note_local_answer(self.links.node);
+                }
+                self.answered(shard, ticket, reply);
+            }
             ReplyTo::Peer { node, link, ticket } => {
                 if self.links.session(node) == Some(link) {
                     self.tell_seen(shard, node, link);

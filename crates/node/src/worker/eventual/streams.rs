@@ -73,7 +73,7 @@ impl Worker {
             own.note_logged(slot.log.last_index(), merged.seen());
         }
         if own.note_commit(slot.log.commit()) {
-            eventual.nearest.on_seen(node, &own.durable);
+            eventual.nearest.on_durable(node, &own.durable);
         }
         let (me, index, seen) = (own.id, own.durable_index, &own.durable);
         let peers = own.streams.iter_mut();
