@@ -572,7 +572,9 @@ fn check_prefix(prefix: &[u8]) -> Result<(), String> {
     }
     if database::split(prefix).0 > 0 {
         return Err(
-            "ERR keys that begin with \\0db and a digit are those of other databases".into()
+            "ERR a space's prefix cannot begin with \\0db and a hexadecimal digit from 1 to f: \
+                    such prefixes are reserved for the spaces of databases 1 to 15"
+                .into(),
         );
     }
     Ok(())

@@ -95,3 +95,13 @@ fn an_escaped_key_lies_in_the_slot_of_its_name() {
     cluster.advance(100);
     assert_eq!(cluster.nodes[0].take(client), b"*1\r\n$7\r\n\0db1:17\r\n");
 }
+
+#[test]
+fn the_prefix_of_a_database_is_reserved_for_spaces_but_not_for_keys() {
+    let mut cluster = cluster_of(1, 1);
+    let refused = "-ERR a space's prefix cannot begin with \\0db and a hexadecimal digit from 1 to f: \
+                   such prefixes are reserved for the spaces of databases 1 to 15|";
+    check(&mut cluster, 0, r#"QUORATE SPACE CREATE r PREFIX "\x00db1""#, refused);
+    check(&mut cluster, 0, r#"SET "\x00db1k" v"#, "+OK|");
+    check(&mut cluster, 0, "DBSIZE", ":1|");
+}
