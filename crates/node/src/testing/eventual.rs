@@ -355,6 +355,23 @@ fn a_planned_move_closes_no_connection_while_other_nodes_write() {
 }
 
 #[test]
+fn subscribers_get_no_events_for_writes_on_the_other_side_of_a_partition() {
+    let mut cluster = three();
+    check(&mut cluster, 0, "CONFIG SET notify-keyspace-events EA", "+OK|");
+    let listener = cluster.nodes[0].client();
+    cluster.wait(0, listener, "SUBSCRIBE __keyevent@0__:set", 1_000);
+    cluster.advance(500);
+    at_once(&mut cluster, 2, "SET e:before v", "+OK|");
+    cluster.isolate(2, true);
+    at_once(&mut cluster, 2, "SET e:during v", "+OK|");
+    cluster.isolate(2, false);
+    settle(&mut cluster);
+    at_once(&mut cluster, 0, "EXISTS e:during", ":1|");
+    let events = cluster.nodes[0].text(listener);
+    assert!(events.contains("e:before") && !events.contains("e:during"), "{events}");
+}
+
+#[test]
 fn a_node_is_drained_while_another_is_cut_off() {
     let mut cluster = three();
     at_once(&mut cluster, 1, "INCR e:n", ":1|");
