@@ -241,6 +241,7 @@ impl Db {
     /// no sense.
     pub fn take_in(&mut self, shard: ShardId, items: &[u8]) -> Result<Option<()>, Error> {
         let before = self.pin(Some(shard));
+        let events = self.shard(shard).noted.len();
         let mut reader = Reader::new(items);
         let mut result = Ok(Some(()));
         while !reader.is_empty() && matches!(result, Ok(Some(()))) {
@@ -253,6 +254,8 @@ impl Db {
                 Some((key, Item::Part(part))) => self.take_part(key, &part),
             };
         }
+        // A key that moves is not new to clients.
+        self.shard(shard).noted.take_back(events);
         self.pin(before);
         result
     }

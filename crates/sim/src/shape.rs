@@ -1,7 +1,7 @@
 //! What a seed decides before anything happens: the cluster's shape and its knobs.
 
 use crate::chance::{between, magnitude, one, part, ppm};
-use crate::queue::{MILLISECOND, Micros};
+use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::stage::Site;
 use crate::{Kind, Options};
 use quorate_base::ids::NodeId;
@@ -23,6 +23,13 @@ pub const NODES_MAX: usize = 7;
 
 /// What nodes call their release. A seed's run must not change with the real one.
 pub(crate) const VERSION: &str = "0.0.0";
+
+/// Pieces of long messages that a link carries in one round trip (`node/src/links/pieces.rs`).
+const PIECES_PER_ROUND_TRIP: u64 = 16;
+
+/// Every link carries at least this many bytes of long messages a second. On a slower one the
+/// shards grow faster than their snapshots are sent, and no deadline for placement can be met.
+const LONG_BYTES_PER_SECOND_MIN: u64 = 100_000;
 
 /// Of each shard of a growing cluster.
 const REPLICAS: u8 = 3;
@@ -187,6 +194,15 @@ impl Shape {
             kinds,
             sites: Vec::new(),
         }
+        .with_pieces_fitted_to_latency()
+    }
+
+    fn with_pieces_fitted_to_latency(mut self) -> Self {
+        let round_trip_us = 2 * self.latency_us.iter().flatten().max().unwrap_or(&0);
+        let window_bytes = (LONG_BYTES_PER_SECOND_MIN * round_trip_us).div_ceil(SECOND);
+        let piece_bytes_min = window_bytes.div_ceil(PIECES_PER_ROUND_TRIP) as usize;
+        self.knobs.long_bytes = self.knobs.long_bytes.max(piece_bytes_min);
+        self
     }
 
     /// A cluster that grows, with one idle shard in its default space.
@@ -442,5 +458,22 @@ fn draw_knobs(prng: &mut Prng, log_prng: &mut Prng, kinds: &[Kind]) -> Knobs {
         load_pairs: LOAD_PAIRS,
         long_bytes: LONG_BYTES,
         backlog_bytes: BACKLOG_BYTES,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tiny_pieces_are_drawn_only_where_links_stay_fast_enough() {
+        let shapes = Vec::from_iter((0..500).map(|seed| Shape::draw(seed, &Options::default())));
+        for shape in &shapes {
+            let round_trip_us = 2 * shape.latency_us.iter().flatten().max().unwrap();
+            let window_bytes = PIECES_PER_ROUND_TRIP * shape.knobs.long_bytes as u64;
+            let rate = window_bytes * SECOND / round_trip_us;
+            assert!(rate >= LONG_BYTES_PER_SECOND_MIN, "{rate} bytes a second: {shape:?}");
+        }
+        assert!(shapes.iter().any(|shape| shape.knobs.long_bytes == 30));
     }
 }

@@ -36,6 +36,8 @@ const MODES: &[Mode] = &[
     Mode { name: "grow", flags: "--grow" },
     Mode { name: "reshape", flags: "--reshape" },
     Mode { name: "copies", flags: "--copies" },
+    Mode { name: "equivalence", flags: "--grow --load equivalence" },
+    Mode { name: "equivalence-reshape", flags: "--reshape --load equivalence" },
     Mode { name: "eventual", flags: "--eventual" },
     Mode { name: "eventual-reshape", flags: "--eventual --reshape" },
 ];

@@ -316,7 +316,9 @@ impl RaftLog {
         if forgot_votes {
             self.doubt(from);
         }
-        let Some(patient) = self.patients.get(&from) else { return };
+        let Some(patient) = self.patients.get_mut(&from) else { return };
+        // An acknowledgement may have begun this life, and it does not tell of forgotten votes.
+        patient.wants_marker |= forgot_votes;
         let commit = self.raft.raft_log.committed;
         let barrier = match patient.marker {
             Some(marker) => (commit >= marker).then_some(marker),

@@ -2,6 +2,7 @@
 //! Three voters: in `world`, under faults, over many seeds.
 
 mod elections;
+mod forgotten;
 mod guards;
 mod links;
 mod scenarios;

@@ -540,8 +540,9 @@ impl ClusterMap {
         // What was begun with the old one is begun anew.
         let mut renamed: BTreeSet<usize> = BTreeSet::new();
         for (at, handover) in self.moving.iter_mut().enumerate() {
-            if handover.to == shard {
-                handover.to = new;
+            for end in [&mut handover.from, &mut handover.to].into_iter().filter(|it| **it == shard)
+            {
+                *end = new;
                 renamed.insert(at);
             }
         }

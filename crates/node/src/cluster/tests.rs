@@ -283,6 +283,17 @@ fn a_space_elects_by_the_rule_of_paxos_once_all_nodes_know_it() {
 }
 
 #[test]
+fn a_shard_that_is_split_before_it_is_founded_can_be_founded_elsewhere() {
+    let mut state = Some(ClusterMap { level: LEVEL, ..map() });
+    apply(&mut state, &Change::UseDatabase(1), 5).unwrap();
+    let shard = *state.as_ref().unwrap().founders.keys().next().unwrap();
+    apply(&mut state, &Change::Split { shard, at: 5_000, founder: 1 }, 5).unwrap();
+    let new = apply(&mut state, &Change::FoundElsewhere(shard, 1), 5).unwrap();
+    let sources: Vec<i64> = state.unwrap().moving.iter().map(|it| it.from.into()).collect();
+    assert_eq!(sources, [new]);
+}
+
+#[test]
 fn shards_are_cut_and_joined_one_after_the_other() {
     let mut state = Some(ClusterMap { level: LEVEL, ..map() });
     let split = |shard, at| Change::Split { shard, at, founder: 1 };

@@ -266,7 +266,9 @@ impl Worker {
     fn changed_libraries(&mut self, change: &[u8]) -> Option<Vec<u8>> {
         let (version, definitions) = self.read_map().ok()??.functions;
         let reply = definitions::Change::decode(change)?.reply();
-        Some(functions::answer((1, version), &definitions, &reply))
+        // A map that never had any is not newer than what other nodes start with.
+        let source = u8::from(version > 0);
+        Some(functions::answer((source, version), &definitions, &reply))
     }
 
     /// Refuses to remove a node that still has replicas, and to forget one that is there.

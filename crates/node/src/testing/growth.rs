@@ -75,8 +75,14 @@ fn grown_to(nodes: usize) -> Cluster {
     for _ in 1..nodes {
         cluster.join(0, 1);
     }
-    until(&mut cluster, "three replicas", |c| (0..SHARDS).all(|s| c.holders(s).len() == 3));
+    until(&mut cluster, "three voters", |c| (0..SHARDS).all(|s| has_voters(c, s, 3)));
     cluster
+}
+
+/// A replica that has caught up is a learner for another moment.
+fn has_voters(cluster: &Cluster, shard: ShardId, count: usize) -> bool {
+    let mut workers = cluster.nodes.iter().flat_map(|node| &node.workers);
+    cluster.holders(shard).len() == count && workers.any(|it| it.voters_led(shard) == Some(count))
 }
 
 fn reached(cluster: &Cluster, path: RarePath) -> bool {
@@ -424,7 +430,7 @@ fn what_is_left(cluster: &mut Cluster, left: &[usize]) -> Vec<(ShardId, bool, Op
 fn what_is_left_after_a_majority_is_gone_for_good_goes_on() {
     for lost in [[0, 1, 2], [1, 2, 3], [0, 2, 4]] {
         let mut cluster = grown_to(5);
-        until(&mut cluster, "five voters of the map", |c| c.holders(SHARDS).len() == 5);
+        until(&mut cluster, "five voters of the map", |c| has_voters(c, SHARDS, 5));
         let client = cluster.nodes[4].client();
         for key in 0..40 {
             assert_eq!(cluster.wait(4, client, &format!("INCR n{key}"), 5_000), ":1|");

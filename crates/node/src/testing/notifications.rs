@@ -242,3 +242,19 @@ fn a_blocking_pop_over_several_shards_misses_no_keys() {
     cluster.advance(100);
     assert_eq!(told(&cluster.nodes[0].text(subscriber)), ["lpop h"]);
 }
+
+#[test]
+fn keys_that_move_to_another_shard_are_not_new() {
+    let mut cluster = layout::cluster_of(3, 1);
+    let (writer, subscriber) = (cluster.nodes[0].client(), cluster.nodes[0].client());
+    assert_eq!(cluster.wait(0, writer, "CONFIG SET notify-keyspace-events EAn", 6_000), "+OK|");
+    assert_eq!(cluster.wait(0, writer, "MSET cart:1 a cart:2 b", 6_000), "+OK|");
+    cluster.advance(100);
+    cluster.run(0, subscriber, "PSUBSCRIBE __keyevent*");
+    cluster.wait(0, writer, "QUORATE SPACE CREATE carts PREFIX cart:", 6_000);
+    layout::settle(&mut cluster);
+    assert_eq!(cluster.wait(0, writer, "DEL cart:1", 6_000), ":1|");
+    cluster.advance(100);
+    assert_eq!(cluster.nodes[0].map().unwrap().spaces.len(), 2);
+    assert_eq!(told(&cluster.nodes[0].text(subscriber)), ["del cart:1"]);
+}

@@ -78,3 +78,38 @@ fn a_flush_that_emptied_some_shards_does_not_say_that_it_was_not_executed() {
     let left = cluster.wait(0, client, "DBSIZE", 6_000);
     assert!(![":0|", ":40|"].contains(&&*left), "{left}");
 }
+
+#[test]
+fn a_change_that_changes_nothing_leaves_no_node_ahead_of_the_others() {
+    let mut cluster = cluster_of(3, 1);
+    let client = cluster.nodes[0].client();
+    assert_eq!(cluster.wait(0, client, "FUNCTION FLUSH", 6_000), "+OK|");
+    for n in 0..8 {
+        let reply = cluster.wait(0, client, &format!("MULTI\r\nFCALL f 1 key{n}"), 6_000);
+        assert_eq!(reply, "+OK|+QUEUED|");
+        assert_eq!(cluster.wait(0, client, "EXEC", 6_000), "*1|-ERR Function not found|");
+    }
+}
+
+#[test]
+fn a_transaction_that_fails_does_not_store_a_count() {
+    let mut cluster = cluster_of(3, 1);
+    let (client, other) = (cluster.nodes[0].client(), cluster.nodes[1].client());
+    assert_eq!(cluster.wait(0, client, "PFADD visitors one", 6_000), ":1|");
+    let stored = cluster.wait(0, client, "GET visitors", 6_000);
+    assert_eq!(cluster.wait(0, client, "WATCH a b c d", 6_000), "+OK|");
+    assert_eq!(cluster.wait(1, other, "MSET a 1 b 1 c 1 d 1", 6_000), "+OK|");
+    assert_eq!(cluster.run(0, client, "MULTI\r\nPFCOUNT visitors"), "+OK|+QUEUED|");
+    assert_eq!(cluster.wait(0, client, "EXEC", 6_000), "*-1|");
+    assert_eq!(cluster.wait(0, client, "GET visitors", 6_000), stored);
+}
+
+#[test]
+fn a_swap_does_not_close_a_subscriber_that_has_become_another_user() {
+    let mut node = super::Node::with_databases(1);
+    let client = node.client();
+    node.check(client, "ACL SETUSER other on >secret +@all", "+OK|");
+    node.run(client, "HELLO 3\r\nSUBSCRIBE news\r\nAUTH other secret");
+    node.check(client, "SWAPDB 0 1", "+OK|");
+    node.check(client, "PING", "+PONG|");
+}

@@ -117,6 +117,10 @@ impl Worker {
         division.writes |= spec.flags & flag::WRITES != 0;
         let mut shards = ShardList::new();
         self.shards_of(spec, args, &mut shards);
+        // PFCOUNT stores its count, which a transaction that fails must not do.
+        division.writes |= division.plan.exec
+            && spec.is(flag::COUNTS_AS_WRITE)
+            && !shards.iter().any(|shard| self.is_eventual(*shard));
         let step = match spec.keys {
             Keys::Range { step, .. } if spec.split != Split::Never => step,
             _ => 1,

@@ -29,7 +29,7 @@ world in order.
 Loads: registers, counters, lists, sets, transfers, spans (transfers between shards), together
 (scripts over two shards), expiry, queues, waits (queues in several shards), groups (consumers of
 streams), scans (SCAN while others write), mixed, outcomes, blobs (values of several MiB), backups (each
-is restored).
+is restored), equivalence (any command, compared with a standalone node; the cluster grows).
 
 Examples:
   quorate sim                                          100 seeds of all shapes and faults

@@ -20,14 +20,14 @@ fn needs(bug: Mutation, story: fn()) {
 }
 
 /// Voters that talk only when and with whom a story says.
-struct Group {
-    logs: Vec<RaftLog>,
+pub(super) struct Group {
+    pub(super) logs: Vec<RaftLog>,
     /// Index → the term of the entry that was committed there.
     agreed: BTreeMap<Index, Term>,
 }
 
 impl Group {
-    fn of(count: u64) -> Self {
+    pub(super) fn of(count: u64) -> Self {
         let voters: Vec<_> = (1..=count).collect();
         let log = |id| {
             let mut log = RaftLog::new(SHARD, id, &voters, Restored::default(), id).unwrap();
@@ -39,7 +39,7 @@ impl Group {
 
     /// Everything that `among` have to say to each other, until nothing is left or `done`. What they
     /// say to others is lost.
-    fn talk(&mut self, among: &[usize], done: impl Fn(&Self) -> bool) {
+    pub(super) fn talk(&mut self, among: &[usize], done: impl Fn(&Self) -> bool) {
         loop {
             let mut messages = Vec::new();
             for at in among {
@@ -62,7 +62,7 @@ impl Group {
     }
 
     /// Makes one of `among` their leader. Its first entry stays with it alone.
-    fn elect(&mut self, at: usize, among: &[usize]) {
+    pub(super) fn elect(&mut self, at: usize, among: &[usize]) {
         let term = self.logs[at].raft.term;
         self.logs[at].raft.become_follower(term, 0);
         self.logs[at].settle();
@@ -82,7 +82,7 @@ impl Group {
     }
 
     /// A leader brings `among` up to date.
-    fn replicate(&mut self, leader: usize, among: &[usize]) {
+    pub(super) fn replicate(&mut self, leader: usize, among: &[usize]) {
         self.logs[leader].raft.ping();
         self.talk(among, |_| false);
     }

@@ -36,7 +36,7 @@
 //! 41 and 42 are not for workers: see `status/parcel.rs`
 //! 43 SWAP READY  through │ worker │ workers │ count │ node …: see `clients/swap.rs`
 //! 44 UNNAMED READS  may be stale u8 │ count │ key …: see `clients/tracking.rs`
-//! 45 AWAIT VERSION  source u8 │ number │ worker     46 KNOWS VERSION  source u8 │ number │ by │ of:
+//! 46 AWAIT VERSION  source u8 │ number │ worker     47 KNOWS VERSION  source u8 │ number │ by │ of:
 //!             see `cluster/rollout.rs`
 //! 60 is not for workers: see `proof.rs`
 //!
@@ -544,11 +544,11 @@ impl PeerMessage {
                 head.iter().chain(linked).for_each(|number| put_varint(out, *number));
             }
             Self::AwaitVersion { worker, version } => {
-                out.extend([45, version.0]);
+                out.extend([46, version.0]);
                 [version.1, u64::from(*worker)].iter().for_each(|number| put_varint(out, *number));
             }
             Self::KnowsVersion { version, by, of } => {
-                out.extend([46, version.0]);
+                out.extend([47, version.0]);
                 let numbers = [version.1, u64::from(*by), u64::from(*of)];
                 numbers.iter().for_each(|number| put_varint(out, *number));
             }
@@ -770,11 +770,11 @@ impl PeerMessage {
                 workers: WorkerId::try_from(reader.varint()?).ok()?,
                 linked: (0..reader.varint()?).map(|_| reader.varint()).collect::<Option<_>>()?,
             }),
-            45 => Self::AwaitVersion {
+            46 => Self::AwaitVersion {
                 version: (reader.u8()?, reader.varint()?),
                 worker: WorkerId::try_from(reader.varint()?).ok()?,
             },
-            46 => Self::KnowsVersion {
+            47 => Self::KnowsVersion {
                 version: (reader.u8()?, reader.varint()?),
                 by: WorkerId::try_from(reader.varint()?).ok()?,
                 of: WorkerId::try_from(reader.varint()?).ok()?,

@@ -16,8 +16,8 @@ const IN_FLIGHT: Micros = 3 * SECOND;
 /// The pause before the auditor repeats a command.
 const RETRY: Micros = 50 * MILLISECOND;
 
-/// A healthy cluster has evicted what it must, or removed an expired key, within this time.
-const UPKEEP: Micros = 1_500 * MILLISECOND;
+/// A healthy cluster has evicted what it must within this time, also while its shards split.
+const EVICTION_MAX: Micros = 15 * SECOND;
 
 /// The reads of an audit with the cluster's replies, by database.
 type Findings = Vec<(u64, Call, Value)>;
@@ -35,6 +35,14 @@ impl Stream {
     pub(super) async fn try_audit(&mut self) -> Checked<bool> {
         let Some(findings) = self.read_all().await? else { return Ok(false) };
         self.compare_all(&findings).map(|()| true)
+    }
+
+    /// Makes both sides equal again by emptying them.
+    pub(super) async fn start_over(&mut self) -> Checked {
+        for client in self.pairs.keys().copied().collect::<Vec<_>>() {
+            self.hang_up(client).await;
+        }
+        self.insist(0, command!["FLUSHALL"]).await.map(drop)
     }
 
     /// Learns whether the cluster executed a command, and executes it at the reference if so.
@@ -127,8 +135,10 @@ impl Stream {
         self.is_evicting = true;
         self.configure(command!["CONFIG", "SET", "maxmemory", bytes, "maxmemory-policy", policy])
             .await?;
-        self.cluster.sleep(UPKEEP).await;
-        let must_evict_all = bytes == 1 && self.cluster.was_healthy(began);
+        self.cluster.sleep(SECOND).await;
+        if bytes == 1 && policy != "volatile-ttl" {
+            self.await_eviction(began).await?;
+        }
         let unlimited = command!["CONFIG", "SET", "maxmemory", 0, "maxmemory-policy", "noeviction"];
         self.configure(unlimited).await?;
         self.cluster.sleep(IN_FLIGHT / 4).await;
@@ -140,9 +150,6 @@ impl Stream {
                 let may_go = policy.starts_with("allkeys") || ttl != Value::Int(-1);
                 let shown = format!("{} of database {database}", key.escape_ascii());
                 match kept.contains(&key) {
-                    true if may_go && must_evict_all => {
-                        return Err(format!("{policy} keeps {shown} beyond the limit"));
-                    }
                     true => {}
                     false if may_go => {
                         drop(self.reference.inspect(*database, &vec![b"DEL".into(), key]))
@@ -159,6 +166,26 @@ impl Stream {
         self.check_messages(began).await?;
         self.is_evicting = false;
         self.compare_all(&findings)
+    }
+
+    /// A healthy cluster must get below its limit, which here means that no key is left.
+    async fn await_eviction(&mut self, began: Micros) -> Checked {
+        // The limit is that of the default space, and other spaces may have all keys but these.
+        let keys_move = self.keys_move;
+        let is_limited =
+            |read: &Call| read.is("type") && (!keys_move || read.args[1].starts_with(b"zset"));
+        while self.cluster.was_healthy(began) {
+            let findings = self.await_findings().await?;
+            let Some((database, read, _)) = findings.iter().find(|it| is_limited(&it.1)) else {
+                break;
+            };
+            if self.cluster.now() > began + EVICTION_MAX && self.cluster.was_healthy(began) {
+                let key = read.args[1].escape_ascii();
+                return Err(format!("{key} of database {database} is kept beyond the size limit"));
+            }
+            self.cluster.sleep(SECOND / 2).await;
+        }
+        Ok(())
     }
 
     /// Changes a setting of the cluster only.
@@ -190,7 +217,7 @@ impl Stream {
             }
             let pause = match fate {
                 Fate::Executed(reply) => return Ok(reply),
-                Fate::Refused => RETRY,
+                Fate::Refused | Fate::Partial => RETRY,
                 Fate::Unknown(_) => {
                     for client in self.pairs.keys().copied().collect::<Vec<_>>() {
                         self.cluster.hang_up(self.pairs[&client].conn).await;

@@ -55,8 +55,8 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         kind: Kind::Special,
     },
     Difference {
-        text: "`EXEC` may fail though no watched key has changed, if such a key does not exist or has \
-               moved to another shard, or after a failover.",
+        text: "`EXEC` may fail though no watched key has changed: if such a key does not exist, has moved \
+               to another shard or is a stream whose consumer groups have changed, or after a fault.",
         kind: Kind::Special,
     },
     Difference {

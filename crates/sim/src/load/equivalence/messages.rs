@@ -44,12 +44,14 @@ impl Ledger {
             self.clock += 1;
             match invalidations(&message) {
                 Some(keys) => self.invalidated.extend(keys.into_iter().map(|it| (it, self.clock))),
+                None if is_miss_of_reserved_key(&message) => {}
                 None => self.surplus.push(message),
             }
         }
         for message in from_reference {
             match invalidations(&message) {
                 Some(keys) => self.owed.extend(keys),
+                None if is_miss_of_reserved_key(&message) => {}
                 None => self.missing.push(message),
             }
         }
@@ -96,6 +98,12 @@ impl Ledger {
     pub(super) fn take_surplus(&mut self) -> Vec<Value> {
         std::mem::take(&mut self.surplus)
     }
+}
+
+/// A cluster does not look for the reserved keys that a `SORT` pattern names.
+fn is_miss_of_reserved_key(message: &Value) -> bool {
+    let has = |part| members(Some(message)).iter().any(|it| text(it).contains(part));
+    has("keymiss") && has("\0quorate:")
 }
 
 /// What a message invalidates, if it is about tracking.

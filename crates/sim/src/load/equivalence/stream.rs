@@ -37,17 +37,20 @@ const DEFINITIONS: &str = "acl|setuser acl|deluser config|set function|load func
 const LISTENING: &str = "subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe hello \
                          reset client|tracking exec";
 
+/// Commands that may execute scripts.
+const SCRIPTS: &str = "eval evalsha fcall exec";
+
 pub(super) type Checked<T = ()> = Result<T, String>;
 
 /// A connection to the cluster and its twin at the reference.
 pub(super) struct Pair {
     pub(super) conn: Conn,
     pub(super) twin: ConnId,
-    /// Its client id in the cluster and at the reference.
-    ids: [i64; 2],
+    /// Its client id in the cluster.
+    id: i64,
     pub(super) queued: Vec<Call>,
     pub(super) ledger: Ledger,
-    /// Since when it watches keys, and whether one of them did not exist.
+    /// Since when it watches keys, and whether one of them is a stream or did not exist.
     watch: Option<(Micros, bool)>,
     /// When it last changed what it listens to.
     listening_since: Micros,
@@ -60,6 +63,8 @@ pub(super) enum Fate {
     Executed(Value),
     /// Neither side did.
     Refused,
+    /// A full disk refused some commands of a script, and perhaps not others.
+    Partial,
     /// The cluster may have executed it, and the reference has not. The id to ask with, if there is one.
     Unknown(Option<String>),
 }
@@ -78,7 +83,9 @@ pub(super) struct Stream {
     /// Some connection has redirected its invalidations.
     redirects: bool,
     /// Shards split and merge.
-    keys_move: bool,
+    pub(super) keys_move: bool,
+    /// The reference's client ids by those of the cluster, also of clients that are gone.
+    ids: BTreeMap<i64, i64>,
     generator: Generator,
     history: VecDeque<String>,
     tally: Rc<Cell<Tally>>,
@@ -99,6 +106,7 @@ impl Stream {
             prng: Prng::new(seed),
             comparer: Comparer { tolerance_ms: options.tolerance_us / MILLISECOND },
             pairs: BTreeMap::new(),
+            ids: BTreeMap::new(),
             definitions: 0,
             is_evicting: false,
             redirects: false,
@@ -176,14 +184,15 @@ impl Stream {
         } else if session.only_listens && ppm(&mut self.prng, 100_000) {
             return Call::of(command![one(&mut self.prng, &["RESET", "UNSUBSCRIBE", "PING"])]);
         }
-        let ids: Vec<i64> = self.pairs.range(AUDITOR + 1..).map(|(_, pair)| pair.ids[0]).collect();
-        let client_id = one(&mut self.prng, &[ids, vec![self.pairs[&client].ids[0]]].concat());
+        let ids: Vec<i64> = self.pairs.range(AUDITOR + 1..).map(|(_, pair)| pair.id).collect();
+        let client_id = one(&mut self.prng, &[ids, vec![self.pairs[&client].id]].concat());
         let mut context =
             Context { prng: &mut self.prng, reference: &mut self.reference, client_id };
         loop {
             let call = self.generator.draw(&mut context);
-            // The reference cannot follow a random choice in the middle of a transaction.
-            if !(session.in_multi && call.writes_at_random()) {
+            // The reference cannot follow a random choice, or a refusal, in the middle of a transaction.
+            let redirects = call.args.iter().any(|arg| arg == b"REDIRECT");
+            if !(session.in_multi && (call.writes_at_random() || redirects)) {
                 return call;
             }
         }
@@ -208,9 +217,10 @@ impl Stream {
         // A node that has just started may not have heard of the last change.
         self.await_definitions().await;
         let twin = self.reference.connect();
-        let (ids, listening_since) = ([id, self.reference.session(twin).id], self.cluster.now());
+        self.ids.insert(id, self.reference.session(twin).id);
+        let listening_since = self.cluster.now();
         let (queued, ledger, watch) = Default::default();
-        self.pairs.insert(client, Pair { conn, twin, ids, queued, ledger, watch, listening_since });
+        self.pairs.insert(client, Pair { conn, twin, id, queued, ledger, watch, listening_since });
         Ok(true)
     }
 
@@ -241,6 +251,7 @@ impl Stream {
         let reply = match self.attempt(client, call).await? {
             Fate::Executed(reply) => Some(reply),
             Fate::Refused => None,
+            Fate::Partial => self.start_over().await.map(|()| None)?,
             Fate::Unknown(id) => self.settle(client, call, id).await.map(|()| None)?,
         };
         self.check_messages(began).await?;
@@ -258,6 +269,7 @@ impl Stream {
             return Ok(Fate::Refused);
         }
         let fate = match Answer::from(reply.clone()) {
+            _ if call.is(SCRIPTS) && tells_of_full_disk(&reply) => Fate::Partial,
             // The reference aborts transactions too.
             Answer::Refused if !is_aborted(&reply) => Fate::Refused,
             Answer::Unknown(id) => {
@@ -283,8 +295,8 @@ impl Stream {
 
     /// Whether this `EXEC` may fail though its watched keys are unchanged.
     fn may_lose_watch(&self, client: usize, call: &Call) -> bool {
-        let Some((since, has_missing_key)) = self.pairs[&client].watch else { return false };
-        call.is("exec") && (has_missing_key || self.keys_move || !self.cluster.was_healthy(since))
+        let Some((since, is_fragile)) = self.pairs[&client].watch else { return false };
+        call.is("exec") && (is_fragile || self.keys_move || !self.cluster.was_healthy(since))
     }
 
     /// A refusal spoils a transaction, or ends it.
@@ -324,9 +336,12 @@ impl Stream {
         if call.is("watch") && reply.is_simple("OK") {
             let database = self.session(client).database;
             let keys = self.reference.keys(database);
+            let scan = command!["SCAN", 0, "COUNT", 1_000, "TYPE", "stream"];
+            let streams = strings(&self.reference.inspect(database, &scan));
             let pair = self.pairs.get_mut(&client).expect("the client is connected");
             let watch = pair.watch.get_or_insert((began, false));
-            watch.1 |= call.args[1..].iter().any(|key| !keys.contains(key));
+            watch.1 |=
+                call.args[1..].iter().any(|key| !keys.contains(key) || streams.contains(key));
         }
         let (now, is_queueing) = (self.cluster.now(), self.session(client).in_multi);
         let pair = self.pairs.get_mut(&client).expect("the client is connected");
@@ -391,9 +406,8 @@ impl Stream {
             && let Some(at) = args.iter().position(|arg| arg == b"REDIRECT")
         {
             self.redirects = true;
-            let is_target = |ids: &[i64; 2]| ids[0].to_string().as_bytes() == args[at + 1];
-            let ids = self.pairs.values().map(|pair| pair.ids).find(is_target);
-            args[at + 1] = ids.map_or(i64::MAX, |ids| ids[1]).to_string().into();
+            let id = String::from_utf8_lossy(&args[at + 1]).parse().expect("an id was drawn");
+            args[at + 1] = self.ids[&id].to_string().into();
         }
         self.check_sample(client, call, reply)?;
         let mut expected = self.reference.execute(self.pairs[&client].twin, &args);
@@ -441,10 +455,7 @@ impl Stream {
     fn with_reference_ids(&self, reply: &Value) -> Value {
         let each = |value| self.with_reference_ids(value);
         match reply {
-            Value::Int(id) if *id > 0 => {
-                let ids = self.pairs.values().map(|pair| pair.ids).find(|ids| ids[0] == *id);
-                Value::Int(ids.map_or(*id, |ids| ids[1]))
-            }
+            Value::Int(id) => Value::Int(*self.ids.get(id).unwrap_or(id)),
             Value::Array(members) => Value::Array(members.iter().map(each).collect()),
             Value::Map(pairs) => {
                 Value::Map(pairs.iter().map(|(k, v)| (k.clone(), each(v))).collect())
@@ -501,7 +512,7 @@ impl Stream {
             outstanding = open.find_map(|(client, pair)| {
                 let closing = self.reference.is_closed(pair.twin).then(|| "closed".into());
                 let what = closing.or_else(|| Some(format!("sent {}", pair.ledger.outstanding()?)));
-                Some(format!("client {client} is not {}", what?))
+                Some(format!("client {client} has not been {}", what?))
             });
             let patience = if cluster.was_healthy(began) { DELIVERY } else { DELIVERY_WITH_FAULTS };
             outstanding.is_none() || cluster.now() >= since + patience
@@ -556,6 +567,16 @@ impl Stream {
         let reply = reply.map_or("the connection ends".into(), |reply| format!("{reply:?}"));
         let (now, call) = (self.cluster.now(), show(&call.args));
         self.history.push_back(format!("{now} µs, client {client}: {call} → {reply:.200}"));
+    }
+}
+
+fn tells_of_full_disk(reply: &Value) -> bool {
+    match reply {
+        Value::Error(text) => text.starts_with("MISCONF") && text.contains(" script: "),
+        _ => members(Some(reply)).iter().any(|member| match member {
+            Value::Error(text) => text.starts_with("MISCONF"),
+            _ => tells_of_full_disk(member),
+        }),
     }
 }
 

@@ -1,0 +1,26 @@
+//! A replica that may have forgotten votes helps no leader to commit.
+
+use super::guards::Group;
+use super::*;
+
+/// The others may have removed the replica and gone on in a later term, unknown to this leader.
+#[test]
+fn a_snapshot_does_not_make_it_count_for_a_leader_without_a_majority() {
+    let mut group = Group::of(3);
+    group.elect(0, &[0, 1, 2]);
+    group.replicate(0, &[0, 1, 2]);
+    let (commit, term) = (group.logs[0].commit(), group.logs[0].term());
+    let lost = Restored { lost: true, ..Restored::default() };
+    group.logs[1] = RaftLog::new(SHARD, 2, &[1, 2, 3], lost, 7).unwrap();
+    group.replicate(0, &[0, 1]);
+
+    group.logs[1].begin_install();
+    group.logs[1].install(commit, term);
+    group.talk(&[0, 1], |_| false);
+    group.logs[0].propose(vec![1]).unwrap();
+    (0..5).for_each(|_| group.replicate(0, &[0, 1]));
+    assert_eq!(group.logs[0].commit(), commit);
+
+    (0..5).for_each(|_| group.replicate(0, &[0, 1, 2]));
+    assert!(group.logs[0].commit() > commit && !group.logs[1].is_lost());
+}
