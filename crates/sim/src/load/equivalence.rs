@@ -9,6 +9,7 @@
 //! generator.rs  commands with values                       stream.rs       one command on both sides
 //! cluster.rs    the connections to the cluster             reference.rs    the standalone node
 //! compare.rs    replies, and invariants of random ones     messages.rs     messages and invalidations
+//! replay.rs     the server's choices, at the reference     delivery.rs     waits for messages
 //! audit.rs      all data; unknown outcomes; eviction       differences.rs  what may differ
 //! ```
 //!
@@ -18,10 +19,12 @@
 mod audit;
 mod cluster;
 mod compare;
+mod delivery;
 mod differences;
 mod generator;
 mod messages;
 mod reference;
+mod replay;
 mod stream;
 mod syntax;
 mod table;

@@ -227,6 +227,49 @@ fn walks_have_all_keys_that_stay_while_shards_and_spaces_change() {
     }
 }
 
+#[test]
+#[ignore = "long"]
+fn a_cluster_answers_like_one_server_while_it_grows_and_its_shards_change() {
+    let options =
+        Options { load: Some("equivalence"), faults_us: 10 * SECOND, ..Options::default() };
+    let mut stats = Stats::default();
+    assert_sound(&twice(0, &options));
+    for seed in 1..16 {
+        let outcome = run_seed(seed, &Options { reshapes: seed % 2 == 0, ..options.clone() });
+        assert_sound(&outcome);
+        stats.add(&outcome.stats);
+    }
+    let tally = stats.tally;
+    assert!(tally.acknowledged > 10_000 && tally.keys > 1_000 && tally.refused > 0, "{tally:?}");
+}
+
+#[test]
+#[ignore = "long"]
+fn unknown_outcomes_are_settled_before_the_next_command() {
+    let (load, kinds) = (Some("equivalence"), vec![Kind::Crash, Kind::Disk, Kind::Partition]);
+    let options = Options { load, kinds, all_kinds: true, ..Options::default() };
+    let mut stats = Stats::default();
+    let is_covered = (0..200).any(|seed| {
+        let outcome = run_seed(seed, &options);
+        assert_sound(&outcome);
+        stats.add(&outcome.stats);
+        // Some by `QUORATE OUTCOME`, and some by an audit.
+        stats.tally.outcomes > 0 && stats.tally.unknown > stats.tally.outcomes
+    });
+    assert!(is_covered, "{:?}", stats.tally);
+}
+
+#[test]
+#[ignore = "long"]
+fn nodes_trust_each_other_throughout_rotations_of_the_authority() {
+    let options = Options { grows: true, faults_us: 15 * SECOND, ..Options::default() };
+    for seed in [12, 21, 22, 23] {
+        let outcome = run_seed(seed, &options);
+        assert_sound(&outcome);
+        assert!(outcome.stats.faults.contains_key("rotations of the authority"), "seed {seed}");
+    }
+}
+
 /// Paths of transactions over several shards.
 const OF_SPANS: [&str; 7] = [
     "waited for a locked key",

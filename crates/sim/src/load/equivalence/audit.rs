@@ -42,7 +42,7 @@ impl Stream {
         for client in self.pairs.keys().copied().collect::<Vec<_>>() {
             self.hang_up(client).await;
         }
-        self.insist(0, command!["FLUSHALL"]).await.map(drop)
+        self.insist(0, command!["FLUSHALL"]).await
     }
 
     /// Learns whether the cluster executed a command, and executes it at the reference if so.
@@ -103,7 +103,7 @@ impl Stream {
         self.await_definitions().await;
         if call.is("flushall flushdb") {
             // It may have emptied some shards only.
-            return self.insist(database, call.args.clone()).await.map(drop);
+            return self.insist(database, call.args.clone()).await;
         } else if call.writes_at_random() {
             return self.overwrite(database, call.args[1].clone()).await;
         }
@@ -160,7 +160,11 @@ impl Stream {
         }
         // The reference has sent `del` events instead of `evicted`; its invalidations count.
         for pair in self.pairs.values_mut() {
-            pair.ledger.add(Vec::new(), self.reference.take_messages(pair.twin));
+            pair.ledger.add(
+                self.cluster.now(),
+                Vec::new(),
+                self.reference.take_messages(pair.twin),
+            );
             pair.ledger.forgive_messages();
         }
         self.check_messages(began).await?;
@@ -203,11 +207,11 @@ impl Stream {
 
     /// Gives a key the same value on both sides, whatever it had.
     async fn overwrite(&mut self, database: u64, key: Vec<u8>) -> Checked {
-        self.insist(database, vec![b"SET".into(), key, b"1".into()]).await.map(drop)
+        self.insist(database, vec![b"SET".into(), key, b"1".into()]).await
     }
 
     /// Repeats an idempotent command until both sides have executed it.
-    async fn insist(&mut self, database: u64, command: Command) -> Checked<Value> {
+    async fn insist(&mut self, database: u64, command: Command) -> Checked {
         let calls = [Call::of(command!["SELECT", database]), Call::of(command)];
         loop {
             self.await_auditor().await?;
@@ -216,7 +220,7 @@ impl Stream {
                 fate = self.attempt(AUDITOR, &calls[1]).await?;
             }
             let pause = match fate {
-                Fate::Executed(reply) => return Ok(reply),
+                Fate::Executed(_) | Fate::Different => return Ok(()),
                 Fate::Refused | Fate::Partial => RETRY,
                 Fate::Unknown(_) => {
                     for client in self.pairs.keys().copied().collect::<Vec<_>>() {

@@ -1,15 +1,20 @@
 //! Compares the messages that one connection receives from the cluster and from the reference.
 //!
 //! Pub/sub messages and keyspace events are compared as multisets. Invalidations may be spurious or
-//! early, so each one of the reference needs one of the cluster, for that key or for all, that came after
-//! the reference's previous one.
+//! early, so each one of the reference needs one of the cluster, for that key or for all, that no other
+//! has used up.
 
+use super::generator::DATABASES;
 use super::table::{members, text};
+use crate::queue::{Micros, SECOND};
 use quorate_resp::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The channel on which RESP2 clients receive redirected invalidations.
 const INVALIDATIONS: &str = "__redis__:invalidate";
+
+/// Every shard reports a flush by itself, within this time.
+const ECHO: Micros = SECOND / 2;
 
 /// Whether a value is a message rather than a reply. The load's data has none of these words.
 pub(super) fn is_message(value: &Value) -> bool {
@@ -27,45 +32,59 @@ pub(super) struct Ledger {
     missing: Vec<Value>,
     /// Sent by the cluster only.
     surplus: Vec<Value>,
-    /// Counts invalidations, to order them.
-    clock: u64,
-    /// When the cluster last invalidated each.
-    invalidated: BTreeMap<Invalidated, u64>,
-    /// The reference's last invalidation of each was matched at this time.
-    matched: BTreeMap<Invalidated, u64>,
+    /// How many invalidations of the reference the cluster has anticipated, for these keys and for any
+    /// other.
+    credits: BTreeMap<Invalidated, u64>,
+    other_credits: u64,
+    /// When the reference last invalidated all keys.
+    flushed_at: Option<Micros>,
     /// Invalidations of the reference that the cluster has not matched.
-    owed: Vec<Invalidated>,
+    owed: BTreeSet<Invalidated>,
 }
 
 impl Ledger {
     /// Adds what both sides have sent since the last call.
-    pub(super) fn add(&mut self, from_cluster: Vec<Value>, from_reference: Vec<Value>) {
-        for message in from_cluster {
-            self.clock += 1;
-            match invalidations(&message) {
-                Some(keys) => self.invalidated.extend(keys.into_iter().map(|it| (it, self.clock))),
-                None if is_miss_of_reserved_key(&message) => {}
-                None => self.surplus.push(message),
-            }
-        }
-        for message in from_reference {
+    pub(super) fn add(
+        &mut self,
+        now: Micros,
+        from_cluster: Vec<Value>,
+        from_reference: Vec<Value>,
+    ) {
+        for message in from_reference.into_iter().filter(|it| !is_miss_of_reserved_key(it)) {
             match invalidations(&message) {
                 Some(keys) => self.owed.extend(keys),
-                None if is_miss_of_reserved_key(&message) => {}
                 None => self.missing.push(message),
+            }
+        }
+        if self.owed.contains(&None) {
+            self.flushed_at = Some(now);
+        }
+        for message in from_cluster.into_iter().filter(|it| !is_miss_of_reserved_key(it)) {
+            match invalidations(&message) {
+                Some(keys) => keys.into_iter().for_each(|key| self.credit(now, key)),
+                None => self.surplus.push(message),
             }
         }
         self.missing.retain(|message| {
             let at = self.surplus.iter().position(|other| other == message);
             at.map(|at| self.surplus.remove(at)).is_none()
         });
-        // One invalidation of the cluster settles all that are owed for its key.
-        let last = |times: &BTreeMap<_, u64>, key| times.get(&key).max(times.get(&None)).copied();
-        let is_paid = |key: &mut Invalidated| {
-            last(&self.invalidated, key.clone()) > last(&self.matched, key.clone())
-        };
-        let paid: Vec<_> = self.owed.extract_if(.., is_paid).collect();
-        self.matched.extend(paid.into_iter().map(|key| (key, self.clock)));
+        self.owed.retain(|key| {
+            let credits = self.credits.entry(key.clone()).or_insert(self.other_credits);
+            credits.checked_sub(1).map(|left| *credits = left).is_none()
+        });
+    }
+
+    fn credit(&mut self, now: Micros, key: Invalidated) {
+        if key.is_some() {
+            let credits = self.credits.entry(key).or_insert(self.other_credits);
+            *credits = (*credits + 1).min(DATABASES);
+            return;
+        }
+        // The reference may still track a name in every database, unless it has just forgotten all too.
+        let is_echo = self.flushed_at.is_some_and(|at| now < at + ECHO);
+        self.credits.clear();
+        self.other_credits = if is_echo { 1 } else { DATABASES };
     }
 
     /// What the cluster has yet to send, in words.
@@ -91,8 +110,8 @@ impl Ledger {
 
     /// The connection could not receive invalidations until now, so the early ones were dropped.
     pub(super) fn begin_hearing(&mut self) {
-        self.clock += 1;
-        self.invalidated.insert(None, self.clock);
+        self.credits.clear();
+        self.other_credits = DATABASES;
     }
 
     pub(super) fn take_surplus(&mut self) -> Vec<Value> {
@@ -132,12 +151,12 @@ mod tests {
     fn each_invalidation_of_the_reference_needs_a_new_one_of_the_cluster() {
         let key = || invalidate(Value::Array(vec![Value::bulk("k")]));
         let mut ledger = Ledger::default();
-        ledger.add(invalidate(Value::Null), Vec::new());
-        ledger.add(Vec::new(), key());
+        ledger.add(0, key(), Vec::new());
+        ledger.add(0, Vec::new(), key());
         assert_eq!(ledger.outstanding(), None, "the client has already dropped the key");
-        ledger.add(Vec::new(), key());
+        ledger.add(0, Vec::new(), key());
         assert_eq!(ledger.outstanding().as_deref(), Some("an invalidation of \"k\""));
-        ledger.add(key(), Vec::new());
+        ledger.add(0, key(), Vec::new());
         assert_eq!(ledger.outstanding(), None);
     }
 
@@ -145,9 +164,9 @@ mod tests {
     fn messages_are_counted() {
         let message = || Value::Push(["message", "news", "text"].map(Value::bulk).into());
         let mut ledger = Ledger::default();
-        ledger.add(vec![message()], vec![message(), message()]);
+        ledger.add(0, vec![message()], vec![message(), message()]);
         assert!(ledger.outstanding().is_some());
-        ledger.add(vec![message(), message()], Vec::new());
+        ledger.add(0, vec![message(), message()], Vec::new());
         assert_eq!((ledger.outstanding(), ledger.take_surplus()), (None, vec![message()]));
     }
 }

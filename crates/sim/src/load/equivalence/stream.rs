@@ -6,11 +6,11 @@ use super::differences::is_allowed_refusal;
 use super::generator::{Call, Context, Generator, script_loads};
 use super::messages::Ledger;
 use super::reference::{Reference, Session, strings};
-use super::table::{members, text};
+use super::table::members;
 use crate::chance::{one, ppm};
 use crate::load::wire::{Answer, Command, command};
 use crate::load::{Options, Tally};
-use crate::queue::{MILLISECOND, Micros, SECOND};
+use crate::queue::{MILLISECOND, Micros};
 use quorate_base::Prng;
 use quorate_node::ConnId;
 use quorate_resp::Value;
@@ -20,12 +20,6 @@ use std::rc::Rc;
 
 /// The client that audits and settles outcomes. It sends no drawn commands, so it keeps its rights.
 pub(super) const AUDITOR: usize = 0;
-
-/// How long a healthy cluster may take to deliver a message, or to close a connection.
-const DELIVERY: Micros = 2 * SECOND;
-
-/// How long the load waits for that during faults.
-const DELIVERY_WITH_FAULTS: Micros = 100 * MILLISECOND;
 
 /// How many commands a failure shows.
 const HISTORY_MAX: usize = 40;
@@ -53,7 +47,7 @@ pub(super) struct Pair {
     /// Since when it watches keys, and whether one of them is a stream or did not exist.
     watch: Option<(Micros, bool)>,
     /// When it last changed what it listens to.
-    listening_since: Micros,
+    pub(super) listening_since: Micros,
 }
 
 /// What became of a command.
@@ -61,8 +55,10 @@ pub(super) struct Pair {
 pub(super) enum Fate {
     /// Both sides executed it; the cluster's reply.
     Executed(Value),
-    /// Neither side did.
+    /// Neither side did, because of a fault.
     Refused,
+    /// Neither side did, because of an allowed difference.
+    Different,
     /// A full disk refused some commands of a script, and perhaps not others.
     Partial,
     /// The cluster may have executed it, and the reference has not. The id to ask with, if there is one.
@@ -81,11 +77,11 @@ pub(super) struct Stream {
     /// The cluster has a size limit.
     pub(super) is_evicting: bool,
     /// Some connection has redirected its invalidations.
-    redirects: bool,
+    pub(super) redirects: bool,
     /// Shards split and merge.
     pub(super) keys_move: bool,
     /// The reference's client ids by those of the cluster, also of clients that are gone.
-    ids: BTreeMap<i64, i64>,
+    pub(super) ids: BTreeMap<i64, i64>,
     generator: Generator,
     history: VecDeque<String>,
     tally: Rc<Cell<Tally>>,
@@ -250,7 +246,7 @@ impl Stream {
         let began = self.cluster.now();
         let reply = match self.attempt(client, call).await? {
             Fate::Executed(reply) => Some(reply),
-            Fate::Refused => None,
+            Fate::Refused | Fate::Different => None,
             Fate::Partial => self.start_over().await.map(|()| None)?,
             Fate::Unknown(id) => self.settle(client, call, id).await.map(|()| None)?,
         };
@@ -266,7 +262,7 @@ impl Stream {
         let Some(reply) = reply else { return Ok(Fate::Unknown(None)) };
         if is_allowed_refusal(&reply) || reply == Value::Null && self.may_lose_watch(client, call) {
             self.mirror_refusal(client, call);
-            return Ok(Fate::Refused);
+            return Ok(Fate::Different);
         }
         let fate = match Answer::from(reply.clone()) {
             _ if call.is(SCRIPTS) && tells_of_full_disk(&reply) => Fate::Partial,
@@ -389,175 +385,6 @@ impl Stream {
             "the cluster answers {actual:?} and a standalone node {expected:?} to {queued}{}",
             show(&call.args)
         ))
-    }
-
-    /// Executes at the reference what the cluster answered with `reply`, with the same random choices.
-    pub(super) fn replay(
-        &mut self,
-        client: usize,
-        call: &Call,
-        reply: &Value,
-    ) -> Checked<Vec<Value>> {
-        self.reference.advance_to(self.cluster.now());
-        let mut args = call.args.clone();
-        if let (true, Value::Bulk(id)) = (call.is("xadd") && call.writes_at_random(), reply) {
-            args.iter_mut().filter(|arg| *arg == b"*").for_each(|arg| arg.clone_from(id));
-        } else if call.is("client|tracking")
-            && let Some(at) = args.iter().position(|arg| arg == b"REDIRECT")
-        {
-            self.redirects = true;
-            let id = String::from_utf8_lossy(&args[at + 1]).parse().expect("an id was drawn");
-            args[at + 1] = self.ids[&id].to_string().into();
-        }
-        self.check_sample(client, call, reply)?;
-        let mut expected = self.reference.execute(self.pairs[&client].twin, &args);
-        match &mut expected[..] {
-            [popped] if call.is("spop") && popped != reply => {
-                let database = self.session(client).database;
-                self.collect_messages();
-                for (name, members) in [("SADD", &*popped), ("SREM", reply)] {
-                    let repair = [vec![name.into(), args[1].clone()], strings(members)].concat();
-                    self.reference.inspect(database, &repair);
-                }
-                self.pairs.values().for_each(|pair| drop(self.reference.take_messages(pair.twin)));
-            }
-            // The reference's observer has a pattern.
-            [Value::Int(count)] if call.is("pubsub|numpat") => *count -= 1,
-            _ => {}
-        }
-        Ok(expected)
-    }
-
-    /// A random choice must be among what there was to choose from.
-    fn check_sample(&mut self, client: usize, call: &Call, reply: &Value) -> Checked {
-        let (name, options): (&str, &[&str]) = match &*call.name {
-            "spop" | "srandmember" => ("SMEMBERS", &[]),
-            "hrandfield" => ("HGETALL", &[]),
-            "zrandmember" => ("ZRANGE", &["0", "-1", "WITHSCORES"]),
-            "randomkey" => ("KEYS", &["*"]),
-            _ => return Ok(()),
-        };
-        let chosen = strings(reply);
-        if chosen.is_empty() {
-            return Ok(());
-        }
-        let mut read = command![name];
-        read.extend(call.args.get(1).cloned());
-        read.extend(options.iter().map(|option| option.as_bytes().to_vec()));
-        let database = self.session(client).database;
-        let all = strings(&self.reference.inspect(database, &read));
-        if chosen.iter().all(|member| all.contains(member)) {
-            return Ok(());
-        }
-        Err(format!("{} is answered {reply:?}, which was not there", show(&call.args)))
-    }
-
-    fn with_reference_ids(&self, reply: &Value) -> Value {
-        let each = |value| self.with_reference_ids(value);
-        match reply {
-            Value::Int(id) => Value::Int(*self.ids.get(id).unwrap_or(id)),
-            Value::Array(members) => Value::Array(members.iter().map(each).collect()),
-            Value::Map(pairs) => {
-                Value::Map(pairs.iter().map(|(k, v)| (k.clone(), each(v))).collect())
-            }
-            _ => reply.clone(),
-        }
-    }
-
-    /// Cursors differ, so a whole iteration is compared.
-    async fn scan(&mut self, client: usize, mut call: Call) -> Checked {
-        let (conn, twin) = (self.pairs[&client].conn, self.pairs[&client].twin);
-        let mut found = [Vec::new(), Vec::new()];
-        for (side, keys) in found.iter_mut().enumerate() {
-            loop {
-                let reply = match side {
-                    0 => self.cluster.call(conn, &call.args).await,
-                    _ => self.reference.execute(twin, &call.args).pop(),
-                };
-                let [Value::Bulk(cursor), page] = members(reply.as_ref()) else {
-                    // The error is compared, or tolerated, like any other.
-                    return self.exchange(client, &call).await.map(drop);
-                };
-                keys.extend_from_slice(members(Some(page)));
-                call.args[1].clone_from(cursor);
-                if cursor == b"0" {
-                    break;
-                }
-            }
-            keys.sort();
-            keys.dedup();
-        }
-        let [actual, expected] = found;
-        if actual == expected {
-            return Ok(());
-        }
-        let call = show(&call.args);
-        Err(format!("{call} finds {actual:?} in the cluster and {expected:?} on a standalone node"))
-    }
-
-    fn collect_messages(&mut self) {
-        for pair in self.pairs.values_mut() {
-            let expected = self.reference.take_messages(pair.twin);
-            pair.ledger.add(self.cluster.take_messages(pair.conn), expected);
-        }
-    }
-
-    /// Waits until every connection has received what its twin has, and is closed if its twin is.
-    pub(super) async fn check_messages(&mut self, began: Micros) -> Checked {
-        let (cluster, since) = (self.cluster.clone(), self.cluster.now());
-        let mut outstanding = None;
-        let has_waited = || {
-            self.collect_messages();
-            let mut open = self.pairs.iter().filter(|(_, pair)| cluster.is_open(pair.conn));
-            outstanding = open.find_map(|(client, pair)| {
-                let closing = self.reference.is_closed(pair.twin).then(|| "closed".into());
-                let what = closing.or_else(|| Some(format!("sent {}", pair.ledger.outstanding()?)));
-                Some(format!("client {client} has not been {}", what?))
-            });
-            let patience = if cluster.was_healthy(began) { DELIVERY } else { DELIVERY_WITH_FAULTS };
-            outstanding.is_none() || cluster.now() >= since + patience
-        };
-        cluster.until(has_waited).await;
-        let is_healthy = cluster.was_healthy(began);
-        if let Some(what) = outstanding.filter(|_| is_healthy) {
-            return Err(what);
-        }
-        for client in self.pairs.keys().copied().collect::<Vec<_>>() {
-            self.check_surplus(client, is_healthy)?;
-            let pair = &self.pairs[&client];
-            if self.reference.is_closed(pair.twin) {
-                self.hang_up(client).await;
-            } else if !cluster.is_open(pair.conn) {
-                if is_healthy {
-                    return Err(format!("only the cluster has closed client {client}"));
-                }
-                self.drop_pair(client);
-            } else if cluster.has_reply(pair.conn) {
-                let reply = cluster.reply(pair.conn).await;
-                if is_healthy || !matches!(reply, Some(Value::Error(_))) {
-                    return Err(format!("client {client} gets {reply:?}, which answers nothing"));
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// A message that the twin has not received must be a late one.
-    fn check_surplus(&mut self, client: usize, is_healthy: bool) -> Checked {
-        let pair = self.pairs.get_mut(&client).expect("the client is connected");
-        let may_be_late = !is_healthy || self.cluster.now() < pair.listening_since + DELIVERY;
-        pair.ledger.forgive_messages();
-        for message in pair.ledger.take_surplus() {
-            let parts = members(Some(&message));
-            let content = &parts[parts.len().saturating_sub(2)..];
-            let is_eviction = content.iter().any(|part| text(part).ends_with("evicted"));
-            // The observer cannot subscribe to shard channels by a pattern.
-            let is_real = text(&parts[0]) == "smessage" || self.reference.was_published(content);
-            if !(may_be_late && is_real || is_eviction && (self.is_evicting || may_be_late)) {
-                return Err(format!("only the cluster sends {message:?} to client {client}"));
-            }
-        }
-        Ok(())
     }
 
     fn record(&mut self, client: usize, call: &Call, reply: Option<&Value>) {

@@ -8,9 +8,16 @@ use quorate_base::Prng;
 use quorate_resp::Value;
 use std::collections::BTreeSet;
 
-/// These fail on every node of the load: there is no running script, configuration file or ACL file.
-const ALWAYS_FAIL: [&str; 5] =
-    ["acl|load", "acl|save", "config|rewrite", "function|kill", "script|kill"];
+/// These fail on every node of the load: there is no file, running script, debugger or LFU policy.
+const ALWAYS_FAIL: [&str; 7] = [
+    "acl|load",
+    "acl|save",
+    "config|rewrite",
+    "function|kill",
+    "object|freq",
+    "script|debug",
+    "script|kill",
+];
 
 /// A command whose placeholders get no fitting values would only ever test its error message.
 #[test]
