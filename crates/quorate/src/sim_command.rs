@@ -115,7 +115,13 @@ fn options(args: &SimArgs) -> Result<Options, String> {
         }
         None => Kind::ALL.to_vec(),
     };
-    let (grows, most) = (args.grow || args.reshape || args.eventual, quorate_sim::NODES_MAX);
+    let grows = args.grow || args.reshape || args.eventual || load == Some("equivalence");
+    if grows && args.copies {
+        return Err(
+            "--copies needs a fixed set of nodes, and this load has a cluster that grows".into()
+        );
+    }
+    let most = quorate_sim::NODES_MAX;
     let least = if grows { 2 } else { 1 };
     if args.nodes.is_some_and(|nodes| !(least..=most).contains(&nodes)) {
         return Err(format!("such a cluster has {least} to {most} nodes here"));
@@ -354,6 +360,7 @@ mod tests {
             "--minutes nan",
             "--minutes 0",
             "--load nothing",
+            "--load equivalence --copies",
             "--seed 1 --html a.html --at nan",
         ] {
             assert!(options(&args(line)).is_err(), "{line}");

@@ -4,14 +4,11 @@
 //! at another node. So the client's worker asks every linked node to confirm, and each of its workers
 //! does once it knows that version.
 
-use crate::cluster::ROLLOUT_LEVEL;
+pub(crate) mod worker;
+
 use crate::cluster::definitions::Version;
 use crate::protocol::ids::{ConnId, WorkerId};
-use crate::protocol::message::Message;
-use crate::protocol::peer::Address;
-use crate::protocol::peer::message::PeerMessage;
-use crate::script::functions::reply_to_change;
-use crate::worker::Worker;
+use crate::protocol::message::Asker;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,14 +25,6 @@ pub(crate) struct Rollouts {
     askers: Vec<(Asker, Millis)>,
 }
 
-/// A worker that wants to be told when a version is known.
-#[derive(Clone, Copy, Debug)]
-pub struct Asker {
-    pub(crate) node: NodeId,
-    pub(crate) worker: WorkerId,
-    pub(crate) version: Version,
-}
-
 #[derive(Debug)]
 struct HeldReply {
     conn: ConnId,
@@ -50,71 +39,5 @@ struct HeldReply {
 impl Rollouts {
     pub(crate) fn deadline(&self) -> Option<Millis> {
         self.replies.iter().map(|reply| reply.until).min()
-    }
-}
-
-/// Answers a client when all linked nodes know `version`.
-pub(crate) fn begin(worker: &mut Worker, conn: ConnId, slot: u64, answer: &[u8], version: Version) {
-    let confirms =
-        |node: &NodeId| worker.links.about(*node).is_some_and(|about| about.level >= ROLLOUT_LEVEL);
-    let nodes = worker.links.in_reach().filter(confirms);
-    let missing: BTreeMap<_, _> = nodes.map(|node| (node, BTreeSet::new())).collect();
-    for node in missing.keys() {
-        let message = PeerMessage::AwaitVersion { worker: worker.id, version };
-        worker.links.post_in_order(*node, Address::Worker(0), message);
-    }
-    let (answer, until) = (answer.to_vec(), worker.turn.now.mono + CONFIRM_MS);
-    worker.cluster.rollouts.replies.push(HeldReply { conn, slot, answer, version, missing, until });
-    release_replies(worker);
-}
-
-/// Another node asks. Its message reaches worker 0, which passes it on.
-pub(crate) fn on_asked(worker: &mut Worker, asker: Asker) {
-    if worker.id == 0 {
-        worker.tell_all_others(&|| Message::AwaitVersion(asker));
-    }
-    worker.cluster.rollouts.askers.push((asker, worker.turn.now.mono + CONFIRM_MS));
-    confirm_known(worker);
-}
-
-/// Confirms the versions that this worker knows by now.
-pub(crate) fn confirm_known(worker: &mut Worker) {
-    let (known, now) = (worker.functions.known.version, worker.turn.now.mono);
-    let (by, of) = (worker.id, worker.config.workers);
-    worker.cluster.rollouts.askers.retain(|(asker, until)| {
-        if asker.version <= known {
-            let message = PeerMessage::KnowsVersion { version: known, by, of };
-            worker.links.post_in_order(asker.node, Address::Worker(asker.worker), message);
-        }
-        asker.version > known && now < *until
-    });
-}
-
-/// Worker `by` of the `of` workers of a node knows `version`.
-pub(crate) fn on_confirmed(
-    worker: &mut Worker,
-    node: NodeId,
-    version: Version,
-    (by, of): (WorkerId, WorkerId),
-) {
-    for reply in worker.cluster.rollouts.replies.iter_mut().filter(|it| it.version <= version) {
-        let Some(confirmed) = reply.missing.get_mut(&node) else { continue };
-        confirmed.insert(by);
-        if confirmed.len() >= usize::from(of) {
-            reply.missing.remove(&node);
-        }
-    }
-    release_replies(worker);
-}
-
-/// Answers the clients that need not wait any longer.
-pub(crate) fn release_replies(worker: &mut Worker) {
-    let (links, now) = (&worker.links, worker.turn.now.mono);
-    let is_due = |reply: &mut HeldReply| {
-        now >= reply.until || reply.missing.keys().all(|node| links.session(*node).is_none())
-    };
-    let due: Vec<_> = worker.cluster.rollouts.replies.extract_if(.., is_due).collect();
-    for HeldReply { conn, slot, answer, .. } in due {
-        reply_to_change(worker, conn, slot, &answer);
     }
 }

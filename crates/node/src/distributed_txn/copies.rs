@@ -298,6 +298,8 @@ impl Worker {
             // There is a new map.
             return or_abort(Next::Anew, AbortReason::Moved);
         }
+        let command = whole.commands.first().and_then(|args| self.commands.get(args.first()));
+        let is_read = command.is_some_and(|command| command.is(flag::READONLY));
         let picks = self.picks(whole);
         if picks && let Some(next) = self.pick(number, transaction) {
             return next;
@@ -348,6 +350,10 @@ impl Worker {
         }
         if executed.again.is_some() && transaction.what.in_vain.is_some() {
             self.turn.mark(RarePath::WokenInVain);
+            if is_read {
+                // These are `keymiss` events. Committing them would lead to another look, for ever.
+                executed.effects.clear();
+            }
         }
         // What XREAD takes for the end of each stream must have been so at one moment.
         let at_once = |(_, block): &mut Again| locked || block.rewritten.is_none();

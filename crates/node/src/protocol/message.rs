@@ -1,7 +1,7 @@
 //! What the workers of one node tell each other.
 
 use crate::cluster::ClusterMap;
-use crate::cluster::definitions::Known;
+use crate::cluster::definitions::{Known, Version};
 use crate::protocol::exchange::SourceFacts;
 use crate::protocol::ids::{ConnId, JobId, WorkerId};
 use crate::protocol::moment::Moment;
@@ -149,7 +149,7 @@ pub enum Message {
         all: u64,
     },
     /// See `cluster/rollout.rs`.
-    AwaitVersion(crate::cluster::rollout::Asker),
+    AwaitVersion(Asker),
     /// For a worker whose clients track keys.
     UnnamedReads(UnnamedReads),
     /// The sender's clients have not taken so many bytes of their replies.
@@ -274,6 +274,14 @@ impl Message {
                 | Self::Source(..)
         )
     }
+}
+
+/// A worker that wants to be told when a version of the definitions is known.
+#[derive(Clone, Copy, Debug)]
+pub struct Asker {
+    pub(crate) node: NodeId,
+    pub(crate) worker: WorkerId,
+    pub(crate) version: Version,
 }
 
 /// A worker has paused the databases of the pending swaps; see `clients/swap.rs`.

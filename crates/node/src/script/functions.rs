@@ -24,7 +24,7 @@ use super::{SINCE, libraries};
 use crate::clients::conn::{Conn, Parked};
 use crate::cluster::NUMBERS_LEVEL;
 use crate::cluster::definitions::{Change, Definitions, Known, Numbers, SWAP_BEGUN, Version};
-use crate::cluster::rollout;
+use crate::cluster::rollout::worker as rollout;
 use crate::protocol::ids::{ConnId, home};
 use crate::protocol::message::{Forwarded, Message, Question};
 use crate::protocol::peer::message::Body;

@@ -258,3 +258,20 @@ fn keys_that_move_to_another_shard_are_not_new() {
     assert_eq!(cluster.nodes[0].map().unwrap().spaces.len(), 2);
     assert_eq!(told(&cluster.nodes[0].text(subscriber)), ["del cart:1"]);
 }
+
+#[test]
+fn a_read_that_waits_for_missing_streams_of_several_shards_misses_them_once() {
+    let mut cluster = layout::cluster_of(3, 1);
+    let (reader, subscriber) = (cluster.nodes[0].client(), cluster.nodes[0].client());
+    assert_eq!(cluster.wait(0, reader, "CONFIG SET notify-keyspace-events Em", 6_000), "+OK|");
+    cluster.run(0, subscriber, "PSUBSCRIBE __keyevent*");
+    assert_eq!(cluster.run(0, reader, "XREAD BLOCK 0 STREAMS a b c d 0 0 0 0"), "");
+    cluster.advance(200);
+    assert!(!told(&cluster.nodes[0].text(subscriber)).is_empty());
+    cluster.advance(2_000);
+    assert_eq!(cluster.nodes[0].text(subscriber), "");
+    let writer = cluster.nodes[1].client();
+    assert_eq!(cluster.wait(1, writer, "XADD c 1-1 field value", 6_000), "$3|1-1|");
+    cluster.advance(200);
+    assert!(cluster.nodes[0].text(reader).contains("value"));
+}

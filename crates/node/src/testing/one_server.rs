@@ -113,3 +113,27 @@ fn a_swap_does_not_close_a_subscriber_that_has_become_another_user() {
     node.check(client, "SWAPDB 0 1", "+OK|");
     node.check(client, "PING", "+PONG|");
 }
+
+#[test]
+fn a_size_limit_in_a_transaction_is_refused_in_its_place() {
+    let mut cluster = cluster_of(3, 1);
+    let client = cluster.nodes[0].client();
+    cluster.run(0, client, "MULTI\r\nCONFIG SET maxmemory 0\r\nGET k\r\nECHO last");
+    let refused = "-ERR Settings of the whole cluster cannot change in a transaction";
+    assert_eq!(cluster.wait(0, client, "EXEC", 6_000), format!("*3|{refused}|$-1|$4|last|"));
+}
+
+#[test]
+fn a_user_that_deletes_itself_is_answered_and_then_closed() {
+    for (nodes, at) in [(1, 0), (3, 0), (3, 2)] {
+        let mut cluster = cluster_of(nodes, 2);
+        let client = cluster.nodes[at].client();
+        for line in ["ACL SETUSER leaver on >secret +@all ~* &*", "AUTH leaver secret"] {
+            assert_eq!(cluster.wait(at, client, line, 6_000), "+OK|");
+        }
+        assert_eq!(cluster.wait(at, client, "ACL DELUSER leaver\r\nSET k v", 6_000), ":1|");
+        cluster.advance(100);
+        assert!(cluster.nodes[at].is_closed(client));
+        assert_eq!(cluster.nodes[at].text(client), "");
+    }
+}

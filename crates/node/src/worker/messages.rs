@@ -2,10 +2,11 @@
 //! comes or goes.
 
 use crate::cluster::LEVEL;
-use crate::cluster::rollout::{self, Asker};
+use crate::cluster::rollout::worker as rollout;
 use crate::links::VERY_LONG_BYTES;
 use crate::protocol::event::Effect;
 use crate::protocol::ids::WorkerId;
+use crate::protocol::message::Asker;
 use crate::protocol::message::SizeReport;
 use crate::protocol::peer::message::PeerMessage;
 use crate::protocol::peer::{self, Address, BUSY_MS};

@@ -3,7 +3,7 @@
 use crate::clients::copies::CopyWaits;
 use crate::clients::subscribers::Surveys;
 use crate::cluster::LONG_LEVEL;
-use crate::cluster::rollout::{self, Rollouts};
+use crate::cluster::rollout::{Rollouts, worker as rollout};
 use crate::distributed_txn::driver::Transactions;
 use crate::distributed_txn::locks::Waiting;
 use crate::distributed_txn::recovery::Duties;

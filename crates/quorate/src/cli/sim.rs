@@ -23,8 +23,8 @@ Faults: crash (processes are killed, machines lose power), pause (as SIGSTOP), p
 partial, one way, flapping), network (packets lost, doubled, reordered, damaged, late), clock (jumps,
 drift), loop (slow event loops), disk (stalls, slow syncs, full, failing), rot (flipped bits on a
 minority of the nodes), sleep (machines stand still, and clocks with them), targeted (several of these
-in a row, where the protocols are weakest). Each seed takes some of those allowed; `--faults none` is a
-world in order.
+in a row, where the protocols are weakest), partial (the nodes reach each other only through one). Each
+seed takes some of those allowed; `--faults none` is a world in order.
 
 Loads: registers, counters, lists, sets, transfers, spans (transfers between shards), together
 (scripts over two shards), expiry, queues, waits (queues in several shards), groups (consumers of

@@ -205,7 +205,7 @@ impl Play for Backups {
     fn final_requests(&self) -> Vec<Vec<u8>> {
         let read = |account| {
             let mut request = Vec::new();
-            write_request(&mut request, &command!["GET", format!("account:{account}")]);
+            write_request(&mut request, &["GET", &format!("account:{account}")]);
             request
         };
         // After another load nothing is read.

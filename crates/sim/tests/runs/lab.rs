@@ -74,7 +74,10 @@ fn there_is_an_election_if_one_is_needed_and_possible() {
         }
     }
     for report in reports("election", &cut(3, &[&[Who::Follower]])) {
-        assert!(steps(&report, "vote").is_empty());
+        assert!(steps(&report, "asks for votes").is_empty());
+        // The follower may time out after its start, before its links are back.
+        let started = steps(&report, "starts again")[0].at;
+        assert!(steps(&report, "pre-vote").iter().all(|step| step.at > started));
         assert!(report.cost.starts_with("No election"), "{}", report.cost);
     }
     for report in reports("election", &cut(4, &[&[Who::Leader, Who::Follower]])) {

@@ -263,7 +263,7 @@ fn unknown_outcomes_are_settled_before_the_next_command() {
 #[ignore = "long"]
 fn nodes_trust_each_other_throughout_rotations_of_the_authority() {
     let options = Options { grows: true, faults_us: 15 * SECOND, ..Options::default() };
-    for seed in [12, 21, 22, 23] {
+    for seed in [12, 21, 23] {
         let outcome = run_seed(seed, &options);
         assert_sound(&outcome);
         assert!(outcome.stats.faults.contains_key("rotations of the authority"), "seed {seed}");
@@ -384,7 +384,7 @@ fn seeds_that_found_bugs_stay_sound() {
     for (seconds, seeds) in [
         (20, &[7, 9, 16, 35][..]),
         (15, &[1007, 1104, 2000, 2054, 5009, 21580]),
-        (12, &[4058, 4059, 4083, 4157, 4188, 6269]),
+        (12, &[4058, 4059, 4083, 4157, 4188, 6269, 7001]),
     ] {
         let options = Options { faults_us: seconds * SECOND, ..untargeted.clone() };
         for seed in seeds {

@@ -34,6 +34,7 @@ const PURE: &[&str] = &[
     "error",
     "f64",
     "fmt",
+    "future",
     "hash",
     "hint",
     "io::Write",
@@ -43,12 +44,14 @@ const PURE: &[&str] = &[
     "num",
     "ops",
     "option",
+    "pin",
     "rc",
     "result",
     "slice",
     "str",
     "string",
     "sync::Arc",
+    "task",
     "vec",
 ];
 

@@ -152,7 +152,7 @@ impl Stream {
                 match kept.contains(&key) {
                     true => {}
                     false if may_go => {
-                        drop(self.reference.inspect(*database, &vec![b"DEL".into(), key]))
+                        self.reference.inspect(*database, &vec![b"DEL".into(), key]);
                     }
                     false => return Err(format!("{policy} has evicted {shown}, which has no TTL")),
                 }

@@ -19,6 +19,8 @@ enum Kind {
     Local(&'static str),
     /// `compare.rs` or `stream.rs` allows it where it applies.
     Special,
+    /// The load does not go there.
+    NotDrawn,
 }
 
 pub(super) const DIFFERENCES: &[Difference] = &[
@@ -39,12 +41,25 @@ pub(super) const DIFFERENCES: &[Difference] = &[
     },
     Difference {
         text: "Commands about the server, its clients and its script cache describe the node that is \
-               asked, and `PUBLISH` counts only that node's subscribers.",
+               asked. `PUBLISH` counts only that node's subscribers, and `WAIT` counts replicas.",
         kind: Kind::Local(
             "info role lastsave latency slowlog acl|log client|id client|info client|list \
              memory|stats memory|doctor memory|malloc-stats memory|usage function|stats \
              script|exists publish spublish wait waitaof",
         ),
+    },
+    Difference {
+        text: "Scripts cannot use commands over all keys, or a database that nobody has selected yet.",
+        kind: Kind::NotDrawn,
+    },
+    Difference {
+        text: "A command that needs keys of several shards together fails if these hold more than 32 MiB.",
+        kind: Kind::NotDrawn,
+    },
+    Difference {
+        text: "`CONFIG SET` applies to one node, which executes the commands on the keys that it leads. \
+               The kept settings apply to all, and `maxmemory` reaches the others a moment after `OK`.",
+        kind: Kind::NotDrawn,
     },
     Difference {
         text: "`HELLO` inside `MULTI` does not change the protocol of the replies about keys.",

@@ -232,7 +232,7 @@ impl Stream {
         self.drop_pair(client);
     }
 
-    fn drop_pair(&mut self, client: usize) {
+    pub(super) fn drop_pair(&mut self, client: usize) {
         if let Some(pair) = self.pairs.remove(&client) {
             self.reference.disconnect(pair.twin);
             // It may have been the target of a redirect, or its source.

@@ -30,6 +30,11 @@ const SYNTAX: &[(&str, &str)] = &[
     ("eval eval_ro", "script call"),
     ("evalsha evalsha_ro", "sha1 call"),
     ("fcall fcall_ro", "function call"),
+    // Most combinations of its options are errors.
+    (
+        "client|tracking",
+        "ON|ON|ON|OFF [REDIRECT client-id] [(BCAST [(PREFIX prefix)...])|OPTIN|OPTOUT] [NOLOOP]",
+    ),
     ("config|set", "NOTIFY-KEYSPACE-EVENTS classes"),
     ("config|get", "NOTIFY-KEYSPACE-EVENTS"),
     ("acl|setuser", "username ON >SECRET rule..."),
@@ -50,7 +55,7 @@ const WEIGHTS: &[(&str, u64)] = &[
     ("eval", 60),
     ("select set mset hset rpush sadd zadd xadd", 30),
     ("sort sort_ro fcall hello publish client|tracking watch get", 16),
-    ("subscribe psubscribe geoadd pfadd xgroup|create xreadgroup swapdb auth", 10),
+    ("subscribe psubscribe geoadd pfadd xgroup|create xreadgroup swapdb auth client|caching", 10),
     ("flushall flushdb function|flush function|delete acl|deluser reset quit", 1),
 ];
 

@@ -8,16 +8,9 @@ use quorate_base::Prng;
 use quorate_resp::Value;
 use std::collections::BTreeSet;
 
-/// These fail on every node of the load: there is no file, running script, debugger or LFU policy.
-const ALWAYS_FAIL: [&str; 7] = [
-    "acl|load",
-    "acl|save",
-    "config|rewrite",
-    "function|kill",
-    "object|freq",
-    "script|debug",
-    "script|kill",
-];
+/// These fail on every node of the load: there is no file, running script or debugger.
+const ALWAYS_FAIL: [&str; 6] =
+    ["acl|load", "acl|save", "config|rewrite", "function|kill", "script|debug", "script|kill"];
 
 /// A command whose placeholders get no fitting values would only ever test its error message.
 #[test]
@@ -40,6 +33,10 @@ fn every_drawn_command_succeeds_sometimes() {
         if reference.is_closed(conn) || step % 20 == 0 {
             reference.disconnect(conn);
             conn = reference.connect();
+            // A connection of this test is too short to reach `CLIENT CACHING` by chance.
+            if step % 40 == 0 {
+                reference.execute(conn, &command!["CLIENT", "TRACKING", "ON", "OPTIN"]);
+            }
             reference.advance_to(step * 100);
         }
     }
