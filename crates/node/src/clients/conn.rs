@@ -171,6 +171,8 @@ pub(crate) struct Multi {
     pub(crate) overflow: Option<&'static str>,
     /// A command could not be queued, so EXEC will refuse.
     pub(crate) aborted: bool,
+    /// `SWAPDB` took effect after a command on keys was queued, so EXEC will refuse.
+    pub(crate) swapped: bool,
     /// Where the client was before.
     pub(crate) began_in: Selected,
 }

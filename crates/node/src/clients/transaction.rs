@@ -24,6 +24,9 @@ use quorate_data::database;
 
 const QUICK: u32 = flag::NOSCRIPT | flag::LOADING | flag::STALE | flag::FAST | flag::ALLOW_BUSY;
 
+const SWAPPED: &str = "EXECABORT Transaction discarded because of: SWAPDB renumbered the databases \
+                       while its commands were queued";
+
 /// The commands of transactions.
 pub(crate) const COMMANDS: &[SessionSpec] = &[
     command("multi", 1, QUICK | flag::UNQUEUED, |worker, conn, _| worker.begin_multi(conn))
@@ -128,6 +131,8 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         )
     } else if multi.aborted {
         Some("EXECABORT Transaction discarded because of previous errors.".to_owned())
+    } else if multi.swapped {
+        Some(SWAPPED.to_owned())
     } else if let Err(text) =
         worker.check_queued_spaces(&multi.queued, conn.watched.iter().map(|it| it.key.clone()))
     {

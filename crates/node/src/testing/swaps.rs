@@ -137,3 +137,18 @@ fn a_node_that_missed_a_swap_does_not_write_several_keys_to_the_old_database() {
         assert_eq!(cluster.wait(2, stale, "DBSIZE", 6_000), ":9|");
     }
 }
+
+#[test]
+fn a_swap_aborts_only_transactions_with_keys_and_says_why() {
+    let mut cluster = filled(1);
+    let [swapper, writer, pinger] = [0, 1, 2].map(|at| client_in(&mut cluster, at, 0));
+    for (at, client, line) in [(1, writer, "SET k queued"), (2, pinger, "PING")] {
+        assert_eq!(cluster.run(at, client, "MULTI"), "+OK|");
+        assert_eq!(cluster.run(at, client, line), "+QUEUED|");
+    }
+    assert_eq!(cluster.wait(0, swapper, "SWAPDB 0 1", 6_000), "+OK|");
+    let reply = cluster.wait(1, writer, "EXEC", 6_000);
+    assert!(reply.starts_with("-EXECABORT") && reply.contains("SWAPDB"), "{reply}");
+    assert_eq!(cluster.wait(1, writer, "GET k", 6_000), "$1|1|");
+    assert_eq!(cluster.wait(2, pinger, "EXEC", 6_000), "*1|+PONG|");
+}

@@ -263,11 +263,12 @@ fn unknown_outcomes_are_settled_before_the_next_command() {
 #[ignore = "long"]
 fn nodes_trust_each_other_throughout_rotations_of_the_authority() {
     let options = Options { grows: true, faults_us: 15 * SECOND, ..Options::default() };
-    for seed in [12, 21, 23] {
-        let outcome = run_seed(seed, &options);
+    let rotates = |seed: &u64| {
+        let outcome = run_seed(*seed, &options);
         assert_sound(&outcome);
-        assert!(outcome.stats.faults.contains_key("rotations of the authority"), "seed {seed}");
-    }
+        outcome.stats.faults.contains_key("rotations of the authority")
+    };
+    assert_eq!((12..60).filter(rotates).take(3).count(), 3);
 }
 
 /// Paths of transactions over several shards.

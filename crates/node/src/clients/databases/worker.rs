@@ -312,7 +312,7 @@ impl Conn {
         let now =
             |selected: Selected| Selected { inside: numbers.inside(selected.number), ..selected };
         if let Some(multi) = &mut self.multi {
-            multi.aborted |= !multi.queued.is_empty();
+            multi.swapped |= multi.queued.iter().any(|(it, _)| matches!(it, Command::Data(_)));
             multi.began_in = now(multi.began_in);
         }
         self.selected = now(self.selected);

@@ -34,6 +34,9 @@ const LISTENING: &str = "subscribe psubscribe ssubscribe unsubscribe punsubscrib
 /// Commands that may execute scripts.
 const SCRIPTS: &str = "eval evalsha fcall exec";
 
+/// In the reply to an `EXEC` that a swap has aborted.
+const SWAPPED: &str = "SWAPDB renumbered";
+
 pub(super) type Checked<T = ()> = Result<T, String>;
 
 /// A connection to the cluster and its twin at the reference.
@@ -43,6 +46,8 @@ pub(super) struct Pair {
     /// Its client id in the cluster.
     id: i64,
     pub(super) queued: Vec<Call>,
+    /// When its last transaction began.
+    queued_since: Micros,
     pub(super) ledger: Ledger,
     /// Since when it watches keys, and whether one of them is a stream or did not exist.
     watch: Option<(Micros, bool)>,
@@ -215,8 +220,11 @@ impl Stream {
         let twin = self.reference.connect();
         self.ids.insert(id, self.reference.session(twin).id);
         let listening_since = self.cluster.now();
-        let (queued, ledger, watch) = Default::default();
-        self.pairs.insert(client, Pair { conn, twin, id, queued, ledger, watch, listening_since });
+        let (queued, queued_since, ledger, watch) = Default::default();
+        self.pairs.insert(
+            client,
+            Pair { conn, twin, id, queued, queued_since, ledger, watch, listening_since },
+        );
         Ok(true)
     }
 
@@ -264,6 +272,10 @@ impl Stream {
             self.mirror_refusal(client, call);
             return Ok(Fate::Different);
         }
+        if self.may_have_missed_swap(client, &reply) {
+            self.mirror_refusal(client, call);
+            return Ok(Fate::Refused);
+        }
         let fate = match Answer::from(reply.clone()) {
             _ if call.is(SCRIPTS) && tells_of_full_disk(&reply) => Fate::Partial,
             // The reference aborts transactions too.
@@ -293,6 +305,12 @@ impl Stream {
     fn may_lose_watch(&self, client: usize, call: &Call) -> bool {
         let Some((since, is_fragile)) = self.pairs[&client].watch else { return false };
         call.is("exec") && (is_fragile || self.keys_move || !self.cluster.was_healthy(since))
+    }
+
+    /// A node that was away during a swap aborts what its clients queue before it hears of that.
+    fn may_have_missed_swap(&self, client: usize, reply: &Value) -> bool {
+        matches!(reply, Value::Error(text) if text.contains(SWAPPED))
+            && !self.cluster.was_healthy(self.pairs[&client].queued_since)
     }
 
     /// A refusal spoils a transaction, or ends it.
@@ -351,6 +369,7 @@ impl Stream {
             pair.queued.push(call.clone());
         } else if call.is("multi") && reply.is_simple("OK") {
             pair.queued.clear();
+            pair.queued_since = began;
         } else if call.is(LISTENING) {
             pair.listening_since = now;
             if !could_hear && self.redirects {
@@ -410,7 +429,7 @@ fn tells_of_full_disk(reply: &Value) -> bool {
 /// Whether `EXEC` failed for a reason that has nothing to do with faults.
 fn is_aborted(reply: &Value) -> bool {
     matches!(reply, Value::Error(text) if text.starts_with("EXECABORT")
-        && ["previous errors", "NOPERM", "Can't execute"].iter().any(|why| text.contains(why)))
+        && ["previous errors", "NOPERM", "Can't execute", SWAPPED].iter().any(|why| text.contains(why)))
 }
 
 /// A command for a report, with long arguments cut.
