@@ -274,6 +274,36 @@ impl SpaceMap {
         self.holders_of(self.spaces_of(database).iter(), moving)
     }
 
+    /// Those that may hold keys of a database whose names begin with `prefix`.
+    pub fn shards_with_prefix(&self, database: u8, prefix: &[u8]) -> Vec<ShardId> {
+        let mut shards = Vec::new();
+        for space in self.spaces_with_prefix(database, prefix) {
+            // Not the targets of pending migrations, which may have no replica yet.
+            let mut place = 0;
+            while place < PLACES {
+                let (shard, end) = self.stretch(space, place);
+                shards.push(shard);
+                place = end;
+            }
+        }
+        shards.sort_unstable();
+        shards.dedup();
+        shards
+    }
+
+    /// The innermost space around `prefix`, and all spaces within it.
+    fn spaces_with_prefix(
+        &self,
+        database: u8,
+        prefix: &[u8],
+    ) -> impl Iterator<Item = &SpaceShards> {
+        let spaces = self.spaces_of(database);
+        let around = spaces.iter().find(|it| prefix.starts_with(&it.prefix)).map(|it| it.id);
+        spaces.iter().filter(move |it| {
+            database > 0 || Some(it.id) == around || it.prefix.starts_with(prefix)
+        })
+    }
+
     fn holders_of<'a>(
         &self,
         spaces: impl Iterator<Item = &'a SpaceShards>,
@@ -395,9 +425,19 @@ impl SpaceMap {
     /// Who has keys of a database at a place, whichever space they belong to, and up to where that is
     /// so.
     pub fn holders(&self, database: u8, place: u64) -> (SmallVec<[ShardId; 4]>, u64) {
+        self.holders_with_prefix(database, b"", place)
+    }
+
+    /// The same for the keys whose names begin with `prefix`.
+    pub fn holders_with_prefix(
+        &self,
+        database: u8,
+        prefix: &[u8],
+        place: u64,
+    ) -> (SmallVec<[ShardId; 4]>, u64) {
         let mut end = PLACES;
         let mut shards: SmallVec<[ShardId; 4]> = SmallVec::new();
-        for space in self.spaces_of(database) {
+        for space in self.spaces_with_prefix(database, prefix) {
             let (shard, until) = self.stretch(space, place);
             shards.push(shard);
             end = end.min(until);

@@ -69,6 +69,11 @@ impl<'a> KeyWalk<'a> {
         Ok(Self { cursor, kind, options: options(&others)? })
     }
 
+    /// The glob that keys must match.
+    pub fn pattern(&self) -> Option<&'a [u8]> {
+        self.options.pattern
+    }
+
     /// About how many keys to look at.
     pub fn count(&self) -> usize {
         self.options.count

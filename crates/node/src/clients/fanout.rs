@@ -79,6 +79,8 @@ pub(crate) enum Scope {
     All,
     /// Those of a database.
     Database(u8),
+    /// Those of a database that may have keys which match the pattern of `KEYS`.
+    Matching(u8),
     /// That of the shard to which a ranked walk has come.
     Cursor(u64),
     /// Those of the shards that have keys of a database where a walk has come to.
@@ -125,6 +127,7 @@ impl Worker {
         };
         let scope = match spec.keys {
             Keys::Everywhere => Scope::All,
+            _ if how == How::Join => Scope::Matching(database::of_command(args)),
             _ => Scope::Database(database::of_command(args)),
         };
         self.begin_gather(conn, how, scope, Args::new(args), None);
@@ -185,9 +188,13 @@ impl Worker {
         let shards: Vec<ShardId> = match whole.scope {
             Scope::All => map.user_shards().collect(),
             Scope::Database(database) => map.shards_of(database).collect(),
+            Scope::Matching(database) => {
+                map.shards_with_prefix(database, &scan::literal_prefix(whole.command.slices()[1]))
+            }
             Scope::Cursor(cursor) => vec![self.shards.db.shard_at(cursor)],
             Scope::Place(database, place) => {
-                let (shards, end) = map.holders(database, place);
+                let prefix = scan::prefix_of(&whole.command);
+                let (shards, end) = map.holders_with_prefix(database, &prefix, place);
                 whole.how = How::Page { database, end, seed: map.seed() };
                 shards.to_vec()
             }

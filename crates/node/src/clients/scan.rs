@@ -1,8 +1,9 @@
 //! SCAN over shards.
 //!
 //! A walk goes through the places of keys (`data/src/keys.rs`), and at each of them several shards
-//! may have keys: one of each space. All of them are asked for their next keys. The client gets
-//! those in front of the place that the slowest has come to, and goes on from there.
+//! may have keys: one of each space that the pattern can match. All of them are asked for their next
+//! keys. The client gets those in front of the place that the slowest has come to, and goes on
+//! from there.
 //!
 //! What goes from one shard to another meanwhile is returned by one of them: as for all commands
 //! over the whole keyspace, the parts of a page are asked for again if a handover ended in between.
@@ -46,6 +47,23 @@ impl Worker {
         let command = with_cursor(args, cursor, &[]);
         self.begin_gather(conn, How::Same, Scope::Cursor(cursor), command, None);
     }
+}
+
+/// What all keys that a SCAN can return begin with.
+pub(crate) fn prefix_of(command: &Args) -> Vec<u8> {
+    let pattern = KeyWalk::parse(&command.slices()).ok().and_then(|walk| walk.pattern());
+    literal_prefix(pattern.unwrap_or_default())
+}
+
+/// What all names that match a glob begin with.
+pub(crate) fn literal_prefix(pattern: &[u8]) -> Vec<u8> {
+    let mut bytes = pattern.iter().copied();
+    let next = || match bytes.next()? {
+        b'*' | b'?' | b'[' => None,
+        b'\\' => bytes.next(),
+        byte => Some(byte),
+    };
+    std::iter::from_fn(next).collect()
 }
 
 fn with_cursor(args: &[&[u8]], cursor: u64, options: &[&[u8]]) -> Args {

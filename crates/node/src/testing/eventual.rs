@@ -16,12 +16,12 @@ use quorate_data::table::{Flush, Table, TableOp};
 /// The first shard of the space `e`: after the one of the default space and that of the cluster map.
 const SHARD: ShardId = 2;
 
-fn config(workers: u16) -> Config {
+pub(super) fn config(workers: u16) -> Config {
     Config { flush_bytes: 2_000, ..Node::config(workers, 1, Durability::Sync) }
 }
 
 /// So many nodes with the eventual space `e`, whose keys begin with `e:`.
-fn cluster_with(nodes: usize, config: Config, options: &str) -> Cluster {
+pub(super) fn cluster_with(nodes: usize, config: Config, options: &str) -> Cluster {
     let workers = config.workers;
     let mut cluster = Cluster::grown_from(Node::with_config(config));
     for _ in 1..nodes {
@@ -71,7 +71,7 @@ fn until(cluster: &mut Cluster, what: &str, is_true: impl Fn(&Cluster) -> bool) 
 
 /// Until every eventual shard has its copies, and these remember nothing but their values.
 #[track_caller]
-fn settle(cluster: &mut Cluster) {
+pub(super) fn settle(cluster: &mut Cluster) {
     until(cluster, "settled", |cluster| {
         let map = map(cluster);
         let staying = map.nodes.values().filter(|node| !node.draining).count();
@@ -102,20 +102,20 @@ fn settle(cluster: &mut Cluster) {
 
 /// A new client gets its answer without any time passing.
 #[track_caller]
-fn at_once(cluster: &mut Cluster, at: usize, line: &str, reply: &str) {
+pub(super) fn at_once(cluster: &mut Cluster, at: usize, line: &str, reply: &str) {
     let client = cluster.nodes[at].client();
     assert_eq!(cluster.run(at, client, line), reply, "{line} at node {}", at + 1);
     cluster.nodes[at].disconnect(client);
 }
 
 #[track_caller]
-fn everywhere(cluster: &mut Cluster, line: &str, reply: &str) {
+pub(super) fn everywhere(cluster: &mut Cluster, line: &str, reply: &str) {
     for id in Vec::from_iter(map(cluster).nodes.keys().copied()) {
         check(cluster, id as usize - 1, line, reply);
     }
 }
 
-fn ask(cluster: &mut Cluster, at: usize, line: &str) -> String {
+pub(super) fn ask(cluster: &mut Cluster, at: usize, line: &str) -> String {
     let client = cluster.nodes[at].client();
     let reply = cluster.wait(at, client, line, 6_000);
     cluster.nodes[at].disconnect(client);
