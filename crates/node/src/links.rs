@@ -56,6 +56,8 @@ struct Link {
     since: Millis,
     /// What the node there told of itself.
     about: Option<PeerAbout>,
+    /// The node there has turned this process away since the link was last up.
+    is_refused: bool,
 }
 
 impl Links {
@@ -95,8 +97,22 @@ impl Links {
     pub(crate) fn on_up(&mut self, node: NodeId, now: Millis) -> bool {
         let Some(link) = self.links.get_mut(&node) else { return false };
         self.ever += 1;
+        link.is_refused = false;
         link.begin(self.ever, now);
         true
+    }
+
+    /// A node has refused a link. If it is linked anyway, the refusal came from a clone of it.
+    pub(crate) fn on_turned_away(&mut self, by: NodeId) {
+        if let Some(link) = self.links.get_mut(&by) {
+            link.is_refused = link.session == 0;
+        }
+    }
+
+    /// Whether the cluster rejects this process. A majority that accepts it overrules a refusal, so
+    /// that a clone of a stopped node cannot disable the others.
+    pub(crate) fn is_turned_away(&self) -> bool {
+        self.links.values().any(|link| link.is_refused) && !self.has_quorum()
     }
 
     /// A link broke, and what was to leave over it is lost; false if no node is known at its end.

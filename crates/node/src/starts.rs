@@ -92,6 +92,16 @@ pub enum TurnedAway {
     },
 }
 
+impl TurnedAway {
+    /// The node that knows another process in place of this one; none if only the peer is at fault.
+    pub fn rejecting_node(self) -> Option<NodeId> {
+        match self {
+            Self::Us(node) | Self::Apart(node) | Self::UsTwice { at: node } => Some(node),
+            Self::Them(_) | Self::ThemTwice { .. } => None,
+        }
+    }
+}
+
 impl std::fmt::Display for TurnedAway {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {

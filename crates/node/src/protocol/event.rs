@@ -134,6 +134,12 @@ pub enum Event<'a> {
         /// Which node.
         node: NodeId,
     },
+    /// A node refuses a link because it knows another process of this node, see [`crate::starts`].
+    /// That holds until [`Event::PeerUp`]. Every worker is told.
+    TurnedAway {
+        /// Which node refuses.
+        by: NodeId,
+    },
     /// Another node says something to this worker: its part of a parcel, see
     /// [`crate::protocol::peer`].
     Peer {

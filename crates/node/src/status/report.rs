@@ -71,6 +71,8 @@ pub struct NodeStatus {
     pub certificates: Vec<CertificateStatus>,
     /// Paths that the node's code seldom takes, and has: elections, repairs, repeated requests.
     pub rare_paths: Vec<RarePathStatus>,
+    /// The cluster rejects this process, because it knows another one of the same node.
+    pub turned_away: bool,
 }
 
 /// What `quorate backup` has told the nodes.

@@ -35,6 +35,7 @@ impl Worker {
             disk_full: self.disk_full,
             throttled: self.throttled,
             stopping: self.stopping,
+            turned_away: self.links.is_turned_away(),
             reached: self.reached(),
         }
     }

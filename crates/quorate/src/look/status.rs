@@ -227,6 +227,7 @@ pub(super) fn state(facts: &NodeStatus, member: Option<&MemberStatus>) -> Cell {
     let unwell = facts.shards.iter().any(|shard| shard.state != ReplicaState::Serving);
     let (style, word) = match () {
         () if facts.stopping => (Style::Warn, "stopping"),
+        () if facts.turned_away => (Style::Bad, "turned away"),
         () if !facts.quorum => (Style::Bad, "no quorum"),
         () if facts.disk.full => (Style::Bad, "disk full"),
         () if unwell => (Style::Warn, "repairing"),

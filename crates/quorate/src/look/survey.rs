@@ -331,7 +331,7 @@ pub(crate) mod testing {
             };
             json!({
                 "node": node, "version": "1.0.0", "run_id": "a", "uptime_ms": 60_000,
-                "time_ms": 100_000, "quorum": true, "stopping": false,
+                "time_ms": 100_000, "quorum": true, "stopping": false, "turned_away": false,
                 "peers": peers
                     .map(|peer| json!({"node": peer, "up": true, "round_trip_us": 250}))
                     .collect::<Vec<_>>(),

@@ -144,6 +144,7 @@ fn state(scene: &Scene, status: &NodeStatus, leads: usize) -> (Level, String) {
     let own = scene.problems.iter().filter(|problem| problem.nodes == [status.node]);
     let worst = own.map(|problem| problem.health).max();
     let states = [
+        (status.turned_away, Level::Bad, "turned away"),
         (!status.quorum, Level::Bad, "no majority"),
         (status.disk.full, Level::Bad, "disk full"),
         (status.pause.is_some(), Level::Bad, "paused"),

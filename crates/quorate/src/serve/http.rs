@@ -81,16 +81,20 @@ fn health(node: u64, reasons: &[String], warnings: &[String]) -> Response {
 /// Why clients should go elsewhere.
 fn reasons(status: &NodeStatus) -> Vec<String> {
     let cut_off = (!status.quorum).then(|| "the node reaches no majority of the nodes".into());
-    stopping(status).into_iter().chain(cut_off).collect()
+    stopping(status).into_iter().chain(turned_away(status)).chain(cut_off).collect()
 }
 
 /// The same for clients that use only eventual spaces, and so need no majority.
 fn eventual_reasons(status: &NodeStatus) -> Vec<String> {
-    stopping(status).into_iter().chain(without_copy(status)).collect()
+    stopping(status).into_iter().chain(turned_away(status)).chain(without_copy(status)).collect()
 }
 
 fn stopping(status: &NodeStatus) -> Option<String> {
     status.stopping.then(|| "the node is about to stop".into())
+}
+
+fn turned_away(status: &NodeStatus) -> Option<String> {
+    status.turned_away.then(|| "the cluster has turned this process away: see its log".into())
 }
 
 fn without_copy(status: &NodeStatus) -> Option<String> {

@@ -48,6 +48,8 @@ pub(crate) enum Input {
         session: u64,
     },
     PeerDown(NodeId),
+    /// That node refuses a link with this process.
+    TurnedAway(NodeId),
     /// A part of a parcel; [`Inboxes::took_peer_bytes`] when it has been dealt with.
     Peer {
         from: NodeId,

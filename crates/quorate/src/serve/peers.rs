@@ -374,6 +374,7 @@ impl Shared {
     }
 
     /// Says why there is no link, unless that was the last that was said.
+    /// Notifies the workers if this process is turned away.
     fn complain(&self, name: &str, broken: &Broken) {
         let (text, now) = (broken.to_string(), self.clock.now().mono);
         let mut complaints = self.complaints.borrow_mut();
@@ -386,6 +387,12 @@ impl Shared {
         }
         let known = complaints.get_mut(name).expect("it is there now");
         let is_due = !broken.may_pass() || now >= known.since + PASSING_MS;
+        if is_due
+            && let Broken::Stranger(why) = broken
+            && let Some(by) = why.rejecting_node()
+        {
+            self.inboxes.send_all(|| Input::TurnedAway(by));
+        }
         if is_due && !std::mem::replace(&mut known.is_said, true) {
             tracing::warn!("no link with {name}: {}", known.text);
         }

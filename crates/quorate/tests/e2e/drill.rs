@@ -80,6 +80,11 @@ fn a_running_cluster_does_not_notice_copies_of_itself() {
     eventually("it is told", || {
         live[2].stderr().contains("this process is turned away").then_some(())
     });
+    eventually("its workers know", || {
+        let status = run(&live[2], &["status"]).stdout;
+        let is_its_row = |line: &str| line.contains("  turned away");
+        String::from_utf8_lossy(&status).lines().any(is_its_row).then_some(())
+    });
     assert_eq!(live[0].client().line("GET k").text(), "after-2");
 
     // All of them may.

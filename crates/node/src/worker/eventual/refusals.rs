@@ -18,6 +18,9 @@ pub(crate) const ACROSS_SHARDS: &str = "CROSSSLOT Keys in request don't hash to 
 const FAR_APART: &str = "EVENTUAL The write was not executed: this copy has kept as much as it may for copies that are out of \
      reach. Reads go on; `quorate status` tells which nodes are missing";
 
+const TURNED_AWAY: &str = "EVENTUAL The write was not executed: the cluster has turned this process away, so its writes \
+     would reach no other replica. Use another node; the log of this one says what to do";
+
 impl Worker {
     /// The space of a key, if that is an eventual one.
     fn eventual_space_of(&self, key: &[u8]) -> Option<&Space> {
@@ -103,6 +106,7 @@ impl Worker {
             Body::Prepare { .. } | Body::Decide { .. } | Body::Settle { .. } | Body::Deliver(_) => {
                 Some(ACROSS_SHARDS)
             }
+            _ if self.links.is_turned_away() => self.changes_data(body).then_some(TURNED_AWAY),
             _ if self.merged(shard).backlog().bytes() > 2 * self.backlog_bytes_max(shard) => {
                 self.changes_data(body).then_some(FAR_APART)
             }

@@ -22,6 +22,11 @@ pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
         }
         of_disk(facts, found);
         found.extend(facts.certificates.iter().filter(|c| c.runs_out).map(|c| expiring(facts, c)));
+        if facts.turned_away {
+            let what = format!("{} is turned away by the cluster", called(&[facts.node]));
+            let advice = "do not recover from it: stop it, and see its log for what to do";
+            found.push(Problem::new(Degraded, &[facts.node], what, advice));
+        }
         if facts.stopping {
             let what = format!("{} is about to stop", called(&[facts.node]));
             let advice = "wait until it has, and start it again";

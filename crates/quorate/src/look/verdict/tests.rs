@@ -225,6 +225,7 @@ fn each_trouble_is_named() {
         (0, "/quorum", json!(false), Health::Down, "node 1 reaches no majority"),
         (1, "/disk/full", json!(true), Health::Down, "the disk of node 2 is full"),
         (1, "/disk/throttled", json!(true), Health::Degraded, "node 2: writes wait"),
+        (2, "/turned_away", json!(true), Health::Degraded, "node 3 is turned away"),
         (2, "/stopping", json!(true), Health::Degraded, "node 3 is about to stop"),
         (
             1,
