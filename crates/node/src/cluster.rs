@@ -51,7 +51,7 @@ pub(crate) const MAP_KEY: &[u8] = b"\0quorate:map";
 /// messages, entries or files is used only where [`ClusterMap::level`] says that all nodes know it,
 /// which is when the last node was upgraded. Until then every node may go back to the older
 /// release.
-pub const LEVEL: u32 = 13;
+pub const LEVEL: u32 = 14;
 
 /// The level from which on commands and transactions may span several shards.
 pub(crate) const DISTRIBUTED_TXN_LEVEL: u32 = 2;
@@ -121,6 +121,9 @@ pub(crate) const PROBE_LEVEL: u32 = 13;
 
 /// The level from which on all nodes read sizes by shard, so that sizes by space are no longer sent.
 pub(crate) const SHARD_SIZES_LEVEL: u32 = 13;
+
+/// The level from which on a dropped eventual space can discard its keys.
+pub(crate) const DISCARD_LEVEL: u32 = 14;
 
 /// The level from which on request ids carry a signature.
 pub(crate) const SIGNED_IDS_LEVEL: u32 = 13;
@@ -239,6 +242,8 @@ pub struct Space {
     pub ranges: Vec<(u16, ShardId)>,
     /// It gives its keys back to the space around it, and then it is no more.
     pub leaving: bool,
+    /// It is leaving, and its keys are deleted instead of migrated.
+    pub discards: bool,
     /// It is a database that nobody may use yet: its shards do not have all their replicas.
     pub preparing: bool,
     /// What it promises while nodes cannot reach each other.

@@ -14,8 +14,9 @@ use crate::worker::Worker;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId, SpaceId};
 use quorate_data::Spec;
-use quorate_data::command::{Keys, Split};
+use quorate_data::command::{Keys, Split, flag};
 use quorate_data::database;
+use quorate_data::requests::RequestId;
 use quorate_resp::{Proto, Reply};
 use std::collections::BTreeMap;
 
@@ -55,20 +56,55 @@ struct Whole {
     empty_pages: usize,
     /// It deletes keys, and some shard has or may have done its part.
     has_deleted: bool,
+    phase: Phase,
+}
+
+/// What the shards are asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    /// Before a flush of eventual shards, which would execute it without a majority: every shard and
+    /// the meta group commit a request that changes no key. Links and leases would not do, because
+    /// they outlast the start of a partition.
+    Probe,
+    /// Their parts of the command.
+    Execute,
+    /// The meta group applies [`Whole::then`].
+    Change,
 }
 
 impl Whole {
+    /// The request for each of this many shards, by this version of the cluster map.
+    fn request(&self, map: u64, shards: usize) -> Body {
+        match (self.phase, self.scope) {
+            // No request has this id, and nodes of every release commit the question.
+            (Phase::Probe, _) => Body::Outcome(RequestId { session: 0, number: 0 }),
+            (Phase::Execute, Scope::Place(_, place)) => {
+                Body::Part { map, args: scan::part(&self.command, place, shards) }
+            }
+            (Phase::Execute, _) => Body::Part { map, args: self.command.clone() },
+            (Phase::Change, _) => Body::Change(self.then.clone().expect("this phase needs one")),
+        }
+    }
+
     /// The reply when a shard has failed. That shard's error may say that nothing was executed.
     fn failure(&self, error: Vec<u8>) -> Vec<u8> {
-        if !self.has_deleted {
+        if self.phase == Phase::Probe && error.starts_with(b"-UNKNOWN") {
+            return replies::no_quorum("no majority answered in time");
+        } else if !self.has_deleted {
             return error;
         }
-        let cause = error[1..].split(|byte| *byte == b' ').next().unwrap_or_default();
-        replies::error(&format!(
-            "UNKNOWN FLUSH may have emptied only some shards, because one answered {}; repeat the \
-             command",
-            cause.escape_ascii()
-        ))
+        let cause = replies::code_of(&error);
+        replies::error(&match self.phase {
+            Phase::Change if cause == "UNKNOWN" => return error,
+            Phase::Change => format!(
+                "TRYAGAIN the keys were deleted, but dropping the space failed with {cause}; repeat \
+                 the command"
+            ),
+            Phase::Probe | Phase::Execute => format!(
+                "UNKNOWN FLUSH may have emptied only some shards, because one answered {cause}; \
+                 repeat the command"
+            ),
+        })
     }
 }
 
@@ -169,6 +205,7 @@ impl Worker {
         let slot = conn.output.reserve(0);
         conn.parked = Some(Parked::Soon(slot));
         let (conn, proto, until) = (conn.id, conn.proto, self.turn.now.mono + REQUEST_MS);
+        let writes = self.commands.get(command.first()).is_some_and(|it| it.is(flag::WRITE));
         self.gather(Whole {
             conn,
             slot,
@@ -180,12 +217,14 @@ impl Worker {
             then,
             empty_pages: 0,
             has_deleted: false,
+            phase: if writes { Phase::Probe } else { Phase::Execute },
         });
     }
 
     fn gather(&mut self, mut whole: Whole) {
         let map = self.shards.db.map();
-        let shards: Vec<ShardId> = match whole.scope {
+        let mut shards: Vec<ShardId> = match whole.scope {
+            _ if whole.phase == Phase::Change => Vec::from_iter(map.meta()),
             Scope::All => map.user_shards().collect(),
             Scope::Database(database) => map.shards_of(database).collect(),
             Scope::Matching(database) => {
@@ -208,19 +247,22 @@ impl Worker {
             let text = "ERR this space is no more; `quorate space list` shows all";
             return self.on_reply(whole.conn, whole.slot, replies::error(text));
         }
+        if whole.phase == Phase::Probe {
+            if shards.iter().any(|shard| self.is_eventual(*shard)) {
+                shards.extend(map.meta());
+            } else {
+                whole.phase = Phase::Execute;
+            }
+        }
+        let body = whole.request(self.cluster_map().map_or(0, |map| map.version), shards.len());
         let gathers = &mut self.cluster.gathers;
         gathers.last += 1;
         let (gather, proto) = (gathers.last, whole.proto);
-        let command = match whole.scope {
-            Scope::Place(_, place) => scan::part(&whole.command, place, shards.len()),
-            _ => whole.command.clone(),
-        };
         let (parts, missing, anew) = (BTreeMap::new(), shards.len(), false);
         gathers.running.insert(gather, Gather { whole, parts, missing, anew });
-        let map = self.cluster_map().map_or(0, |map| map.version);
         for shard in shards {
             let origin = Origin::Gather { worker: self.id, gather, shard };
-            self.request(shard, origin, proto, Body::Part { map, args: command.clone() });
+            self.request(shard, origin, proto, body.clone());
         }
     }
 
@@ -235,7 +277,8 @@ impl Worker {
         let Some(gather) = gathers.running.get_mut(&number) else { return };
         gather.anew |= reply.first() == Some(&ANEW);
         // Only FLUSHDB and FLUSHALL are answered like this.
-        gather.whole.has_deleted |= reply.starts_with(b"+OK") || reply.starts_with(b"-UNKNOWN");
+        gather.whole.has_deleted |= gather.whole.phase == Phase::Execute
+            && (reply.starts_with(b"+OK") || reply.starts_with(b"-UNKNOWN"));
         gather.parts.insert(shard, reply);
         gather.missing -= 1;
         if gather.missing > 0 {
@@ -247,8 +290,7 @@ impl Worker {
             return self.cluster.gathers.later.push(gather.whole);
         }
         let start = self.turn.prng.below(gather.parts.len() as u64) as usize;
-        let (conn, slot, proto) = (gather.whole.conn, gather.whole.slot, gather.whole.proto);
-        let (then, whole) = (gather.whole.then.clone(), gather.whole.clone());
+        let (conn, slot, whole) = (gather.whole.conn, gather.whole.slot, gather.whole.clone());
         let reply = gather.conclude(start);
         if let How::Page { database, .. } = whole.how
             && self.turn.now.mono < whole.until
@@ -257,14 +299,18 @@ impl Worker {
             let (scope, empty_pages) = (Scope::Place(database, place), whole.empty_pages + 1);
             return self.gather(Whole { scope, empty_pages, ..whole });
         }
-        match then {
-            None => self.on_reply(conn, slot, reply),
-            Some(change) if reply == b":0\r\n" || reply.first() == Some(&b'+') => {
-                let meta = self.shards.db.map().meta().expect("only a cluster with one comes here");
-                self.request(meta, Origin::Slot { conn, slot }, proto, Body::Change(change));
+        match whole.phase {
+            _ if reply.first() == Some(&b'-') => self.on_reply(conn, slot, reply),
+            Phase::Probe => {
+                let until = self.turn.now.mono + REQUEST_MS;
+                self.gather(Whole { phase: Phase::Execute, until, ..whole });
             }
-            Some(_) if reply.first() == Some(&b'-') => self.on_reply(conn, slot, reply),
-            Some(_) => {
+            Phase::Change => self.on_reply(conn, slot, reply),
+            Phase::Execute if whole.then.is_none() => self.on_reply(conn, slot, reply),
+            Phase::Execute if reply == b":0\r\n" || reply.first() == Some(&b'+') => {
+                self.gather(Whole { phase: Phase::Change, how: How::Same, ..whole });
+            }
+            Phase::Execute => {
                 let keys = number_of(&reply).unwrap_or(0);
                 let text = format!(
                     "ERR the space has {keys} keys; DROP name KEEP gives them to the space around \

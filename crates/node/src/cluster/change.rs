@@ -4,8 +4,8 @@ use super::ca::{self, CaChange, ROTATION_LEVEL};
 use super::copies::CopyChange;
 use super::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
 use super::{
-    ClusterMap, DATABASES_LEVEL, ELECTIONS_LEVEL, EVENTUAL_LEVEL, Member, SIZES_LEVEL,
-    TOGETHER_LEVEL, Token, elections,
+    ClusterMap, DATABASES_LEVEL, DISCARD_LEVEL, ELECTIONS_LEVEL, EVENTUAL_LEVEL, Member,
+    SIZES_LEVEL, TOGETHER_LEVEL, Token, elections,
 };
 use crate::cluster::definitions;
 use crate::cluster::definitions::Definitions;
@@ -103,6 +103,8 @@ pub enum Change {
     DatabaseReady(u8),
     /// A space gives its keys back to the one around it, and is no more.
     DropSpace(String),
+    /// The same, but an eventual space deletes its keys, including those that replicas deliver late.
+    DiscardSpace(String),
     /// Cuts a shard in two.
     Split {
         /// Which one.
@@ -231,6 +233,10 @@ impl Change {
                 out.push(11);
                 put_bytes(out, name.as_bytes());
             }
+            Self::DiscardSpace(name) => {
+                out.push(50);
+                put_bytes(out, name.as_bytes());
+            }
             Self::Split { shard, at, founder } => {
                 put_numbers(out, 12, [u64::from(*shard), u64::from(*at), *founder]);
             }
@@ -312,6 +318,7 @@ impl Change {
                 change: CopyChange::decode(reader)?,
             },
             49 => Self::Ca(CaChange::decode(reader)?),
+            50 => Self::DiscardSpace(text(reader)?),
             _ => return None,
         };
         let said = (elections, size, consistency);
@@ -358,6 +365,7 @@ impl Change {
     pub(crate) fn level(&self) -> u32 {
         match self {
             Self::Ca(_) => ROTATION_LEVEL,
+            Self::DiscardSpace(_) => DISCARD_LEVEL,
             Self::Copies { .. } => EVENTUAL_LEVEL,
             _ if self.consistency().is_some() => EVENTUAL_LEVEL,
             _ if self.size().is_some() => SIZES_LEVEL,
@@ -480,7 +488,8 @@ impl Change {
             Self::DatabaseReady(database) => map.database_is_ready(*database),
             Self::AlterSpace(altered) => return map.alter_space(altered),
             Self::SizeDefault(size) => map.size_default(*size),
-            Self::DropSpace(name) => return map.drop_space(name),
+            Self::DropSpace(name) => return map.drop_space(name, false),
+            Self::DiscardSpace(name) => return map.drop_space(name, true),
             Self::Split { shard, at, founder } => return map.split(*shard, *at, *founder),
             Self::Merge { left, right } => return map.merge(*left, *right),
             Self::HandedOver(id) => {

@@ -270,6 +270,9 @@ impl Space {
         if self.allows_unsafe {
             put_number(out, 15, 1);
         }
+        if self.discards {
+            put_number(out, 16, 1);
+        }
         put_others(out, &self.other);
     }
 
@@ -301,6 +304,7 @@ impl Space {
                 }
                 14 => space.preparing = number::<u64>(bytes)? != 0,
                 15 => space.allows_unsafe = number::<u64>(bytes)? != 0,
+                16 => space.discards = number::<u64>(bytes)? != 0,
                 _ => space.other.push((field, bytes.to_vec())),
             }
         }

@@ -80,6 +80,11 @@ impl KnownMap {
         self.slots(shard).is_some() && self.space_of(shard).is_some_and(|space| !space.leaving)
     }
 
+    /// Whether a shard belongs to a space that is dropped together with its keys.
+    pub(crate) fn discards(&self, shard: ShardId) -> bool {
+        self.is_moving(shard) && self.space_of(shard).is_some_and(|space| space.discards)
+    }
+
     /// Whether a shard has given everything away, and all know what it has decided.
     pub(crate) fn is_over(&self, shard: ShardId) -> bool {
         shard < self.next_shard() && !self.is_in_use(shard)

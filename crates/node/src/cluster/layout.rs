@@ -400,7 +400,7 @@ impl ClusterMap {
         Some((space.kind, around.kind))
     }
 
-    pub(super) fn drop_space(&mut self, name: &str) -> Result<i64, String> {
+    pub(super) fn drop_space(&mut self, name: &str, discards: bool) -> Result<i64, String> {
         let at = self.find_space(name)?;
         if self.spaces[at].leaving {
             return Ok(0);
@@ -416,6 +416,7 @@ impl ClusterMap {
         self.check_at_rest(&space)?;
         self.check_at_rest(&around)?;
         self.spaces[at].leaving = true;
+        self.spaces[at].discards = discards && space.kind == SpaceKind::Eventual;
         self.hand_over_all(&space.prefix, &space.places(), &around.places());
         Ok(0)
     }

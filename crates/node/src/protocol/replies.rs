@@ -5,10 +5,20 @@ use quorate_base::ShardId;
 use quorate_data::requests::RequestId;
 use quorate_resp::{Proto, Reply};
 
+/// Refuses a write that would be deleted with its space.
+pub(crate) const BEING_DELETED: &str =
+    "TRYAGAIN the space of this key is being deleted; the command was not executed";
+
 pub(crate) fn error(text: &str) -> Vec<u8> {
     let mut out = Vec::new();
     Reply::new(&mut out, Proto::Resp2).error(text.as_bytes());
     out
+}
+
+/// The first word of an error reply.
+pub(crate) fn code_of(error: &[u8]) -> String {
+    let code = error[1..].split(u8::is_ascii_whitespace).next();
+    code.unwrap_or_default().escape_ascii().to_string()
 }
 
 /// `NOQUORUM`: the request was not executed.
@@ -37,7 +47,8 @@ pub(crate) fn forgotten() -> Vec<u8> {
 /// Whether a leader refuses a write for a state that may pass. It keeps no record of that, and may execute
 /// the same request when it comes again.
 pub(crate) fn is_passing_refusal(reply: &[u8]) -> bool {
-    const BEGINNINGS: [&str; 8] = [
+    const BEGINNINGS: [&str; 9] = [
+        BEING_DELETED,
         "MISCONF ",
         "OOM ",
         "TRYAGAIN SWAPDB ",

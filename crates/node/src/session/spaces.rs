@@ -3,7 +3,7 @@
 use crate::clients::conn::Conn;
 use crate::cluster::known::KnownMap;
 use crate::cluster::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
-use crate::cluster::{Change, SpaceKind, elections, regions};
+use crate::cluster::{Change, DISCARD_LEVEL, SpaceKind, elections, regions};
 use crate::config::Durability;
 use crate::protocol::event::Effect;
 use crate::session::config::size;
@@ -191,7 +191,15 @@ fn drop_space(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) 
     match found {
         // The meta group says what is wrong.
         Some((id, false)) if !keeps => {
-            worker.change_without_keys(conn, id, deletes, Change::DropSpace(name));
+            let discards = deletes && worker.has_level(DISCARD_LEVEL);
+            let change =
+                if discards { Change::DiscardSpace(name) } else { Change::DropSpace(name) };
+            // A drop that the meta group is going to refuse must not delete the keys first.
+            let mut trial = worker.cluster_map().map(|map| (**map).clone());
+            match change.apply(&mut trial, worker.turn.now.wall) {
+                Err(text) if deletes => conn.error(&text),
+                _ => worker.change_without_keys(conn, id, deletes, change),
+            }
         }
         _ => change(worker, conn, Change::DropSpace(name)),
     }

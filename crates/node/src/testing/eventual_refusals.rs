@@ -1,6 +1,7 @@
 //! Refused writes to eventual spaces: "not executed" means that nothing has changed.
 
 use super::eventual::{ask, at_once, everywhere, settle, three};
+use super::layout::check;
 use crate::protocol::event::Event;
 
 #[test]
@@ -30,4 +31,67 @@ fn a_refusal_by_the_clone_of_a_peer_stops_no_writes() {
     cluster.cut(1, 2, false);
     cluster.nodes[2].turn(0, vec![Event::TurnedAway { by: 1 }]);
     at_once(&mut cluster, 2, "SET e:k v", "+OK|");
+}
+
+const FLUSHES: [&str; 3] = ["FLUSHDB", "FLUSHALL", "QUORATE SPACE DROP e DELETE"];
+
+#[test]
+fn a_flush_without_a_majority_deletes_nothing() {
+    let mut cluster = three();
+    check(&mut cluster, 0, "MSET e:k v strong v", "+OK|");
+    cluster.isolate(2, true);
+    for line in FLUSHES {
+        let reply = ask(&mut cluster, 2, line);
+        assert!(reply.starts_with("-NOQUORUM"), "{line}: {reply}");
+    }
+    cluster.isolate(2, false);
+    settle(&mut cluster);
+    everywhere(&mut cluster, "DBSIZE", ":2|");
+    cluster.isolate(2, true);
+    cluster.advance(3_000);
+    check(&mut cluster, 0, "FLUSHDB", "+OK|");
+    check(&mut cluster, 0, "DBSIZE", ":0|");
+}
+
+#[test]
+fn a_flush_deletes_nothing_before_the_partition_is_noticed() {
+    for line in FLUSHES {
+        let mut cluster = three();
+        check(&mut cluster, 0, "MSET e:k v strong v", "+OK|");
+        let at = cluster.leader(0).unwrap();
+        // Only this node runs: its links stay up, and nothing is delivered.
+        let node = &mut cluster.nodes[at];
+        let client = node.client();
+        assert_eq!(node.run(client, line), "");
+        node.advance(12_000);
+        let reply = node.text(client);
+        assert!(reply.starts_with("-NOQUORUM"), "{line}: {reply}");
+        cluster.advance(3_000);
+        everywhere(&mut cluster, "DBSIZE", ":2|");
+    }
+}
+
+#[test]
+fn a_refused_drop_deletes_nothing() {
+    let mut cluster = three();
+    check(&mut cluster, 0, "SET e:k v", "+OK|");
+    check(&mut cluster, 0, "QUORATE SPACE CREATE other PREFIX o:", ":2|");
+    assert!(ask(&mut cluster, 0, "QUORATE SPACE DROP e DELETE").starts_with("-TRYAGAIN"));
+    check(&mut cluster, 0, "GET e:k", "$1|v|");
+}
+
+#[test]
+fn a_drop_deletes_the_writes_of_a_partitioned_replica() {
+    let mut cluster = three();
+    cluster.isolate(2, true);
+    at_once(&mut cluster, 2, "SET e:before v", "+OK|");
+    cluster.advance(3_000);
+    check(&mut cluster, 0, "QUORATE SPACE DROP e DELETE", ":0|");
+    at_once(&mut cluster, 2, "SET e:during v", "+OK|");
+    assert!(ask(&mut cluster, 0, "SET e:k v").starts_with("-TRYAGAIN the space"));
+    cluster.isolate(2, false);
+    settle(&mut cluster);
+    everywhere(&mut cluster, "KEYS *", "*0|");
+    check(&mut cluster, 2, "SETNX e:during v", ":1|");
+    everywhere(&mut cluster, "DBSIZE", ":1|");
 }

@@ -128,6 +128,15 @@ impl Worker {
         if !self.is_ours(asked, proto, &body)? {
             return Ok(());
         }
+        // After the check of ownership: ranges that have migrated take writes at their new shard.
+        if is_copy
+            && self.cluster_map().is_some_and(|map| map.discards(shard))
+            && !matches!(body, Body::Part { .. })
+            && self.changes_data(&body)
+        {
+            self.hold_answer(asked, 0, 0, replies::error(replies::BEING_DELETED));
+            return Ok(());
+        }
         if let Some(body) = self.pass_locks(asked, proto, body) {
             self.carry_out_request(asked, proto, body);
         }

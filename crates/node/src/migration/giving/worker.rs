@@ -212,6 +212,10 @@ impl Worker {
         let mut items = Vec::new();
         let is_last =
             self.shards.db.migrate_piece(shard, part, &mut giving.from, limits, &mut items)?;
+        if self.cluster_map().is_some_and(|map| map.discards(shard)) {
+            // Written by replicas that had not heard of the drop.
+            items.clear();
+        }
         if items.is_empty() && !is_last && self.shards.db.shard(shard).has_wanted() {
             // It goes on when what comes next was loaded.
             self.upkeep.hurry();
