@@ -27,7 +27,8 @@ use quorate_node::Config;
 use quorate_node::cluster::ca::{CaChange, Step};
 use quorate_node::cluster::change::{BEING_FOUNDED, BEING_REPAIRED};
 use quorate_node::cluster::{
-    Change, ClusterMap, Member, SHARD_BYTES_MAX, SHARD_LOAD_MAX, SIZES_LEVEL, Space, elections,
+    Change, ClusterMap, Member, SHARD_BYTES_MAX, SHARD_LOAD_MAX, SIZES_LEVEL,
+    SPLIT_TRANSACTIONS_LEVEL, Space, elections,
 };
 use quorate_node::config::SizeLimit;
 use std::collections::{BTreeMap, BTreeSet};
@@ -208,6 +209,7 @@ pub fn first_map(
             shards: shards.count(),
             kind: space.kind,
             allows_unsafe: space.allows_unsafe,
+            splits_transactions: space.splits_transactions && own.level >= SPLIT_TRANSACTIONS_LEVEL,
             elections: elections::at_level(space.elections, own.level),
             durability: space.durability,
             size: if own.level >= SIZES_LEVEL { space.size } else { SizeLimit::default() },

@@ -125,6 +125,9 @@ pub(crate) const SHARD_SIZES_LEVEL: u32 = 13;
 /// The level from which on a dropped eventual space can discard its keys.
 pub(crate) const DISCARD_LEVEL: u32 = 14;
 
+/// The level from which on an eventual space may execute transactions shard by shard.
+pub const SPLIT_TRANSACTIONS_LEVEL: u32 = 14;
+
 /// The level from which on request ids carry a signature.
 pub(crate) const SIGNED_IDS_LEVEL: u32 = 13;
 
@@ -250,6 +253,8 @@ pub struct Space {
     pub kind: SpaceKind,
     /// It is eventual, and executes commands all the same that need agreement.
     pub allows_unsafe: bool,
+    /// It is eventual, and executes transactions over several shards shard by shard.
+    pub splits_transactions: bool,
     /// How its shards elect their leaders.
     pub elections: ElectionRule,
     /// Whether a write is on disk before its reply.
@@ -293,7 +298,16 @@ impl ClusterMap {
             let elections = space.map_or(ElectionRule::Raft, |space| space.elections);
             let size = space.map_or(SizeLimit::default(), |space| space.size);
             let allows_unsafe = space.is_some_and(|space| space.allows_unsafe);
-            crate::config::Space { name, kind, allows_unsafe, elections, durability, size }
+            let splits_transactions = space.is_some_and(|space| space.splits_transactions);
+            crate::config::Space {
+                name,
+                kind,
+                allows_unsafe,
+                splits_transactions,
+                elections,
+                durability,
+                size,
+            }
         };
         (0..=last).map(settings).collect()
     }

@@ -76,6 +76,8 @@ pub struct Space {
     pub kind: SpaceKind,
     /// It is eventual, and executes commands all the same that need agreement.
     pub allows_unsafe: bool,
+    /// It is eventual, and executes transactions over several shards shard by shard.
+    pub splits_transactions: bool,
     /// How its shards elect their leaders.
     pub elections: ElectionRule,
     /// Whether a write is on disk before its reply.

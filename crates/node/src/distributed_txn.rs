@@ -6,6 +6,7 @@
 //! copies/answered.rs  what the shards answer when they are asked for copies
 //! apart.rs            keys that are too big to copy
 //! lines.rs            scripts on the same keys, called at once
+//! one_by_one.rs       writes to eventual shards, which execute their parts independently
 //! order.rs            those of one client execute in the order of its pipeline
 //! parted.rs           commands for one shard whose keys a handover parts
 //! picking.rs          commands that take from the first key that has something

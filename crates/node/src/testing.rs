@@ -645,6 +645,8 @@ mod eventual_refusals;
 #[cfg(test)]
 mod eventual_scan;
 #[cfg(test)]
+mod eventual_transactions;
+#[cfg(test)]
 mod eviction;
 #[cfg(test)]
 mod growth;

@@ -446,6 +446,9 @@ pub(crate) struct SpaceOptions {
     /// Whether an eventual space executes commands that need agreement, such as SET NX and LPOP
     #[arg(long, value_enum)]
     pub(crate) unsafe_commands: Option<UnsafeCommands>,
+    /// Whether an eventual space executes a transaction over several shards, shard by shard
+    #[arg(long, value_enum)]
+    pub(crate) split_transactions: Option<SplitTransactions>,
 }
 
 const IMPORT_HELP: &str = "\
@@ -755,6 +758,15 @@ pub(crate) enum UnsafeCommands {
     /// Clients at two copies may both succeed, or get the same element
     Allow,
     /// They are answered with an error; so it is in a new space
+    Refuse,
+}
+
+/// See [`SpaceOptions::split_transactions`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum SplitTransactions {
+    /// It is atomic only for keys with the same {tag}
+    Allow,
+    /// It is answered with CROSSSLOT; the default of a new space
     Refuse,
 }
 

@@ -10,7 +10,9 @@ mod memory;
 mod password;
 mod redis_conf;
 
-use crate::cli::{Consistency, Durability, LogFormat, Reads, ServeArgs, UnsafeCommands};
+use crate::cli::{
+    Consistency, Durability, LogFormat, Reads, ServeArgs, SplitTransactions, UnsafeCommands,
+};
 use address::{Address, CLIENT_PORT, LOOPBACK};
 use clap::ValueEnum;
 pub(crate) use client_tls::{ClientTls, TlsSettings};
@@ -117,6 +119,8 @@ pub(crate) struct Space {
     pub(crate) kind: SpaceKind,
     /// It is eventual, and executes commands all the same that need agreement.
     pub(crate) allows_unsafe: bool,
+    /// It is eventual, and executes transactions over several shards shard by shard.
+    pub(crate) splits_transactions: bool,
 }
 
 impl Space {
@@ -141,10 +145,18 @@ impl Space {
                  a space with consistency = \"eventual\""
             ));
         }
+        let split_transactions = word::<SplitTransactions>(values, "split_transactions")?;
+        if split_transactions.is_some() && kind == SpaceKind::Strong {
+            return Err(format!(
+                "{place}: space '{name}' is strong, where all transactions are atomic: \
+                 split_transactions is for a space with consistency = \"eventual\""
+            ));
+        }
         Ok(Self {
             prefix,
             kind,
             allows_unsafe: unsafe_commands == Some(UnsafeCommands::Allow),
+            splits_transactions: split_transactions == Some(SplitTransactions::Allow),
             durability: word(values, "durability")?.unwrap_or(Durability::Sync),
             shards: shards.unwrap_or(SPACE_SHARDS),
             size: size_limit(values).map_err(|why| format!("{why} (space '{name}')"))?,
@@ -602,9 +614,14 @@ mod tests {
         assert_eq!(read(strong), (SpaceKind::Strong, false));
         assert_eq!(read(&eventual), (SpaceKind::Eventual, false));
         assert_eq!(read(&format!("{eventual}{allow}")), (SpaceKind::Eventual, true));
+        let split = "split_transactions = \"allow\"\n";
+        assert!(
+            load(&format!("{eventual}{split}"), "PATH", "").unwrap().spaces[0].splits_transactions
+        );
         let fixed = "[cluster]\npeers = [\"1=a:1\", \"2=b:1\"]\nnode = 1\n";
         for (file, expected) in [
             (format!("{strong}consistency = \"weak\""), "expected strong or eventual"),
+            (format!("{strong}{split}"), "all transactions are atomic"),
             (format!("{strong}{allow}"), "line 1: space 'a' is strong"),
             ("consistency = \"eventual\"".into(), "the default space is always strong"),
             (format!("{fixed}{eventual}"), "a cluster of fixed nodes"),

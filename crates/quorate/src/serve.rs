@@ -702,6 +702,7 @@ fn node_config(
             size: own.map_or(config.size, |s| s.size),
             kind: stored.kind(),
             allows_unsafe: own.is_some_and(|s| s.allows_unsafe),
+            splits_transactions: own.is_some_and(|s| s.splits_transactions),
             ..Space::default()
         }
     });

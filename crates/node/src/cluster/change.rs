@@ -5,7 +5,7 @@ use super::copies::CopyChange;
 use super::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
 use super::{
     ClusterMap, DATABASES_LEVEL, DISCARD_LEVEL, ELECTIONS_LEVEL, EVENTUAL_LEVEL, Member,
-    SIZES_LEVEL, TOGETHER_LEVEL, Token, elections,
+    SIZES_LEVEL, SPLIT_TRANSACTIONS_LEVEL, TOGETHER_LEVEL, Token, elections,
 };
 use crate::cluster::definitions;
 use crate::cluster::definitions::Definitions;
@@ -33,6 +33,9 @@ const OF_SIZE: u8 = 43;
 
 /// In front of a change of a space that says something of its consistency.
 const OF_CONSISTENCY: u8 = 47;
+
+/// In front of a change of a space that says whether it splits transactions.
+const OF_TRANSACTIONS: u8 = 51;
 
 /// The answer to a change that comes before the first map.
 pub const BEING_FOUNDED: &str = "TRYAGAIN the cluster is being founded";
@@ -171,6 +174,9 @@ impl Change {
         if let Some(consistency) = self.consistency() {
             out.push(OF_CONSISTENCY);
             consistency.encode(out);
+            if let Some(splits) = consistency.splits_transactions {
+                out.extend([OF_TRANSACTIONS, u8::from(splits)]);
+            }
         }
         match self {
             Self::Copies { shard, epoch, change } => {
@@ -282,6 +288,10 @@ impl Change {
             consistency = NewConsistency::decode(reader)?;
             kind = reader.u8()?;
         }
+        if kind == OF_TRANSACTIONS {
+            consistency.splits_transactions = Some(reader.u8()? != 0);
+            kind = reader.u8()?;
+        }
         let mut change = match kind {
             1 => Self::Found(Box::new(ClusterMap::decode(reader.bytes()?)?)),
             2 => Self::Admit { hash: reader.bytes()?.to_vec(), candidate: member(reader)? },
@@ -367,6 +377,9 @@ impl Change {
             Self::Ca(_) => ROTATION_LEVEL,
             Self::DiscardSpace(_) => DISCARD_LEVEL,
             Self::Copies { .. } => EVENTUAL_LEVEL,
+            _ if self.consistency().is_some_and(|it| it.splits_transactions.is_some()) => {
+                SPLIT_TRANSACTIONS_LEVEL
+            }
             _ if self.consistency().is_some() => EVENTUAL_LEVEL,
             _ if self.size().is_some() => SIZES_LEVEL,
             _ if self.elections().is_some() => ELECTIONS_LEVEL,

@@ -273,6 +273,9 @@ impl Space {
         if self.discards {
             put_number(out, 16, 1);
         }
+        if self.splits_transactions {
+            put_number(out, 17, 1);
+        }
         put_others(out, &self.other);
     }
 
@@ -305,6 +308,7 @@ impl Space {
                 14 => space.preparing = number::<u64>(bytes)? != 0,
                 15 => space.allows_unsafe = number::<u64>(bytes)? != 0,
                 16 => space.discards = number::<u64>(bytes)? != 0,
+                17 => space.splits_transactions = number::<u64>(bytes)? != 0,
                 _ => space.other.push((field, bytes.to_vec())),
             }
         }

@@ -96,6 +96,8 @@ pub struct NewConsistency {
     pub kind: Option<SpaceKind>,
     /// Whether an eventual one executes commands that need agreement.
     pub allows_unsafe: Option<bool>,
+    /// Whether an eventual one executes transactions shard by shard.
+    pub splits_transactions: Option<bool>,
 }
 
 impl NewConsistency {
@@ -104,6 +106,10 @@ impl NewConsistency {
         match kind {
             SpaceKind::Strong if self.allows_unsafe.is_some() => {
                 Err("ERR UNSAFE-COMMANDS is for eventual spaces: in a strong one all are safe"
+                    .into())
+            }
+            SpaceKind::Strong if self.splits_transactions.is_some() => {
+                Err("ERR SPLIT-TRANSACTIONS is for eventual spaces: in a strong one all are atomic"
                     .into())
             }
             SpaceKind::Eventual if elections.is_some() => {
@@ -124,7 +130,8 @@ impl NewConsistency {
             Some(number) => Some(SpaceKind::from_number(number)?),
             None => None,
         };
-        Some(Self { kind, allows_unsafe: reader.u8()?.checked_sub(1).map(|allows| allows != 0) })
+        let allows_unsafe = reader.u8()?.checked_sub(1).map(|allows| allows != 0);
+        Some(Self { kind, allows_unsafe, splits_transactions: None })
     }
 }
 
@@ -288,6 +295,7 @@ impl ClusterMap {
             shards: new.shards,
             kind,
             allows_unsafe: new.consistency.allows_unsafe.unwrap_or(false),
+            splits_transactions: new.consistency.splits_transactions.unwrap_or(false),
             elections: new.elections.unwrap_or(around.elections),
             durability: new.durability.unwrap_or(around.durability),
             size: new.size.of(&new.name, SizeLimit::default())?,
@@ -361,6 +369,9 @@ impl ClusterMap {
         altered.consistency.check(kind, altered.elections)?;
         if let Some(allows) = altered.consistency.allows_unsafe {
             self.spaces[at].allows_unsafe = allows;
+        }
+        if let Some(splits) = altered.consistency.splits_transactions {
+            self.spaces[at].splits_transactions = splits;
         }
         self.spaces[at].size = altered.size.of(&altered.name, self.spaces[at].size)?;
         if let Some(replicas) = altered.replicas {

@@ -5,7 +5,7 @@ use crate::clients::conn::{Conn, Parked};
 use crate::cluster::DISTRIBUTED_TXN_LEVEL;
 use crate::distributed_txn::copies::{Beside, Outcome};
 use crate::distributed_txn::lines::Lines;
-use crate::distributed_txn::one_by_one::OneByOne;
+use crate::distributed_txn::one_by_one::{self, OneByOne};
 use crate::distributed_txn::order::{Departed, take_in_order};
 use crate::distributed_txn::parted::Parted;
 use crate::executor::keys_of;
@@ -19,7 +19,6 @@ use crate::protocol::replies;
 use crate::protocol::request::{Args, InternalRequest, Origin};
 use crate::worker::Worker;
 use crate::worker::command::Command;
-use crate::worker::eventual::ACROSS_SHARDS;
 use crate::worker::routing::CROSS_SLOT;
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::rare::RarePath;
@@ -159,8 +158,6 @@ pub(crate) enum Next {
     Check,
     Name,
     Ask(ShardId),
-    /// Send the part of this shard again, key by key: they are in several by now.
-    Scatter(ShardId),
     Decide,
     Abort(AbortReason),
     Anew,
@@ -235,9 +232,7 @@ impl Transaction {
                 }
                 self.go_on_with_seen()
             }
-            Stage::OneByOne(_) if reply == [MOVED] => Next::Scatter(shard),
-            Stage::OneByOne(parts) => parts.on_answer(reply).map_or(Next::Wait, Next::Answer),
-            Stage::Awaiting { .. } | Stage::Taking => Next::Wait,
+            Stage::OneByOne(_) | Stage::Awaiting { .. } | Stage::Taking => Next::Wait,
             Stage::Naming => Next::Name,
             Stage::Preparing(preparing) => {
                 let reason = preparing.take(shard, reply, division);
@@ -493,7 +488,12 @@ impl Worker {
     /// A shard has answered for a transaction of this worker.
     pub(crate) fn on_participant_answer(&mut self, number: u64, shard: ShardId, reply: Vec<u8>) {
         if let Some(mut transaction) = self.cluster.transactions.running.remove(&number) {
-            let next = transaction.on_answer(shard, reply);
+            let next = match transaction.stage {
+                Stage::OneByOne(_) => {
+                    one_by_one::worker::on_answer(self, number, &mut transaction, shard, reply)
+                }
+                _ => transaction.on_answer(shard, reply),
+            };
             self.continue_transaction(number, transaction, next);
         }
     }
@@ -536,9 +536,8 @@ impl Worker {
                     Next::Answer(transaction.what.in_vain(text))
                 }
                 Next::Name | Next::Await if self.has_eventual_part(&transaction) => {
-                    self.send_one_by_one(number, &mut transaction)
+                    one_by_one::worker::begin(self, number, &mut transaction)
                 }
-                Next::Scatter(shard) => self.scatter(number, &mut transaction, shard),
                 Next::Look => self.look_at_all(number, &mut transaction),
                 Next::Await => self.await_change(number, &mut transaction),
                 Next::Execute => self.execute_together(number, &mut transaction),
@@ -596,36 +595,6 @@ impl Worker {
     fn has_eventual_part(&self, transaction: &Transaction) -> bool {
         let mut shards = transaction.what.division.parts.keys();
         self.has_eventual && shards.any(|shard| self.is_eventual(*shard))
-    }
-
-    /// Has each shard execute its part by itself, if the command allows that.
-    fn send_one_by_one(&mut self, number: u64, transaction: &mut Transaction) -> Next {
-        let division = &transaction.what.division;
-        if !division.writes && transaction.looks > 0 {
-            // Its strong keys keep changing, and cannot be locked together with the others.
-            return Next::Look;
-        }
-        let Some((stage, parts)) = OneByOne::of(division) else {
-            return Next::Answer(replies::error(ACROSS_SHARDS));
-        };
-        transaction.stage = Stage::OneByOne(stage);
-        for (shard, args) in parts {
-            self.ask_participant(number, shard, transaction.what.proto, Body::Command(args));
-        }
-        Next::Wait
-    }
-
-    fn scatter(&mut self, number: u64, transaction: &mut Transaction, shard: ShardId) -> Next {
-        let Stage::OneByOne(parts) = &mut transaction.stage else { return Next::Wait };
-        let args = transaction.what.division.parts[&shard].commands[0].slices();
-        let Some(Command::Data(spec)) = self.commands.get(args[0]) else { return Next::Wait };
-        let each = args[1..].chunks((args.len() - 1) / keys_of(spec, &args).len().max(1));
-        parts.missing += each.len() - 1;
-        for one in each {
-            let body = Body::Command(Args::new(&[&args[..1], one].concat()));
-            self.ask_participant(number, shard, transaction.what.proto, body);
-        }
-        Next::Wait
     }
 
     /// Names a transaction and begins to prepare it.

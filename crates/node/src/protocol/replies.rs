@@ -9,6 +9,10 @@ use quorate_resp::{Proto, Reply};
 pub(crate) const BEING_DELETED: &str =
     "TRYAGAIN the space of this key is being deleted; the command was not executed";
 
+/// Replaces the reply to a request that was executed.
+pub(crate) const TOO_LONG: &str =
+    "ERR the reply is too long to pass between nodes; ask for less at once";
+
 pub(crate) fn error(text: &str) -> Vec<u8> {
     let mut out = Vec::new();
     Reply::new(&mut out, Proto::Resp2).error(text.as_bytes());

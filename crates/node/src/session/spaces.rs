@@ -22,10 +22,11 @@ const SHARDS: u32 = 4;
 const USAGE: &str = "ERR QUORATE SPACE has LIST, SHOW name, CREATE name PREFIX prefix [REPLICAS n] \
                      [CONSENSUS raft|paxos] [DURABILITY sync|relaxed] [REGIONS name,…] [SHARDS n] \
                      [MAXSIZE size] [EVICTION policy] [CONSISTENCY strong|eventual] \
-                     [UNSAFE-COMMANDS allow|refuse], \
+                     [UNSAFE-COMMANDS allow|refuse] [SPLIT-TRANSACTIONS allow|refuse], \
                      ALTER name [REPLICAS n] [CONSENSUS raft|paxos] [DURABILITY sync|relaxed] \
                      [REGIONS name,…|ANY] [MAXSIZE size] [EVICTION policy] \
-                     [UNSAFE-COMMANDS allow|refuse] and DROP name [KEEP [strong|eventual]|DELETE]";
+                     [UNSAFE-COMMANDS allow|refuse] [SPLIT-TRANSACTIONS allow|refuse] \
+                     and DROP name [KEEP [strong|eventual]|DELETE]";
 
 /// `QUORATE SPACE verb …`.
 pub(super) fn space(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -89,11 +90,10 @@ fn options_of(words: &[&[u8]]) -> Result<Options, String> {
             let kind = SpaceKind::named(value).ok_or("ERR CONSISTENCY is strong or eventual")?;
             options.consistency.kind = Some(kind);
         } else if is_word(word, "unsafe-commands") {
-            options.consistency.allows_unsafe = Some(match value {
-                _ if is_word(value, "allow") => true,
-                _ if is_word(value, "refuse") => false,
-                _ => return Err("ERR UNSAFE-COMMANDS is allow or refuse".into()),
-            });
+            options.consistency.allows_unsafe = Some(is_allowed("UNSAFE-COMMANDS", value)?);
+        } else if is_word(word, "split-transactions") {
+            options.consistency.splits_transactions =
+                Some(is_allowed("SPLIT-TRANSACTIONS", value)?);
         } else if is_word(word, "maxsize") {
             let bytes = if is_word(value, "off") { Some(0) } else { size(value) };
             let bytes = bytes.and_then(|bytes| u64::try_from(bytes).ok());
@@ -113,6 +113,14 @@ fn options_of(words: &[&[u8]]) -> Result<Options, String> {
         }
     }
     Ok(options)
+}
+
+fn is_allowed(option: &str, value: &[u8]) -> Result<bool, String> {
+    match value {
+        _ if is_word(value, "allow") => Ok(true),
+        _ if is_word(value, "refuse") => Ok(false),
+        _ => Err(format!("ERR {option} is allow or refuse")),
+    }
 }
 
 fn name_of(name: &[u8]) -> String {
@@ -247,7 +255,7 @@ fn describe(worker: &Worker, conn: &mut Conn, id: SpaceId, whole: bool) {
     let map = worker.cluster_map();
     let space = map.and_then(|map| map.spaces.iter().find(|space| space.id == id));
     let mut reply = conn.reply();
-    reply.map(12 + usize::from(whole));
+    reply.map(13 + usize::from(whole));
     let mut text = |name: &str, value: &[u8]| {
         reply.bulk(name.as_bytes());
         reply.bulk(value);
@@ -281,6 +289,8 @@ fn describe(worker: &Worker, conn: &mut Conn, id: SpaceId, whole: bool) {
             reply.int(i64::from(shard));
         }
     }
+    reply.bulk(b"split-transactions");
+    reply.bulk(if settings.splits_transactions { b"allow" } else { b"refuse" });
 }
 
 /// Whether its keys are where they are to be.

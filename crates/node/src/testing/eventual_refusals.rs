@@ -1,7 +1,8 @@
 //! Refused writes to eventual spaces: "not executed" means that nothing has changed.
 
-use super::eventual::{ask, at_once, everywhere, settle, three};
+use super::eventual::{ask, at_once, cluster_with, config, everywhere, settle, three};
 use super::layout::check;
+use crate::config::Config;
 use crate::protocol::event::Event;
 
 #[test]
@@ -94,4 +95,36 @@ fn a_drop_deletes_the_writes_of_a_partitioned_replica() {
     everywhere(&mut cluster, "KEYS *", "*0|");
     check(&mut cluster, 2, "SETNX e:during v", ":1|");
     everywhere(&mut cluster, "DBSIZE", ":1|");
+}
+
+#[test]
+fn a_refusal_of_the_strong_part_leaves_the_eventual_keys_unchanged() {
+    let mut cluster = three();
+    check(&mut cluster, 0, "SET e:k old", "+OK|");
+    cluster.isolate(2, true);
+    for line in ["MSET e:k new strong 1", "DEL e:k strong", "UNLINK strong e:k"] {
+        assert!(ask(&mut cluster, 2, line).starts_with("-NOQUORUM"), "{line}");
+        at_once(&mut cluster, 2, "GET e:k", "$3|old|");
+    }
+}
+
+#[test]
+fn a_full_disk_under_one_part_is_reported_as_partial() {
+    let mut cluster = three();
+    let at = (cluster.leader(0).unwrap() + 1) % 3;
+    cluster.nodes[at].turn(0, vec![Event::DiskFull { full: true }]);
+    let reply = ask(&mut cluster, at, "MSET e:k v strong v");
+    assert!(reply.starts_with("-UNKNOWN PARTIAL") && reply.contains("MISCONF"), "{reply}");
+    check(&mut cluster, at, "MGET e:k strong", "*2|$-1|$1|v|");
+}
+
+#[test]
+fn a_full_backlog_under_one_part_is_reported_as_partial() {
+    let mut cluster = cluster_with(3, Config { backlog_bytes: 5_000, ..config(1) }, "SHARDS 2");
+    cluster.isolate(2, true);
+    for (full, expected) in [("a", "-UNKNOWN PARTIAL"), ("b", "-EVENTUAL The write was not")] {
+        at_once(&mut cluster, 2, &format!("SET e:{{{full}}} {}", "x".repeat(11_000)), "+OK|");
+        let reply = ask(&mut cluster, 2, "MSET e:{a} v e:{b} v");
+        assert!(reply.starts_with(expected), "{reply}");
+    }
 }

@@ -10,7 +10,7 @@ mod scrub;
 mod streams;
 mod tokens;
 
-pub(crate) use refusals::ACROSS_SHARDS;
+pub(crate) use refusals::{ACROSS_SHARDS, splits_transactions};
 pub(crate) use report::CONFLICTS;
 
 use crate::cluster::SpaceKind;

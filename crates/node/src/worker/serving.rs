@@ -36,8 +36,6 @@ use std::collections::BTreeSet;
 /// What an answer to another node's gateway needs beside the reply, at most.
 const ANSWER_BYTES: usize = 64;
 
-const TOO_LONG: &str = "ERR the reply is too long to pass between nodes; ask for less at once";
-
 impl Worker {
     /// Another node's gateway asks for something.
     pub(crate) fn on_request_of(&mut self, node: NodeId, shard: ShardId, request: Request) {
@@ -591,7 +589,7 @@ impl Worker {
                 if self.links.session(node) == Some(link) {
                     self.tell_seen(shard, node, link);
                     let fits = reply.len() < PARCEL_BYTES_MAX - ANSWER_BYTES;
-                    let reply = if fits { reply } else { replies::error(TOO_LONG) };
+                    let reply = if fits { reply } else { replies::error(replies::TOO_LONG) };
                     let message = PeerMessage::Answer { ticket, reply };
                     self.links.post_in_order(node, Address::Shard(shard), message);
                 }

@@ -79,7 +79,7 @@ const INEFFECTIVE_VARIABLES: [(&str, &str); 9] = [
 ];
 
 /// What a `[[space]]` has.
-const OF_SPACE: [&str; 8] = [
+const OF_SPACE: [&str; 9] = [
     "name",
     "prefix",
     "durability",
@@ -88,6 +88,7 @@ const OF_SPACE: [&str; 8] = [
     "eviction",
     "consistency",
     "unsafe_commands",
+    "split_transactions",
 ];
 
 /// From here on two names are taken for one that was misspelt (Jaro and Winkler's measure).
@@ -278,7 +279,10 @@ impl Settings {
                         )?;
                     }
                 }
-                _ if name == "consistency" || name == "unsafe_commands" => {
+                _ if name == "consistency"
+                    || name == "unsafe_commands"
+                    || name == "split_transactions" =>
+                {
                     return Err(format!(
                         "{at}: '{name}' is a setting of a [[space]]: the default space is always strong. \
                          Give the keys that are to be eventual a prefix, and that a [[space]]"

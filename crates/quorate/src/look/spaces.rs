@@ -54,7 +54,7 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
             if words.len() == 2 {
                 return end(Err(
                     "say what it is to promise: --replicas, --durability, --max-size, --eviction, \
-                     --consensus, --regions, --unsafe-commands"
+                     --consensus, --regions, --unsafe-commands, --split-transactions"
                         .into(),
                 ));
             }
@@ -152,6 +152,7 @@ fn words_of(options: &SpaceOptions) -> Vec<String> {
         consensus,
         regions,
         unsafe_commands,
+        split_transactions,
     } = options;
     let replicas = replicas.map(|n| ("REPLICAS", n.to_string()));
     let durability = durability.map(|d| ("DURABILITY", format!("{d:?}").to_lowercase()));
@@ -161,7 +162,9 @@ fn words_of(options: &SpaceOptions) -> Vec<String> {
     let eviction = eviction.clone().map(|policy| ("EVICTION", policy));
     let unsafe_commands =
         unsafe_commands.map(|how| ("UNSAFE-COMMANDS", format!("{how:?}").to_lowercase()));
-    let given = [replicas, durability, size, eviction, consensus, regions, unsafe_commands];
+    let split =
+        split_transactions.map(|how| ("SPLIT-TRANSACTIONS", format!("{how:?}").to_lowercase()));
+    let given = [replicas, durability, size, eviction, consensus, regions, unsafe_commands, split];
     given.into_iter().flatten().flat_map(|(word, value)| [word.to_owned(), value]).collect()
 }
 
@@ -249,6 +252,9 @@ fn show(space: &Value) -> String {
     let of_eventual = is_eventual(space).then_some("unsafe-commands");
     let titles = TITLES.into_iter().chain(OF_CACHES).chain(of_eventual);
     let width = titles.clone().map(str::len).max().unwrap_or(0);
+    // Not part of the width: scripts may match the other lines with their spacing.
+    let has_split = is_eventual(space) && !space["split-transactions"].is_null();
+    let titles = titles.chain(has_split.then_some("split-transactions"));
     let facts = titles.map(|title| format!("{title:<width$} {}\n", field(space, title)));
     let slots = space["slots"].as_array().into_iter().flatten().map(|range| {
         let shard = range[2].to_string();

@@ -53,6 +53,7 @@ mod tests {
             size: SizeLimit::default(),
             kind: SpaceKind::Strong,
             allows_unsafe: false,
+            splits_transactions: false,
         };
         let mut config = Config::default();
         config.spaces.extend([space("a", "a:"), space("b", "b:"), space("c", "c:")]);

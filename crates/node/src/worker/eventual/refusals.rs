@@ -13,7 +13,8 @@ use quorate_data::command::{Merging, Split, flag};
 
 /// The error for what would have to happen at once in several shards.
 pub(crate) const ACROSS_SHARDS: &str = "CROSSSLOT Keys in request don't hash to the same slot: in an eventual space the keys of a transaction, a \
-     script or this command must be of one shard. Give them the same {tag}, or use a strong space";
+     script or this command must be of one shard. Give them the same {tag}, or use a strong space. With \
+     `--split-transactions allow` a space executes transactions without WATCH and scripts shard by shard";
 
 const FAR_APART: &str = "EVENTUAL The write was not executed: this copy has kept as much as it may for copies that are out of \
      reach. Reads go on; `quorate status` tells which nodes are missing";
@@ -59,7 +60,21 @@ impl Worker {
             Command::Data(spec) => keys_of(spec, &args.slices()),
             Command::Session(_) => Vec::new(),
         });
-        self.check_together(&Vec::from_iter(keys.chain(watched)))
+        let mut watched = watched.peekable();
+        let has_watched = watched.peek().is_some();
+        let keys = Vec::from_iter(keys.chain(watched));
+        let is_divisible = |(command, args): &(Command, Args)| match command {
+            Command::Data(spec) => {
+                let is_by_key = matches!(spec.split, Split::Same | Split::Sum | Split::PerKey);
+                !spec.is(flag::SCRIPT)
+                    && (is_by_key || self.check_together(&keys_of(spec, &args.slices())).is_ok())
+            }
+            Command::Session(_) => true,
+        };
+        if !has_watched && splits_transactions(self, &keys) && queued.iter().all(is_divisible) {
+            return Ok(());
+        }
+        self.check_together(&keys)
     }
 
     /// The same for WATCH.
@@ -113,6 +128,11 @@ impl Worker {
             _ => None,
         }
     }
+}
+
+/// Whether all keys are in eventual spaces that execute transactions shard by shard.
+pub(crate) fn splits_transactions(worker: &Worker, keys: &[Vec<u8>]) -> bool {
+    keys.iter().all(|key| worker.eventual_space_of(key).is_some_and(|it| it.splits_transactions))
 }
 
 fn check(space: &Space, command: &str, merging: Option<Merging>) -> Result<(), String> {

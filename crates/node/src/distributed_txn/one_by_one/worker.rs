@@ -1,0 +1,145 @@
+//! The worker's side of `one_by_one.rs`.
+
+use super::{OneByOne, Target};
+use crate::distributed_txn::driver::{Next, Stage, Transaction};
+use crate::executor::keys_of;
+use crate::protocol::message::Requested;
+use crate::protocol::peer::answer::MOVED;
+use crate::protocol::peer::message::Body;
+use crate::protocol::plan::{Division, Part, Step};
+use crate::protocol::replies;
+use crate::protocol::request::{InternalRequest, Origin};
+use crate::worker::Worker;
+use crate::worker::command::Command;
+use crate::worker::eventual::{ACROSS_SHARDS, splits_transactions};
+use quorate_base::ShardId;
+use quorate_data::command::Split;
+use quorate_data::place::HASH_BITS;
+use quorate_resp::Proto;
+
+const SEPARATED: &str =
+    "TRYAGAIN keys of this command are migrating to another shard; it was not executed";
+
+/// Has each shard execute its part independently, if the command and its spaces allow that.
+pub(crate) fn begin(worker: &mut Worker, number: u64, transaction: &mut Transaction) -> Next {
+    let division = &transaction.what.division;
+    if !division.writes && transaction.looks > 0 {
+        // Its strong keys keep changing, and cannot be locked together with the others.
+        return Next::Look;
+    }
+    if !may_split(worker, division) {
+        return Next::Answer(replies::error(ACROSS_SHARDS));
+    }
+    let (deferred, strong) = division.parts.keys().partition(|shard| worker.is_eventual(**shard));
+    let mut state = OneByOne { deferred, ..OneByOne::default() };
+    for shard in strong {
+        let request = state.request(division, Target { shard, group: None });
+        send(worker, number, transaction.what.proto, shard, request);
+    }
+    transaction.stage = Stage::OneByOne(state);
+    advance(worker, number, transaction)
+}
+
+/// Handles the answer to a request.
+pub(crate) fn on_answer(
+    worker: &mut Worker,
+    number: u64,
+    transaction: &mut Transaction,
+    request: u32,
+    reply: Vec<u8>,
+) -> Next {
+    let Stage::OneByOne(state) = &mut transaction.stage else { return Next::Wait };
+    let Some(target) = state.pending.remove(&request) else { return Next::Wait };
+    let (division, shard) = (&transaction.what.division, target.shard);
+    if reply != [MOVED] {
+        state.record(&division.plan, target, reply);
+    } else if target.group.is_none()
+        && let Some(groups) = regroup(worker, &division.parts[&shard], division.plan.exec)
+    {
+        // The old shard redirects each group, even if this node's map is out of date.
+        for &group in groups.parts.keys() {
+            let request = state.request(&groups, Target { shard, group: Some(group) });
+            send(worker, number, transaction.what.proto, shard, request);
+        }
+        state.regrouped.entry(shard).or_default().0 = groups.plan;
+    } else {
+        state.record(&division.plan, target, replies::error(SEPARATED));
+    }
+    advance(worker, number, transaction)
+}
+
+fn may_split(worker: &Worker, division: &Division) -> bool {
+    if division.all_or_none || division.whole.is_some() {
+        return false;
+    }
+    if !division.plan.exec {
+        return matches!(division.plan.steps[..], [Step::Sum(_) | Step::Same(_) | Step::Whole(_)]);
+    }
+    // EXEC has checked this, unless the keys were in one shard then.
+    division.parts.values().all(|part| {
+        part.watched.is_empty() && splits_transactions(worker, &worker.keys_of_part(part))
+    })
+}
+
+fn advance(worker: &mut Worker, number: u64, transaction: &mut Transaction) -> Next {
+    let Stage::OneByOne(state) = &mut transaction.stage else { return Next::Wait };
+    let (division, proto) = (&transaction.what.division, transaction.what.proto);
+    if !state.pending.is_empty() {
+        return Next::Wait;
+    } else if state.deferred.is_empty() {
+        return Next::Answer(state.conclude(&division.plan, proto));
+    }
+    for shard in std::mem::take(&mut state.deferred) {
+        let request = state.request(division, Target { shard, group: None });
+        send(worker, number, proto, shard, request);
+    }
+    Next::Wait
+}
+
+fn send(
+    worker: &mut Worker,
+    transaction: u64,
+    proto: Proto,
+    shard: ShardId,
+    (request, body): (u32, Body),
+) {
+    // A shard may get several requests, so answers carry the request's number in place of the shard.
+    let internal = InternalRequest::Part { transaction, shard: request, client: None };
+    let origin = Origin::InternalRequest { worker: worker.id, internal };
+    worker.cluster.internal_requests.push_back(Requested { shard, origin, proto, body });
+}
+
+/// Divides a part into groups that migrate as a whole: single keys, or in a transaction the slots of each
+/// space, so that keys with the same tag change together. None if a command needs several groups at once.
+fn regroup(worker: &Worker, part: &Part, is_exec: bool) -> Option<Division> {
+    let map = worker.shards.db.map();
+    let group_of = |key: &[u8]| match map.place(key).hash {
+        hash if is_exec => u32::from(map.space_of(key).id) << 16 | (hash >> HASH_BITS) as u32,
+        hash => hash as u32,
+    };
+    let mut groups = Division::default();
+    groups.plan.exec = is_exec;
+    for command in &part.commands {
+        let args = command.slices();
+        let (split, keys) = match worker.commands.get(args[0])? {
+            Command::Data(spec) => (spec.split, keys_of(spec, &args)),
+            Command::Session(_) => (Split::Never, Vec::new()),
+        };
+        let first = keys.first().map_or(0, |key| group_of(key));
+        let step = if keys.iter().all(|key| group_of(key) == first) {
+            Step::Whole(groups.add(first, command.clone()))
+        } else if (args.len() - 1).is_multiple_of(keys.len()) {
+            let (sources, order) = groups.spread(&args, (args.len() - 1) / keys.len(), group_of);
+            match split {
+                Split::Sum => Step::Sum(sources),
+                Split::Same => Step::Same(sources),
+                Split::PerKey => Step::Merge { sources, order },
+                _ => return None,
+            }
+        } else {
+            return None;
+        };
+        groups.plan.steps.push(step);
+    }
+    Some(groups)
+}
