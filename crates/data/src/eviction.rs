@@ -90,6 +90,11 @@ impl Eviction {
         matches!(self, Self::AllkeysLfu | Self::VolatileLfu)
     }
 
+    /// Whether reads protect a key.
+    pub fn depends_on_reads(self) -> bool {
+        self.counts_uses() || matches!(self, Self::AllkeysLru | Self::VolatileLru)
+    }
+
     /// Whether a key may go, given whether it expires.
     pub(crate) fn may_take(self, expires: bool) -> bool {
         match self {

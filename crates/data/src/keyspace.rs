@@ -22,6 +22,7 @@ use crate::interest::Interest;
 use crate::kept::Kept;
 use crate::loading::Parts;
 use crate::place::HASH_BITS;
+use crate::reads::ReadLog;
 use crate::requests::{Outcome, RequestId, RequestState, Requests, outcome_of};
 use crate::sample::Sample;
 use crate::slot_ownership::SlotOwnership;
@@ -84,6 +85,8 @@ pub struct Keyspace {
     /// What of it belongs to deleted keys.
     pub(crate) tombs: Tombs,
     pub(crate) uses: Uses,
+    /// Kept only by the replicas of an eventual cache.
+    pub(crate) reads: Option<ReadLog>,
     /// Where looking for keys to evict goes on.
     pub(crate) evict_from: u64,
     /// Tells what keys take that are in the table only.
@@ -200,6 +203,7 @@ impl Keyspace {
             entry_bytes: 0,
             tombs: Tombs::default(),
             uses: Uses::default(),
+            reads: None,
             evict_from: 0,
             sample: Sample::default(),
             requests: Requests::default(),
@@ -495,6 +499,9 @@ impl Keyspace {
             observed = entry.version();
             if entry.is_live(expired_until) {
                 entry.set_accessed(self.uses.used(now, entry.accessed()));
+                if let Some(reads) = &mut self.reads {
+                    reads.record(place, key);
+                }
                 live = Some(&*entry);
             }
         }

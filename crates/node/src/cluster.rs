@@ -128,6 +128,9 @@ pub(crate) const DISCARD_LEVEL: u32 = 14;
 /// The level from which on an eventual space may execute transactions shard by shard.
 pub const SPLIT_TRANSACTIONS_LEVEL: u32 = 14;
 
+/// The level from which on the replicas of an eventual cache report their reads, and any can evict.
+pub(crate) const CACHE_REPORTS_LEVEL: u32 = 14;
+
 /// The level from which on request ids carry a signature.
 pub(crate) const SIGNED_IDS_LEVEL: u32 = 13;
 

@@ -22,10 +22,12 @@
 //! | `tokens.rs` | `tokens.rs` | the same from node to node: `QUORATE SEEN` and `AFTER` |
 //! | `courier.rs` | `handover.rs` | keys that go from shard to shard |
 //! | `scrub.rs` | `scrub.rs` | whether copies hold the same |
+//! | `cache.rs` | `cache.rs` | which replica evicts, and the reads of the others |
 //! | | `memory.rs` | how much a copy may keep for others |
 //! | | `refusals.rs` | commands that need agreement |
 //! | | `report.rs` | lag, conflicts, WAIT |
 
+pub(crate) mod cache;
 pub(crate) mod courier;
 pub(crate) mod nearest;
 pub(crate) mod scrub;
@@ -33,6 +35,7 @@ pub(crate) mod streams;
 pub(crate) mod tokens;
 
 use crate::cluster::copies::Copies;
+use cache::CacheRole;
 use courier::Courier;
 use nearest::Nearest;
 use quorate_base::ids::NodeId;
@@ -68,6 +71,7 @@ pub(crate) struct OwnCopy {
     unsynced: VecDeque<(Index, Context)>,
     pub(crate) streams: Streams,
     pub(crate) scrub: Scrub,
+    pub(crate) cache: CacheRole,
     /// The epoch of its roster, as last looked at.
     pub(crate) epoch: u64,
     /// How many changes it has memory for, once it keeps many.

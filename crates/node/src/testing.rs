@@ -641,6 +641,8 @@ mod events;
 #[cfg(test)]
 mod eventual;
 #[cfg(test)]
+mod eventual_caches;
+#[cfg(test)]
 mod eventual_refusals;
 #[cfg(test)]
 mod eventual_scan;

@@ -21,8 +21,9 @@ use crate::protocol::message::{Message, ShardSizes, SizeReport, Sizes};
 use crate::protocol::peer::Address;
 use crate::protocol::peer::message::PeerMessage;
 use crate::worker::Worker;
+use crate::worker::eventual::{is_evictor, reports_size};
 use quorate_base::ids::NodeId;
-use quorate_base::{ShardId, SpaceId};
+use quorate_base::{Millis, ShardId, SpaceId};
 use quorate_data::Keyspace;
 use quorate_data::eviction::{Eviction, KEEP_ALL};
 use quorate_data::place::{Handover, SpaceShards};
@@ -43,6 +44,10 @@ const FREED_PART: u64 = 64;
 /// that are: those that only its table has are found more slowly, and are wanted less.
 const UNLOADED_PART: u64 = 10;
 
+/// How long the goal of an eventual shard in a full space is not lowered again. After a partition all shards
+/// have a large excess at once, and each would evict that of the others too until it hears their new sizes.
+const HOLD_GOAL_MS: Millis = 500;
+
 /// What a worker knows of spaces with a size.
 #[derive(Debug, Default)]
 pub(crate) struct SpaceSizes {
@@ -52,6 +57,8 @@ pub(crate) struct SpaceSizes {
     reported: Option<ShardSizes>,
     /// How much each shard may have, and what goes beyond it.
     goals: BTreeMap<ShardId, (Eviction, u64)>,
+    /// Goals that are not lowered, and until when: see [`HOLD_GOAL_MS`].
+    held: BTreeMap<ShardId, (u64, Millis)>,
     /// Shards of which nothing may go, as was just found out.
     stuck: BTreeSet<ShardId>,
     /// Others have told something since the goals were set.
@@ -61,7 +68,7 @@ pub(crate) struct SpaceSizes {
 impl SpaceSizes {
     /// Something is known that the goals do not take into account.
     pub(crate) fn has_news(&self) -> bool {
-        self.news
+        self.news || !self.held.is_empty()
     }
 
     /// What becomes of a shard's keys.
@@ -89,6 +96,11 @@ impl SpaceSizes {
             self.others.insert((node, worker), report);
             self.news = true;
         }
+    }
+
+    /// A replica here may have begun or ceased to evict.
+    pub(crate) fn on_role_change(&mut self) {
+        self.news = true;
     }
 
     /// A node has connected, and has none of this worker's reports.
@@ -165,6 +177,8 @@ impl Worker {
     /// Sets anew how much each shard may have.
     pub(crate) fn set_goals(&mut self) {
         self.sizes.news = false;
+        let now = self.turn.now.mono;
+        self.sizes.held.retain(|_, (_, until)| now < *until);
         let limits: Vec<_> = self.config.spaces.iter().map(|space| space.size).collect();
         if !limits.iter().any(|limit| limit.applies()) && self.sizes.goals.is_empty() {
             return;
@@ -172,7 +186,7 @@ impl Worker {
         let limit = |space: SpaceId| limits.get(usize::from(space)).copied().unwrap_or_default();
         let mut led: Vec<Led> = Vec::new();
         for shard in self.shards.ids() {
-            if !self.shards.speaks_for(shard) {
+            if !reports_size(self, shard) {
                 continue;
             }
             let space = self.config.map.space_of_shard(shard).map(|space| self.counted_with(space));
@@ -194,16 +208,23 @@ impl Worker {
         let totals = self.sizes.totals(&own, map.moving(), space_of, is_reachable);
         self.sizes.goals.clear();
         for &Led { shard, space, bytes } in &led {
+            if !is_evictor(self, shard) {
+                continue;
+            }
             let (limit, all) = (limit(space), totals[&space]);
             let spaces = self.config.map.spaces().iter().chain(self.config.map.databases());
             let shards = spaces.filter(|other| self.counted_with(other) == space);
             let shards: u32 = shards.map(SpaceShards::count).sum();
-            let goal = if all > limit.bytes {
+            let mut goal = if all > limit.bytes {
                 let left = limit.bytes - limit.bytes / FREED_PART;
                 (u128::from(bytes) * u128::from(left) / u128::from(all)) as u64
             } else {
                 bytes + (limit.bytes - all) / u64::from(shards.max(1))
             };
+            if all > limit.bytes && self.is_eventual(shard) {
+                goal =
+                    goal.max(self.sizes.held.entry(shard).or_insert((goal, now + HOLD_GOAL_MS)).0);
+            }
             self.sizes.goals.insert(shard, (limit.eviction, goal));
         }
         if !self.sizes.is_reported(&own, &led, |space| limit(space).bytes) {
@@ -250,7 +271,7 @@ impl Worker {
             let half_a_key = bytes / keyspace.keys().max(1) / 2;
             if bytes <= goal.saturating_add(slack + half_a_key)
                 || !self.shards.is_free(shard)
-                || !self.shards.speaks_for(shard)
+                || !is_evictor(self, shard)
             {
                 continue;
             }

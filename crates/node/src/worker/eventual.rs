@@ -1,5 +1,6 @@
 //! The worker's side of eventual shards (`crate::eventual`): what events mean for their parts.
 
+mod cache;
 mod handover;
 mod hosting;
 mod memory;
@@ -10,6 +11,7 @@ mod scrub;
 mod streams;
 mod tokens;
 
+pub(crate) use cache::{is_evictor, reports_size};
 pub(crate) use refusals::{ACROSS_SHARDS, splits_transactions};
 pub(crate) use report::CONFLICTS;
 
@@ -97,6 +99,7 @@ impl Worker {
             self.settle_changes(shard);
             self.watch_peers(shard);
             self.scrub(shard);
+            cache::tick(self, shard);
         }
         self.give_up_deliveries(shard);
         self.steer(shard, true);
@@ -124,6 +127,7 @@ impl Worker {
                 self.follow_peers(shard);
             }
             CopyMessage::Batches { copy, round, is_all, batches } => {
+                cache::before_batches(self, shard, copy);
                 if let Some(peer) = self.peer_mut(shard, from, copy) {
                     peer.inflow.on_batches(round, is_all, batches);
                     self.merge_waiting(shard);
@@ -147,6 +151,7 @@ impl Worker {
                 let origin = self.eventual_mut(shard).courier.on_answer(ticket);
                 self.turn.replies.extend(origin.map(|origin| (origin, reply)));
             }
+            CopyMessage::Cache(report) => cache::on_report(self, shard, *report),
             CopyMessage::Compare { copy, check, digests } => {
                 if let Some(own) = self.own_copy_mut(shard) {
                     own.scrub.asked = Some((copy, check, digests));

@@ -8,13 +8,16 @@
 //! 6 AWAIT      context                      7 SEEN   context
 //! 8 DELIVER    ticket │ see `delivery.rs`   9 DELIVERED  ticket │ reply
 //! 10 COMPARE   copy │ check │ digests       11 COMPARED  copy │ check │ same u8
+//! 16 CACHE     copy │ evicts u8 │ suspends u8 │ count × node │ count × ( key │ reads u8 )
 //! ```
 //!
 //! `data/src/eventual/` draws contexts, batches and digests.
 
 use crate::protocol::peer::delivery::Delivery;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_base::ids::NodeId;
 use quorate_data::eventual::{Context, CopyId, Digests};
+use quorate_data::reads::Reads;
 use std::sync::Arc;
 
 /// A batch, as the backlog of a copy has it.
@@ -78,6 +81,21 @@ pub(crate) enum CopyMessage {
         check: u64,
         same: bool,
     },
+    Cache(Box<CacheReport>),
+}
+
+/// What a replica of a cache reports to the others; see `eventual/cache.rs`.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct CacheReport {
+    /// Its author.
+    pub(crate) copy: CopyId,
+    /// The author evicts for all replicas that get this.
+    pub(crate) evicts: bool,
+    /// The author is catching up, and no replica is to evict meanwhile.
+    pub(crate) suspends: bool,
+    /// Nodes that the author has no link with, and to which the receiver forwards this.
+    pub(crate) forward_to: Vec<NodeId>,
+    pub(crate) reads: Reads,
 }
 
 impl CopyMessage {
@@ -88,6 +106,7 @@ impl CopyMessage {
                 batches.iter().map(|batch| batch.len()).sum()
             }
             Self::Deliver { delivery, .. } => delivery.piece.items().map_or(0, <[u8]>::len),
+            Self::Cache(report) => report.reads.iter().map(|(key, _)| key.len()).sum(),
             _ => 0,
         }
     }
@@ -143,6 +162,24 @@ impl CopyMessage {
             Self::Compared { copy, check, same } => {
                 head(11, &[(*copy).into(), *check, (*same).into()]);
             }
+            Self::Cache(report) => {
+                let CacheReport { copy, evicts, suspends, forward_to, reads } = &**report;
+                head(
+                    16,
+                    &[
+                        (*copy).into(),
+                        (*evicts).into(),
+                        (*suspends).into(),
+                        forward_to.len() as u64,
+                    ],
+                );
+                forward_to.iter().for_each(|node| put_varint(out, *node));
+                put_varint(out, reads.len() as u64);
+                for (key, count) in reads {
+                    put_bytes(out, key);
+                    out.push(*count);
+                }
+            }
         }
     }
 
@@ -185,6 +222,17 @@ impl CopyMessage {
                 check: reader.varint()?,
                 same: reader.u8()? != 0,
             },
+            16 => Self::Cache(Box::new(CacheReport {
+                copy: copy(reader)?,
+                evicts: reader.u8()? != 0,
+                suspends: reader.u8()? != 0,
+                forward_to: (0..reader.varint()?)
+                    .map(|_| reader.varint())
+                    .collect::<Option<_>>()?,
+                reads: (0..reader.varint()?)
+                    .map(|_| Some((reader.bytes()?.to_vec(), reader.u8()?)))
+                    .collect::<Option<_>>()?,
+            })),
             _ => return None,
         })
     }
