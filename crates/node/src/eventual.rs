@@ -17,6 +17,7 @@
 //! | part | the worker's side, in `worker/eventual/` | what it is about |
 //! |---|---|---|
 //! | `streams.rs` | `streams.rs` | batches on their way between copies |
+//! | `progress.rs` | `streams.rs` | whether another replica has stalled |
 //! | | `hosting.rs` | a copy begins, serves, leaves, or is retired |
 //! | `nearest.rs` | `nearest.rs` | which copy gets this node's requests, so that no client goes back in time |
 //! | `tokens.rs` | `tokens.rs` | the same from node to node: `QUORATE SEEN` and `AFTER` |
@@ -30,6 +31,7 @@
 pub(crate) mod cache;
 pub(crate) mod courier;
 pub(crate) mod nearest;
+pub(crate) mod progress;
 pub(crate) mod scrub;
 pub(crate) mod streams;
 pub(crate) mod tokens;

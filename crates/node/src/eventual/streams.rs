@@ -11,6 +11,7 @@
 //!
 //! It does not know what batches say, or how messages travel.
 
+use super::progress::Progress;
 use crate::protocol::peer::copies::{Batch, CopyMessage};
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis};
@@ -49,8 +50,7 @@ pub(crate) struct Peer {
     pub(crate) inflow: Inflow,
     /// Its clock is far ahead, and that was told.
     pub(crate) is_ahead: bool,
-    /// Since when it has lacked most of a backlog that is full.
-    pub(crate) behind_since: Option<Millis>,
+    pub(crate) progress: Progress,
 }
 
 /// What goes to another copy.

@@ -22,9 +22,6 @@ const SETTLE_CHANGES_MAX: usize = 4_096;
 /// How often changes settle while batches keep coming: each time goes through all that is remembered of a key.
 const SETTLE_MS: Millis = 20;
 
-/// A copy in reach is retired only once it has been behind for so long: what it lacks may be on its way.
-const ON_THE_WAY_MS: Millis = 5_000;
-
 /// How often a copy may ask the others for statements.
 const ASK_MS: Millis = 1_000;
 
@@ -246,6 +243,9 @@ impl Worker {
         if self.shards.db.shard(shard).settle_copies(SETTLE_CHANGES_MAX) {
             self.hurry(shard);
         }
+        // Compaction reads the table, and may correct a sum that clients track.
+        self.hold_events(&[shard]);
+        self.look_at_damage(shard);
     }
 
     /// Has those retired for which too much is kept, and warns of clocks that are far ahead.
@@ -263,29 +263,28 @@ impl Worker {
         }
     }
 
-    /// If the backlog is full, has the copy retired that lacks most of it and is not about to get it.
+    /// If the backlog is full, retires the stalled replica that lacks most of it.
     fn retire_laggard(&mut self, shard: ShardId) {
         let Some((eventual, own)) = self.eventual(shard).zip(self.own_copy(shard)) else { return };
-        let (backlog, bytes_max) = (self.merged(shard).backlog(), self.backlog_bytes_max(shard));
-        let lack = |(id, peer): (CopyId, &Peer)| {
-            let is_up = self.links.is_up(peer.node);
-            // A new copy seems to lack all until it has its table. Each one that came in its place would be
-            // given up as well.
+        let leader = self.cluster.dynamic.as_ref().and_then(|dynamic| dynamic.meta_leader);
+        let has_majority = leader.is_some_and(|it| it == self.links.node || self.links.is_up(it));
+        let waits = has_majority && self.merged(shard).backlog().changes() > 0;
+        let observe = |(id, peer): (CopyId, &Peer)| {
+            let is_linked = self.links.is_up(peer.node);
+            // A new replica shows no progress until it has its table, and neither would its successor.
             let joins = eventual.copies.get(id).is_some_and(|it| it.state == CopyState::Joining);
-            let counts = backlog.bytes() > bytes_max && !(joins && is_up);
-            let bytes = if counts { backlog.lack(&self.known_to_have(shard, id)).bytes } else { 0 };
-            (id, bytes, is_up)
+            (id, self.known_to_have(shard, id), is_linked, waits && !(joins && is_linked))
         };
-        let lacks: Vec<_> = own.streams.iter().map(lack).collect();
-        let (now, mut last) = (self.turn.now.mono, None);
-        for (id, bytes, is_up) in lacks {
-            let Some(peer) = self.own_copy_mut(shard).and_then(|own| own.streams.get_mut(id))
-            else {
-                continue;
-            };
-            peer.behind_since = (bytes > bytes_max / 2).then(|| peer.behind_since.unwrap_or(now));
-            if peer.behind_since.is_some_and(|since| !is_up || now >= since + ON_THE_WAY_MS) {
-                last = last.max(Some((bytes, id)));
+        let peers: Vec<_> = own.streams.iter().map(observe).collect();
+        let (now, bytes_max, mut last) = (self.turn.now.mono, self.backlog_bytes_max(shard), None);
+        for (id, has, is_linked, is_awaited) in peers {
+            let peer = self.own_copy_mut(shard).and_then(|own| own.streams.get_mut(id));
+            let has_stalled =
+                peer.is_some_and(|it| it.progress.observe(now, &has, is_linked, is_awaited));
+            let backlog = self.merged(shard).backlog();
+            if has_stalled && backlog.bytes() > bytes_max {
+                let bytes = backlog.lack(&has).bytes;
+                last = last.max((bytes > bytes_max / 2).then_some((bytes, id)));
             }
         }
         if let Some((_, id)) = last {
