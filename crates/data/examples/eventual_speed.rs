@@ -13,6 +13,7 @@ const WRITES: usize = 400_000;
 fn copy(me: u16) -> Harness {
     let mut harness = Harness::new(1);
     harness.db.shard(0).become_copy(me);
+    harness.db.shard(0).upgrade_batch_format();
     harness
 }
 
@@ -50,7 +51,7 @@ fn memory() {
         ("a member of 13 bytes", "SADD set member:#"),
     ] {
         let mut unsettled = copy(0);
-        unsettled.change(0, |keyspace| keyspace.follow_roster(1, &[0, 1]));
+        unsettled.change(0, |keyspace| keyspace.follow_roster(1, &[0, 1], &[]));
         let [plain, unsettled] = [Harness::new(1), unsettled].map(|mut harness| {
             let (before, mut logged) = (resident_bytes(), 0);
             for n in 0..WRITES {
@@ -88,7 +89,7 @@ fn time() {
         }
         let strong = start.elapsed();
         let (mut one, mut other) = (copy(0), copy(1));
-        one.change(0, |keyspace| keyspace.follow_roster(1, &[0, 1]));
+        one.change(0, |keyspace| keyspace.follow_roster(1, &[0, 1], &[]));
         merge(&mut other, &std::mem::take(&mut one.batches[0]));
         let (mut own, mut merging, mut settling) = (Duration::ZERO, Duration::ZERO, Duration::ZERO);
         for n in 0..WRITES {

@@ -20,6 +20,8 @@ pub struct CollMut<'a> {
     coll: Option<Box<Coll>>,
     state: State,
     existed: bool,
+    /// The index may have an expired entry of the key, which the first change removes.
+    shadows_expired: bool,
     /// WATCH does not see what changes.
     quiet: bool,
     /// A quiet change wakes blocked commands.
@@ -65,19 +67,43 @@ impl<'a> CollMut<'a> {
             existed = true;
             coll = Some(found);
         }
-        let coll = Some(coll.unwrap_or_else(|| new_coll(key, kind)));
-        let state = State::Untouched;
+        let mut opened = Self::new(keyspace, place, coll.unwrap_or_else(|| new_coll(key, kind)));
+        (opened.existed, opened.bytes_before) = (existed, bytes_before);
+        opened
+    }
+
+    /// Opens a key that is absent or has expired. Another replica of an eventual shard may have
+    /// extended its TTL, so there a command that changes nothing must not remove it.
+    pub(crate) fn open_absent(
+        keyspace: &'a mut Keyspace,
+        place: u64,
+        key: &[u8],
+        kind: Kind,
+    ) -> Self {
+        if keyspace.recorder.copy().is_none() {
+            keyspace.purge(place, key);
+            return Self::open(keyspace, place, key, kind);
+        }
+        keyspace.settle(place, key);
+        let mut opened = Self::new(keyspace, place, new_coll(key, kind));
+        opened.shadows_expired = true;
+        opened
+    }
+
+    #[inline]
+    fn new(keyspace: &'a mut Keyspace, place: u64, coll: Box<Coll>) -> Self {
         Self {
             keyspace,
             place,
-            coll,
-            state,
-            existed,
+            coll: Some(coll),
+            state: State::Untouched,
+            existed: false,
+            shadows_expired: false,
             quiet: false,
             wakes: true,
             followed: false,
             doomed: false,
-            bytes_before,
+            bytes_before: 0,
         }
     }
 
@@ -139,6 +165,11 @@ impl<'a> CollMut<'a> {
             let before = self.coll.as_deref().expect(OPEN).get(sub);
             self.keyspace.recorder.added(&by(), before);
         }
+    }
+
+    /// Whether the other replicas of an eventual shard can merge a score as a maximum or minimum.
+    pub(crate) fn merges_bounds(&self) -> bool {
+        self.keyspace.recorder.is_v3()
     }
 
     /// Which copy of an eventual space this is.
@@ -227,6 +258,9 @@ impl<'a> CollMut<'a> {
         }
         self.state = State::Changed;
         let (coll, existed) = (self.coll.as_deref_mut().expect(OPEN), self.existed);
+        if self.shadows_expired {
+            self.keyspace.purge(self.place, &coll.key);
+        }
         self.keyspace.note(|| match existed {
             false => Note::Absent(coll.key.clone()),
             true => Note::Opened(Box::new(Opened {
@@ -237,6 +271,7 @@ impl<'a> CollMut<'a> {
                 expiry: (coll.expiry != 0).then_some(coll.expiry),
             })),
         });
+        self.keyspace.recorder.inherits((coll.expiry != 0).then_some(coll.expiry));
         self.keyspace.recorder.open(&coll.key, coll.kind, !existed);
         let version = match (self.quiet, existed) {
             (true, _) => self.keyspace.bump_quietly(&coll.key, self.wakes),

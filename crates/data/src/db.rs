@@ -388,12 +388,11 @@ impl Db {
         let (place, keyspace) = self.at(key);
         match keyspace.fetch(place, key)? {
             Some(entry) if entry.coll().is_none_or(|coll| coll.kind() != kind) => {
-                return Err(Error::WrongType);
+                Err(Error::WrongType)
             }
-            Some(_) => {}
-            None => keyspace.purge(place, key),
+            Some(_) => Ok(CollMut::open(keyspace, place, key, kind)),
+            None => Ok(CollMut::open_absent(keyspace, place, key, kind)),
         }
-        Ok(CollMut::open(keyspace, place, key, kind))
     }
 
     /// Deletes `key`; false if it does not exist.

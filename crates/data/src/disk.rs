@@ -10,7 +10,7 @@
 //! 0x80                                         the requests executed (`requests.rs`)
 //! 0x81                                         transactions over several shards (`distributed_txn.rs`)
 //! 0x82                                         how handovers stand (`slot_ownership.rs`)
-//! 0x83 to 0x86                                 what copies of an eventual space know (`eventual.rs`)
+//! 0x83 to 0x87                                 what copies of an eventual space know (`eventual.rs`)
 //! 0x90                                         what the node keeps here (`kept.rs`)
 //! ```
 //!
@@ -18,6 +18,7 @@
 //! own.
 
 use crate::entry::{Coll, Cycle, EXPIRES, Entry, Kind, RAW, STORED, TOMB};
+use crate::eventual::Eventual;
 use crate::index::Index as KeyIndex;
 use crate::keys::{StoredKey, group};
 use crate::keyspace::{Keyspace, PLACE_BYTES, Tombs};
@@ -51,6 +52,9 @@ pub(crate) const HISTORY_PREFIX: &[u8] = &[0x85];
 
 /// Where the table keeps its conflicts.
 pub(crate) const CONFLICTS_KEY: &[u8] = &[0x86];
+
+/// The prefix of the timestamps that it keeps while another replica is retired.
+pub(crate) const TIMESTAMPS_PREFIX: &[u8] = &[0x87];
 
 /// Where the table has what the node keeps with a shard.
 pub(crate) const KEPT_KEY: &[u8] = &[0x90];
@@ -246,7 +250,7 @@ impl Cutting {
 impl Keyspace {
     /// About how many bytes the next flush would write.
     pub fn dirty_bytes(&self) -> usize {
-        self.dirty_bytes + self.eventual().map_or(0, |eventual| eventual.backlog().unstored_bytes())
+        self.dirty_bytes + self.eventual().map_or(0, Eventual::unstored_bytes)
     }
 
     /// How much of the log the table contains.

@@ -30,6 +30,9 @@
 //! 22 ROSTER    epoch varint │ count varint │ count × copy varint   the copies of the shard
 //! 23 ASK                                       every copy is to say what it has
 //! 24 ADOPTED   dot                             what follows is what a former copy did
+//! 25 INHERITS  expiry u64                      the key of the OPEN that follows had this expiry
+//! 26 RETIRED   count varint │ count × copy varint   the retired replicas of the ROSTER before it
+//! 27 CONFLICT  see `eventual/conflicts.rs`     a value lost when a batch was adopted
 //! 32 KEEP    bytes                             what the node keeps here, see `kept.rs`
 //! ```
 //!
@@ -37,8 +40,8 @@
 //! `distributed_txn.rs`. The effects of a part are operations, which SETTLED replays: a SET and a DELETE
 //! among them say nothing of what they replace, since that may have been written anew.
 //!
-//! What 20 to 24 say only copies of an eventual space have to know: batches elsewhere are without them.
-//! Those of such a space have format 2 and begin with more, see `eventual/batch.rs`.
+//! What 20 to 27 say only copies of an eventual space have to know: batches elsewhere are without them.
+//! Those of such a space have format 2 or 3 and begin with more, see `eventual/batch.rs`.
 //!
 //! Byte strings carry a varint length. *dead* is the generation of a replaced or deleted
 //! collection, whose elements must leave the table of each replica that has flushed any. Nothing
@@ -49,7 +52,7 @@ use crate::commands::stored::{is_aux, is_element};
 use crate::distributed_txn::{self, TransactionId};
 use crate::entry::{Entry, Kind};
 use crate::events::Event;
-use crate::eventual::{Amount, BATCH_FORMAT, CopyId};
+use crate::eventual::{Amount, BatchFormat, CopyId};
 use crate::keyspace::{Expiry, Keyspace, version};
 use crate::place::place_hash;
 use crate::requests::{Outcome, RequestId, put_outcome, read_outcome};
@@ -94,6 +97,9 @@ pub(crate) const KEEPS: u8 = 21;
 pub(crate) const ROSTER: u8 = 22;
 pub(crate) const ASK: u8 = 23;
 pub(crate) const ADOPTED: u8 = 24;
+pub(crate) const INHERITS: u8 = 25;
+pub(crate) const RETIRED: u8 = 26;
+pub(crate) const CONFLICT: u8 = 27;
 pub(crate) const KEEP: u8 = 32;
 
 pub(crate) const FLAG_RAW: u8 = 1;
@@ -215,6 +221,11 @@ impl Recorder {
         self.copy
     }
 
+    /// Whether batches have the format [`BatchFormat::V3`].
+    pub(crate) fn is_v3(&self) -> bool {
+        self.header.first() == Some(&(BatchFormat::V3 as u8))
+    }
+
     /// Batches are those of a copy from now on, and begin with what `put_header` writes.
     pub(crate) fn record_for_copies(
         &mut self,
@@ -311,11 +322,29 @@ impl Recorder {
         }
     }
 
-    pub(crate) fn roster(&mut self, epoch: u64, copies: &[CopyId]) {
+    /// Records the expiry of the collection that is opened next, for other replicas.
+    #[inline]
+    pub(crate) fn inherits(&mut self, expiry: Option<Millis>) {
+        if let Some(at) = expiry.filter(|_| self.is_v3())
+            && let Some(out) = self.start(INHERITS)
+        {
+            out.extend_from_slice(&at.to_le_bytes());
+        }
+    }
+
+    pub(crate) fn roster(&mut self, epoch: u64, copies: &[CopyId], retired: &[CopyId]) {
+        let put_ids = |out: &mut Vec<u8>, ids: &[CopyId]| {
+            put_varint(out, ids.len() as u64);
+            ids.iter().for_each(|id| put_varint(out, u64::from(*id)));
+        };
+        let lists_retired = self.is_v3();
         let Some(out) = self.start(ROSTER) else { return };
         put_varint(out, epoch);
-        put_varint(out, copies.len() as u64);
-        copies.iter().for_each(|copy| put_varint(out, u64::from(*copy)));
+        put_ids(out, copies);
+        if lists_retired {
+            out.push(RETIRED);
+            put_ids(out, retired);
+        }
     }
 
     pub(crate) fn ask(&mut self) {
@@ -576,7 +605,7 @@ impl Keyspace {
         if payload.is_empty() {
             return Ok(());
         }
-        if payload[0] == BATCH_FORMAT {
+        if BatchFormat::from_tag(payload[0]).is_some() {
             return self.merge_batch(index, payload);
         }
         let mut reader = Reader::new(payload);

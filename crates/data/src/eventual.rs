@@ -9,11 +9,12 @@
 //! |---|---|
 //! | `dot.rs` | names of batches, and what a copy has applied |
 //! | `batch.rs`, `amount.rs` | what is sent, and how it is read |
-//! | `cell.rs`, `history.rs` | what is remembered of a value, and of all values of a key |
+//! | `cell.rs`, `lifetime.rs`, `history.rs`, `histories.rs` | the CRDT state of a value, a TTL, a key and all keys |
+//! | `compaction.rs`, `expiry.rs` | when that state is dropped, and when expired keys are |
 //! | `merge.rs` | how an operation of another copy changes the keyspace |
 //! | `roster.rs` | which copies there are, and what all of them have |
 //! | `backlog.rs` | batches that some copy may lack |
-//! | `adopt.rs` | what a copy wrote that is none any more |
+//! | `adopt.rs`, `rebase.rs`, `timestamps.rs` | how the writes of a retired replica are adopted |
 //! | `conflicts.rs` | values that have lost |
 //! | `digest.rs` | whether two copies hold the same |
 //! | `unshared.rs` | what a backup has of other copies |
@@ -30,7 +31,7 @@
 //! - **An operation replaces what it had seen, and nothing else.** What is left of the writes to a value
 //!   are those that no applied operation replaces. Which ones these are does not depend on the order of
 //!   arrival: who replaces a write has seen it, and therefore comes later everywhere.
-//! - Of what is left side by side, the greatest dot shows, the longest life of a key, and every increment.
+//! - Of what is left side by side, the greatest dot shows, the TTL that `lifetime.rs` picks, and every increment.
 //!   These are functions of a set.
 //!
 //! # What is remembered
@@ -57,6 +58,8 @@
 //! | command | effect | recorded besides |
 //! |---|---|---|
 //! | INCR, HINCRBYFLOAT, ZINCRBY, … | the sum | what was added |
+//! | ZADD GT, ZADD LT | the score | that it is a lower or upper bound |
+//! | HSET, SADD, … | the elements | the expiry of the key |
 //! | PFADD, PFMERGE | the string | the registers that were raised, instead |
 //! | SADD, ZADD of what is there | none | the element again, so that it wins over a removal |
 //! | SET KEEPTTL, INCR, APPEND, … | the expiry as it is | that it is left alone |
@@ -65,18 +68,17 @@
 //! | RENAME | two names | the whole value |
 //! | a script that fails | what it did, and that undone | nothing at all |
 //!
-//! # Keys that expire
-//!
-//! Each copy hides a key when its own clock says so. But another may just have extended its life. So only
-//! the [speaker](Keyspace::is_speaker) removes expired keys, by an ordinary batch, and only once every copy
-//! has said that its clock is past that time.
+//! # In the table
 //!
 //! ```text
 //! table key          value
 //! 0x83               format u8 = 1 │ context │ depth │ roster
+//!                    format u8 = 2 │ the same │ retired │ generation of timestamps u32: with batch format 3
 //! 0x84 │ index u64   a batch of the backlog
 //! 0x85 │ place u64   ( key │ history ) …
+//!      │ number u32  a delta of that history
 //! 0x86               the conflicts
+//! 0x87 │ …           timestamps
 //! ```
 //!
 //! None of it says which copy has written the table: another one may begin with it.
@@ -86,17 +88,23 @@ mod amount;
 mod backlog;
 mod batch;
 mod cell;
+mod compaction;
 mod conflicts;
 mod digest;
 mod dot;
+mod expiry;
+mod histories;
 mod history;
+mod lifetime;
 mod merge;
+mod rebase;
 mod roster;
+mod timestamps;
 mod unshared;
 
 pub(crate) use amount::Amount;
 pub use backlog::{Backlog, Lack, Stretch};
-pub(crate) use batch::FORMAT as BATCH_FORMAT;
+pub(crate) use batch::Format as BatchFormat;
 pub use conflicts::{Conflict, Conflicts};
 pub use digest::{Comparison, Digests};
 pub use dot::{CLOCK_AHEAD_MS_MAX, COPY_ID_MAX, Context, CopyId, Dot};
@@ -110,12 +118,14 @@ use crate::keyspace::Keyspace;
 use crate::place::place_hash;
 use crate::table::{TableError, TableOp};
 use batch::{Batch, Header, Operation};
-use history::Histories;
+use compaction::Compaction;
+use histories::Histories;
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::mutation::{CopyBug, Mutation, active};
 use quorate_base::{Index, Millis};
+use timestamps::Timestamps;
 
-const RECORD_FORMAT: u8 = 1;
+const RECORD_FORMAT: u8 = 2;
 
 /// Expired keys that only the table has are looked for with clocks that are at most so old.
 const CLOCKS_MS_MAX: Millis = 60_000;
@@ -128,14 +138,22 @@ const A_COPY: &str = "only shards of eventual spaces have copies";
 pub struct Eventual {
     /// None where a log is only replayed, as for a restore.
     me: Option<CopyId>,
+    /// The format of the batches that this replica makes.
+    format: BatchFormat,
     /// What this copy has applied.
     seen: Context,
+    /// The log index of the last batch among that.
+    last_index: Index,
     /// The greatest [`Header::depth`] among that.
     depth: u64,
     roster: Roster,
     histories: Histories,
     backlog: Backlog,
     conflicts: Conflicts,
+    timestamps: Timestamps,
+    compaction: Compaction,
+    /// The last expired key that was left in place for a retired replica: its expiry and place.
+    retained_until: Option<(Millis, u64)>,
     duty: Duty,
     /// The last batch by which this copy has asked for statements.
     asked: Option<Dot>,
@@ -202,6 +220,11 @@ impl Eventual {
         self.backlog.dot_at(index).is_none_or(|dot| self.stable().has(dot))
     }
 
+    /// Whether this replica has every batch of former replicas that any member of `epoch` has.
+    pub fn is_complete_in(&self, epoch: u64) -> bool {
+        self.roster.epoch() == epoch && self.roster.have_all_spoken(self.me)
+    }
+
     fn arrival(&self, batch: &Batch<'_>) -> Arrival {
         let author = batch.dot.copy;
         if self.seen.has(batch.dot) {
@@ -222,12 +245,18 @@ impl Eventual {
     fn applied(&mut self, index: Index, batch: &Batch<'_>) {
         self.seen.add(batch.dot);
         self.depth = self.depth.max(batch.depth);
+        // A batch of a newer format proves that all nodes can read it.
+        (self.format, self.last_index) = (self.format.max(batch.format), index);
+        let (had_retired, mut clears) = (self.roster.last_retirement().is_some(), false);
         let (mut epoch, mut duty, mut changes) = (batch.epoch, Duty::None, 0);
         let shared = batch.rewritten(|operation| {
+            clears |= matches!(operation, Operation::Clear);
             match operation {
+                Operation::Conflict(_) => {}
                 Operation::Local(_) => return false,
-                Operation::Roster { epoch: new, copies } => {
-                    self.roster.follow(*new, copies);
+                Operation::Roster { epoch: new, copies, retired } => {
+                    self.roster.follow(*new, copies, retired);
+                    self.retained_until = None;
                     (epoch, duty) = (epoch.max(*new), Duty::Now);
                 }
                 Operation::Ask | Operation::Ownership(_) => duty = Duty::Now,
@@ -236,6 +265,9 @@ impl Eventual {
             }
             true
         });
+        if had_retired && (clears || self.roster.last_retirement().is_none()) {
+            self.timestamps.clear();
+        }
         self.roster.hear(batch, epoch);
         self.duty = if Some(batch.dot.copy) == self.me { Duty::None } else { self.duty.max(duty) };
         self.backlog.push(index, batch, changes, shared);
@@ -246,22 +278,35 @@ impl Eventual {
         self.roster.stable(self.me, &self.seen)
     }
 
+    pub(crate) fn unstored_bytes(&self) -> usize {
+        self.backlog.unstored_bytes() + self.timestamps.unstored_bytes()
+    }
+
     fn encode(&self) -> Vec<u8> {
-        let mut out = vec![RECORD_FORMAT];
+        let is_v3 = self.format == BatchFormat::V3;
+        let mut out = vec![if is_v3 { RECORD_FORMAT } else { 1 }];
         self.seen.encode(&mut out);
         put_varint(&mut out, self.depth);
         self.roster.encode(&mut out);
+        if is_v3 {
+            self.roster.encode_retired(&mut out);
+            out.extend_from_slice(&self.timestamps.generation.to_le_bytes());
+        }
         out
     }
 
     fn decode(record: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(record);
-        if reader.u8()? != RECORD_FORMAT {
-            return None;
-        }
+        let format = reader.u8().filter(|format| (1..=RECORD_FORMAT).contains(format))?;
         let (seen, depth) = (Context::decode(&mut reader)?, reader.varint()?);
         let roster = Roster::decode(&mut reader)?;
-        reader.is_empty().then_some(Self { seen, depth, roster, ..Self::default() })
+        let mut eventual = Self { seen, depth, roster, ..Self::default() };
+        if format == RECORD_FORMAT {
+            eventual.format = BatchFormat::V3;
+            eventual.roster.decode_retired(&mut reader)?;
+            eventual.timestamps = Timestamps::stored(reader.u32()?);
+        }
+        reader.is_empty().then_some(eventual)
     }
 }
 
@@ -279,6 +324,11 @@ impl Keyspace {
         // What it had said last may never have left.
         (eventual.me, eventual.duty) = (Some(me), Duty::Soon);
         self.begin_for_copies(self.now());
+    }
+
+    /// Uses the newest format and its merge rules from the next batch on. All nodes must support it.
+    pub fn upgrade_batch_format(&mut self) {
+        self.eventual.as_mut().expect(A_COPY).format = BatchFormat::V3;
     }
 
     /// Whether a batch of another copy can be merged now.
@@ -316,23 +366,15 @@ impl Keyspace {
             || self.is_speaker() && lacks_clocks()
     }
 
-    /// Has the batch say that these are the copies from this epoch on.
-    pub fn follow_roster(&mut self, epoch: u64, copies: &[CopyId]) {
-        self.recorder.roster(epoch, copies);
+    /// Has the batch say that these are the copies from this epoch on, and these the retired ones.
+    pub fn follow_roster(&mut self, epoch: u64, copies: &[CopyId], retired: &[CopyId]) {
+        self.recorder.roster(epoch, copies, retired);
     }
 
     /// Whether this copy does what one does for all: it removes expired keys, hands keys over, and adopts
     /// what former copies wrote. It has all that any speaker before it did; `roster.rs` says why.
     pub fn is_speaker(&self) -> bool {
         self.eventual().is_some_and(|eventual| eventual.roster.is_speaker(eventual.me))
-    }
-
-    /// Forgets about `limit` changes that every copy has. True if there are more.
-    pub fn settle_copies(&mut self, limit: usize) -> bool {
-        assert!(self.batch().is_empty(), "shard {} settles what it has not noted", self.shard);
-        let Some(eventual) = &mut self.eventual else { return false };
-        let stable = eventual.stable();
-        eventual.backlog.trim(&stable, limit) | eventual.histories.settle(&stable, limit)
     }
 
     /// Merges the batch in the log entry at `index`.
@@ -359,19 +401,25 @@ impl Keyspace {
         eventual: &mut Eventual,
         batch: &Batch<'_>,
     ) -> Result<(), ReplayError> {
+        self.merge_operations(index, eventual, batch)?;
+        eventual.applied(index, batch);
+        Ok(())
+    }
+
+    fn merge_operations(
+        &mut self,
+        index: Index,
+        eventual: &mut Eventual,
+        batch: &Batch<'_>,
+    ) -> Result<(), ReplayError> {
         // What the clocks of others show says nothing here.
         let now = if Some(batch.dot.copy) == eventual.me { batch.now } else { self.now() };
         self.recorder.begin(index, now);
-        let (silent, keeps) = (self.recorder.silence(true), self.keep_expired(true));
-        let result = self.merge(eventual, batch);
-        self.recorder.silence(silent);
-        self.keep_expired(keeps);
+        let result = self.unrecorded(|keyspace| keyspace.merge(eventual, batch));
         result.map_err(|hindrance| match hindrance {
             Hindrance::Unfit(what) => ReplayError::Unfit(0, what),
             Hindrance::Table(error) => ReplayError::Table(error),
-        })?;
-        eventual.applied(index, batch);
-        Ok(())
+        })
     }
 
     /// Before changes are recorded.
@@ -379,7 +427,8 @@ impl Keyspace {
         let Some(eventual) = &self.eventual else { return };
         let Some(me) = eventual.me else { return };
         let dot = Dot::next(me, now, &eventual.seen);
-        let header = Header { dot, now, depth: eventual.depth + 1, epoch: eventual.roster.epoch() };
+        let (format, depth) = (eventual.format, eventual.depth + 1);
+        let header = Header { format, dot, now, depth, epoch: eventual.roster.epoch() };
         self.recorder.record_for_copies(me, |out| header.encode(&eventual.seen, out));
     }
 
@@ -422,26 +471,12 @@ impl Keyspace {
         Ok(())
     }
 
-    /// Keys that expire by then may be removed, once this copy's own clock has come as far.
-    pub(crate) fn agreed_time(&self) -> Millis {
-        match self.eventual() {
-            None => Millis::MAX,
-            Some(_) if !self.is_speaker() => 0,
-            Some(_) if active(Mutation::Copies(CopyBug::ExpireAlone)) => Millis::MAX,
-            Some(eventual) => eventual.roster.clocks(eventual.me),
-        }
-    }
-
-    /// Keys that expire by then may be removed.
-    pub(crate) fn removable_until(&self) -> Millis {
-        self.agreed_time().min(self.now())
-    }
-
     // --- the table ---------------------------------------------------------------------------
 
     /// Reads from the table what this copy knows, if it is one.
     pub(crate) fn load_eventual(&mut self) -> Result<(), TableError> {
         let Some(mut eventual) = self.stored_eventual()? else { return Ok(()) };
+        eventual.last_index = self.durable.applied;
         eventual.histories = self.load_histories()?;
         eventual.backlog = self.load_backlog()?;
         if let Some(record) = self.table.get(CONFLICTS_KEY)? {
@@ -468,7 +503,8 @@ impl Keyspace {
     pub(crate) fn flush_eventual(&mut self, clear: bool, ops: &mut Vec<TableOp>) {
         let Some(eventual) = &mut self.eventual else { return };
         ops.push(TableOp::Put(EVENTUAL_KEY.to_vec(), eventual.encode()));
-        eventual.histories.flush(clear, ops);
+        eventual.histories.flush(clear, eventual.format, &eventual.seen, ops);
+        eventual.timestamps.flush(clear, ops);
         eventual.backlog.flush(clear, &self.table, ops);
         if let Some(record) = eventual.conflicts.record(clear) {
             ops.push(TableOp::Put(CONFLICTS_KEY.to_vec(), record));

@@ -962,7 +962,11 @@ impl Keyspace {
     /// Removes up to `limit` keys that have expired; returns how many.
     pub fn expire_due(&mut self, limit: usize) -> usize {
         let now = self.removable_until();
-        let due: Vec<_> = self.expiries.range(..=(now, u64::MAX)).take(limit).copied().collect();
+        if self.record_timestamps(limit) != Ok(true) {
+            return 0;
+        }
+        let due = self.unchecked_expiries().take_while(|(at, _)| *at <= now);
+        let due: Vec<_> = due.take(limit).collect();
         let mut removed = 0;
         for (at, place) in due {
             if self.batch().len() >= EXPIRE_BYTES_MAX {
@@ -977,6 +981,10 @@ impl Keyspace {
             if keys.iter().any(|key| self.transactions.locks(key)) {
                 continue;
             }
+            if keys.iter().any(|key| self.may_be_prolonged(place, key)) {
+                self.retain_expired((at, place));
+                continue;
+            }
             removed += keys.len();
             for key in keys {
                 self.purge(place, &key);
@@ -985,7 +993,9 @@ impl Keyspace {
         }
         while let Some(key) = self.interest.take_unloaded(now) {
             // The sweep finds what is locked, and a table that cannot be read says so to a command.
-            if !self.transactions.locks(&key) && self.drop_expired(&key).is_ok() {
+            let place = crate::place::place_hash(self.index.seed(), &key);
+            let stays = self.transactions.locks(&key) || self.may_be_prolonged(place, &key);
+            if !stays && self.drop_expired(&key).is_ok() {
                 removed += 1;
             }
         }
@@ -999,7 +1009,7 @@ impl Keyspace {
     }
 
     pub(crate) fn first_expiry(&self) -> Option<Millis> {
-        let in_memory = self.expiries.first().map(|&(at, _)| at);
+        let in_memory = self.unchecked_expiries().next().map(|(at, _)| at);
         in_memory.into_iter().chain(self.interest.next_unloaded()).min()
     }
 

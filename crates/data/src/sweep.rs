@@ -32,7 +32,7 @@ impl Keyspace {
         (policy, bytes): (Eviction, u64),
     ) -> Result<Swept, TableError> {
         let mut swept = Swept::default();
-        if self.resident || self.cleared {
+        if self.resident || self.cleared || !self.record_timestamps(limit)? {
             return Ok(swept);
         }
         let policy = if self.has_more_than(bytes) { policy } else { Eviction::Never };
@@ -82,11 +82,14 @@ impl Keyspace {
             if self.index.get(place, &key).is_some() || self.transactions.locks(&key) {
                 continue;
             }
-            if has_expired {
+            if has_expired && !self.may_be_prolonged(place, &key) {
                 self.load_record(place, &key)?;
                 self.purge(place, &key);
                 swept.expired += 1;
-            } else if self.has_more_than(bytes) && !self.ownership.hides(place, &key) {
+            } else if policy != Eviction::Never
+                && self.has_more_than(bytes)
+                && !self.ownership.hides(place, &key)
+            {
                 swept.evicted += usize::from(self.evict_key(place, &key)?);
             }
         }

@@ -122,6 +122,9 @@ pub(crate) const PROBE_LEVEL: u32 = 13;
 /// The level from which on all nodes read sizes by shard, so that sizes by space are no longer sent.
 pub(crate) const SHARD_SIZES_LEVEL: u32 = 13;
 
+/// The level from which on eventual shards use batch format 3 and its merge rules.
+pub const MERGE_RULES_LEVEL: u32 = 14;
+
 /// The level from which on a dropped eventual space can discard its keys.
 pub(crate) const DISCARD_LEVEL: u32 = 14;
 

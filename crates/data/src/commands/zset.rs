@@ -204,6 +204,7 @@ fn add_one(
         if options.incr {
             coll.note_sum(&sub, || Amount::Score(score));
         }
+        let score = note_bound(coll, &sub, score, options);
         put(coll, settings, &sub, None, score);
         return Ok(Added::New(score));
     };
@@ -225,8 +226,21 @@ fn add_one(
         coll.repeat(&sub);
         return Ok(Added::Same(score));
     }
+    let score = note_bound(coll, &sub, score, options);
     put(coll, settings, &sub, Some(old), score);
     Ok(Added::Changed(score))
+}
+
+/// In an eventual shard, records `GT` or `LT` for the other replicas. Returns the score to store.
+#[inline]
+fn note_bound(coll: &mut CollMut<'_>, sub: &[u8], score: f64, options: AddOptions) -> f64 {
+    if !(options.gt || options.lt) || options.incr || !coll.merges_bounds() {
+        return score;
+    }
+    // Turns -0 into 0. Only some encodings keep the sign, and replicas may differ in theirs.
+    let score = score + 0.0;
+    coll.note_sum(sub, || if options.gt { Amount::AtLeast(score) } else { Amount::AtMost(score) });
+    score
 }
 
 const ZREM: Spec = Spec::write("zrem", -3, Keys::FIRST, zrem)

@@ -1,15 +1,16 @@
-//! What only a former copy has is written anew by the speaker.
+//! Adoption: the primary repeats the writes that only a former replica has.
 //!
-//! The others have stopped waiting for that copy, and have forgotten how their values came about. So its
-//! batches cannot be merged: nobody could tell what they had seen. The speaker makes a batch of its own of
-//! each, with the same operations. Sums add up and elements join as ever; but a value that is set or
-//! removed replaces whatever is there by now, which goes to the conflicts.
+//! The others have stopped waiting for that replica and have compacted their histories, so its batches
+//! cannot be merged. The primary turns each into a batch of its own, which replaces what the primary has
+//! seen. `rebase.rs` therefore leaves out the writes that lose to what is there. Batches of format 2
+//! repeat them all, and the values that they replace become conflicts.
 //!
-//! The new batch names the old one, which everybody then counts as seen: so each is adopted once, whoever
-//! speaks, and however often it is offered.
+//! The new batch names the old one, which every replica then counts as seen. So each batch is adopted
+//! once, whichever replica is the primary and however often it is offered.
 
-use super::A_COPY;
-use super::batch::{Batch, Operation};
+use super::batch::{Batch, Format, Operation};
+use super::rebase::rebase;
+use super::{A_COPY, Eventual};
 use crate::effects::{ADOPTED, ReplayError};
 use crate::entry::Entry;
 use crate::keyspace::Keyspace;
@@ -39,18 +40,62 @@ impl Keyspace {
             }
             _ => false,
         });
+        if old.format == Format::V3 {
+            self.upgrade_batch_format();
+        }
         self.begin_batch(index, now);
         self.acknowledge();
         let mut new = self.recorder.take();
         new.push(ADOPTED);
         old.dot.encode(&mut new);
-        for (operation, bytes) in old.operations_with_bytes().filter(|_| !is_done) {
+        let operations = old.operations_with_bytes().filter(|_| !is_done);
+        if self.recorder.is_v3() {
+            let (origins, writes): (Vec<_>, Vec<_>) =
+                operations.partition(|(it, _)| matches!(it, Operation::Adopted(_)));
+            origins.iter().for_each(|(_, bytes)| new.extend_from_slice(bytes));
+            self.record_timestamps(usize::MAX).map_err(ReplayError::Table)?;
+            let mut eventual = self.eventual.take().expect(A_COPY);
+            let result = self.adopt_writes(index, &mut eventual, (&old, &writes), &mut new);
+            self.eventual = Some(eventual);
+            self.begin_for_copies(self.now());
+            return result.map(|()| Some(new));
+        }
+        for (operation, bytes) in operations {
             if self.still_counts(&operation, old.now).map_err(ReplayError::Table)? {
                 new.extend_from_slice(bytes);
             }
         }
         self.merge_batch(index, &new)?;
         Ok(Some(new))
+    }
+
+    /// Appends the writes of `old` to the batch `new`. Each is merged before the next is rebased, since
+    /// that depends on the result.
+    fn adopt_writes(
+        &mut self,
+        index: Index,
+        eventual: &mut Eventual,
+        (old, writes): (&Batch<'_>, &[(Operation<'_>, &[u8])]),
+        new: &mut Vec<u8>,
+    ) -> Result<(), ReplayError> {
+        let head = new.clone();
+        for (operation, _) in writes {
+            if !self.still_counts(operation, old.now).map_err(ReplayError::Table)? {
+                continue;
+            }
+            let step = rebase(self, eventual, (old, operation), &head, new.len());
+            let step = step.map_err(ReplayError::Table)?;
+            let batch = Batch::own(&step);
+            self.merge_operations(index, eventual, &batch)?;
+            if eventual.roster.last_retirement().is_some() {
+                let recorded = eventual.timestamps.record(&self.table, self.index.seed(), &batch);
+                recorded.map_err(ReplayError::Table)?;
+                eventual.timestamps.upto = index;
+            }
+            new.extend_from_slice(&step[head.len()..]);
+        }
+        eventual.applied(index, &Batch::own(new));
+        Ok(())
     }
 
     /// Whether an operation that was made at the time `then` is to be repeated.

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! amount  0 │ i64     1 │ text     2 │ f64 bits     3 │ bytes: ( register u16 │ count u8 ) …
+//!         4 │ f64 bits: at least     5 │ f64 bits: at most
 //! ```
 
 use crate::commands::{decimal, score_of, united};
@@ -10,6 +11,12 @@ use crate::long_double::LongDouble;
 use crate::parse;
 use crate::sorted::Val;
 use quorate_base::codec::{Reader, put_bytes};
+
+#[cfg(test)]
+thread_local! {
+    /// The calls of [`Amount::add_to`], by which tests measure work.
+    pub(super) static ADDITIONS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
 
 /// An amount, in the arithmetic of the command that adds it.
 #[derive(Clone, Debug, PartialEq)]
@@ -22,6 +29,10 @@ pub(crate) enum Amount {
     Score(f64),
     /// To a HyperLogLog: registers, and what they are to have at least.
     Registers(united::Raised),
+    /// `ZADD GT`: raises a lower score to this one.
+    AtLeast(f64),
+    /// `ZADD LT`: lowers a higher score to this one.
+    AtMost(f64),
 }
 
 impl Amount {
@@ -43,6 +54,10 @@ impl Amount {
                 out.push(3);
                 put_bytes(out, by.as_bytes());
             }
+            Self::AtLeast(bound) | Self::AtMost(bound) => {
+                out.push(if matches!(self, Self::AtLeast(_)) { 4 } else { 5 });
+                out.extend_from_slice(&bound.to_le_bytes());
+            }
         }
     }
 
@@ -52,6 +67,8 @@ impl Amount {
             1 => Self::Decimal(Val::from_slice(reader.bytes()?)),
             2 => Self::Score(f64::from_bits(reader.u64()?)),
             3 => Self::Registers(united::Raised::from_bytes(reader.bytes()?)?),
+            4 => Self::AtLeast(read_bound(reader)?),
+            5 => Self::AtMost(read_bound(reader)?),
             _ => return None,
         })
     }
@@ -60,7 +77,7 @@ impl Amount {
     pub(super) fn fits(&self, kind: Kind) -> bool {
         match self {
             Self::Integer(_) | Self::Decimal(_) => kind != Kind::Zset,
-            Self::Score(_) => kind == Kind::Zset,
+            Self::Score(_) | Self::AtLeast(_) | Self::AtMost(_) => kind == Kind::Zset,
             Self::Registers(_) => kind == Kind::String,
         }
     }
@@ -71,12 +88,15 @@ impl Amount {
             Self::Integer(_) | Self::Decimal(_) => Val::from_slice(b"0"),
             Self::Score(_) => Val::from_slice(&0f64.to_le_bytes()),
             Self::Registers(_) => Val::from_vec(united::empty()),
+            Self::AtLeast(bound) | Self::AtMost(bound) => Val::from_slice(&bound.to_le_bytes()),
         }
     }
 
     /// The sum of it and `value`. Integers wrap around, as that does not depend on their order. What is
     /// no number, or would be none any more, stays.
     pub(super) fn add_to(&self, value: &[u8]) -> Val {
+        #[cfg(test)]
+        ADDITIONS.set(ADDITIONS.get() + 1);
         let sum = match self {
             Self::Integer(by) => match parse::integer(value) {
                 Some(value) => {
@@ -91,9 +111,15 @@ impl Amount {
                 (!sum.is_nan()).then(|| Val::from_slice(&sum.to_le_bytes()))
             }
             Self::Registers(by) => by.add_to(value).map(Val::from_vec),
+            Self::AtLeast(bound) => (*bound > score_of(value)).then(|| self.zero()),
+            Self::AtMost(bound) => (*bound < score_of(value)).then(|| self.zero()),
         };
         sum.unwrap_or_else(|| Val::from_slice(value))
     }
+}
+
+fn read_bound(reader: &mut Reader<'_>) -> Option<f64> {
+    Some(f64::from_bits(reader.u64()?)).filter(|bound| !bound.is_nan())
 }
 
 fn add_decimals(value: &[u8], by: &[u8]) -> Option<Val> {

@@ -16,6 +16,8 @@ use quorate_base::{Index, Millis};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+type Payload = Arc<Vec<u8>>;
+
 /// See the module.
 #[derive(Debug, Default)]
 pub struct Backlog {
@@ -42,7 +44,7 @@ struct Kept {
     changes: u32,
     bytes: u32,
     /// None once the table has it.
-    payload: Option<Arc<Vec<u8>>>,
+    payload: Option<Payload>,
 }
 
 /// What a copy lacks of a backlog.
@@ -96,13 +98,29 @@ impl Backlog {
         first.is_none_or(|kept| seen.has(kept.dot))
     }
 
-    pub(crate) fn unstored_bytes(&self) -> usize {
+    pub(super) fn unstored_bytes(&self) -> usize {
         self.unstored_bytes
     }
 
     pub(super) fn dot_at(&self, index: Index) -> Option<Dot> {
         let at = self.batches.binary_search_by_key(&index, |kept| kept.index).ok()?;
         Some(self.batches[at].dot)
+    }
+
+    /// Whether any batch up to `index` changes keys.
+    pub(super) fn has_changes_upto(&self, index: Index) -> bool {
+        let mut batches = self.batches.iter().take_while(|kept| kept.index <= index);
+        self.changes > 0 && batches.any(|kept| kept.changes > 0)
+    }
+
+    /// The first batch after `index`.
+    pub(super) fn read_after(
+        &self,
+        index: Index,
+        table: &CheckedTable,
+    ) -> Result<Option<(Index, Payload)>, TableError> {
+        let next = self.batches.get(self.position_after(index));
+        next.map(|kept| Ok((kept.index, kept.read(table)?))).transpose()
     }
 
     fn position_after(&self, index: Index) -> usize {
@@ -123,10 +141,12 @@ impl Backlog {
         self.batches.push_back(kept);
     }
 
-    /// Drops up to `limit` batches that are stable. True if there may be more.
-    pub(super) fn trim(&mut self, stable: &Context, limit: usize) -> bool {
+    /// Drops up to `limit` batches that are stable, none after `upto`. True if there may be more.
+    pub(super) fn trim(&mut self, stable: &Context, upto: Index, limit: usize) -> bool {
         for _ in 0..limit {
-            let Some(kept) = self.batches.pop_front_if(|kept| stable.has(kept.dot)) else {
+            let Some(kept) =
+                self.batches.pop_front_if(|kept| kept.index <= upto && stable.has(kept.dot))
+            else {
                 return false;
             };
             self.trimmed.add(kept.dot);
@@ -168,7 +188,7 @@ impl Backlog {
 }
 
 impl Kept {
-    fn read(&self, table: &CheckedTable) -> Result<Arc<Vec<u8>>, TableError> {
+    fn read(&self, table: &CheckedTable) -> Result<Payload, TableError> {
         if let Some(payload) = &self.payload {
             return Ok(Arc::clone(payload));
         }
@@ -228,6 +248,7 @@ impl Keyspace {
     pub(crate) fn note_backlog_flushed(&mut self) {
         if let Some(eventual) = &mut self.eventual {
             eventual.backlog.flushed();
+            eventual.timestamps.flushed();
         }
     }
 }

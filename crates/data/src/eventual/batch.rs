@@ -1,7 +1,7 @@
 //! Reading a batch as other copies do: what was done, and what its author had seen.
 //!
 //! ```text
-//! format u8 = 2 │ time u64, ms │ dot │ depth varint │ epoch varint │ context │ operations …
+//! format u8 │ time u64, ms │ dot │ depth varint │ epoch varint │ context │ operations …
 //! dot      copy varint │ hybrid time u64
 //! context  count varint │ count × dot           the last batch that the author had of each copy
 //! ```
@@ -11,6 +11,7 @@
 //! and a RENAME is a DELETE and the whole value under the other name.
 
 use super::amount::Amount;
+use super::conflicts::Conflict;
 use super::dot::{Context, CopyId, Dot};
 use crate::commands::merged::is_derived;
 use crate::commands::stored::is_element;
@@ -21,8 +22,23 @@ use crate::sorted::Val;
 use quorate_base::Millis;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 
-/// Batches of other spaces have 1.
-pub(crate) const FORMAT: u8 = 2;
+/// The first byte of a batch; log entries of other spaces have 1. Every batch merges by the rules of
+/// its own format, so replicas of different releases agree on all batches that both can read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Format {
+    /// The format of release 8da1496.
+    #[default]
+    V2 = 2,
+    /// Adds the sources of TTLs (`lifetime.rs`), `ZADD GT` and `LT` (`amount.rs`), retired replicas in
+    /// the roster, and adoption by timestamp (`adopt.rs`).
+    V3 = 3,
+}
+
+impl Format {
+    pub(crate) fn from_tag(tag: u8) -> Option<Self> {
+        [Self::V2, Self::V3].into_iter().find(|format| *format as u8 == tag)
+    }
+}
 
 /// Greater depths are refused, so that there is always a next one.
 const DEPTH_MAX: u64 = 1 << 63;
@@ -30,6 +46,7 @@ const DEPTH_MAX: u64 = 1 << 63;
 /// What a batch says of itself.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Header {
+    pub(super) format: Format,
     pub(super) dot: Dot,
     /// The time that its commands saw.
     pub(super) now: Millis,
@@ -43,7 +60,7 @@ pub(super) struct Header {
 impl Header {
     /// Appends what a batch begins with whose author has applied `context`.
     pub(super) fn encode(self, context: &Context, out: &mut Vec<u8>) {
-        out.push(FORMAT);
+        out.push(self.format as u8);
         out.extend_from_slice(&self.now.to_le_bytes());
         self.dot.encode(out);
         put_varint(out, self.depth);
@@ -58,6 +75,8 @@ pub(super) struct Batch<'a> {
     header: Header,
     /// What its author had applied.
     context: Context,
+    /// The batch in which its writes were first made: itself, unless it is an adoption.
+    pub(super) origin: Dot,
     operations: &'a [u8],
 }
 
@@ -92,17 +111,20 @@ impl<'a> Batch<'a> {
     }
 
     fn read(reader: &mut Reader<'a>) -> Option<Self> {
-        if reader.u8()? != FORMAT {
-            return None;
-        }
+        let format = Format::from_tag(reader.u8()?)?;
         let (now, dot) = (reader.u64()?, Dot::decode(reader)?);
         let depth = reader.varint().filter(|depth| *depth <= DEPTH_MAX)?;
-        let header = Header { dot, now, depth, epoch: reader.varint()? };
+        let header = Header { format, dot, now, depth, epoch: reader.varint()? };
         let context = Context::decode(reader)?;
+        let (mut origin, mut ahead) = (dot, reader.clone());
+        while format == Format::V3 && ahead.u8() == Some(op::ADOPTED) {
+            origin = Dot::decode(&mut ahead)?;
+        }
         // An author has all of its own.
         (context.time_of(dot.copy) < dot.time).then(|| Self {
             header,
             context,
+            origin,
             operations: reader.rest(),
         })
     }
@@ -146,7 +168,10 @@ impl<'a> Batch<'a> {
             out.push(op::ADDED);
             by.encode(&mut out);
             put_bytes(&mut out, b"");
-            out.extend([op::KEEPS, op::SET, if created { op::FLAG_CREATED } else { 0 }]);
+            let expiry = operation.inherited_expiry();
+            let expires = if expiry.is_some() { op::FLAG_EXPIRES } else { 0 };
+            out.extend([op::KEEPS, op::SET, expires | if created { op::FLAG_CREATED } else { 0 }]);
+            out.extend(expiry.into_iter().flat_map(Millis::to_le_bytes));
             put_bytes(&mut out, key);
             put_bytes(&mut out, b"");
         }
@@ -179,17 +204,23 @@ pub(super) enum Operation<'a> {
         kind: Kind,
         changes: Changes<'a>,
         encoding: u8,
-        /// There was no key, or it went with its last element.
-        is_other_key: bool,
+        /// The expiry that the key had; batches of format 2 do not record it.
+        expiry: Option<Millis>,
+        /// There was no key.
+        created: bool,
+        /// The key went with its last element.
+        emptied: bool,
     },
     /// Every key is gone.
     Clear,
     /// These are the copies from this epoch on.
-    Roster { epoch: u64, copies: Vec<CopyId> },
+    Roster { epoch: u64, copies: Vec<CopyId>, retired: Vec<CopyId> },
     /// Every copy is to make a statement.
     Ask,
     /// The operations that follow are those of this batch of a former copy.
     Adopted(Dot),
+    /// A value lost in that adoption.
+    Conflict(Box<Conflict>),
     /// How handovers stand, as an effect: the speaker says that for all.
     Ownership(&'a [u8]),
     /// It is about the log of its author only.
@@ -225,13 +256,27 @@ impl<'a> Operation<'a> {
         }
     }
 
+    /// Whether its author had no such key.
+    pub(super) fn creates_key(&self) -> bool {
+        matches!(self, Self::Set { created: true, .. } | Self::Open { created: true, .. })
+    }
+
+    /// The expiry of a key whose value it changes and whose TTL it leaves alone.
+    pub(super) fn inherited_expiry(&self) -> Option<Millis> {
+        match *self {
+            Self::Set { sum: None, keeps_expiry: false, .. } => None,
+            Self::Set { expiry, .. } | Self::Open { expiry, .. } => expiry,
+            _ => None,
+        }
+    }
+
     /// Whether what was said before of how long the key is there does not count any more.
     pub(super) fn ends_lifetime(&self) -> bool {
         match *self {
             Self::Set { ref sum, keeps_expiry, created, .. } => {
                 created || sum.is_none() && !keeps_expiry
             }
-            Self::Open { is_other_key, .. } => is_other_key,
+            Self::Open { created, emptied, .. } => created || emptied,
             Self::Expire { .. } | Self::Delete { .. } | Self::Clear => true,
             _ => false,
         }
@@ -350,12 +395,21 @@ fn read_operation<'a>(reader: &mut Reader<'a>) -> Option<Operation<'a>> {
             let (key, at) = (reader.bytes()?, reader.u64()?);
             Operation::Expire { key, at: (at != 0).then_some(at) }
         }
-        op::OPEN => read_collection(reader)?,
+        op::OPEN => read_collection(reader, None)?,
+        op::INHERITS => {
+            let expiry = reader.u64().filter(|at| *at != 0)?;
+            reader.u8().filter(|code| *code == op::OPEN)?;
+            read_collection(reader, Some(expiry))?
+        }
+        op::CONFLICT => Operation::Conflict(Box::new(Conflict::decode(reader)?)),
         op::CLEAR => Operation::Clear,
         op::ROSTER => {
-            let (epoch, count) = (reader.varint()?, reader.varint()?);
-            let copies = (0..count).map(|_| reader.varint()?.try_into().ok());
-            Operation::Roster { epoch, copies: copies.collect::<Option<_>>()? }
+            let (epoch, copies, mut retired) = (reader.varint()?, read_ids(reader)?, Vec::new());
+            if reader.rest().first() == Some(&op::RETIRED) {
+                reader.u8()?;
+                retired = read_ids(reader)?;
+            }
+            Operation::Roster { epoch, copies, retired }
         }
         op::ASK => Operation::Ask,
         op::ADOPTED => Operation::Adopted(Dot::decode(reader)?),
@@ -371,7 +425,11 @@ fn read_operation<'a>(reader: &mut Reader<'a>) -> Option<Operation<'a>> {
     })
 }
 
-fn read_collection<'a>(reader: &mut Reader<'a>) -> Option<Operation<'a>> {
+fn read_ids(reader: &mut Reader<'_>) -> Option<Vec<CopyId>> {
+    (0..reader.varint()?).map(|_| reader.varint()?.try_into().ok()).collect()
+}
+
+fn read_collection<'a>(reader: &mut Reader<'a>, expiry: Option<Millis>) -> Option<Operation<'a>> {
     // A stream needs one sequencer: eventual spaces have none.
     let is_known = |kind: &Kind| !matches!(kind, Kind::String | Kind::Stream);
     let kind = Kind::from_tag(reader.u8()?).filter(is_known)?;
@@ -391,8 +449,8 @@ fn read_collection<'a>(reader: &mut Reader<'a>) -> Option<Operation<'a>> {
     if reader.u8()? != op::CLOSE {
         return None;
     }
-    let (doomed, encoding, _) = (reader.u8()? != 0, reader.u8()?, reader.bytes()?);
-    Some(Operation::Open { key, kind, changes, encoding, is_other_key: created || doomed })
+    let (emptied, encoding, _) = (reader.u8()? != 0, reader.u8()?, reader.bytes()?);
+    Some(Operation::Open { key, kind, changes, encoding, expiry, created, emptied })
 }
 
 /// Which generation of elements the author buried says nothing to others.

@@ -2,15 +2,30 @@
 //!
 //! It is a register with increments. Writes that did not know of each other stay side by side, and the
 //! one with the greatest dot shows; what was added shows with it, whether it was added before or after.
+//!
+//! Floating-point sums depend on the order of their terms, so all replicas add in one order. Adding
+//! everything again for each increment that arrives late would take quadratic time. A long list takes
+//! such an increment at its end instead, and is *unordered* until `compaction.rs` sorts it.
+//!
+//! ```text
+//! cell        0: plain     1 │ dot     2 │ count × ( dot │ value ) │ increments
+//!             3 │ count × ( dot │ timestamp u64 │ value ) │ increments
+//!             4 │ increments: appended to the cell that was stored before
+//! increments  count × ( depth │ dot │ amount )
+//! ```
 
 use super::amount::Amount;
-use super::batch::{Batch, Sum};
+use super::batch::{Batch, Format, Sum};
 use super::dot::{Context, Dot};
 use crate::commands::united::Raised;
 use crate::parse;
 use crate::sorted::Val;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use smallvec::SmallVec;
+
+/// Increments of a value that are added again at once when another one arrives out of order.
+/// At the bound: they are sorted in the background.
+const REORDER_INCREMENTS_MAX: usize = 32;
 
 /// What must be known of a value until every copy has seen its changes.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -27,13 +42,35 @@ pub(super) enum Cell {
 /// A value that several operations made.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Held {
-    /// In order of their dots. Without any, increments begin at 0.
-    writes: SmallVec<[(Dot, Val); 1]>,
+    /// In order of their timestamps. Without any, increments begin at 0.
+    writes: SmallVec<[Write; 1]>,
     /// In an order that is the same everywhere and follows cause and effect: sums of decimal numbers
     /// depend on it.
     increments: SmallVec<[Increment; 1]>,
     /// There may be others than integers among them.
     has_decimals: bool,
+    /// Some increments are not in that order yet.
+    is_unordered: bool,
+    /// The table has this cell, except for the increments that came after the last flush.
+    is_stored: bool,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+struct Write {
+    dot: Dot,
+    /// The time of the dot, or of the original write if this one was adopted.
+    time: u64,
+    value: Val,
+}
+
+impl Write {
+    fn new(dot: Dot, value: Val) -> Self {
+        Self { dot, time: dot.time, value }
+    }
+
+    fn is_adopted(&self) -> bool {
+        self.time != self.dot.time
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -45,19 +82,45 @@ struct Increment {
 }
 
 impl Increment {
+    fn order(&self) -> (u64, Dot) {
+        (self.depth, self.dot)
+    }
+
     fn add_to(&self, sum: Option<Val>) -> Val {
         self.by.add_to(&sum.unwrap_or_else(|| self.by.zero()))
     }
 }
 
 impl Held {
-    fn new(write: Option<(Dot, Val)>) -> Box<Self> {
+    fn new(write: Option<Write>) -> Box<Self> {
         Box::new(Self { writes: write.into_iter().collect(), ..Self::default() })
     }
 
     fn dots(&self) -> impl Iterator<Item = Dot> {
-        let writes = self.writes.iter().map(|(dot, _)| *dot);
+        let writes = self.writes.iter().map(|write| write.dot);
         writes.chain(self.increments.iter().map(|increment| increment.dot))
+    }
+
+    /// Appends the increments that are not in `except`.
+    fn encode_increments(&self, except: &Context, out: &mut Vec<u8>) {
+        let increments = self.increments.iter().filter(|it| !except.has(it.dot));
+        put_varint(out, increments.clone().count() as u64);
+        for Increment { depth, dot, by } in increments {
+            put_varint(out, *depth);
+            dot.encode(out);
+            by.encode(out);
+        }
+    }
+
+    fn decode_increments(&mut self, reader: &mut Reader<'_>) -> Option<()> {
+        for _ in 0..reader.varint()? {
+            let (depth, dot, by) =
+                (reader.varint()?, Dot::decode(reader)?, Amount::decode(reader)?);
+            self.has_decimals |= !matches!(by, Amount::Integer(_));
+            self.is_unordered |= self.increments.last().is_some_and(|it| it.order() > (depth, dot));
+            self.increments.push(Increment { depth, dot, by });
+        }
+        Some(())
     }
 }
 
@@ -70,6 +133,8 @@ pub(super) enum Shows<'a> {
     More(i64),
     /// What was to be seen before, if that is a HyperLogLog, with these registers raised.
     Raised(&'a Raised),
+    /// The previous value with one more increment at the end.
+    Appended(&'a Amount),
     /// What the cell says.
     Other,
 }
@@ -89,7 +154,8 @@ impl Cell {
                 }
             }
             Self::Held(held) => {
-                held.writes.retain(|(dot, _)| !saw(*dot));
+                held.is_stored = false;
+                held.writes.retain(|write| !saw(write.dot));
                 held.increments.retain(|increment| !saw(increment.dot));
                 if held.writes.is_empty() && held.increments.is_empty() {
                     *self = Self::Plain;
@@ -102,7 +168,7 @@ impl Cell {
     pub(super) fn hold(&mut self, shown: impl FnOnce() -> Option<Val>) {
         if let Self::Shown(dot) = *self {
             let value = shown().expect("the keyspace has what is shown");
-            *self = Self::Held(Held::new(Some((dot, value))));
+            *self = Self::Held(Held::new(Some(Write::new(dot, value))));
         }
     }
 
@@ -119,24 +185,30 @@ impl Cell {
             Some(sum) => self.add(batch, &sum.by, shown),
             None => {
                 self.forget(|dot| batch.saw(dot));
-                self.write(batch.dot, value, shown)
+                self.write(batch, value, shown)
             }
         }
     }
 
     fn write(
         &mut self,
-        dot: Dot,
+        batch: &Batch<'_>,
         value: &[u8],
         shown: impl FnOnce() -> Option<Val>,
     ) -> Shows<'static> {
+        let (dot, time) = (batch.dot, batch.origin.time);
+        let write = || Write { dot, time, value: Val::from_slice(value) };
         self.hold(shown);
         let Self::Held(held) = self else {
-            *self = Self::Shown(dot);
+            *self = if time == dot.time {
+                Self::Shown(dot)
+            } else {
+                Self::Held(Held::new(Some(write())))
+            };
             return Shows::Written;
         };
-        let at = held.writes.partition_point(|(other, _)| *other < dot);
-        held.writes.insert(at, (dot, Val::from_slice(value)));
+        let at = held.writes.partition_point(|other| (other.time, other.dot) < (time, dot));
+        held.writes.insert(at, write());
         Shows::Other
     }
 
@@ -148,12 +220,20 @@ impl Cell {
     ) -> Shows<'a> {
         let (depth, dot) = (batch.depth, batch.dot);
         if self.is_plain() {
-            *self = Self::Held(Held::new(shown().map(|value| (Dot::STABLE, value))));
+            *self = Self::Held(Held::new(shown().map(|value| Write::new(Dot::STABLE, value))));
         } else {
             self.hold(shown);
         }
         let Self::Held(held) = self else { unreachable!("it was just held") };
-        let at = held.increments.partition_point(|other| (other.depth, other.dot) <= (depth, dot));
+        let count = held.increments.len();
+        let is_late = held.increments.last().is_some_and(|last| last.order() > (depth, dot));
+        // Older releases expect the increments in a table to be in order.
+        held.is_unordered |=
+            is_late && count > REORDER_INCREMENTS_MAX && batch.format == Format::V3;
+        let at = match is_late && !held.is_unordered {
+            true => held.increments.partition_point(|other| other.order() <= (depth, dot)),
+            false => count,
+        };
         let last = at.checked_sub(1).map(|last| &mut held.increments[last]);
         match (last, by) {
             // Many commands of one batch take no more than one.
@@ -166,7 +246,8 @@ impl Cell {
         }
         held.has_decimals |= !matches!(by, Amount::Integer(_));
         match by {
-            Amount::Integer(by) if !held.has_decimals => Shows::More(*by),
+            _ if at == count && held.increments.len() > count => Shows::Appended(by),
+            Amount::Integer(by) if !held.has_decimals || at == count => Shows::More(*by),
             Amount::Registers(by) => Shows::Raised(by),
             _ => Shows::Other,
         }
@@ -189,6 +270,9 @@ impl Cell {
                 let raised = shown().and_then(|before| by.add_to(&before));
                 raised.map(Val::from_vec).or_else(|| self.value())
             }
+            Shows::Appended(by) => {
+                shown().map(|before| by.add_to(&before)).or_else(|| self.value())
+            }
             Shows::Other => self.value(),
         }
     }
@@ -197,16 +281,16 @@ impl Cell {
     /// than shows, with its dot and that of the winner.
     pub(super) fn loser(&self, written: Dot) -> Option<(&[u8], [Dot; 2])> {
         let Self::Held(held) = self else { return None };
-        let ((winner, shown), others) = held.writes.split_last()?;
-        let mut others = others.iter().rev();
-        let (loser, lost) = others.find(|(dot, _)| *winner == written || *dot == written)?;
-        (lost != shown).then_some((&lost[..], [*loser, *winner]))
+        let (winner, others) = held.writes.split_last()?;
+        let loser = others.iter().rev().find(|it| winner.dot == written || it.dot == written)?;
+        let dots = [loser, winner].map(|write| Dot { time: write.time, ..write.dot });
+        (loser.value != winner.value).then_some((&loser.value[..], dots))
     }
 
     /// What is held, with all that was added; `None` where the keyspace has it.
     pub(super) fn value(&self) -> Option<Val> {
         let Self::Held(held) = self else { return None };
-        let written = held.writes.last().map(|(_, value)| value.clone());
+        let written = held.writes.last().map(|write| write.value.clone());
         held.increments.iter().fold(written, |sum, increment| Some(increment.add_to(sum)))
     }
 
@@ -229,14 +313,17 @@ impl Cell {
                 }
                 return;
             }
+            Self::Held(held) if held.is_unordered => return,
             Self::Held(held) => held,
         };
         // Whoever replaces the last write has seen the stable ones, and replaces them, too.
-        let last = held.writes.last().map(|(dot, _)| *dot);
-        held.writes.retain(|(dot, _)| Some(*dot) == last || !stable.has(*dot));
-        if held.writes.iter().any(|(dot, _)| !stable.has(*dot)) {
-            if let ([(dot, _)], []) = (held.writes.as_slice(), held.increments.as_slice()) {
-                *self = Self::Shown(*dot);
+        let last = held.writes.last().map(|write| write.dot);
+        held.writes.retain(|write| Some(write.dot) == last || !stable.has(write.dot));
+        if held.writes.iter().any(|write| !stable.has(write.dot)) {
+            if let ([write], []) = (held.writes.as_slice(), held.increments.as_slice())
+                && !write.is_adopted()
+            {
+                *self = Self::Shown(write.dot);
             }
             return;
         }
@@ -245,56 +332,84 @@ impl Cell {
         if count == held.increments.len() {
             *self = Self::Plain;
         } else if count > 0 {
-            let written = held.writes.pop().map(|(_, value)| value);
+            let written = held.writes.pop().map(|write| write.value);
             let settled = held.increments.drain(..count);
             let sum = settled.fold(written, |sum, increment| Some(increment.add_to(sum)));
-            held.writes.extend(sum.map(|sum| (Dot::STABLE, sum)));
+            held.writes.extend(sum.map(|sum| Write::new(Dot::STABLE, sum)));
+            held.is_stored = false;
         }
     }
 
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+    /// The number of its writes and increments.
+    pub(super) fn len(&self) -> usize {
         match self {
-            Self::Plain => out.push(0),
+            Self::Plain => 0,
+            Self::Shown(_) => 1,
+            Self::Held(held) => held.writes.len() + held.increments.len(),
+        }
+    }
+
+    pub(super) fn is_unordered(&self) -> bool {
+        matches!(self, Self::Held(held) if held.is_unordered)
+    }
+
+    /// Sorts the increments. Returns the value if that may have changed it.
+    pub(super) fn reorder(&mut self) -> Option<Val> {
+        let Self::Held(held) = self else { return None };
+        if !std::mem::take(&mut held.is_unordered) {
+            return None;
+        }
+        held.increments.sort_by_key(Increment::order);
+        let commutes = held.increments.iter().all(|it| matches!(it.by, Amount::Registers(_)));
+        if commutes { None } else { self.value() }
+    }
+
+    /// Appends it for the table. With `flushed`, which is what the last flush contained, the result may
+    /// be a change to the cell that this flush stored.
+    pub(super) fn store(&mut self, flushed: Option<&Context>, out: &mut Vec<u8>) {
+        let held = match self {
+            Self::Plain => return out.push(0),
             Self::Shown(dot) => {
                 out.push(1);
-                dot.encode(out);
+                return dot.encode(out);
             }
-            Self::Held(held) => {
-                out.push(2);
-                put_varint(out, held.writes.len() as u64);
-                for (dot, value) in &held.writes {
-                    dot.encode(out);
-                    put_bytes(out, value);
-                }
-                put_varint(out, held.increments.len() as u64);
-                for Increment { depth, dot, by } in &held.increments {
-                    put_varint(out, *depth);
-                    dot.encode(out);
-                    by.encode(out);
-                }
-            }
+            Self::Held(held) => held,
+        };
+        if let (true, Some(flushed)) = (std::mem::replace(&mut held.is_stored, true), flushed) {
+            out.push(4);
+            return held.encode_increments(flushed, out);
         }
+        let has_times = held.writes.iter().any(Write::is_adopted);
+        out.push(if has_times { 3 } else { 2 });
+        put_varint(out, held.writes.len() as u64);
+        for write in &held.writes {
+            write.dot.encode(out);
+            if has_times {
+                out.extend_from_slice(&write.time.to_le_bytes());
+            }
+            put_bytes(out, &write.value);
+        }
+        held.encode_increments(&Context::default(), out);
     }
 
-    pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
-        Some(match reader.u8()? {
-            0 => Self::Plain,
-            1 => Self::Shown(Dot::decode(reader)?),
-            2 => {
-                let mut held = Held::default();
+    /// Applies what [`Cell::store`] wrote.
+    pub(super) fn load(&mut self, reader: &mut Reader<'_>) -> Option<()> {
+        match (reader.u8()?, &mut *self) {
+            (0, _) => *self = Self::Plain,
+            (1, _) => *self = Self::Shown(Dot::decode(reader)?),
+            (tag @ (2 | 3), _) => {
+                let mut held = Held::new(None);
                 for _ in 0..reader.varint()? {
                     let dot = Dot::decode(reader)?;
-                    held.writes.push((dot, Val::from_slice(reader.bytes()?)));
+                    let time = if tag == 3 { reader.u64()? } else { dot.time };
+                    held.writes.push(Write { dot, time, value: Val::from_slice(reader.bytes()?) });
                 }
-                for _ in 0..reader.varint()? {
-                    let (depth, dot) = (reader.varint()?, Dot::decode(reader)?);
-                    let by = Amount::decode(reader)?;
-                    held.has_decimals |= !matches!(by, Amount::Integer(_));
-                    held.increments.push(Increment { depth, dot, by });
-                }
-                Self::Held(Box::new(held))
+                held.decode_increments(reader)?;
+                *self = Self::Held(held);
             }
+            (4, Self::Held(held)) => held.decode_increments(reader)?,
             _ => return None,
-        })
+        }
+        Some(())
     }
 }

@@ -34,7 +34,7 @@ pub struct Conflict {
     pub kind: Kind,
     /// The field or member; empty for other values.
     pub field: Vec<u8>,
-    /// The value, as clients would see it; empty where a whole collection has lost.
+    /// The value, as clients would see it; empty where a whole collection or a removal has lost.
     pub value: Vec<u8>,
     /// Who wrote it, and when; time 0 where that is not known any more.
     pub loser: Dot,
@@ -61,6 +61,7 @@ impl Conflict {
     ) -> Self {
         let cut = |bytes: &[u8]| bytes[..bytes.len().min(CONFLICT_BYTES_MAX)].to_vec();
         let (field, value) = match kind {
+            Kind::Zset if !sub.is_empty() && value.is_empty() => (cut(&sub[1..]), Vec::new()),
             Kind::Zset if !sub.is_empty() => {
                 (cut(&sub[1..]), format_double(score_of(value)).into())
             }
@@ -70,6 +71,26 @@ impl Conflict {
         };
         let [loser, winner] = dots;
         Self { key: cut(key), kind, field, value, loser, winner }
+    }
+
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        put_bytes(out, &self.key);
+        out.push(self.kind as u8);
+        put_bytes(out, &self.field);
+        put_bytes(out, &self.value);
+        self.loser.encode(out);
+        self.winner.encode(out);
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
+        Some(Self {
+            key: reader.bytes()?.to_vec(),
+            kind: Kind::from_tag(reader.u8()?)?,
+            field: reader.bytes()?.to_vec(),
+            value: reader.bytes()?.to_vec(),
+            loser: Dot::decode(reader)?,
+            winner: Dot::decode(reader)?,
+        })
     }
 
     /// Whether one of the two copies has only written once more.
@@ -113,14 +134,7 @@ impl Conflicts {
         }
         let mut out = Vec::new();
         put_varint(&mut out, self.count);
-        for conflict in &self.last {
-            put_bytes(&mut out, &conflict.key);
-            out.push(conflict.kind as u8);
-            put_bytes(&mut out, &conflict.field);
-            put_bytes(&mut out, &conflict.value);
-            conflict.loser.encode(&mut out);
-            conflict.winner.encode(&mut out);
-        }
+        self.last.iter().for_each(|conflict| conflict.encode(&mut out));
         Some(out)
     }
 
@@ -128,14 +142,7 @@ impl Conflicts {
         let mut reader = Reader::new(record);
         let mut conflicts = Self { count: reader.varint()?, ..Self::default() };
         while !reader.is_empty() {
-            conflicts.last.push_back(Conflict {
-                key: reader.bytes()?.to_vec(),
-                kind: Kind::from_tag(reader.u8()?)?,
-                field: reader.bytes()?.to_vec(),
-                value: reader.bytes()?.to_vec(),
-                loser: Dot::decode(&mut reader)?,
-                winner: Dot::decode(&mut reader)?,
-            });
+            conflicts.last.push_back(Conflict::decode(&mut reader)?);
         }
         Some(conflicts)
     }

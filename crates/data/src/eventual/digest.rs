@@ -32,7 +32,7 @@ const DIGEST_ELEMENTS_MAX: usize = 512;
 /// At the bound: these keys are compared in the next round.
 const APART_BYTES_MAX: usize = 1 << 20;
 
-/// In place of the hash of a value that would take long to load.
+/// In place of the hash of a value that would take long to load, or whose increments are unordered.
 const UNKNOWN: u64 = 0;
 
 /// What a copy had in a range of places.
@@ -101,7 +101,8 @@ impl Keyspace {
         for key in keys {
             let place = place_hash(self.index.seed(), &key);
             let is_near = self.want(&key, 2 * DIGEST_ELEMENTS_MAX)?;
-            let entry = self.index.get(place, &key).filter(|_| is_near);
+            let is_final = !self.eventual().expect(A_COPY).histories.is_unordered(place, &key);
+            let entry = self.index.get(place, &key).filter(|_| is_near && is_final);
             let hash = entry.map_or(UNKNOWN, |entry| hash_of(entry, round));
             // Two keys with one place are too rare to be worth comparing.
             hashes.entry(place).and_modify(|hash| *hash = UNKNOWN).or_insert(hash);

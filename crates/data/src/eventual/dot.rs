@@ -97,6 +97,11 @@ impl Context {
         self.0.iter_mut().for_each(|last| last.time = last.time.min(other.time_of(last.copy)));
     }
 
+    /// Keeps only the entries of some replicas.
+    pub fn retain(&mut self, keeps: impl Fn(CopyId) -> bool) {
+        self.0.retain(|last| keeps(last.copy));
+    }
+
     /// Appends it as bytes.
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.0.len() as u64);

@@ -1,10 +1,11 @@
 //! Doing here what a command did at another copy, to a key that may have changed since.
 
 use super::Eventual;
-use super::batch::{Batch, Change, Changes, Operation, Sum};
+use super::batch::{Batch, Change, Changes, Format, Operation, Sum};
 use super::conflicts::{Conflict, Conflicts};
 use super::dot::{Context, Dot};
-use super::history::{Histories, History};
+use super::histories::Histories;
+use super::history::History;
 use crate::commands::merged;
 use crate::effects::Hindrance;
 use crate::entry::{Entry, Kind};
@@ -28,7 +29,10 @@ impl Keyspace {
             match &operation {
                 Operation::Clear => self.merge_clear(histories, conflicts, batch, &applied)?,
                 Operation::Roster { .. } | Operation::Ask => {}
-                Operation::Adopted(dot) => adopted = Some(*dot),
+                Operation::Adopted(dot) => {
+                    adopted = Some(*dot).filter(|_| batch.format == Format::V2)
+                }
+                Operation::Conflict(conflict) => conflicts.note(Conflict::clone(conflict)),
                 Operation::Local(_) if Some(batch.dot.copy) != *me => {}
                 Operation::Local(effect) | Operation::Ownership(effect) => {
                     self.replay_effect(effect)?;
@@ -49,6 +53,25 @@ impl Keyspace {
             }
         }
         Ok(())
+    }
+
+    /// Runs `change` with nothing recorded, and with expired keys visible.
+    pub(super) fn unrecorded<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
+        let (silent, keeps) = (self.recorder.silence(true), self.keep_expired(true));
+        let result = change(self);
+        self.recorder.silence(silent);
+        self.keep_expired(keeps);
+        result
+    }
+
+    /// What a key has: a string, or an element of a collection of this type.
+    pub(super) fn value_of(&self, place: u64, key: &[u8], kind: Kind, sub: &[u8]) -> Option<Val> {
+        let entry = self.peek(place, key)?;
+        let value = match kind {
+            Kind::String => entry.value(),
+            _ => entry.coll().filter(|coll| coll.kind() == kind).and_then(|coll| coll.get(sub)),
+        };
+        value.map(Val::from_slice)
     }
 
     /// Drops every key but for what the author of the batch had not seen.
@@ -131,7 +154,7 @@ impl Merging<'_> {
             self.put_unseen(Kind::String, b"", value, sum);
             return self.show();
         }
-        let shown = || value_in(self.keyspace, self.place, self.key, Kind::String, b"");
+        let shown = || self.keyspace.value_of(self.place, self.key, Kind::String, b"");
         let other = self.history.change(Kind::String, b"", |cell| {
             let shows = cell.put(self.batch, value, sum, shown);
             if let Some((lost, dots)) = cell.loser(self.batch.dot).filter(|_| sum.is_none()) {
@@ -220,7 +243,7 @@ impl Merging<'_> {
     /// Takes over from the keyspace what it shows of the values that are remembered.
     fn hold(&mut self) {
         for (kind, sub, cell) in self.history.values_mut() {
-            cell.hold(|| value_in(self.keyspace, self.place, self.key, kind, sub));
+            cell.hold(|| self.keyspace.value_of(self.place, self.key, kind, sub));
         }
     }
 
@@ -259,6 +282,7 @@ impl Merging<'_> {
     }
 
     /// Notes what an operation of the adopted batch `old` is about to replace: it may not have seen that.
+    /// Batches of format 3 list their conflicts themselves.
     fn note_replaced(&mut self, operation: &Operation<'_>, old: Dot) {
         let Some(entry) = self.keyspace.peek(self.place, self.key) else { return };
         let mut note = |lost: (&[u8], &[u8])| {
@@ -296,14 +320,4 @@ impl Merging<'_> {
     fn entry(&self) -> Option<&Entry> {
         self.keyspace.peek(self.place, self.key)
     }
-}
-
-/// What a key has: a string, or an element of a collection of this type.
-fn value_in(keyspace: &Keyspace, place: u64, key: &[u8], kind: Kind, sub: &[u8]) -> Option<Val> {
-    let entry = keyspace.peek(place, key)?;
-    let value = match kind {
-        Kind::String => entry.value(),
-        _ => entry.coll().filter(|coll| coll.kind() == kind).and_then(|coll| coll.get(sub)),
-    };
-    value.map(Val::from_slice)
 }

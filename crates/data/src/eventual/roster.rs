@@ -19,6 +19,7 @@
 //!
 //! ```text
 //! roster   epoch │ count │ count × ( copy │ epoch │ context │ time u64, ms )
+//! retired  count │ count × ( copy │ epoch │ has timestamps u8 )
 //! ```
 
 use super::batch::Batch;
@@ -34,6 +35,17 @@ pub struct Roster {
     epoch: u64,
     /// Ascending.
     pub(super) copies: Vec<KnownCopy>,
+    retired: Vec<Retired>,
+}
+
+/// A former replica whose writes may still have to be adopted.
+#[derive(Debug)]
+struct Retired {
+    id: CopyId,
+    /// The first epoch in which this roster listed it as retired.
+    since: u64,
+    /// It was a member until then, so every write that it has not seen gets a timestamp here.
+    has_timestamps: bool,
 }
 
 /// What is known of a copy from its last batch.
@@ -69,12 +81,28 @@ impl Roster {
         self.copies.iter().find(|known| known.id == copy).map(|known| &known.seen)
     }
 
+    /// The epoch of the latest retirement, if any replica is retired.
+    pub(super) fn last_retirement(&self) -> Option<u64> {
+        self.retired.iter().map(|retired| retired.since).max()
+    }
+
+    /// Whether every write that a former replica has not seen gets a timestamp.
+    pub(super) fn has_timestamps_for(&self, id: CopyId) -> bool {
+        self.retired.iter().any(|retired| retired.id == id && retired.has_timestamps)
+    }
+
     /// Goes on with the copies of an epoch, if that is a later one.
-    pub(super) fn follow(&mut self, epoch: u64, copies: &[CopyId]) {
+    pub(super) fn follow(&mut self, epoch: u64, copies: &[CopyId], retired: &[CopyId]) {
         if epoch <= self.epoch {
             return;
         }
         self.epoch = epoch;
+        self.retired.retain(|known| retired.contains(&known.id));
+        for &id in retired {
+            if self.retired.iter().all(|known| known.id != id) {
+                self.retired.push(Retired { id, since: epoch, has_timestamps: self.has(id) });
+            }
+        }
         self.copies.retain(|known| copies.contains(&known.id));
         for &id in copies {
             if let Err(at) = self.copies.binary_search_by_key(&id, |known| known.id) {
@@ -113,7 +141,7 @@ impl Roster {
         self.copies.first().is_some_and(|first| Some(first.id) == me) && self.have_all_spoken(me)
     }
 
-    fn have_all_spoken(&self, me: Option<CopyId>) -> bool {
+    pub(super) fn have_all_spoken(&self, me: Option<CopyId>) -> bool {
         self.others(me).all(|copy| copy.epoch == self.epoch)
             || active(Mutation::Copies(CopyBug::SettleInOldEpoch))
     }
@@ -134,12 +162,29 @@ impl Roster {
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
-        let mut roster = Self { epoch: reader.varint()?, copies: Vec::new() };
+        let mut roster = Self { epoch: reader.varint()?, ..Self::default() };
         for _ in 0..reader.varint()? {
             let (id, epoch) = (reader.varint()?.try_into().ok()?, reader.varint()?);
             let (seen, now) = (Context::decode(reader)?, reader.u64()?);
             roster.copies.push(KnownCopy { id, epoch, seen, now });
         }
         Some(roster)
+    }
+
+    pub(super) fn encode_retired(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.retired.len() as u64);
+        for retired in &self.retired {
+            put_varint(out, u64::from(retired.id));
+            put_varint(out, retired.since);
+            out.push(u8::from(retired.has_timestamps));
+        }
+    }
+
+    pub(super) fn decode_retired(&mut self, reader: &mut Reader<'_>) -> Option<()> {
+        for _ in 0..reader.varint()? {
+            let (id, since) = (reader.varint()?.try_into().ok()?, reader.varint()?);
+            self.retired.push(Retired { id, since, has_timestamps: reader.u8()? != 0 });
+        }
+        Some(())
     }
 }

@@ -2,8 +2,11 @@
 //!
 //! `HISTORIES=100000 cargo test --release -p quorate-data eventual` runs more histories than usual.
 
+mod adoption;
 mod commands;
 mod copies;
+mod growth;
+mod lifetimes;
 mod members;
 mod model;
 mod rules;

@@ -14,7 +14,7 @@ use quorate_data::place::{SpaceMap, SpaceShards};
 use quorate_data::table::{Flush, Table, TableOp};
 
 /// The first shard of the space `e`: after the one of the default space and that of the cluster map.
-const SHARD: ShardId = 2;
+pub(super) const SHARD: ShardId = 2;
 
 pub(super) fn config(workers: u16) -> Config {
     Config { flush_bytes: 2_000, ..Node::config(workers, 1, Durability::Sync) }
@@ -49,7 +49,7 @@ fn copies_at(cluster: &Cluster, at: usize) -> Vec<CopyStatus> {
 }
 
 /// The places in `cluster.nodes` of the copies of a shard that are in this state.
-fn places(cluster: &Cluster, shard: ShardId, state: CopyState) -> Vec<usize> {
+pub(super) fn places(cluster: &Cluster, shard: ShardId, state: CopyState) -> Vec<usize> {
     let mut all =
         Vec::from_iter(map(cluster).copies[&shard].nodes(state).map(|id| id as usize - 1));
     all.sort_unstable();
@@ -57,7 +57,7 @@ fn places(cluster: &Cluster, shard: ShardId, state: CopyState) -> Vec<usize> {
 }
 
 #[track_caller]
-fn until(cluster: &mut Cluster, what: &str, is_true: impl Fn(&Cluster) -> bool) {
+pub(super) fn until(cluster: &mut Cluster, what: &str, is_true: impl Fn(&Cluster) -> bool) {
     for _ in 0..900 {
         if is_true(cluster) {
             return;
@@ -122,7 +122,7 @@ pub(super) fn ask(cluster: &mut Cluster, at: usize, line: &str) -> String {
     reply
 }
 
-fn has_told(cluster: &Cluster, kind: ShardEventKind) -> bool {
+pub(super) fn has_told(cluster: &Cluster, kind: ShardEventKind) -> bool {
     cluster.nodes.iter().flat_map(|node| &node.shard_events).any(|event| event.kind == kind)
 }
 
@@ -433,9 +433,9 @@ fn a_copy_that_is_away_for_too_long_is_retired_and_its_writes_are_kept() {
     cluster.isolate(2, false);
     settle(&mut cluster);
     assert!(has_told(&cluster, ShardEventKind::WritesAdopted));
-    everywhere(&mut cluster, "MGET e:n e:deleted e:name", "*3|$1|6|$-1|$3|old|");
+    everywhere(&mut cluster, "MGET e:n e:deleted e:name", "*3|$1|6|$-1|$3|new|");
     everywhere(&mut cluster, "DBSIZE", ":102|");
-    assert!(ask(&mut cluster, 0, "QUORATE CONFLICTS e").contains("$4|lost|$3|new|"));
+    assert!(ask(&mut cluster, 0, "QUORATE CONFLICTS e").contains("$4|lost|$3|old|"));
 }
 
 #[test]

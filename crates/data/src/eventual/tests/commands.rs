@@ -1,6 +1,7 @@
 //! Random commands, and what each is meant to do where its author sees `View`.
 
-use super::model::{Intent, NEVER, Part, View, integer};
+use super::super::BatchFormat;
+use super::model::{Intent, NEVER, Part, View, integer, score};
 use super::rules::EXAMPLES;
 use crate::entry::Kind;
 use crate::long_double::LongDouble;
@@ -49,7 +50,7 @@ pub(super) fn random(prng: &mut Prng, mix: Mix, next: &mut usize) -> String {
         *next += 1;
         format!("e{next}")
     };
-    match pick(42) {
+    match pick(47) {
         0 | 1 => format!("SET {string} {value}"),
         2 => format!("SET {string} {value} PX {ms}"),
         3 => format!("SET {string} {value} KEEPTTL"),
@@ -75,12 +76,38 @@ pub(super) fn random(prng: &mut Prng, mix: Mix, next: &mut usize) -> String {
         34 => format!("PERSIST {any}"),
         35 | 36 => format!("RENAME {any} {other}"),
         37 => "FLUSHALL".to_owned(),
+        38 | 39 => format!("ZADD {zset} GT {by} {name}"),
+        40 => format!("ZADD {zset} LT {by} {name}"),
+        41 => format!("SET {string} {value} PX {ms}"),
+        42 => format!("PEXPIRE {any} {}", 10 * ms),
         _ => format!("DEL {any}"),
     }
 }
 
 /// What a command does where its author sees this of each key at `now`.
-pub(super) fn intents(line: &str, view_of: impl Fn(&str) -> Option<View>, now: Millis) -> Intents {
+pub(super) fn intents(
+    line: &str,
+    view_of: impl Fn(&str) -> Option<View>,
+    now: Millis,
+    format: BatchFormat,
+) -> Intents {
+    let older = |(key, part, intent)| match intent {
+        Intent::Inherit(_) => None,
+        Intent::LiveWithValue(until) => Some((key, part, Intent::Live(until))),
+        Intent::AtLeast(score) | Intent::AtMost(score) => {
+            Some((key, part, Intent::Put(score.to_le_bytes().to_vec())))
+        }
+        _ => Some((key, part, intent)),
+    };
+    let intents = current_intents(line, view_of, now);
+    if format == BatchFormat::V2 {
+        intents.into_iter().filter_map(older).collect()
+    } else {
+        intents
+    }
+}
+
+fn current_intents(line: &str, view_of: impl Fn(&str) -> Option<View>, now: Millis) -> Intents {
     let words: Vec<&str> = line.split(' ').collect();
     let remove = |key: &str| (key.to_owned(), Part::All, Intent::Remove);
     if words[0] == "FLUSHALL" {
@@ -95,7 +122,10 @@ pub(super) fn intents(line: &str, view_of: impl Fn(&str) -> Option<View>, now: M
     let live = seen.as_ref().filter(|view| view.expiry.is_none_or(|at| at > now));
     let mut all = Intents::new();
     // A write drops what has expired; these look first, and find nothing.
-    let looks = matches!(words[0], "PEXPIRE" | "PERSIST" | "LREM" | "RENAME");
+    let looks = matches!(
+        words[0],
+        "PEXPIRE" | "PERSIST" | "LREM" | "RENAME" | "HDEL" | "SREM" | "ZREM" | "LINSERT"
+    );
     if !looks && seen.is_some() && live.is_none() {
         all.push(remove(key));
     }
@@ -106,9 +136,11 @@ pub(super) fn intents(line: &str, view_of: impl Fn(&str) -> Option<View>, now: M
             all.extend(view.values.iter().map(|(sub, value)| {
                 target(Part::Value(view.kind, sub.clone()), Intent::Put(value.clone()))
             }));
-            // A string says that it stays, too; a new collection says nothing.
-            let until = view.expiry.or((view.kind == Kind::String).then_some(NEVER));
-            all.extend(until.map(|until| target(Part::Lifetime, Intent::Live(until))));
+            let lifetime = match (view.kind, view.expiry) {
+                (Kind::String, until) => Intent::LiveWithValue(until.unwrap_or(NEVER)),
+                (_, until) => until.map_or(Intent::Inherit(NEVER), Intent::Live),
+            };
+            all.push(target(Part::Lifetime, lifetime));
         }
         return all;
     }
@@ -122,6 +154,11 @@ pub(super) fn intents(line: &str, view_of: impl Fn(&str) -> Option<View>, now: M
     if is_new || is_emptied {
         all.push((key.to_owned(), Part::Lifetime, Intent::Remove));
     }
+    if !own.is_empty() && !is_emptied && own.iter().all(|(part, _)| matches!(part, Part::Value(..)))
+    {
+        let until = live.map_or(Some(NEVER), |view| view.expiry);
+        all.extend(until.map(|until| (key.to_owned(), Part::Lifetime, Intent::Inherit(until))));
+    }
     all.extend(own.into_iter().map(|(part, intent)| (key.to_owned(), part, intent)));
     all
 }
@@ -132,7 +169,8 @@ fn intents_on(words: &[&str], view: Option<&View>, now: Millis) -> Vec<(Part, In
     let held = |sub: &str| view.and_then(|view| view.values.get(sub));
     let part = |kind: Kind, sub: &str| Part::Value(kind, sub.to_owned());
     let put = |kind: Kind, sub: &str, value: &[u8]| (part(kind, sub), Intent::Put(value.to_vec()));
-    let live = |until: Millis| (Part::Lifetime, Intent::Live(until));
+    let live = |until: Millis| (Part::Lifetime, Intent::LiveWithValue(until));
+    let expire = |until: Millis| (Part::Lifetime, Intent::Live(until));
     let after = |ms: &str| now + ms.parse::<Millis>().expect("a number");
     let is_integer = |sub: &str| held(sub).is_none_or(|held| integer(held).is_some());
     let is_number = |sub: &str| held(sub).is_none_or(|held| LongDouble::parse(held).is_some());
@@ -187,6 +225,14 @@ fn intents_on(words: &[&str], view: Option<&View>, now: Millis) -> Vec<(Part, In
             let score: f64 = score.parse().expect("a number");
             vec![put(Kind::Zset, member, &score.to_le_bytes())]
         }
+        ["ZADD", _, option, bound, member] if fits(Kind::Zset) => {
+            let (bound, old) = (bound.parse().expect("a number"), held(member).map(|it| score(it)));
+            let intent = match option {
+                "GT" => old.is_none_or(|old| bound > old).then_some(Intent::AtLeast(bound)),
+                _ => old.is_none_or(|old| bound < old).then_some(Intent::AtMost(bound)),
+            };
+            Vec::from_iter(intent.map(|intent| (part(Kind::Zset, member), intent)))
+        }
         ["ZINCRBY", _, by, member] if fits(Kind::Zset) => vec![add_decimal(Kind::Zset, member, by)],
         ["ZREM", _, member] => remove(Kind::Zset, member),
         ["RPUSH" | "LPUSH", _, ref elements @ ..] if fits(Kind::List) => {
@@ -196,8 +242,8 @@ fn intents_on(words: &[&str], view: Option<&View>, now: Millis) -> Vec<(Part, In
             vec![put(Kind::List, element, b"")]
         }
         ["LREM", _, _, element] => remove(Kind::List, element),
-        ["PEXPIRE", _, ms] if view.is_some() => vec![live(after(ms))],
-        ["PERSIST", _] if view.is_some_and(|view| view.expiry.is_some()) => vec![live(NEVER)],
+        ["PEXPIRE", _, ms] if view.is_some() => vec![expire(after(ms))],
+        ["PERSIST", _] if view.is_some_and(|view| view.expiry.is_some()) => vec![expire(NEVER)],
         ["DEL", _] if view.is_some() => vec![(Part::All, Intent::Remove)],
         _ => Vec::new(),
     }

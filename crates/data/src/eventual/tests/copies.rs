@@ -6,6 +6,7 @@ use super::commands::{Mix, intents, random};
 use super::model::{Done, Intent, Part, View, Views, view, views};
 use crate::entry::Kind;
 use crate::keyspace::Keyspace;
+use crate::table::Flush;
 use crate::testing::{Harness, KeyDump, dump, open};
 use quorate_base::{Millis, Prng};
 use std::collections::BTreeMap;
@@ -38,6 +39,13 @@ pub(super) struct Copy {
 
 impl Copy {
     pub(super) fn new(me: CopyId, count: u64) -> Self {
+        let mut copy = Self::before_upgrade(me, count);
+        copy.keyspace().upgrade_batch_format();
+        copy
+    }
+
+    /// A replica that makes batches of format 2.
+    pub(super) fn before_upgrade(me: CopyId, count: u64) -> Self {
         let mut harness = Harness::new(1);
         harness.now = 1000;
         let mut copy = Self { harness, me, count, log: Vec::new() };
@@ -49,7 +57,7 @@ impl Copy {
     fn begin(&mut self) {
         let (me, copies) = (self.me, Vec::from_iter(0..self.count as CopyId));
         self.keyspace().become_copy(me);
-        self.eventual().roster.follow(1, &copies);
+        self.eventual().roster.follow(1, &copies, &[]);
         self.keyspace().begin_for_copies(0);
     }
 
@@ -103,6 +111,15 @@ impl Copy {
         self.log.push(batch.to_vec());
     }
 
+    /// Adopts a batch of a former replica; the batch to send.
+    pub(super) fn adopt(&mut self, batch: &[u8]) -> Option<Vec<u8>> {
+        let (index, now) = (self.harness.index, self.harness.now);
+        let own = self.keyspace().adopt_batch(index, now, batch).expect("it can be adopted")?;
+        self.harness.index += 1;
+        self.log.push(own.clone());
+        Some(own)
+    }
+
     fn merge_too_early(&mut self, payload: &[u8]) {
         let index = self.harness.index;
         let mut eventual = self.keyspace().eventual.take().expect("it is a copy");
@@ -114,12 +131,13 @@ impl Copy {
     }
 
     /// Writes all changes to the table, and forgets what is in memory.
-    pub(super) fn flush(&mut self) {
+    pub(super) fn flush(&mut self) -> Flush {
         let applied = self.harness.index - 1;
         let flush = self.keyspace().cut(applied, 1);
         self.harness.tables[0].apply(&flush);
         self.keyspace().flushed(flush.mark);
         self.keyspace().unload();
+        flush
     }
 
     /// Starts again with what its table and log have.
@@ -202,7 +220,7 @@ pub(super) fn run(seed: u64, mix: Mix, bug: Bug, traces: bool) -> Outcome {
         prng,
         mix,
         bug,
-        copies: (0..count).map(|me| Copy::new(me as CopyId, count)).collect(),
+        copies: (0..count).map(|me| Copy::before_upgrade(me as CopyId, count)).collect(),
         sent: vec![Vec::new(); count as usize],
         clocks: Vec::new(),
         done: Vec::new(),
@@ -215,7 +233,14 @@ pub(super) fn run(seed: u64, mix: Mix, bug: Bug, traces: bool) -> Outcome {
     if seed % 5 == 4 {
         world.copies[1].harness.now += 3_600_000;
     }
-    for _ in 0..steps {
+    // A quarter of the histories begin with the older format, and some of those end with it.
+    let upgrades_at = if seed % 8 >= 6 { world.prng.below(2 * steps) } else { 0 };
+    for step in 0..steps {
+        if step >= upgrades_at {
+            let upgraded = if upgrades_at == 0 { count } else { 1 + (step - upgrades_at) / 8 };
+            let copies = world.copies.iter_mut().take(upgraded as usize);
+            copies.for_each(|copy| copy.keyspace().upgrade_batch_format());
+        }
         world.step();
     }
     if world.outcome.wrong.is_none() {
@@ -323,7 +348,7 @@ impl World {
         for line in lines {
             let seen: Vec<&Done> =
                 self.done.iter().filter(|it| it.dot == dot || context.has(it.dot)).collect();
-            let intents = intents(line, |key| view(&seen, key), now);
+            let intents = intents(line, |key| view(&seen, key), now, self.last_batch(dot).format);
             if line.contains("PUSH") && !intents.is_empty() {
                 let mut run: Vec<String> = line.split(' ').skip(2).map(str::to_owned).collect();
                 if line.starts_with('L') {
@@ -333,15 +358,15 @@ impl World {
             }
             for (key, part, intent) in intents {
                 let number = self.done.len();
-                let (depth, context) = (self.depth_of(dot), context.clone());
+                let (depth, context) = (self.last_batch(dot).depth, context.clone());
                 self.done.push(Done { dot, depth, number, context, key, part, intent });
             }
         }
     }
 
-    /// Of the last batch of its author.
-    fn depth_of(&self, dot: Dot) -> u64 {
-        Batch::own(self.sent[usize::from(dot.copy)].last().expect("it was sent")).depth
+    /// The last batch of its author.
+    fn last_batch(&self, dot: Dot) -> Batch<'_> {
+        Batch::own(self.sent[usize::from(dot.copy)].last().expect("it was sent"))
     }
 
     fn send(&mut self, me: usize, batch: Vec<u8>) -> Dot {
@@ -395,7 +420,7 @@ impl World {
             for key in due {
                 let (number, context, key) = (self.done.len(), context.clone(), key.clone());
                 let (part, intent) = (Part::All, Intent::Remove);
-                let depth = self.depth_of(dot);
+                let depth = self.last_batch(dot).depth;
                 self.done.push(Done { dot, depth, number, context, key, part, intent });
             }
         }

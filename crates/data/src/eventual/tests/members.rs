@@ -5,32 +5,25 @@ use super::copies::Copy;
 use super::{concurrently, exchange};
 use quorate_base::Index;
 
-fn write(copy: &mut Copy, line: &str) -> Vec<u8> {
+pub(super) fn write(copy: &mut Copy, line: &str) -> Vec<u8> {
     copy.execute(&[line], false).expect("something changed")
 }
 
 fn follow(copy: &mut Copy, epoch: u64, copies: &[u16]) -> Vec<u8> {
-    copy.harness.change(0, |keyspace| keyspace.follow_roster(epoch, copies));
+    copy.harness.change(0, |keyspace| keyspace.follow_roster(epoch, copies, &[]));
     copy.take_batch().expect("that is a batch of its own")
 }
 
 /// `to` gets all that `from` keeps for it.
-fn catch_up(from: &mut Copy, to: &mut Copy) {
+pub(super) fn catch_up(from: &mut Copy, to: &mut Copy) {
     let seen = to.eventual().seen().clone();
     let lacks = |dot, _| !seen.has(dot);
     let all = from.keyspace().backlog_between((0, Index::MAX), usize::MAX, lacks).unwrap();
     all.batches.iter().for_each(|batch| assert!(to.receive(batch)));
 }
 
-fn adopt(speaker: &mut Copy, batch: &[u8]) -> Option<Vec<u8>> {
-    let (index, now) = (speaker.harness.index, speaker.harness.now);
-    let own = speaker.keyspace().adopt_batch(index, now, batch).unwrap()?;
-    speaker.harness.index += 1;
-    Some(own)
-}
-
 /// Key, field and value of each conflict, the newest first.
-fn conflicts(copy: &mut Copy) -> Vec<String> {
+pub(super) fn conflicts(copy: &mut Copy) -> Vec<String> {
     let text = |it: &super::super::Conflict| [&it.key[..], &it.field, &it.value].join(&b' ');
     copy.eventual().conflicts().last().map(|it| String::from_utf8(text(it)).unwrap()).collect()
 }
@@ -77,17 +70,21 @@ fn nothing_settles_while_batches_of_a_former_copy_may_be_on_their_way() {
 
 #[test]
 fn what_only_a_former_copy_has_is_written_anew_once() {
-    let [mut a, mut b, mut gone] = [0, 1, 2].map(|me| Copy::new(me, 3));
+    check_adoption_without_timestamps([0, 1, 2].map(|me| Copy::before_upgrade(me, 3)));
+    check_adoption_without_timestamps([0, 1, 2].map(|me| Copy::new(me, 3)));
+}
+
+fn check_adoption_without_timestamps([mut a, mut b, mut gone]: [Copy; 3]) {
     let lines = ["INCRBY n 2", "SET k old", "FLUSHALL", "SADD s x", "PFADD h x"];
     let late = lines.map(|line| write(&mut gone, line));
     follow(&mut a, 2, &[0, 1]);
     a.execute(&["INCRBY n 5", "SET k new", "SADD s y", "PFADD h y"], false);
     catch_up(&mut a, &mut b);
-    let own: Vec<Vec<u8>> = late.iter().filter_map(|batch| adopt(&mut a, batch)).collect();
-    assert!(own.len() == late.len() && late.iter().all(|batch| adopt(&mut a, batch).is_none()));
+    let own: Vec<Vec<u8>> = late.iter().filter_map(|batch| a.adopt(batch)).collect();
+    assert!(own.len() == late.len() && late.iter().all(|batch| a.adopt(batch).is_none()));
     // The speaker is retired before anybody hears of that. The next one gets both.
     follow(&mut b, 3, &[1]);
-    late[..2].iter().chain(&own).chain(&late).for_each(|batch| drop(adopt(&mut b, batch)));
+    late[..2].iter().chain(&own).chain(&late).for_each(|batch| drop(b.adopt(batch)));
     for copy in [&mut a, &mut b] {
         copy.harness.check("MGET n k", "*2|$1|7|$3|old|");
         copy.harness.check("SCARD s", ":2|");

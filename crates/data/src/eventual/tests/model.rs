@@ -29,7 +29,15 @@ pub(super) enum Intent {
     Add(i64),
     /// To a decimal number or a score.
     AddDecimal(String),
+    /// `ZADD GT` and `LT`.
+    AtLeast(f64),
+    AtMost(f64),
+    /// A TTL of its own.
     Live(Millis),
+    /// The TTL that comes with a string.
+    LiveWithValue(Millis),
+    /// The TTL that a write saw.
+    Inherit(Millis),
     Remove,
 }
 
@@ -63,9 +71,12 @@ impl Done {
         }
         match (&self.part, &other.part) {
             (Part::All, _) => true,
+            (Part::Lifetime, _) if matches!(self.intent, Intent::Inherit(_)) => {
+                matches!(other.intent, Intent::Inherit(_))
+            }
             (Part::Lifetime, part) => *part == Part::Lifetime,
             (Part::Value(kind, sub), Part::Value(other_kind, other_sub)) => {
-                let adds = matches!(self.intent, Intent::Add(_) | Intent::AddDecimal(_));
+                let adds = !matches!(self.intent, Intent::Put(_) | Intent::Remove);
                 kind != other_kind || sub == other_sub && !adds
             }
             (Part::Value(..), _) => false,
@@ -100,10 +111,19 @@ pub(super) fn view(done: &[&Done], key: &str) -> Option<View> {
     let left: Vec<&Done> = done.iter().copied().filter(stays).collect();
     let last = left.iter().filter(|it| it.part != Part::Lifetime).max_by_key(|it| it.dot)?;
     let Part::Value(kind, _) = last.part else { unreachable!("nothing puts a whole key") };
+    // A SET whose TTL was only changed still has its value.
+    let has_value = |it: &&&Done| {
+        let ends = |other: &&Done| other.replaces(it) && !matches!(other.intent, Intent::Live(_));
+        matches!(it.intent, Intent::LiveWithValue(_)) && !done.iter().any(ends)
+    };
+    let last_set = done.iter().filter(has_value).max_by_key(|it| it.dot).map(|it| it.number);
     let lifetimes = left.iter().filter_map(|it| match it.intent {
-        Intent::Live(until) => Some(until),
+        Intent::Live(until) => Some((true, until)),
+        Intent::LiveWithValue(until) if Some(it.number) == last_set => Some((true, until)),
+        Intent::Inherit(until) => Some((false, until)),
         _ => None,
     });
+    let expiry = lifetimes.max().map(|(_, until)| until).filter(|until| *until != NEVER);
     let mut values: BTreeMap<String, Vec<&Done>> = BTreeMap::new();
     for it in &left {
         if let Part::Value(of, sub) = &it.part
@@ -113,7 +133,7 @@ pub(super) fn view(done: &[&Done], key: &str) -> Option<View> {
         }
     }
     let values = values.into_iter().map(|(sub, changes)| (sub, value(kind, changes))).collect();
-    Some(View { kind, expiry: lifetimes.max().filter(|until| *until != NEVER), values })
+    Some(View { kind, expiry, values })
 }
 
 /// What was written last, and all that was added.
@@ -124,7 +144,11 @@ fn value(kind: Kind, mut changes: Vec<&Done>) -> Vec<u8> {
         _ => None,
     });
     changes.sort_by_key(|it| (it.depth, it.dot, it.number));
-    let zero = if kind == Kind::Zset { vec![0; 8] } else { b"0".to_vec() };
+    let zero = match changes[0].intent {
+        Intent::AtLeast(bound) | Intent::AtMost(bound) => bound.to_le_bytes().to_vec(),
+        _ if kind == Kind::Zset => vec![0; 8],
+        _ => b"0".to_vec(),
+    };
     changes.iter().fold(written.unwrap_or(zero), |sum, it| match &it.intent {
         Intent::Add(by) => match integer(&sum) {
             Some(sum) => (sum + by).to_string().into_bytes(),
@@ -135,6 +159,8 @@ fn value(kind: Kind, mut changes: Vec<&Done>) -> Vec<u8> {
             (score(&sum) + by).to_le_bytes().to_vec()
         }
         Intent::AddDecimal(by) => add_decimal(sum, by),
+        Intent::AtLeast(bound) => score(&sum).max(*bound).to_le_bytes().to_vec(),
+        Intent::AtMost(bound) => score(&sum).min(*bound).to_le_bytes().to_vec(),
         _ => sum,
     })
 }

@@ -13,8 +13,8 @@
 //! nothing depends on a message, or on what a node knew before a crash. Where the map lists a copy that the node
 //! does not have as it was, the node says that it is gone.
 
-use crate::cluster::Change;
 use crate::cluster::copies::{CopyChange, CopyState, Listed};
+use crate::cluster::{Change, MERGE_RULES_LEVEL};
 use crate::eventual::streams::BATCHES_BYTES;
 use crate::eventual::{Leaving, OwnCopy};
 use crate::protocol::event::Effect;
@@ -213,6 +213,11 @@ impl Worker {
 
     fn serve_as(&mut self, shard: ShardId, listed: Listed) {
         let (now, is_whole) = (self.turn.now.mono, self.shards.is_serving(shard));
+        if is_whole && self.has_level(MERGE_RULES_LEVEL) {
+            // The roster below must not join a batch that began in the older format.
+            self.propose_one(shard);
+            self.shards.db.shard(shard).upgrade_batch_format();
+        }
         self.follow_roster(shard);
         let Some(own) = self.own_copy_mut(shard) else { return };
         if listed.state == CopyState::Serving {
@@ -256,7 +261,9 @@ impl Worker {
         if copies.epoch > self.merged(shard).roster().epoch() && self.has_room_for_batches(shard) {
             let (epoch, ids) =
                 (copies.epoch, Vec::from_iter(copies.members().map(|it| it.name.id)));
-            self.make_batch(shard, |keyspace| keyspace.follow_roster(epoch, &ids));
+            let retired = copies.all.iter().filter(|it| it.state == CopyState::Retired);
+            let retired = Vec::from_iter(retired.map(|it| it.name.id));
+            self.make_batch(shard, |keyspace| keyspace.follow_roster(epoch, &ids, &retired));
             self.look_at_epoch(shard);
         }
     }
@@ -311,7 +318,10 @@ impl Worker {
         }
         let copies = &self.eventual(shard).expect("the shard is an eventual one").copies;
         let is_copy = |id: CopyId| copies.members().any(|it| it.name.id == id);
-        let lacks = |dot: Dot, changes| changes && !seen.has(dot) && !is_copy(dot.copy);
+        // Tokens and sessions also name a retired replica's batches that change nothing.
+        let offers_all = adopts && self.listed(shard).is_some();
+        let lacks =
+            |dot: Dot, changes| (changes || offers_all) && !seen.has(dot) && !is_copy(dot.copy);
         let keyspace = self.shards.db.get(shard).expect("log and data stay together");
         match keyspace.backlog_between((0, log.commit()), BATCHES_BYTES, lacks) {
             Ok(stretch) if stretch.batches.is_empty() => self.drop_copy(shard),

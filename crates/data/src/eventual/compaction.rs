@@ -1,0 +1,89 @@
+//! Background work that drops the CRDT state which no future operation needs.
+
+use super::Eventual;
+use super::dot::Context;
+use crate::commands::merged;
+use crate::entry::Kind;
+use crate::keyspace::{Expiry, Keyspace};
+use crate::sorted::{Sub, Val};
+use crate::table::TableError;
+use quorate_base::Index;
+
+/// The progress of a replica's compaction.
+#[derive(Debug, Default)]
+pub(super) struct Compaction {
+    /// The changes that are stable, as is every change concurrent with them (see `lifetime.rs`).
+    frontier: Context,
+    /// The next frontier, and the end of the log when it was stable. That log had all concurrent changes.
+    next: (Context, Index),
+    /// The increments that were reordered beyond the budget of earlier steps.
+    debt: usize,
+}
+
+impl Keyspace {
+    /// Compacts about `limit` changes that every replica has. Returns whether more are waiting.
+    pub fn settle_copies(&mut self, limit: usize) -> bool {
+        assert!(self.batch().is_empty(), "shard {} settles what it has not noted", self.shard);
+        // The caller learns of a table that cannot be read from `take_damage`.
+        let Ok(is_current) = self.record_timestamps(limit) else { return false };
+        let Some(mut eventual) = self.eventual.take() else { return false };
+        let stable = eventual.stable();
+        let upto = if is_current { Index::MAX } else { eventual.timestamps.upto };
+        let mut has_more = !is_current | eventual.backlog.trim(&stable, upto, limit);
+        if self.reorder(&mut eventual, limit).is_ok() {
+            eventual.advance_frontier(stable);
+            has_more |= eventual.histories.settle(&eventual.compaction.frontier, limit);
+        }
+        self.eventual = Some(eventual);
+        has_more
+    }
+
+    /// Sorts increments that arrived out of order, about `limit` a call on average.
+    fn reorder(&mut self, eventual: &mut Eventual, limit: usize) -> Result<(), TableError> {
+        let debt = &mut eventual.compaction.debt;
+        // Without unstable changes nothing arrives late any more, so this work is not repeated.
+        *debt = if eventual.backlog.changes() == 0 { 0 } else { debt.saturating_sub(limit) };
+        while *debt < limit
+            && let Some((place, key)) = eventual.histories.unordered.pop_front()
+        {
+            let Some(history) = eventual.histories.for_reorder(place, &key) else { continue };
+            *debt += history.len();
+            let sums = history.reorder();
+            // The corrected values follow from the log so far, and need no entry of their own.
+            self.recorder.begin(eventual.last_index, self.now());
+            self.unrecorded(|keyspace| keyspace.correct_sums(place, &key, &sums))?;
+        }
+        Ok(())
+    }
+
+    fn correct_sums(
+        &mut self,
+        place: u64,
+        key: &[u8],
+        sums: &[(Kind, Sub, Val)],
+    ) -> Result<(), TableError> {
+        self.load(place, key)?;
+        for (kind, sub, sum) in sums {
+            match self.value_of(place, key, *kind, sub) {
+                Some(shown) if shown != *sum && *kind == Kind::String => {
+                    self.set_string(place, key, sum, Expiry::Keep, false)?;
+                }
+                Some(shown) if shown != *sum => {
+                    merged::place(&mut self.open(place, key, *kind)?, sub, Some(sum));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Eventual {
+    fn advance_frontier(&mut self, stable: Context) {
+        let Compaction { frontier, next, .. } = &mut self.compaction;
+        if !self.backlog.has_changes_upto(next.1) {
+            frontier.join(if self.backlog.changes() == 0 { &stable } else { &next.0 });
+            *next = (stable, self.last_index);
+        }
+    }
+}

@@ -1,0 +1,242 @@
+//! The histories of all keys of a shard, in memory and in the table.
+//!
+//! A flush rewrites a small history. For a big one it appends a delta, so that the bytes written grow
+//! linearly with the changes. Release 8da1496 cannot read deltas, so they come with batch format 3.
+
+use super::batch::Format;
+use super::dot::{Context, Dot};
+use super::history::History;
+use crate::disk::HISTORY_PREFIX;
+use crate::index::bucket_hash;
+use crate::keyspace::Keyspace;
+use crate::table::{TableError, TableOp};
+use hashbrown::HashTable;
+use quorate_base::codec::{Reader, put_bytes};
+use std::collections::{BTreeMap, VecDeque};
+
+/// Room for more histories than these is given back once all have settled, as after a long absence.
+const KEPT_ROOM: usize = 1 << 16;
+
+/// Smaller records get no deltas.
+const DELTA_RECORD_BYTES_MIN: usize = if cfg!(test) { 40 } else { 4 << 10 };
+
+/// The size of the deltas of a history, as a multiple of the record that they follow.
+/// At the bound: the history is rewritten as one record.
+const DELTA_GROWTH_MAX: usize = 8;
+
+/// The histories of all keys that have one.
+#[derive(Debug, Default)]
+pub(super) struct Histories {
+    keys: HashTable<KeyHistory>,
+    /// Which places changed, in the order in which this copy learnt of it.
+    changed: VecDeque<(Dot, u64)>,
+    /// Places of which the table has histories that are gone.
+    removed: Vec<u64>,
+    /// The places whose records have deltas, or may get them.
+    deltas: BTreeMap<u64, Deltas>,
+    /// What the replica had applied at the last flush.
+    flushed: Context,
+    /// The keys that wait to be reordered, with their places.
+    pub(super) unordered: VecDeque<(u64, Box<[u8]>)>,
+}
+
+#[derive(Debug, Default)]
+struct Deltas {
+    count: u32,
+    bytes_left: usize,
+}
+
+#[derive(Debug, PartialEq)]
+struct KeyHistory {
+    place: u64,
+    key: Box<[u8]>,
+    history: History,
+    /// The table has a history of the key, and whether that is another one.
+    is_stored: bool,
+    is_dirty: bool,
+}
+
+impl Histories {
+    /// Changes the history of a key as a batch with this dot says.
+    pub(super) fn change<T>(
+        &mut self,
+        place: u64,
+        key: &[u8],
+        dot: Dot,
+        f: impl FnOnce(&mut History) -> T,
+    ) -> T {
+        use hashbrown::hash_table::Entry;
+        let rehash = |known: &KeyHistory| bucket_hash(known.place);
+        let is_it = |known: &KeyHistory| *known.key == *key;
+        let mut entry = match self.keys.entry(bucket_hash(place), is_it, rehash) {
+            Entry::Occupied(entry) => entry,
+            Entry::Vacant(entry) => {
+                let (key, history) = (key.into(), History::default());
+                entry.insert(KeyHistory { place, key, history, is_stored: false, is_dirty: true })
+            }
+        };
+        let was_unordered = entry.get().history.is_unordered;
+        let result = f(&mut entry.get_mut().history);
+        if entry.get().history.is_unordered && !was_unordered {
+            self.unordered.push_back((place, key.into()));
+        }
+        entry.get_mut().is_dirty = true;
+        if entry.get().history.is_empty() {
+            self.removed.extend(entry.remove().0.is_stored.then_some(place));
+        } else if self.changed.back() != Some(&(dot, place)) {
+            self.changed.push_back((dot, place));
+        }
+        result
+    }
+
+    /// The history of a key that is about to be reordered. That lets it settle, so it is the next to try.
+    pub(super) fn for_reorder(&mut self, place: u64, key: &[u8]) -> Option<&mut History> {
+        let known = self.keys.find_mut(bucket_hash(place), |known| *known.key == *key)?;
+        self.changed.push_front((Dot::STABLE, place));
+        Some(&mut known.history)
+    }
+
+    /// Whether the sums of a key may still change by reordering.
+    pub(super) fn is_unordered(&self, place: u64, key: &[u8]) -> bool {
+        let known = self.keys.find(bucket_hash(place), |known| *known.key == *key);
+        known.is_some_and(|known| known.history.is_unordered)
+    }
+
+    /// Takes out all histories, to change and insert them again: everything is dropped.
+    pub(super) fn take_all(&mut self) -> impl Iterator<Item = (Box<[u8]>, History)> + use<> {
+        std::mem::take(&mut self.keys).into_iter().map(|known| (known.key, known.history))
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// Forgets what no operation to come can tell apart, as every copy has seen `stable`.
+    /// Looks at up to `limit` changes; true if there may be more.
+    pub(super) fn settle(&mut self, stable: &Context, limit: usize) -> bool {
+        let settled = self.changed.iter().take(limit).take_while(|(dot, _)| stable.has(*dot));
+        let (count, before) = (settled.count(), self.changed.len());
+        let mut places: Vec<_> = self.changed.drain(..count).map(|(dot, at)| (at, dot)).collect();
+        places.sort_unstable();
+        places.dedup_by_key(|(place, _)| *place);
+        for (place, dot) in places {
+            let hash = bucket_hash(place);
+            let mut waits = false;
+            for known in self.keys.iter_hash_mut(hash).filter(|known| known.place == place) {
+                known.history.settle(stable);
+                known.is_dirty = true;
+                waits |= known.history.lifetime.gone.is_some();
+            }
+            let is_over = |known: &KeyHistory| known.place == place && known.history.is_empty();
+            while let Ok(known) = self.keys.find_entry(hash, is_over) {
+                self.removed.extend(known.remove().0.is_stored.then_some(place));
+            }
+            if waits {
+                self.changed.push_back((dot, place));
+            }
+        }
+        if self.keys.is_empty() && self.keys.capacity() > KEPT_ROOM {
+            (self.keys, self.changed) = Default::default();
+        }
+        count == limit && self.changed.len() < before
+    }
+
+    /// What a flush writes of them, at a replica that has applied `seen`.
+    pub(super) fn flush(
+        &mut self,
+        clear: bool,
+        format: Format,
+        seen: &Context,
+        ops: &mut Vec<TableOp>,
+    ) {
+        if clear {
+            self.deltas.clear();
+        }
+        let mut places = std::mem::take(&mut self.removed);
+        for known in self.keys.iter_mut().filter(|known| known.is_dirty || clear) {
+            (known.is_stored, known.is_dirty) = (true, false);
+            places.push(known.place);
+        }
+        places.sort_unstable();
+        places.dedup();
+        for place in places {
+            match self.take_delta(place) {
+                Some(op) => ops.push(op),
+                None => self.rewrite(place, format, ops),
+            }
+        }
+        self.flushed.clone_from(seen);
+    }
+
+    fn take_delta(&mut self, place: u64) -> Option<TableOp> {
+        let deltas = self.deltas.get_mut(&place).filter(|deltas| deltas.bytes_left > 0)?;
+        let record = only_history(&mut self.keys, place)?.take_delta(&self.flushed)?;
+        deltas.count += 1;
+        deltas.bytes_left = deltas.bytes_left.saturating_sub(record.len());
+        Some(TableOp::Put(delta_key(place, deltas.count), record))
+    }
+
+    fn rewrite(&mut self, place: u64, format: Format, ops: &mut Vec<TableOp>) {
+        let deltas = 1..=self.deltas.remove(&place).map_or(0, |deltas| deltas.count);
+        ops.extend(deltas.map(|number| TableOp::Delete(delta_key(place, number))));
+        let mut record = Vec::new();
+        for known in self.keys.iter_hash_mut(bucket_hash(place)).filter(|it| it.place == place) {
+            put_bytes(&mut record, &known.key);
+            known.history.store(&mut record);
+        }
+        if format == Format::V3
+            && record.len() >= DELTA_RECORD_BYTES_MIN
+            && let Some(history) = only_history(&mut self.keys, place)
+        {
+            history.begin_delta();
+            let bytes_left = DELTA_GROWTH_MAX * record.len();
+            self.deltas.insert(place, Deltas { count: 0, bytes_left });
+        }
+        let key = [HISTORY_PREFIX, &place.to_be_bytes()].concat();
+        ops.push(if record.is_empty() { TableOp::Delete(key) } else { TableOp::Put(key, record) });
+    }
+
+    /// Takes in what the table has under `key`.
+    fn decode(&mut self, key: &[u8], record: &[u8]) -> Option<()> {
+        let (place, delta_number) = key[HISTORY_PREFIX.len()..].split_first_chunk()?;
+        let (place, mut reader) = (u64::from_be_bytes(*place), Reader::new(record));
+        if !delta_number.is_empty() {
+            self.deltas.entry(place).or_default().count += 1;
+            return only_history(&mut self.keys, place)?.load_delta(&mut reader);
+        }
+        while !reader.is_empty() {
+            let (key, history) = (reader.bytes()?.into(), History::load(&mut reader)?);
+            let known = KeyHistory { place, key, history, is_stored: true, is_dirty: false };
+            let rehash = |known: &KeyHistory| bucket_hash(known.place);
+            self.keys.insert_unique(bucket_hash(place), known, rehash);
+        }
+        Some(())
+    }
+}
+
+/// The history at a place, unless several keys share that place.
+fn only_history(keys: &mut HashTable<KeyHistory>, place: u64) -> Option<&mut History> {
+    let mut all = keys.iter_hash_mut(bucket_hash(place)).filter(|known| known.place == place);
+    let first = all.next()?;
+    all.next().is_none().then_some(&mut first.history)
+}
+
+fn delta_key(place: u64, number: u32) -> Vec<u8> {
+    [HISTORY_PREFIX, &place.to_be_bytes(), &number.to_be_bytes()].concat()
+}
+
+impl Keyspace {
+    pub(super) fn load_histories(&self) -> Result<Histories, TableError> {
+        let (mut histories, mut is_sound) = (Histories::default(), true);
+        self.table.scan(HISTORY_PREFIX, Some(&[HISTORY_PREFIX[0] + 1]), &mut |key, record| {
+            is_sound = record.is_none_or(|record| histories.decode(key, record).is_some());
+            is_sound
+        })?;
+        for KeyHistory { place, key, history, .. } in &histories.keys {
+            histories.changed.extend(history.dots().map(|dot| (dot, *place)));
+            histories.unordered.extend(history.is_unordered.then(|| (*place, key.clone())));
+        }
+        histories.changed.make_contiguous().sort_unstable();
+        if is_sound { Ok(histories) } else { Err(self.fail("what is remembered for other copies")) }
+    }
+}

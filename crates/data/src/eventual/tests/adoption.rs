@@ -1,0 +1,209 @@
+//! The writes of a retired replica meet those that the others made meanwhile.
+
+use super::super::Unshared;
+use super::commands::{Mix, random};
+use super::copies::Copy;
+use super::count;
+use super::members::{catch_up, conflicts};
+use crate::disk::TIMESTAMPS_PREFIX;
+use crate::eviction::Eviction;
+use crate::table::read_pairs;
+use quorate_base::{Millis, Prng};
+
+struct Retirement {
+    primary: Copy,
+    other: Copy,
+    retired: Copy,
+    /// The batches that only the retired replica has.
+    unshared: Vec<Vec<u8>>,
+}
+
+impl Retirement {
+    /// All three replicas have `before`, and then the third is retired.
+    fn after(before: &[&str]) -> Self {
+        let [mut primary, other, mut retired] = [0, 1, 2].map(|me| Copy::new(me, 3));
+        primary.execute(before, false);
+        catch_up(&mut primary, &mut retired);
+        let mut all = Self { primary, other, retired, unshared: Vec::new() };
+        all.follow(2, &[2]);
+        all
+    }
+
+    fn follow(&mut self, epoch: u64, retired: &[u16]) {
+        self.primary.harness.change(0, |keyspace| keyspace.follow_roster(epoch, &[0, 1], retired));
+        self.primary.take_batch();
+        self.compact();
+    }
+
+    fn pass(&mut self, ms: Millis) {
+        for copy in [&mut self.primary, &mut self.other, &mut self.retired] {
+            copy.harness.now += ms;
+        }
+    }
+
+    /// Executes a line at the retired replica if it begins with `retired:`, else at another one.
+    fn run(&mut self, line: &str) {
+        self.pass(5);
+        match line.strip_prefix("retired: ") {
+            Some(line) => self.unshared.extend(self.retired.execute(&[line], false)),
+            None => drop(self.other.execute(&[line], false)),
+        }
+    }
+
+    /// The two members exchange everything, and the primary removes the expired keys that it may.
+    fn compact(&mut self) {
+        for _ in 0..2 {
+            self.primary.acknowledge();
+            catch_up(&mut self.primary, &mut self.other);
+            self.other.acknowledge();
+            catch_up(&mut self.other, &mut self.primary);
+        }
+        while self.primary.keyspace().settle_copies(2) {}
+        assert_eq!(self.primary.eventual().backlog().changes(), 0);
+        self.primary.harness.change(0, |keyspace| {
+            keyspace.expire_due(100);
+            keyspace.sweep(100, None, (Eviction::Never, u64::MAX)).unwrap();
+        });
+        self.primary.take_batch();
+    }
+
+    /// Adopts batch by batch, each after compaction and a restart.
+    fn adopt(&mut self) {
+        self.pass(5);
+        for batch in std::mem::take(&mut self.unshared) {
+            self.compact();
+            self.primary.flush();
+            self.primary.crash();
+            assert!(self.primary.adopt(&batch).is_some());
+        }
+        catch_up(&mut self.other, &mut self.primary);
+        catch_up(&mut self.primary, &mut self.other);
+        assert_eq!(self.primary.views(), self.other.views());
+    }
+
+    fn stored_timestamps(&mut self) -> usize {
+        self.primary.flush();
+        let table = self.primary.keyspace().table_snapshot();
+        read_pairs(&*table, TIMESTAMPS_PREFIX, Some(&[0x88]), usize::MAX).unwrap().0.len()
+    }
+}
+
+#[test]
+fn an_adopted_write_replaces_no_later_one() {
+    let before = ["SET k 1", "SADD s seen", "HSET h f 1 g 1"];
+    for (lines, look, reply, lost) in [
+        ("retired: SET k old;SET k new", "GET k", "$3|new|", "k  old"),
+        ("SET k old;retired: SET k new", "GET k", "$3|new|", "k  old"),
+        ("retired: SET k one;retired: SET k two", "GET k", "$3|two|", ""),
+        ("retired: SET k old;FLUSHALL;SET k new", "GET k", "$3|new|", "k  old"),
+        ("retired: SET k old;SET k new;DEL k", "GET k", "$3|old|", ""),
+        ("SET k new;retired: DEL k", "GET k", "$3|new|", ""),
+        ("retired: DEL k", "EXISTS k", ":0|", ""),
+        ("retired: INCR k;SET k 5", "GET k", "$1|6|", ""),
+        ("retired: SET k 7;INCR k", "GET k", "$1|2|", "k  7"),
+        ("INCR k;retired: DEL k", "EXISTS k", ":0|", "k  2"),
+        ("retired: HSET h f 2 g 2;HSET h f 3", "HVALS h", "*2|$1|3|$1|2|", "h f 2"),
+        ("retired: HDEL h f g;HSET h f 3", "HVALS h", "*1|$1|3|", ""),
+        ("retired: SADD s milk;retired: DEL s;SADD s bread", "SMEMBERS s", "*1|$5|bread|", ""),
+        ("retired: SET s old;SADD s new", "SCARD s", ":2|", "s  old"),
+        ("retired: SADD s old;SET s new", "GET s", "$3|new|", "s  "),
+        ("SET s old;retired: SADD s new", "SMEMBERS s", "*1|$3|new|", "s  old"),
+        ("ZADD z GT 9 m;retired: ZADD z GT 2 m", "ZSCORE z m", "$1|9|", ""),
+        ("retired: EXPIRE k 5;EXPIRE k 60", "TTL k", ":60|", ""),
+        ("retired: EXPIRE k 60;retired: EXPIRE k 5", "TTL k", ":5|", ""),
+        ("retired: SET k 2 EX 5;EXPIRE k 60", "TTL k", ":60|", ""),
+        ("retired: EXPIRE k 60;retired: INCR k;DEL k", "TTL k", ":60|", ""),
+        ("SADD t a;EXPIRE t 60;retired: SADD t b", "TTL t", ":60|", ""),
+    ] {
+        let mut all = Retirement::after(&before);
+        lines.split(';').for_each(|line| all.run(line));
+        all.adopt();
+        for copy in [&mut all.primary, &mut all.other] {
+            assert_eq!(copy.harness.run(look), reply, "{lines}");
+            assert_eq!(conflicts(copy).join(";"), lost, "{lines}");
+        }
+    }
+}
+
+#[test]
+fn it_keeps_its_timestamp_against_a_write_that_the_primary_lacks() {
+    let mut all = Retirement::after(&[]);
+    all.run("retired: SET k old EX 99");
+    all.run("SET k new EX 60");
+    all.pass(5);
+    assert!(all.primary.adopt(&all.unshared[0]).is_some());
+    all.primary.flush();
+    all.primary.crash();
+    all.compact();
+    for copy in [&mut all.primary, &mut all.other] {
+        assert_eq!(["GET k", "TTL k"].map(|line| copy.harness.run(line)), ["$3|new|", ":60|"]);
+    }
+}
+
+#[test]
+fn keys_that_a_retired_replica_may_have_prolonged_stay_until_its_writes_are_adopted() {
+    let before = ["HSET old f 1", "EXPIRE old 1", "SETEX idle 1 v", "SETEX deleted 1 v"];
+    let mut all = Retirement::after(&before);
+    for line in ["SETEX new 1 v", "EXPIRE new 60", "PERSIST old", "HSET old g 2", "PERSIST deleted"]
+    {
+        all.run(&format!("retired: {line}"));
+    }
+    ["DEL deleted", "SETEX unknown 1 v"].into_iter().for_each(|line| all.run(line));
+    all.pass(2_000);
+    all.compact();
+    assert_eq!(Vec::from_iter(all.primary.views().into_keys()), ["idle", "old"]);
+    assert_eq!(all.primary.keyspace().next_expiry(), None, "no timer spins");
+    all.adopt();
+    all.follow(3, &[]);
+    assert_eq!(Vec::from_iter(all.primary.views().into_keys()), ["new", "old"]);
+    all.primary.harness.check("HLEN old", ":2|");
+}
+
+#[test]
+fn timestamps_go_with_their_values_and_with_the_retired_replica() {
+    let mut all = Retirement::after(&[]);
+    for (line, records) in
+        [("SADD s a b c", 4), ("SET k 1", 5), ("INCR k", 5), ("SREM s a", 4), ("DEL s", 1)]
+    {
+        all.run(line);
+        all.compact();
+        assert_eq!(all.stored_timestamps(), records, "{line}");
+    }
+    all.follow(3, &[]);
+    assert_eq!(all.stored_timestamps(), 0);
+}
+
+#[test]
+fn a_restore_adopts_by_timestamp_too() {
+    let mut all = Retirement::after(&["SETEX session 1 v"]);
+    for line in ["retired: SET k old", "retired: PERSIST session", "SET k new"] {
+        all.run(line);
+    }
+    all.pass(2_000);
+    all.compact();
+    let (mut unshared, harness) = (Unshared::default(), &mut all.primary.harness);
+    unshared.add(2, all.unshared);
+    while unshared.merge_next(harness.db.shard(0), harness.index, harness.now).unwrap() {
+        harness.index += 1;
+    }
+    harness.check("MGET k session", "*2|$3|new|$1|v|");
+}
+
+/// If only the retired replica writes, the others end with what it had.
+#[test]
+fn random_writes_are_adopted_alike_everywhere() {
+    for seed in 0..count(120) {
+        let (mut prng, mut next) = (Prng::new(seed), 0);
+        let mix = [Mix::Apart, Mix::Together, Mix::Every][seed as usize % 3];
+        let lines = std::iter::repeat_with(|| random(&mut prng, mix, &mut next));
+        let lines = Vec::from_iter(lines.filter(|line| !line.starts_with("FLUSH")).take(30));
+        let mut all = Retirement::after(&Vec::from_iter(lines[..6].iter().map(String::as_str)));
+        let is_alone = seed % 2 == 0;
+        for line in &lines[6..] {
+            let place = if is_alone || prng.below(2) == 0 { "retired: " } else { "" };
+            all.run(&format!("{place}{line}"));
+        }
+        all.adopt();
+        assert!(!is_alone || all.primary.views() == all.retired.views(), "seed {seed}: {lines:?}");
+    }
+}
