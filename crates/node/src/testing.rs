@@ -645,6 +645,8 @@ mod eventual_caches;
 #[cfg(test)]
 mod eventual_refusals;
 #[cfg(test)]
+mod eventual_retirement;
+#[cfg(test)]
 mod eventual_scan;
 #[cfg(test)]
 mod eventual_transactions;

@@ -6,12 +6,13 @@
 //!
 //! ```text
 //! token   q │ in hexadecimal digits: ( shard varint │ context ) …
+//! answer  context │ last number of a replica │ member …      older releases have only the context
 //! ```
 
 use crate::protocol::ids::ConnId;
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::{Millis, ShardId};
-use quorate_data::eventual::Context;
+use quorate_data::eventual::{Context, CopyId};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::ops::Range;
@@ -57,6 +58,41 @@ impl Token {
             token.0.insert(reader.varint()?.try_into().ok()?, Context::decode(&mut reader)?);
         }
         reader.is_empty().then_some(token)
+    }
+}
+
+/// A replica's answer to [`SEEN`].
+#[derive(Debug, Default)]
+pub(crate) struct Applied {
+    pub(crate) seen: Context,
+    /// No more batches will arrive from the replicas up to this number, except from `members`.
+    pub(crate) last_id: CopyId,
+    pub(crate) members: Vec<CopyId>,
+}
+
+impl Applied {
+    /// Whether the replica has everything in `wanted` that still exists.
+    fn meets(&self, wanted: &Context) -> bool {
+        let mut wanted = wanted.clone();
+        wanted.retain(|id| id > self.last_id || self.members.contains(&id));
+        self.seen.covers(&wanted)
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.seen.encode(&mut out);
+        [self.last_id]
+            .iter()
+            .chain(&self.members)
+            .for_each(|id| put_varint(&mut out, u64::from(*id)));
+        out
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut reader = Reader::new(bytes);
+        let seen = Context::decode(&mut reader)?;
+        let mut ids = std::iter::from_fn(|| CopyId::try_from(reader.varint()?).ok());
+        Some(Self { seen, last_id: ids.next().unwrap_or(0), members: ids.collect() })
     }
 }
 
@@ -137,11 +173,11 @@ impl TokenWait {
     }
 
     /// A copy has answered; with nothing if it could not.
-    pub(crate) fn on_answer(&mut self, shard: ShardId, seen: Option<Context>) {
+    pub(crate) fn on_answer(&mut self, shard: ShardId, answer: Option<Applied>) {
         self.missing = self.missing.saturating_sub(1);
         let is_enough =
-            |seen: &Context| self.wanted.0.get(&shard).is_some_and(|it| seen.covers(it));
-        let Some(seen) = seen.filter(is_enough) else { return };
+            |answer: &Applied| self.wanted.0.get(&shard).is_some_and(|it| answer.meets(it));
+        let Some(Applied { seen, .. }) = answer.filter(is_enough) else { return };
         self.wanted.0.remove(&shard);
         if let Some(made) = &mut self.made {
             made.0.insert(shard, seen);

@@ -1,15 +1,15 @@
 //! Tokens are made and waited for (`crate::eventual::tokens`).
 
 use crate::clients::conn::{Conn, Parked};
-use crate::eventual::tokens::{SEEN, Token};
+use crate::eventual::tokens::{Applied, SEEN, Token};
 use crate::gateway::REQUEST_MS;
 use crate::protocol::parts::bulks;
 use crate::protocol::peer::message::Body;
 use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin, PendingRequest};
 use crate::worker::Worker;
-use quorate_base::codec::Reader;
 use quorate_base::{Millis, ShardId};
+use quorate_data::Keyspace;
 use quorate_data::eventual::Context;
 use quorate_resp::{Proto, Reply};
 
@@ -72,7 +72,7 @@ impl Worker {
     /// A copy has answered.
     pub(crate) fn on_seen(&mut self, number: u64, shard: ShardId, reply: &[u8]) {
         let Some(wait) = self.cluster.tokens.running.get_mut(&number) else { return };
-        let seen = bulks(reply).first().and_then(|bytes| Context::decode(&mut Reader::new(bytes)));
+        let seen = bulks(reply).first().and_then(|bytes| Applied::decode(bytes));
         wait.on_answer(shard, seen);
         if wait.wanted.0.is_empty() {
             self.end_token_wait(number);
@@ -108,10 +108,18 @@ impl Worker {
     /// At a copy: tells what it has applied, once that is on disk.
     pub(crate) fn tell_applied(&mut self, asked: PendingRequest) {
         self.propose_one(asked.shard);
-        let (mut seen, mut reply) = (Vec::new(), Vec::new());
-        let merged = self.shards.db.shard(asked.shard).eventual();
-        merged.map(|merged| merged.seen().clone()).unwrap_or_default().encode(&mut seen);
-        Reply::new(&mut reply, Proto::Resp2).bulk(&seen);
+        let (mut applied, mut reply) = (Applied::default(), Vec::new());
+        if let Some(merged) = self.shards.db.get(asked.shard).and_then(Keyspace::eventual) {
+            applied.seen = merged.seen().clone();
+            if let Some(copies) = self.eventual(asked.shard).map(|eventual| &eventual.copies)
+                && !copies.has_retired()
+                && merged.is_complete_in(copies.epoch)
+            {
+                (applied.last_id, applied.members) =
+                    (copies.last_id, merged.roster().copies().collect());
+            }
+        }
+        Reply::new(&mut reply, Proto::Resp2).bulk(&applied.encode());
         self.hold_behind_all(asked, reply);
     }
 }
