@@ -5,8 +5,9 @@
 //! seen. The values follow from this alone: a write replaces what it had seen, and nothing else. Nothing
 //! here knows of dots, batches or epochs.
 //!
-//! What a write had seen is not known exactly if its reply was lost, or if it was made anew for a retired
-//! copy. Then there are two bounds, and a value is wrong if nothing between them explains it.
+//! What a write had seen is not known exactly if its reply was lost, or if it was adopted from a retired
+//! replica. Then there are two bounds, and a value is wrong if nothing between them explains it. An adopted
+//! write may replace earlier ones that it had not seen, but never a later one.
 
 use std::collections::BTreeSet;
 
@@ -72,6 +73,8 @@ pub(crate) struct Values {
     pub(crate) sum: u64,
     pub(crate) cells: [Option<u64>; CELLS.len()],
     pub(crate) has_lease: bool,
+    /// Every transaction submits its [`score`] with `ZADD GT`.
+    pub(crate) high_score: Option<u64>,
 }
 
 /// Keys of one slot, and all that clients did with them.
@@ -90,6 +93,10 @@ pub struct Mishaps {
     pub(crate) may_be_lost: BTreeSet<u64>,
     /// Writes of retired copies that were made anew.
     pub(crate) adopted: BTreeSet<u64>,
+    /// The cluster began at a level that has the merge rules of release 8da1496.
+    pub(crate) had_old_rules: bool,
+    /// A replica was retired at such a level, so no timestamps or expired keys were kept for it.
+    pub(crate) retired_by_old_rules: bool,
     /// Nodes did not all go by the same time.
     pub(crate) clocks_differ: bool,
     /// A wall clock was set back.
@@ -104,6 +111,11 @@ pub(crate) fn write_id(group: usize, write: usize) -> u64 {
 /// What a write puts into a cell.
 pub(crate) fn put_value(write: usize) -> u64 {
     (write as u64 + 1) << WRITES_MAX
+}
+
+/// The score that a write submits. Later writes have lower ones as often as higher ones.
+pub(crate) fn score(write: usize) -> u64 {
+    1 + write as u64 * 17 % 47
 }
 
 impl View {
@@ -162,7 +174,12 @@ impl<'a> Oracle<'a> {
             with_it.fold(not_later, |all, has| all & has)
         };
         let may_have_seen = (0..saw.len()).map(upper).collect();
-        Self { group, mishaps, adopted, lost, saw, may_have_seen }
+        let mut oracle = Self { group, mishaps, adopted, lost, saw, may_have_seen };
+        for write in each(adopted) {
+            let later = (0..group.writes.len()).filter(|other| oracle.is_later(*other, write));
+            oracle.may_have_seen[write] &= !later.fold(0, |all: Writes, other| all | 1 << other);
+        }
+        oracle
     }
 
     fn check(&self, view: &View, earlier: &[View]) -> Result<(), String> {
@@ -174,6 +191,10 @@ impl<'a> Oracle<'a> {
                 "a transaction is half visible, or counts twice: the sum is {:#b}, not {sum:#b}",
                 values.sum
             ));
+        }
+        let high_score = each(sum).map(score).max();
+        if values.high_score != high_score && !self.mishaps.had_old_rules {
+            return Err(format!("the high score is {:?}, not {high_score:?}", values.high_score));
         }
         for (cell, value) in values.cells.into_iter().enumerate() {
             self.check_cell(has, cell, value).map_err(|why| {
@@ -217,10 +238,12 @@ impl<'a> Oracle<'a> {
 
     fn check_cell(&self, has: Writes, cell: usize, value: Option<u64>) -> Result<(), String> {
         let doing = |act| has & self.those(|write| write.acts.contains(&(cell, act)));
-        let (puts, adds) = (doing(Act::Put), doing(Act::Add));
-        let replaced_by =
-            |seen: &[Writes]| each(puts | doing(Act::Remove)).fold(0, |all, by| all | seen[by]);
-        let (may_stay, must_stay) = (!replaced_by(&self.saw), !replaced_by(&self.may_have_seen));
+        let [puts, adds, removals] = [Act::Put, Act::Add, Act::Remove].map(doing);
+        let outranked = self.outranked([puts, adds, removals]);
+        let replaced_by = |writes, seen: &[Writes]| each(writes).fold(0, |all, by| all | seen[by]);
+        // Increments that an outranked write had seen stay in the sum with those that outranked it.
+        let may_stay = !replaced_by((puts | removals) & !outranked, &self.saw);
+        let must_stay = !replaced_by(puts | removals, &self.may_have_seen) & !outranked;
         let Some(value) = value else {
             let missing = first((puts | adds) & must_stay);
             return missing.map_or(Ok(()), |n| Err(format!("write {n} is gone, and none saw it")));
@@ -251,10 +274,28 @@ impl<'a> Oracle<'a> {
         }
     }
 
+    /// The adopted writes to a cell that may have been left out: for an unseen write that is not
+    /// earlier, or, if they are removals, for any unseen assignment.
+    fn outranked(&self, [puts, adds, removals]: [Writes; 3]) -> Writes {
+        let is_outranked = |write: &usize| {
+            let bit = 1 << write;
+            let concurrent = each((puts | adds) & !self.saw[*write] & !bit);
+            concurrent.filter(|other| self.saw[*other] & bit == 0).any(|other| {
+                !self.is_later(*write, other) || removals & bit != 0 && puts & 1 << other != 0
+            })
+        };
+        each(self.adopted & (puts | removals)).filter(is_outranked).fold(0, |all, n| all | 1 << n)
+    }
+
+    fn adopted_by_old_rules(&self) -> Writes {
+        if self.mishaps.retired_by_old_rules { self.adopted } else { 0 }
+    }
+
     /// Whether every clock has one write for later than another.
     fn is_later(&self, write: usize, other: usize) -> bool {
         let Fate::Acknowledged { at_us } = self.group.writes[other].fate else { return false };
-        let is_in_time = !self.mishaps.clocks_differ && self.adopted & 1 << other == 0;
+        let is_in_time =
+            !self.mishaps.clocks_differ && self.adopted_by_old_rules() & 1 << other == 0;
         is_in_time && at_us + CLOCK_US < self.group.writes[write].sent_us
     }
 
@@ -262,8 +303,9 @@ impl<'a> Oracle<'a> {
         let (has, maker) = (view.has(), &self.group.writes[0]);
         let did = self.those(|write| write.persists == Some(true));
         let may_have = did | self.those(|it| it.persists.is_some() && it.fate == Fate::Unknown);
-        // The others do not wait for a retired copy, nor for a clock that has been there before.
-        let counts = if self.mishaps.clock_set_back { 0 } else { did & !self.adopted };
+        // The others do not wait for a clock that has been there before.
+        let counts =
+            if self.mishaps.clock_set_back { 0 } else { did & !self.adopted_by_old_rules() };
         if let Some(write) = first(has & counts).filter(|_| !has_lease) {
             return Err(format!("a key has expired in spite of {}", self.tell(write)));
         }
@@ -329,7 +371,12 @@ mod tests {
             Some(view(each((*saw)? | 1 << n).collect(), None))
         };
         let mut views: Vec<View> = writes.iter().enumerate().filter_map(own).collect();
-        let values = Values { sum: (1 << writes.len()) - 1, cells, has_lease: false };
+        let values = Values {
+            sum: (1 << writes.len()) - 1,
+            cells,
+            has_lease: false,
+            high_score: (0..writes.len()).map(score).max(),
+        };
         views.push(view((0..writes.len()).collect(), Some(values)));
         let mishaps = Mishaps { adopted: adopted.iter().copied().collect(), ..Mishaps::default() };
         Group { writes: writes.iter().map(write).collect(), views, lease_ms: 0 }

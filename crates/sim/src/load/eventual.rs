@@ -13,7 +13,7 @@ use super::wire::{Answer, Command, command};
 use super::{FinalView, Options, Tally, Violation};
 use crate::chance::{between, magnitude, one, ppm};
 use crate::check::merged::{
-    Act, CELLS, Fate, Group, Values, View, WRITES_MAX, Write, Writes, put_value, write_id,
+    Act, CELLS, Fate, Group, Values, View, WRITES_MAX, Write, Writes, put_value, score, write_id,
 };
 use quorate_base::prng::Prng;
 use quorate_resp::{Value as Reply, write_request};
@@ -107,6 +107,7 @@ impl Eventual {
             writes[write].persists = Some(false);
         }
         commands.extend([push, command!["INCRBY", key(group, "sum"), 1_u64 << write]]);
+        commands.push(command!["ZADD", key(group, "scores"), "GT", score(write), "high"]);
         let mut names = vec![one(prng, &CHANGED), one(prng, &CHANGED)];
         names.dedup();
         for name in names {
@@ -254,7 +255,7 @@ impl Play for Eventual {
             self.groups[group].views.push(view);
             let judged = self.groups[group].check(group, &last.mishaps);
             judged.map_err(|why| Violation::new(format!("eventual: group {group}: {why}")))?;
-            self.tally.keys += CHANGED.len() as u64 + 3;
+            self.tally.keys += CHANGED.len() as u64 + 4;
         }
         Ok(())
     }
@@ -324,9 +325,9 @@ fn draw_change(
     }
 }
 
-const READS: usize = 5;
+const READS: usize = 6;
 
-/// All of a group: its list, its sum and lease, and then the cells in their order.
+/// All of a group: its list, its sum and lease, the cells in their order, and its high score.
 fn reads(group: usize) -> [Command; READS] {
     let key = |name| key(group, name);
     [
@@ -335,6 +336,7 @@ fn reads(group: usize) -> [Command; READS] {
         command!["HMGET", key("hash"), 0, 1],
         command!["SMISMEMBER", key("set"), 0, 1],
         command!["ZMSCORE", key("zset"), 0, 1],
+        command!["ZMSCORE", key("scores"), "high"],
     ]
 }
 
@@ -353,8 +355,8 @@ fn values(replies: &[Reply]) -> Option<Values> {
             });
         }
     }
-    let [sum, lease, cells @ ..]: [_; 2 + CELLS.len()] = numbers.try_into().ok()?;
-    Some(Values { sum: sum.unwrap_or(0), cells, has_lease: lease.is_some() })
+    let [sum, lease, cells @ .., high_score]: [_; 3 + CELLS.len()] = numbers.try_into().ok()?;
+    Some(Values { sum: sum.unwrap_or(0), cells, has_lease: lease.is_some(), high_score })
 }
 
 fn request(command: &Command) -> Vec<u8> {

@@ -7,6 +7,8 @@ use crate::check::merged::Mishaps;
 use crate::load::eventual::writes_in;
 use quorate_base::ShardId;
 use quorate_log::Body;
+use quorate_node::cluster::copies::CopyState;
+use quorate_node::cluster::{ClusterMap, MERGE_RULES_LEVEL};
 use quorate_node::config::BACKLOG_BYTES;
 use quorate_node::{Effect, ShardEvent, ShardEventKind};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +28,14 @@ impl Witness {
     pub(super) fn on_lost(&mut self, node: usize) {
         let own = self.authors.iter().filter(|(_, (author, _))| *author == node);
         self.mishaps.may_be_lost.extend(own.map(|(write, _)| write).chain(&self.handed_on));
+    }
+
+    fn on_map(&mut self, map: &ClusterMap) {
+        if map.level < MERGE_RULES_LEVEL {
+            let mut retired = map.copies.values().flat_map(|it| it.nodes(CopyState::Retired));
+            self.mishaps.had_old_rules = true;
+            self.mishaps.retired_by_old_rules |= retired.next().is_some();
+        }
     }
 
     /// What a worker wants at the end of a turn.
@@ -68,7 +78,10 @@ impl World {
         for effect in effects {
             match effect {
                 Effect::Shard(event) => self.on_shard_event(node, *event),
-                Effect::Map(map) => self.agreement.note_eventual(map.copies.keys().copied()),
+                Effect::Map(map) => {
+                    self.agreement.note_eventual(map.copies.keys().copied());
+                    self.witness.on_map(map);
+                }
                 _ => {}
             }
         }
