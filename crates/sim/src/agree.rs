@@ -256,6 +256,7 @@ mod tests {
         let snapshot = Flush { shard: 0, ops: Vec::new(), mark, clear: true, durable: true };
         let view = ReplicaView {
             copy: None,
+            migrating: false,
             shard: 0,
             leader: None,
             leads: false,

@@ -204,4 +204,6 @@ pub struct ReplicaView {
     pub voters: Vec<NodeId>,
     /// Its number, if it is a copy of an eventual shard.
     pub copy: Option<u16>,
+    /// It takes part in a migration, or has yet to clean up after one.
+    pub migrating: bool,
 }

@@ -79,6 +79,7 @@ impl Worker {
                 serving: matches!(replica.phase, Phase::Serving),
                 voters: slot.log.members().voters,
                 copy: slot.log.copy().map(|name| name.id),
+                migrating: self.shards.db.get(slot.id).is_some_and(|it| !it.ownership().is_plain()),
             })
         };
         self.shards.iter().filter_map(view).collect()

@@ -169,16 +169,27 @@ impl World {
             let all = nodes.flat_map(|node| self.copies_at(node).map(move |it| (node + 1, it)));
             let keeps = |copy: &CopyStatus| copy.unsettled_keys + copy.backlog_changes > 0;
             let left: Vec<_> = all.filter(|(_, (_, copy))| keeps(copy)).collect();
-            if left.is_empty() || self.violation.is_some() {
+            // The primary is about to delete the keys that were migrated away.
+            let migrating =
+                Vec::from_iter((0..self.shape.nodes).flat_map(|node| self.migrating_at(node)));
+            if left.is_empty() && migrating.is_empty() || self.violation.is_some() {
                 return;
             } else if self.now >= end {
                 return self.violate(format!(
-                    "liveness: copies still keep changes {} s after the last write (node, shard): {left:?}",
+                    "liveness: copies still keep changes {} s after the last write (node, shard): {left:?}; \
+                     shards that have not cleaned up after a migration: {migrating:?}",
                     AT_REST_MAX / SECOND
                 ));
             }
             self.run_until(self.now + 200 * MILLISECOND);
         }
+    }
+
+    /// The eventual shards whose replica on this node has not finished a migration.
+    pub(super) fn migrating_at(&self, node: usize) -> impl Iterator<Item = ShardId> {
+        let slots = self.machines[node].process.iter().flat_map(|process| &process.slots);
+        let views = slots.flat_map(|slot| slot.worker.replicas());
+        views.filter(|view| view.copy.is_some() && view.migrating).map(|view| view.shard)
     }
 
     fn copies_at(&self, node: usize) -> impl Iterator<Item = (ShardId, CopyStatus)> {
