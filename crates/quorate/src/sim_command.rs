@@ -4,7 +4,7 @@ use crate::cli::{Consensus, SimArgs};
 use quorate_base::rare::{RarePath, Reached};
 use quorate_base::text::shell_quote;
 use quorate_node::cluster::elections::name_of;
-use quorate_sim::{Kind, Options, Outcome, SECOND, Stats, load, page, run_seed};
+use quorate_sim::{EventualLoad, Kind, Options, Outcome, SECOND, Stats, load, page, run_seed};
 use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -103,8 +103,10 @@ fn options(args: &SimArgs) -> Result<Options, String> {
     let load = match args.load.as_deref() {
         None => None,
         Some(name) => {
-            let known = load::NAMES.into_iter().find(|known| *known == name);
-            let names = load::NAMES.join(", ");
+            let names: &[&'static str] =
+                if args.eventual { &EventualLoad::NAMES } else { &load::NAMES };
+            let known = names.iter().copied().find(|known| *known == name);
+            let names = names.join(", ");
             Some(known.ok_or_else(|| format!("there is no load {name:?}; there are {names}"))?)
         }
     };
@@ -131,10 +133,12 @@ fn options(args: &SimArgs) -> Result<Options, String> {
     }
     // A run without the faults that somebody asked for would be no proof of anything.
     let nodes = args.nodes.unwrap_or(most);
-    if args.faults.is_some() && !kinds.iter().all(|kind| kind.can_happen(nodes, grows)) {
+    if args.faults.is_some()
+        && !kinds.iter().all(|kind| kind.can_happen(nodes, grows && !args.eventual))
+    {
         return Err(
             "partition and network take 2 nodes, targeted takes 3, partial takes 4, and rot takes \
-                    3 that are there from the start: leave out what cannot happen"
+                    3 that are there from the start, or --eventual: leave out what cannot happen"
                 .into(),
         );
     }

@@ -174,6 +174,15 @@ pub enum Fault {
         /// By how much; back if negative.
         by_us: i64,
     },
+    /// A wall clock is wrong for a while, and is then corrected.
+    ClockStep {
+        /// Whose.
+        node: usize,
+        /// By how much; behind if negative.
+        by_us: i64,
+        /// For how long.
+        for_us: Micros,
+    },
     /// All wall clocks leap ahead together.
     TimePasses {
         /// By how much.
@@ -292,6 +301,7 @@ impl Fault {
             Self::Noise { .. } => "packet noise",
             Self::SlowLink { .. } => "slow link",
             Self::ClockJump { .. } => "clock jump",
+            Self::ClockStep { .. } => "clock step",
             Self::TimePasses { .. } => "hours or days pass",
             Self::TimersRunOut { .. } => "hours pass for timers too",
             Self::ClockDrift { .. } => "clock drift",
@@ -354,6 +364,15 @@ impl fmt::Display for Planned {
             Fault::ClockJump { node, by_us } => {
                 write!(f, " of node {} by {:.0} ms", node + 1, *by_us as f64 / 1_000.0)
             }
+            Fault::ClockStep { node, by_us, for_us } => {
+                write!(
+                    f,
+                    " of node {} by {} s for {:.0} ms",
+                    node + 1,
+                    by_us / SECOND as i64,
+                    ms(*for_us)
+                )
+            }
             Fault::TimePasses { by_us } | Fault::TimersRunOut { by_us } => {
                 write!(f, ": {} hours", by_us / (3_600 * SECOND))
             }
@@ -390,11 +409,13 @@ pub(crate) fn schedule(seed: u64, shape: &Shape, end: Micros) -> Vec<Planned> {
     if is_partial {
         planned.extend(partial::schedule(&mut part(seed, 60), shape, end));
     }
-    if shape.eventual.is_some() {
+    if let Some(load) = shape.eventual_load() {
         planned.retain(|planned| planned.at >= apart::SETUP_US);
         if others.contains(&Kind::Partition) {
             planned.extend(apart::schedule(seed, shape, end));
         }
+        load.fit_faults(seed, shape, end, &mut planned);
+        planned.iter_mut().for_each(|planned| planned.at += shape.warm_up_us());
     }
     planned.sort_by_key(|planned| planned.at);
     planned
@@ -419,7 +440,7 @@ fn draw_all(prng: &mut Prng, kinds: &[Kind], shape: &Shape, end: Micros) -> Vec<
     }
 }
 
-fn draw(prng: &mut Prng, kind: Kind, shape: &Shape) -> Fault {
+pub(crate) fn draw(prng: &mut Prng, kind: Kind, shape: &Shape) -> Fault {
     let node = prng.below(shape.nodes as u64) as usize;
     let down_us = magnitude(prng, MILLISECOND, 4 * SECOND);
     let for_us = magnitude(prng, 10 * MILLISECOND, 6 * SECOND);

@@ -16,6 +16,7 @@
 //! trace.rs    hash and story              targeted.rs faults at the protocols' weak moments
 //! stage.rs    a world without a plan      partial.rs  one node between all others
 //! lab.rs      experiments on a stage      apart.rs    long partitions of eventual spaces
+//! eventual.rs the load of an eventual space, and the faults that go with it
 //! ```
 //!
 //! This crate reads no clock, starts no thread and opens no file; whoever calls it may run many
@@ -27,6 +28,7 @@ mod chance;
 pub mod check;
 mod client;
 mod clock;
+mod eventual;
 pub mod fault;
 mod html;
 mod journal;
@@ -45,6 +47,7 @@ mod targeted;
 mod trace;
 mod world;
 
+pub use eventual::EventualLoad;
 pub use fault::{Fault, Kind, Planned};
 pub use html::page;
 pub use queue::{MILLISECOND, Micros, SECOND};

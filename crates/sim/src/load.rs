@@ -39,6 +39,7 @@ mod tests;
 mod wire;
 
 pub use crate::check::merged::Mishaps;
+use crate::{EventualLoad, Planned};
 pub use finale::Finale;
 use quorate_base::prng::Prng;
 use quorate_resp::Value;
@@ -240,8 +241,25 @@ pub const NAMES: [&str; 17] = [
 pub(crate) const TIMED: [&str; 3] = ["expiry", "groups", "backups"];
 
 /// The clients of an eventual space, which is promised other things than the loads of [`by_name`] check.
-pub(crate) fn of_eventual_space(options: Options) -> Box<dyn Load> {
-    Box::new(players::Players::new(eventual::Eventual::new(options), &options))
+pub(crate) fn of_eventual_space(
+    load: EventualLoad,
+    faults: &[Planned],
+    options: Options,
+) -> Box<dyn Load> {
+    use eventual::{cache::Cache, clocks::Clocks, multikey::Multikey, prolonged::Prolonged};
+    let (clients, small) = (options.clients, Options { pause_max_us: 150_000, ..options });
+    match load {
+        EventualLoad::Merges => play(eventual::Eventual::new(options), &options),
+        EventualLoad::Multikey => play(Multikey::new(clients, false), &small),
+        EventualLoad::Flushes => play(Multikey::new(clients, true), &small),
+        EventualLoad::Cache(policy) => play(Cache::new(clients, policy), &small),
+        EventualLoad::Prolonged => play(Prolonged::default(), &small),
+        EventualLoad::Clocks => play(Clocks::new(clients, faults), &small),
+    }
+}
+
+fn play<P: players::Play + 'static>(play: P, options: &Options) -> Box<dyn Load> {
+    Box::new(players::Players::new(play, options))
 }
 
 /// Makes a load; `None` if there is none of this name.
@@ -266,9 +284,6 @@ pub(crate) fn of_eventual_space(options: Options) -> Box<dyn Load> {
 /// | `blobs` | SET APPEND GET, RPUSH LRANGE, RENAME; some values are big | linearizable; every byte |
 /// | `equivalence` | any command of the command table, one at a time | replies, messages and data against a standalone node |
 pub fn by_name(name: &str, options: Options) -> Option<Box<dyn Load>> {
-    fn play<P: players::Play + 'static>(play: P, options: &Options) -> Box<dyn Load> {
-        Box::new(players::Players::new(play, options))
-    }
     fn keyed<K: keyed::Kind + 'static>(kind: K, options: Options) -> Box<dyn Load> {
         play(keyed::Keyed::new(kind, options), &options)
     }

@@ -270,6 +270,11 @@ impl Machine {
         }
     }
 
+    /// Whether the running node has a damaged table, noticed or not.
+    pub(crate) fn has_damaged_table(&self) -> bool {
+        self.process.iter().flat_map(|process| process.store.tables()).any(SimTable::is_damaged)
+    }
+
     /// Makes the disks full, or gives them room.
     pub(crate) fn set_room(&mut self, room: Room) {
         self.room = room;

@@ -1,5 +1,6 @@
 //! One seed from beginning to end.
 
+use crate::EventualLoad;
 use crate::chance::{between, magnitude, one, part};
 use crate::fault::{Kind, Planned, schedule};
 use crate::load::{self, Load, Tally};
@@ -40,7 +41,7 @@ pub struct Options {
     pub eventual: bool,
     /// How shards elect their leaders.
     pub elections: Option<ElectionRule>,
-    /// The workload, one of [`crate::load::NAMES`].
+    /// The workload, one of [`crate::load::NAMES`], or of [`EventualLoad::NAMES`] in an eventual space.
     pub load: Option<&'static str>,
     /// How often a failing run is repeated with fewer faults.
     pub shrink_max: usize,
@@ -201,15 +202,17 @@ fn run_once(
     options: &Options,
     trace: Trace,
 ) -> Run {
-    let load = make_load(seed, shape, options);
+    let load = make_load(seed, shape, &faults, options);
     let mut world = World::new(seed, shape.clone(), faults, load, trace);
     // An assertion of the node is a broken promise like any other. The world is not used
     // afterwards but for what it has counted.
     let ended = catch_unwind(AssertUnwindSafe(|| {
-        world.run(options.faults_us);
-        world.restore_backup(
-            options.eventual || !load::TIMED.contains(&draw_load(seed, shape, options)),
-        );
+        world.run(shape.warm_up_us() + options.faults_us);
+        world.restore_backup(match shape.eventual_load() {
+            // A restart changes the estimated size of a cache, which may then evict more.
+            Some(load) => !matches!(load, EventualLoad::Cache(_)),
+            None => !load::TIMED.contains(&draw_load(seed, shape, options)),
+        });
     }));
     if let Err(panic) = ended {
         let text = panic.downcast_ref::<String>().map(String::as_str);
@@ -261,7 +264,7 @@ fn draw_load(seed: u64, shape: &Shape, options: &Options) -> &'static str {
 }
 
 /// The workload of a seed.
-fn make_load(seed: u64, shape: &Shape, options: &Options) -> Box<dyn Load> {
+fn make_load(seed: u64, shape: &Shape, faults: &[Planned], options: &Options) -> Box<dyn Load> {
     let mut prng = part(seed, 5);
     // The first draw is that of the load.
     prng.next_u64();
@@ -275,15 +278,15 @@ fn make_load(seed: u64, shape: &Shape, options: &Options) -> Box<dyn Load> {
         ranked_walks: !options.reshapes,
         ..load::Options::default()
     };
-    if options.eventual {
+    if let Some(load) = shape.eventual_load() {
         let pipeline_max = load_options.pipeline_max.min(3);
         // Each request is a transaction of ten commands.
         let pause_max_us = 100_000 * pipeline_max;
-        return load::of_eventual_space(load::Options {
-            pipeline_max,
-            pause_max_us,
-            ..load_options
-        });
+        return load::of_eventual_space(
+            load,
+            faults,
+            load::Options { pipeline_max, pause_max_us, ..load_options },
+        );
     }
     let name = draw_load(seed, shape, options);
     let tolerance_us = match name {

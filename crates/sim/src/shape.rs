@@ -3,7 +3,7 @@
 use crate::chance::{between, magnitude, one, part, ppm};
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::stage::Site;
-use crate::{Kind, Options};
+use crate::{EventualLoad, Kind, Options};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, Prng};
 use quorate_data::place::{SpaceMap, SpaceShards};
@@ -88,6 +88,10 @@ pub struct EventualSpace {
     pub shards: u32,
     /// The copies of each.
     pub copies: u8,
+    /// What its clients do.
+    pub load: EventualLoad,
+    /// Clients, faults and changes begin this much later, so that they find the space replicated.
+    pub warm_up_us: Micros,
 }
 
 /// How large and how fast things are.
@@ -221,8 +225,7 @@ impl Shape {
         let mut shape = Self::draw(seed, &grown);
         let (shards, copies) =
             (between(&mut prng, 1, 3) as u32, one(&mut prng, &[2, 2, 3, 3, 3, 4, 5]));
-        shape.eventual =
-            Some(EventualSpace { shards: options.shards.unwrap_or(shards).max(1), copies });
+        let load = EventualLoad::draw(seed, options);
         (shape.level, shape.follows) = (LEVEL, false);
         shape.clients = options.clients.unwrap_or(shape.clients.max(shape.nodes + 1)).max(1);
         // These clients write more bytes than others.
@@ -230,7 +233,19 @@ impl Shape {
         if ppm(&mut prng, 400_000) {
             shape.knobs.backlog_bytes = magnitude(&mut prng, 2 << 10, 12 << 10) / u64::from(shards);
         }
+        load.fit(seed, &mut shape, options);
+        let (shards, warm_up_us) =
+            (options.shards.unwrap_or(shards).max(1), load.draw_warm_up(seed, &shape));
+        shape.eventual = Some(EventualSpace { shards, copies, load, warm_up_us });
         shape
+    }
+
+    pub(crate) fn warm_up_us(&self) -> Micros {
+        self.eventual.as_ref().map_or(0, |space| space.warm_up_us)
+    }
+
+    pub(crate) fn eventual_load(&self) -> Option<EventualLoad> {
+        self.eventual.as_ref().map(|space| space.load)
     }
 
     /// Links that carry only so much, and pieces in which several MiB get along.

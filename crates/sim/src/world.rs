@@ -14,6 +14,7 @@
 //! world/eventual.rs an eventual space is made and changed, and its copies come to rest
 //! world/witness.rs which of its writes a lost node had alone, and which were made anew
 //! world/promptness.rs its copies answer while they are cut off
+//! world/cache.rs   they keep to its size limit
 //! world/inspect.rs what the replicas say of themselves is looked at now and then
 //! world/sequential.rs a load of one command at a time is told the cluster's state
 //! world/end.rs     faults stop, everything is answered, replicas are compared
@@ -21,6 +22,7 @@
 //! ```
 
 mod backup;
+mod cache;
 mod copies;
 mod end;
 mod eventual;
@@ -193,6 +195,8 @@ pub(crate) struct World {
     /// Where there is an eventual space.
     operator: Option<eventual::Operator>,
     witness: witness::Witness,
+    /// The nodes that hold more of an eventual cache than its limit, and since when.
+    oversized_since: BTreeMap<usize, Micros>,
     last_fault_at: Option<Micros>,
     /// No fault begins any more.
     pub(crate) healed: bool,
@@ -233,7 +237,9 @@ impl World {
             world.queue.push(at, What::Start { node });
         }
         for client in 0..world.clients.len() {
-            world.queue.push(30 * MILLISECOND, What::Look { client, look: 0 });
+            world
+                .queue
+                .push(world.shape.warm_up_us() + 30 * MILLISECOND, What::Look { client, look: 0 });
         }
         world.queue.push(0, What::Inspect);
         if world.copies.is_some() {
@@ -264,10 +270,11 @@ impl World {
             reached: Reached::default(),
             growth: None,
             rotations: None,
-            upgrade: upgrade::Upgrade::new(seed),
+            upgrade: upgrade::Upgrade::new(seed, &shape),
             copies: shape.copies.then(|| copies::Copies::new(seed)),
-            operator: shape.eventual.as_ref().map(|_| eventual::Operator::new(seed, shape.nodes)),
+            operator: shape.eventual.as_ref().map(|_| eventual::Operator::new(seed, &shape)),
             witness: witness::Witness::default(),
+            oversized_since: BTreeMap::new(),
             last_fault_at: None,
             healed: false,
             violation: None,
@@ -416,6 +423,10 @@ impl World {
         self.collect_reached(node);
         let Some(process) = &self.machines[node].process else { return };
         let conns: Vec<_> = process.conns.iter().map(|(conn, at)| (*conn, at.0)).collect();
+        if self.machines[node].has_damaged_table() {
+            // The next start may drop the table.
+            self.witness.on_lost(node);
+        }
         self.machines[node].stop(end);
         self.back_up(node);
         let now = self.now;

@@ -68,6 +68,7 @@ fn deliberate_bugs_of_eventual_spaces_are_found() {
     use Kind::{Crash, Disk, Partition};
     let world = |nodes, kinds: &[Kind]| Options {
         eventual: true,
+        load: Some("merges"),
         nodes: Some(nodes),
         kinds: kinds.to_vec(),
         all_kinds: true,
@@ -95,7 +96,13 @@ fn deliberate_bugs_of_eventual_spaces_are_found() {
         (CopyBug::ForgetSessions, world(4, &[Partition]), 0),
         (
             CopyBug::DropRetired,
-            Options { eventual: true, faults_us: 12 * SECOND, shrink_max: 0, ..Options::default() },
+            Options {
+                eventual: true,
+                load: Some("merges"),
+                faults_us: 12 * SECOND,
+                shrink_max: 0,
+                ..Options::default()
+            },
             18,
         ),
     ];

@@ -66,7 +66,7 @@ pub(crate) struct SimArgs {
     #[arg(long)]
     pub(crate) reshape: bool,
     /// As --grow, with the clients' keys in an eventual space; --shards are those of that space
-    #[arg(long, conflicts_with_all = ["copies", "load"])]
+    #[arg(long, conflicts_with = "copies")]
     pub(crate) eventual: bool,
     /// Start copies of nodes beside them, as somebody does who tries out a backup
     #[arg(long, conflicts_with_all = ["grow", "reshape"])]

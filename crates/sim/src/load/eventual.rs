@@ -8,6 +8,12 @@
 //! Between these are transactions that only read, pushes and reads by themselves, and tokens, which one client
 //! makes and another waits for. Most go to a few young groups, and some to older ones whose changes have settled.
 
+pub(crate) mod cache;
+pub(super) mod clocks;
+mod common;
+pub(super) mod multikey;
+pub(super) mod prolonged;
+
 use super::players::{Play, Requests};
 use super::wire::{Answer, Command, command};
 use super::{FinalView, Options, Tally, Violation};

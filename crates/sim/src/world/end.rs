@@ -38,6 +38,8 @@ impl World {
         self.lose_most();
         self.settle_copies();
         self.read_last();
+        // Reads may have found a damaged table, or made a cache evict.
+        self.settle_copies();
         self.come_to_rest();
         self.stop_all();
         for node in 0..self.shape.nodes {

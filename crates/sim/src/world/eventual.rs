@@ -4,14 +4,15 @@
 use super::World;
 use super::growth::{HOLDING_MIN, holds_data};
 use crate::chance::{between, magnitude, one, part, ppm};
-use crate::load::eventual::PREFIX;
+use crate::load::eventual::{PREFIX, cache};
 use crate::machine::End;
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::trace::Told;
+use crate::{EventualLoad, Kind, Shape};
 use quorate_base::ids::NodeId;
 use quorate_base::{Prng, ShardId};
 use quorate_node::cluster::copies::CopyState;
-use quorate_node::cluster::layout::{AlteredSpace, NewSpace};
+use quorate_node::cluster::layout::{AlteredSpace, NewSize, NewSpace};
 use quorate_node::cluster::{Change, ClusterMap, Space, SpaceKind};
 use quorate_node::status::CopyStatus;
 
@@ -36,13 +37,16 @@ pub(crate) struct Operator {
 }
 
 impl Operator {
-    pub(crate) fn new(seed: u64, nodes: usize) -> Self {
-        let mut prng = part(seed, 71);
+    pub(crate) fn new(seed: u64, shape: &Shape) -> Self {
+        let (mut prng, nodes) = (part(seed, 71), shape.nodes);
+        let late_nodes = one(&mut prng, &[0, 0, 0, 1, 1, 2, 6]).min(nodes - 1);
         Self {
-            first_nodes: nodes - one(&mut prng, &[0, 0, 0, 1, 1, 2, 6]).min(nodes - 1),
+            first_nodes: if shape.warm_up_us() > 0 { nodes } else { nodes - late_nodes },
             pause_us: magnitude(&mut prng, 300 * MILLISECOND, 5 * SECOND),
-            next_at: 0,
-            loses: ppm(&mut prng, 400_000),
+            next_at: shape.warm_up_us(),
+            loses: ppm(&mut prng, 400_000)
+                && shape.eventual_load() == Some(EventualLoad::Merges)
+                && !shape.kinds.contains(&Kind::Rot),
             lost: None,
             prng,
         }
@@ -59,6 +63,9 @@ impl World {
             let mut new =
                 NewSpace { name, prefix, replicas, shards: shape.shards, ..NewSpace::default() };
             new.consistency.kind = Some(SpaceKind::Eventual);
+            if let EventualLoad::Cache(policy) = shape.load {
+                new.size = NewSize { bytes: Some(cache::LIMIT_BYTES), eviction: Some(policy) };
+            }
             return Some(Change::CreateSpace(Box::new(new)));
         }
         let (node, at) = operator.lost?;
@@ -103,8 +110,22 @@ impl World {
         Some(Change::Split { shard: shards[at], at: cut, founder: one(prng, &nodes) })
     }
 
-    /// A node is gone for good, if every shard can do without one.
-    fn lose_node(&mut self, map: &ClusterMap) {
+    /// Whether the eventual space has all its keys, on at least two replicas each.
+    pub(super) fn is_space_replicated(&self) -> bool {
+        self.newest_map().is_some_and(|map| {
+            // A new shard gets no keys before it has its replicas.
+            let is_new = |shard| map.moving.iter().any(|it| it.to == shard && !it.done);
+            space(map).is_some()
+                && map.moving.iter().all(|it| map.copies.contains_key(&it.from))
+                && map.copies.iter().all(|(shard, copies)| {
+                    copies.nodes(CopyState::Serving).count() > 1 || is_new(*shard)
+                })
+        })
+    }
+
+    /// Whether every shard can do without one disk. A run loses at most one.
+    pub(super) fn may_lose_disk(&self) -> bool {
+        let Some(map) = self.newest_map() else { return false };
         let has_spare = |shard: ShardId| match map.copies.get(&shard) {
             Some(copies) => copies.nodes(CopyState::Serving).count() > 1,
             None => {
@@ -114,9 +135,14 @@ impl World {
                 self.holders(shard).len() >= 3 && views.all(|view| view.voters.len() >= 3)
             }
         };
+        !self.witness.has_lost_disk && map.shards_in_use().into_iter().all(has_spare)
+    }
+
+    /// A node is gone for good, if every shard can do without one.
+    fn lose_node(&mut self, map: &ClusterMap) {
         let holding = map.nodes.iter().filter(|(_, member)| holds_data(member));
         let holding: Vec<NodeId> = holding.map(|(id, _)| *id).collect();
-        let is_safe = holding.len() > HOLDING_MIN && map.shards_in_use().into_iter().all(has_spare);
+        let is_safe = holding.len() > HOLDING_MIN && self.may_lose_disk();
         let Some(operator) = self.operator.as_mut().filter(|it| it.loses && is_safe) else {
             return;
         };

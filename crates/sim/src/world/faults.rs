@@ -42,6 +42,10 @@ pub(crate) enum Ending {
         b: usize,
         extra_us: i64,
     },
+    ClockStep {
+        node: usize,
+        by_us: i64,
+    },
     DiskFull {
         node: usize,
     },
@@ -60,8 +64,10 @@ impl World {
         self.trace
             .tell(now, || Told::Fault { node: node_of(&planned.fault), what: planned.to_string() });
         *self.happened.entry(planned.fault.name()).or_default() += 1;
-        let is_of_clock =
-            matches!(planned.fault, Fault::ClockJump { .. } | Fault::ClockDrift { .. });
+        let is_of_clock = matches!(
+            planned.fault,
+            Fault::ClockJump { .. } | Fault::ClockStep { .. } | Fault::ClockDrift { .. }
+        );
         if let Some(node) = node_of(&planned.fault).filter(|_| !is_of_clock) {
             self.machines[node].able_since = None;
         }
@@ -73,7 +79,7 @@ impl World {
         let runs = |node: usize| self.machines[node].process.is_some();
         let may_damage = |node: usize| {
             let damaged = self.machines.iter().filter(|m| m.damaged && m.index != node).count();
-            damaged < self.shape.damaged_max()
+            damaged < self.shape.damaged_max() && (self.operator.is_none() || self.may_lose_disk())
         };
         match fault {
             Fault::Kill { node, .. }
@@ -86,6 +92,8 @@ impl World {
             Fault::ClockJump { node, by_us } => {
                 *by_us > 0 || !self.machines[*node].clock.stood_still_lately(self.now)
             }
+            // Strong shards and lone replicas expire keys by one clock.
+            Fault::ClockStep { .. } => self.is_space_replicated(),
             Fault::PowerLoss { nodes, .. } => nodes.iter().any(|node| runs(*node)),
             Fault::RotJournal { node, .. } => runs(*node) && may_damage(*node),
             Fault::RotStore { node, .. } => runs(*node) && may_damage(*node),
@@ -142,6 +150,10 @@ impl World {
                 self.queue.push(now + for_us, What::FaultEnds(ending));
             }
             Fault::ClockJump { node, by_us } => self.machines[node].clock.jump(now, by_us),
+            Fault::ClockStep { node, by_us, for_us } => {
+                self.machines[node].clock.jump(now, by_us);
+                self.queue.push(now + for_us, What::FaultEnds(Ending::ClockStep { node, by_us }));
+            }
             Fault::TimePasses { by_us } => {
                 self.machines.iter_mut().for_each(|it| it.clock.jump(now, by_us as i64));
             }
@@ -177,11 +189,13 @@ impl World {
             Fault::RotJournal { node, seed, down_us } => {
                 self.machines[node].damaged = true;
                 self.machines[node].rot = Some(seed);
+                self.witness.on_lost(node);
                 self.stop(node, End::PowerLoss, down_us);
             }
             Fault::RotStore { node, seed, down_us } => {
                 let damaged = self.machines[node].damage_table(seed);
                 self.machines[node].damaged |= damaged;
+                self.witness.has_lost_disk |= damaged;
                 if down_us > 0 {
                     self.stop(node, End::PowerLoss, down_us);
                 }
@@ -237,6 +251,7 @@ impl World {
             }
             Ending::Noise(noise) => self.net.end_noise(noise),
             Ending::SlowLink { a, b, extra_us } => self.net.slow(a, b, -extra_us),
+            Ending::ClockStep { node, by_us } => self.machines[node].clock.jump(now, -by_us),
             Ending::DiskFull { node } => {
                 self.machines[node].set_room(Room::Everything);
             }
@@ -263,6 +278,7 @@ fn node_of(fault: &Fault) -> Option<usize> {
         | Fault::Pause { node, .. }
         | Fault::Sleep { node, .. }
         | Fault::ClockJump { node, .. }
+        | Fault::ClockStep { node, .. }
         | Fault::ClockDrift { node, .. }
         | Fault::SlowLoop { node, .. }
         | Fault::DiskStall { node, .. }

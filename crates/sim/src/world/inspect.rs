@@ -23,6 +23,7 @@ impl World {
         }
         self.note_views();
         self.watch_promptness();
+        self.watch_cache_size();
         self.rotate();
         self.queue.push(self.now + EVERY, What::Inspect);
     }

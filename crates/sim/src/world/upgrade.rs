@@ -6,6 +6,7 @@ use super::{What, World};
 use crate::chance::{between, magnitude, one, part};
 use crate::machine::{End, Input};
 use crate::queue::{MILLISECOND, Micros, SECOND};
+use crate::shape::Shape;
 use quorate_base::Prng;
 use quorate_node::cluster::LEVEL;
 
@@ -21,11 +22,16 @@ pub(crate) struct Upgrade {
 }
 
 impl Upgrade {
-    pub(crate) fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64, shape: &Shape) -> Self {
         let mut prng = part(seed, 16);
+        // An eventual space is to be in use before, during and after the upgrade.
+        let (earliest, latest, pause_max) = match shape.eventual {
+            Some(_) => (3 * SECOND, 7 * SECOND, SECOND / 2),
+            None => (SECOND, 10 * SECOND, 4 * SECOND),
+        };
         Self {
-            begins_at: magnitude(&mut prng, SECOND, 10 * SECOND),
-            pause: magnitude(&mut prng, 20 * MILLISECOND, 4 * SECOND),
+            begins_at: shape.warm_up_us() + magnitude(&mut prng, earliest, latest),
+            pause: magnitude(&mut prng, 20 * MILLISECOND, pause_max),
             prng,
             stopping: None,
         }

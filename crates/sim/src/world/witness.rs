@@ -21,11 +21,14 @@ pub(crate) struct Witness {
     /// Writes whose copy has gone, maybe when only one other copy had them.
     handed_on: BTreeSet<u64>,
     mishaps: Mishaps,
+    /// A node was lost, or its journal or a table was damaged.
+    pub(super) has_lost_disk: bool,
 }
 
 impl Witness {
-    /// A node is gone for good.
+    /// A node is gone for good, or what it had on disk is.
     pub(super) fn on_lost(&mut self, node: usize) {
+        self.has_lost_disk = true;
         let own = self.authors.iter().filter(|(_, (author, _))| *author == node);
         self.mishaps.may_be_lost.extend(own.map(|(write, _)| write).chain(&self.handed_on));
     }
@@ -60,10 +63,11 @@ impl Witness {
         }
     }
 
-    fn on_removed(&mut self, node: usize, shard: ShardId, has_lost: bool) {
+    fn on_removed(&mut self, node: usize, shard: ShardId) {
         let own = self.authors.iter().filter(|(_, author)| **author == (node, shard));
         // It may have trusted the lost node with them before that was lost.
-        let writes = if has_lost { &mut self.mishaps.may_be_lost } else { &mut self.handed_on };
+        let writes =
+            if self.has_lost_disk { &mut self.mishaps.may_be_lost } else { &mut self.handed_on };
         writes.extend(own.map(|(write, _)| write));
     }
 }
@@ -105,8 +109,7 @@ impl World {
                 return self.violate(format!("node {} has room, and says of {}", node + 1, what()));
             }
             ShardEventKind::ReplicaRemoved => {
-                let has_lost = self.happened.contains_key("nodes gone for good");
-                self.witness.on_removed(node, shard, has_lost);
+                self.witness.on_removed(node, shard);
                 "copies removed"
             }
             ShardEventKind::CopyRetired => "copies to be retired",
@@ -121,8 +124,9 @@ impl World {
 
     /// All that the load must allow for.
     pub(super) fn mishaps(&self) -> Mishaps {
-        let were_wrong =
-            ["clock jump", "clock drift"].iter().any(|it| self.happened.contains_key(it));
+        let were_wrong = ["clock jump", "clock step", "clock drift"]
+            .iter()
+            .any(|it| self.happened.contains_key(it));
         Mishaps {
             clocks_differ: were_wrong || self.shape.knobs.stale_turns,
             clock_set_back: self.machines.iter().any(|machine| machine.clock.was_set_back()),

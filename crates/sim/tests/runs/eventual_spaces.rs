@@ -1,8 +1,14 @@
 //! Whole runs with an eventual space.
-use quorate_sim::{Options, SECOND, Stats, run_seed};
+use quorate_sim::{EventualLoad, Kind, Options, SECOND, Stats, run_seed};
 
 fn options() -> Options {
-    Options { eventual: true, faults_us: 12 * SECOND, shrink_max: 0, ..Options::default() }
+    Options {
+        eventual: true,
+        load: Some("merges"),
+        faults_us: 12 * SECOND,
+        shrink_max: 0,
+        ..Options::default()
+    }
 }
 
 #[track_caller]
@@ -63,4 +69,33 @@ fn a_write_that_went_out_twice_is_not_both_refused_and_executed() {
 fn a_backup_is_not_judged_by_the_clocks_or_the_promptness_of_the_run() {
     run_sound(63, &options());
     run_sound(95, &options());
+}
+
+#[test]
+#[ignore = "long"]
+fn each_load_meets_its_faults() {
+    for load in &EventualLoad::NAMES[1..] {
+        let (options, mut stats) =
+            (Options { load: Some(load), faults_us: 10 * SECOND, ..options() }, Stats::default());
+        (4..8).for_each(|seed| stats.add(&run_sound(seed, &options)));
+        let expected = match *load {
+            "prolonged" => "writes of retired copies made anew",
+            "clocks" => "clock step",
+            _ => "nodes told of a higher level",
+        };
+        assert!(stats.faults.contains_key(expected) && stats.tally.keys > 100, "{load}: {stats:?}");
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn replicas_survive_bit_rot() {
+    let (kinds, faults_us) = (vec![Kind::Partition, Kind::Rot], 10 * SECOND);
+    let options = Options { nodes: Some(3), kinds, all_kinds: true, faults_us, ..options() };
+    let mut stats = Stats::default();
+    (7..13).for_each(|seed| stats.add(&run_sound(seed, &options)));
+    assert!(
+        ["journal rot", "store rot"].iter().all(|it| stats.faults.contains_key(it)),
+        "{stats:?}"
+    );
 }

@@ -76,5 +76,5 @@ fn a_cluster_answers_like_a_standalone_node() {
 
 #[test]
 fn an_eventual_space() {
-    check(&Options { eventual: true, ..small() });
+    check(&Options { eventual: true, load: Some("merges"), ..small() });
 }

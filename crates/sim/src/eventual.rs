@@ -1,0 +1,148 @@
+//! Which load a seed runs in an eventual space, and the settings and faults that go with it.
+//!
+//! Only the checker of `merges` knows which writes a lost disk may take along. The other loads lose no
+//! disk, so their checks have no exceptions.
+
+use crate::apart::SETUP_US;
+use crate::chance::{between, magnitude, one, part, ppm};
+use crate::fault::{Fault, Kind, Planned};
+use crate::queue::{MILLISECOND, Micros, SECOND};
+use crate::{Options, Shape};
+use quorate_base::Prng;
+use quorate_data::eviction::Eviction;
+use quorate_node::cluster::{EVENTUAL_LEVEL, LEVEL};
+use quorate_node::config::BACKLOG_BYTES;
+
+const HOUR: Micros = 3_600 * SECOND;
+
+const WARM_UP_US: Micros = 6 * SECOND;
+
+/// What the clients of an eventual space do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EventualLoad {
+    /// Concurrent writes of all types, judged by the merge rules.
+    Merges,
+    /// `MSET`, `DEL` and transactions over strong and eventual shards.
+    Multikey,
+    /// The same with `FLUSHDB` and `FLUSHALL`.
+    Flushes,
+    /// More keys than the size limit allows, under this policy.
+    Cache(Eviction),
+    /// TTLs that are prolonged while replicas are retired.
+    Prolonged,
+    /// TTLs while a clock steps.
+    Clocks,
+}
+
+impl EventualLoad {
+    /// Their names in [`Options::load`].
+    pub const NAMES: [&str; 6] = ["merges", "multikey", "flushes", "cache", "prolonged", "clocks"];
+
+    /// Half of the seeds run `merges`.
+    pub(crate) fn draw(seed: u64, options: &Options) -> Self {
+        use Eviction::{AllkeysLfu, AllkeysLru, AllkeysRandom, VolatileLru, VolatileTtl};
+        let prng = &mut part(seed, 73);
+        let drawn = if ppm(prng, 500_000) { "merges" } else { one(prng, &Self::NAMES[1..]) };
+        match options.load.unwrap_or(drawn) {
+            "merges" => Self::Merges,
+            "multikey" => Self::Multikey,
+            "flushes" => Self::Flushes,
+            "cache" => Self::Cache(one(
+                prng,
+                &[AllkeysLru, AllkeysLfu, AllkeysRandom, VolatileLru, VolatileTtl],
+            )),
+            "prolonged" => Self::Prolonged,
+            "clocks" => Self::Clocks,
+            other => panic!("{other} is no load of eventual spaces"),
+        }
+    }
+
+    pub(crate) fn uses_strong_keys(self) -> bool {
+        matches!(self, Self::Multikey | Self::Flushes)
+    }
+
+    /// Adjusts a shape so that the load meets the cases that it checks.
+    pub(crate) fn fit(self, seed: u64, shape: &mut Shape, options: &Options) {
+        let prng = &mut part(seed, 74);
+        // An upgraded node may be killed, which relaxed durability does not survive. Older levels
+        // lose the keys that a retired replica has prolonged.
+        if ppm(prng, 250_000) && !shape.relaxed && self != Self::Prolonged {
+            shape.level = between(prng, EVENTUAL_LEVEL.into(), (LEVEL - 1).into()) as u32;
+        }
+        let needed = match self {
+            // With retirement the damaged replica could become the only one.
+            Self::Merges if shape.relaxed || shape.knobs.backlog_bytes < BACKLOG_BYTES => return,
+            Self::Merges if options.all_kinds || ppm(prng, 400_000) => Kind::Rot,
+            Self::Merges => return,
+            Self::Multikey => Kind::Partition,
+            // Retirement drops a flush, and a full backlog stops the writes that fill a cache.
+            Self::Flushes | Self::Cache(_) => {
+                shape.knobs.backlog_bytes = BACKLOG_BYTES;
+                Kind::Partition
+            }
+            Self::Prolonged => {
+                shape.knobs.backlog_bytes = magnitude(prng, 1 << 10, 4 << 10);
+                Kind::Partition
+            }
+            // A replica whose peers are all retired has no other clock to wait for.
+            Self::Clocks => {
+                (shape.knobs.backlog_bytes, shape.knobs.stale_turns) = (BACKLOG_BYTES, false);
+                Kind::Clock
+            }
+        };
+        if options.kinds.contains(&needed) && !shape.kinds.contains(&needed) {
+            shape.kinds.push(needed);
+            shape.kinds.sort_unstable();
+        }
+    }
+
+    /// Without a warm-up the first partition often finds one replica, and keys that are still strong.
+    pub(crate) fn draw_warm_up(self, seed: u64, shape: &Shape) -> Micros {
+        let warms_up = match self {
+            Self::Merges => shape.kinds.contains(&Kind::Rot),
+            _ => ppm(&mut part(seed, 76), 800_000),
+        };
+        if warms_up { WARM_UP_US } else { 0 }
+    }
+
+    /// Adds bit rot and clock steps. Loads that compare TTLs with the true time get no other wrong clocks.
+    pub(crate) fn fit_faults(
+        self,
+        seed: u64,
+        shape: &Shape,
+        end: Micros,
+        planned: &mut Vec<Planned>,
+    ) {
+        planned.retain(|planned| match planned.fault {
+            Fault::ClockJump { .. } | Fault::ClockDrift { .. } => {
+                !matches!(self, Self::Prolonged | Self::Clocks)
+            }
+            Fault::TimePasses { .. } | Fault::TimersRunOut { .. } => self != Self::Clocks,
+            _ => true,
+        });
+        let prng = &mut part(seed, 75);
+        if shape.kinds.contains(&Kind::Rot) {
+            // The first one that finds every shard replicated takes effect.
+            for at in (between(prng, SETUP_US, end / 2)..end).step_by(SECOND as usize) {
+                planned.push(Planned { at, fault: crate::fault::draw(prng, Kind::Rot, shape) });
+            }
+        }
+        let steps = self == Self::Clocks || self == Self::Merges && ppm(prng, 300_000);
+        if steps && shape.kinds.contains(&Kind::Clock) {
+            planned.extend(draw_clock_steps(prng, shape, end));
+        }
+    }
+}
+
+/// One node's clock is wrong again and again.
+fn draw_clock_steps(prng: &mut Prng, shape: &Shape, end: Micros) -> Vec<Planned> {
+    let (node, mut steps) = (prng.below(shape.nodes as u64) as usize, Vec::new());
+    let mut at = SETUP_US + prng.below(SECOND);
+    while at < end {
+        let by_us = magnitude(prng, HOUR, 48 * HOUR) as i64 * one(prng, &[1, 1, -1]);
+        let for_us = magnitude(prng, 100 * MILLISECOND, 2 * SECOND);
+        steps.push(Planned { at, fault: Fault::ClockStep { node, by_us, for_us } });
+        at += for_us + between(prng, SECOND / 2, 2 * SECOND);
+    }
+    steps
+}
