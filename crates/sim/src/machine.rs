@@ -120,6 +120,8 @@ pub(crate) struct DiskFault {
     pub(crate) stalled_until: Micros,
     pub(crate) slow_factor: u64,
     pub(crate) slow_until: Micros,
+    /// When the last slowed operation ends, which may be long after the fault.
+    pub(crate) busy_until: Micros,
 }
 
 /// See the module.
@@ -443,9 +445,13 @@ fn rot(disk: &mut MemoryDisk, options: &Options, seed: u64) -> bool {
 }
 
 impl DiskFault {
-    pub(crate) fn stretch(&self, now: Micros, us: Micros) -> Micros {
+    pub(crate) fn stretch(&mut self, now: Micros, us: Micros) -> Micros {
         let factor = if now < self.slow_until { self.slow_factor } else { 1 };
-        us * factor + self.stalled_until.saturating_sub(now)
+        let stretched_us = us * factor + self.stalled_until.saturating_sub(now);
+        if stretched_us > us {
+            self.busy_until = self.busy_until.max(now + stretched_us);
+        }
+        stretched_us
     }
 }
 
@@ -453,7 +459,7 @@ impl DiskFault {
 pub(crate) struct Pace<'a> {
     pub(crate) now: Micros,
     pub(crate) prng: &'a mut Prng,
-    pub(crate) fault: DiskFault,
+    pub(crate) fault: &'a mut DiskFault,
     pub(crate) sync_us: Micros,
 }
 
@@ -461,7 +467,7 @@ impl Machine {
     /// The process and how long its disks take.
     pub(crate) fn process_and_pace(&mut self, now: Micros) -> Option<(&mut Process, Pace<'_>)> {
         let pace =
-            Pace { now, prng: &mut self.prng, fault: self.disk_fault, sync_us: self.sync_us };
+            Pace { now, prng: &mut self.prng, fault: &mut self.disk_fault, sync_us: self.sync_us };
         Some((self.process.as_mut()?, pace))
     }
 }

@@ -35,6 +35,8 @@ mod promptness;
 mod recovery;
 mod rotation;
 mod sequential;
+#[cfg(test)]
+mod tests;
 mod turn;
 mod upgrade;
 mod witness;

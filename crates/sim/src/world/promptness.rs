@@ -61,7 +61,8 @@ impl World {
 
     /// Those of the backup after the run use strong shards.
     fn has_eventual_clients(&self) -> bool {
-        self.shape.eventual_load().is_some_and(|load| !load.uses_strong_keys()) && !self.clients.are_backing_up
+        self.shape.eventual_load().is_some_and(|load| !load.uses_strong_keys())
+            && !self.clients.are_backing_up
     }
 
     /// Whether a client's node has been able since well before its last request.
@@ -74,9 +75,16 @@ impl World {
         let machine = &self.machines[node];
         let (Some(process), Some(map)) = (&machine.process, &machine.map) else { return false };
         let disk = &machine.disk_fault;
-        let troubles =
-            [machine.paused_until, machine.slow_until, disk.stalled_until, disk.slow_until];
-        let is_well = troubles.iter().all(|until| *until < self.now) && !machine.is_full() && !machine.has_damaged_table();
+        let troubles = [
+            machine.paused_until,
+            machine.slow_until,
+            disk.stalled_until,
+            disk.slow_until,
+            disk.busy_until,
+        ];
+        let is_well = troubles.iter().all(|until| *until < self.now)
+            && !machine.is_full()
+            && !machine.has_damaged_table();
         // A seal may come before the map that tells of it.
         let is_calm = map.moving.is_empty()
             && self.newest_map().is_some_and(|newest| newest.last_handover == map.last_handover);

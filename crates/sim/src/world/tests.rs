@@ -1,0 +1,66 @@
+//! Situations in which the checks of eventual runs must not raise an alarm.
+
+use super::World;
+use crate::machine::Input;
+use crate::trace::Trace;
+use crate::{EventualLoad, Fault, MILLISECOND, Options, Planned, SECOND, Shape, load};
+use quorate_node::cluster::{Change, LEVEL};
+
+/// Two nodes with a replica each of one eventual shard. The operator changes nothing after that.
+fn two_replicas() -> World {
+    let options = Options {
+        eventual: true,
+        load: Some("merges"),
+        nodes: Some(2),
+        workers: Some(1),
+        shards: Some(1),
+        clients: Some(8),
+        kinds: Vec::new(),
+        ..Options::default()
+    };
+    let mut shape = Shape::draw(0, &options);
+    (shape.level, shape.reshapes, shape.relaxed) = (LEVEL, false, false);
+    (shape.knobs.shard_bytes_max, shape.knobs.shard_load_max) = (0, 0);
+    shape.knobs.sync_us = 8 * MILLISECOND;
+    let clients =
+        load::Options { clients: shape.clients, pause_max_us: 4 * SECOND, ..Default::default() };
+    let load = load::of_eventual_space(EventualLoad::Merges, &[], clients);
+    let mut world = World::new(0, shape, Vec::new(), load, Trace::default());
+    world.healed = true;
+    world.place_all();
+    world
+}
+
+#[test]
+fn a_node_owes_no_prompt_reply_while_a_slow_sync_outlasts_its_fault() {
+    let mut world = two_replicas();
+    world.healed = false;
+    for node in 0..2 {
+        let fault = Fault::DiskSlow { node, factor: 2_000, for_us: SECOND };
+        world.faults.push(Planned { at: world.now, fault });
+        world.begin_fault(node);
+    }
+    world.healed = true;
+    world.run_until(world.now + 8 * SECOND);
+    assert!(world.clients.waiting().next().is_some(), "the sync holds up clients");
+    assert_eq!(world.violation, None);
+}
+
+#[test]
+fn a_run_ends_only_after_migrated_keys_are_deleted() {
+    let mut world = two_replicas();
+    world.clients.stopping = true;
+    let shard = *world.newest_map().unwrap().copies.keys().next().unwrap();
+    let split = Change::Split { shard, at: 1, founder: 1 };
+    world.deliver(0, 0, Input::Change(u64::MAX, Box::new(split)));
+    let has_split = |world: &World| {
+        world.newest_map().is_some_and(|map| map.copies.len() == 2 && map.moving.is_empty())
+    };
+    assert!((0..300_000).any(|_| {
+        world.run_until(world.now + 100);
+        has_split(&world)
+    }));
+    world.settle_copies();
+    assert_eq!((0..2).flat_map(|node| world.migrating_at(node)).count(), 0);
+    assert_eq!(world.violation, None);
+}
