@@ -322,10 +322,15 @@ impl Worker {
         let offers_all = adopts && self.listed(shard).is_some();
         let lacks =
             |dot: Dot, changes| (changes || offers_all) && !seen.has(dot) && !is_copy(dot.copy);
+        let has_successor =
+            copies.at(self.links.node).is_some_and(|it| it.state == CopyState::Joining);
         let keyspace = self.shards.db.get(shard).expect("log and data stay together");
         match keyspace.backlog_between((0, log.commit()), BATCHES_BYTES, lacks) {
             Ok(stretch) if stretch.batches.is_empty() => self.drop_copy(shard),
             Ok(stretch) if adopts => self.post_offer(from, shard, stretch.batches),
+            // Nothing is adopted until the successor has joined, which waits for this replica to go. One that
+            // the map has dropped has no writes of its own left; retired authors offer theirs themselves.
+            Ok(_) if has_successor => self.drop_copy(shard),
             Ok(_) => {}
             Err(_) => self.lose_backlog(shard),
         }
