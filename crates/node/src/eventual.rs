@@ -20,6 +20,7 @@
 //! | `progress.rs` | `streams.rs` | whether another replica has stalled |
 //! | | `hosting.rs` | a copy begins, serves, leaves, or is retired |
 //! | `nearest.rs` | `nearest.rs` | which copy gets this node's requests, so that no client goes back in time |
+//! | | `sessions.rs` | which shards a connection has used |
 //! | `tokens.rs` | `tokens.rs` | the same from node to node: `QUORATE SEEN` and `AFTER` |
 //! | `courier.rs` | `handover.rs` | keys that go from shard to shard |
 //! | `scrub.rs` | `scrub.rs` | whether copies hold the same |

@@ -643,6 +643,8 @@ mod eventual;
 #[cfg(test)]
 mod eventual_caches;
 #[cfg(test)]
+mod eventual_moves;
+#[cfg(test)]
 mod eventual_refusals;
 #[cfg(test)]
 mod eventual_retirement;

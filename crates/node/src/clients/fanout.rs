@@ -11,6 +11,7 @@ use crate::protocol::peer::message::Body;
 use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin};
 use crate::worker::Worker;
+use crate::worker::eventual::sessions;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId, SpaceId};
 use quorate_data::Spec;
@@ -272,6 +273,9 @@ impl Worker {
             return self.on_copies(number, shard, &reply);
         } else if self.cluster.tokens.has(number) {
             return self.on_seen(number, shard, &reply);
+        } else if let Some(gather) = self.cluster.gathers.running.get(&number) {
+            let client = Origin::Local(gather.whole.conn);
+            sessions::note_request(self, client, shard);
         }
         let gathers = &mut self.cluster.gathers;
         let Some(gather) = gathers.running.get_mut(&number) else { return };

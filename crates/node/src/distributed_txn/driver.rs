@@ -19,6 +19,7 @@ use crate::protocol::replies;
 use crate::protocol::request::{Args, InternalRequest, Origin};
 use crate::worker::Worker;
 use crate::worker::command::Command;
+use crate::worker::eventual::sessions;
 use crate::worker::routing::CROSS_SLOT;
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::rare::RarePath;
@@ -492,7 +493,10 @@ impl Worker {
                 Stage::OneByOne(_) => {
                     one_by_one::worker::on_answer(self, number, &mut transaction, shard, reply)
                 }
-                _ => transaction.on_answer(shard, reply),
+                _ => {
+                    sessions::note_request(self, transaction.what.origin, shard);
+                    transaction.on_answer(shard, reply)
+                }
             };
             self.continue_transaction(number, transaction, next);
         }

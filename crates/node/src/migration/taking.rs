@@ -12,6 +12,7 @@ use crate::replication::replica::Phase;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::worker::dispatch::ShardList;
+use crate::worker::eventual::sessions;
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, NodeGuard, active};
@@ -411,6 +412,7 @@ impl Worker {
 
     pub(crate) fn request_elsewhere(&mut self, to: ShardId, request: (Origin, Proto, Body)) {
         let (origin, proto, body) = request;
+        sessions::note_request(self, origin, to);
         let origin = origin.seen_from(self.id, home(to, self.config.workers));
         self.request(to, origin, proto, body);
     }

@@ -81,6 +81,20 @@ pub enum Message {
     /// Clients that have used this eventual shard have seen more than the copy has that serves it from now
     /// on.
     SessionsLost(ShardId),
+    /// A part of a transaction was forwarded to an eventual shard.
+    PartForwarded {
+        /// The transaction's number at the worker that drives it.
+        transaction: u64,
+        /// The shard.
+        shard: ShardId,
+    },
+    /// A client's request went to an eventual shard that its own worker may not have chosen.
+    ShardUsed {
+        /// The client.
+        conn: ConnId,
+        /// The shard.
+        shard: ShardId,
+    },
     /// The client will say nothing more: what of it waits for a leader does not any longer.
     Ended {
         /// Who.
@@ -260,6 +274,8 @@ impl Message {
             Self::Request(_)
                 | Self::Reaches(_)
                 | Self::SessionsLost(_)
+                | Self::PartForwarded { .. }
+                | Self::ShardUsed { .. }
                 | Self::Ended { .. }
                 | Self::Transaction(_)
                 | Self::InternalRequest(_)

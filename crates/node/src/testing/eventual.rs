@@ -38,7 +38,7 @@ pub(super) fn three() -> Cluster {
     cluster_with(3, config(1), "SHARDS 1")
 }
 
-fn map(cluster: &Cluster) -> &ClusterMap {
+pub(super) fn map(cluster: &Cluster) -> &ClusterMap {
     cluster.nodes.iter().filter_map(Node::map).max_by_key(|map| map.version).unwrap()
 }
 

@@ -8,6 +8,7 @@ mod nearest;
 mod refusals;
 mod report;
 mod scrub;
+pub(crate) mod sessions;
 mod streams;
 mod tokens;
 

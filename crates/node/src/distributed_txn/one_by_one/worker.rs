@@ -11,7 +11,7 @@ use crate::protocol::replies;
 use crate::protocol::request::{InternalRequest, Origin};
 use crate::worker::Worker;
 use crate::worker::command::Command;
-use crate::worker::eventual::{ACROSS_SHARDS, splits_transactions};
+use crate::worker::eventual::{ACROSS_SHARDS, sessions, splits_transactions};
 use quorate_base::ShardId;
 use quorate_data::command::Split;
 use quorate_data::place::HASH_BITS;
@@ -51,6 +51,7 @@ pub(crate) fn on_answer(
     let Stage::OneByOne(state) = &mut transaction.stage else { return Next::Wait };
     let Some(target) = state.pending.remove(&request) else { return Next::Wait };
     let (division, shard) = (&transaction.what.division, target.shard);
+    sessions::note_request(worker, transaction.what.origin, shard);
     if reply != [MOVED] {
         state.record(&division.plan, target, reply);
     } else if target.group.is_none()
