@@ -7,6 +7,7 @@ use crate::queue::{Micros, SECOND};
 use quorate_node::cluster::LEVEL;
 
 /// How long a healthy node may hold more than the limit, as after a burst or a healed partition.
+/// Taking over from an unreachable replica alone takes about two seconds.
 const OVERSIZED_US_MAX: Micros = 3 * SECOND;
 
 impl World {

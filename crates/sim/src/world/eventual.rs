@@ -13,7 +13,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::{Prng, ShardId};
 use quorate_node::cluster::copies::CopyState;
 use quorate_node::cluster::layout::{AlteredSpace, NewSize, NewSpace};
-use quorate_node::cluster::{Change, ClusterMap, Space, SpaceKind};
+use quorate_node::cluster::{Change, ClusterMap, SPLIT_TRANSACTIONS_LEVEL, Space, SpaceKind};
 use quorate_node::status::CopyStatus;
 
 const NAME: &str = "eventual";
@@ -67,6 +67,14 @@ impl World {
                 new.size = NewSize { bytes: Some(cache::LIMIT_BYTES), eviction: Some(policy) };
             }
             return Some(Change::CreateSpace(Box::new(new)));
+        }
+        if self.shape.eventual_load()?.uses_strong_keys()
+            && map.level >= SPLIT_TRANSACTIONS_LEVEL
+            && space(map).is_some_and(|space| !space.splits_transactions)
+        {
+            let mut altered = AlteredSpace { name: NAME.into(), ..AlteredSpace::default() };
+            altered.consistency.splits_transactions = Some(true);
+            return Some(Change::AlterSpace(Box::new(altered)));
         }
         let (node, at) = operator.lost?;
         (self.now >= at && map.nodes.contains_key(&node))

@@ -79,7 +79,13 @@ impl Multikey {
         }
         if ppm(prng, 300_000) {
             requests.send(&command!["MULTI"], Tag::Queued);
-            keys.iter().for_each(|key| requests.send(&command!["SET", key, VALUE], Tag::Queued));
+            // The replies show a part that ran twice, out of order, or is put in the wrong place.
+            for (nth, key) in keys.iter().enumerate() {
+                requests.send(&command!["APPEND", key, &VALUE[..=nth]], Tag::Queued);
+            }
+            for (nth, key) in keys.iter().enumerate() {
+                requests.send(&command!["APPEND", key, &VALUE[nth + 1..]], Tag::Queued);
+            }
             requests.send(&command!["EXEC"], Tag::Create(row));
         } else {
             let mut mset = command!["MSET"];
@@ -166,6 +172,7 @@ impl Play for Multikey {
             (Tag::Create(_) | Tag::Delete { .. }, Reply::Error(text))
                 if text.starts_with("CROSSSLOT") =>
             {
+                self.tally.refused += 1;
                 (Fate::Refused, None)
             }
             (_, reply) => {
@@ -182,13 +189,15 @@ impl Play for Multikey {
         }
         match (tag, result) {
             (_, None) => {}
-            (Tag::Create(row), Some(result)) if is_ok(&result) => {
+            (Tag::Create(row), Some(result)) if is_created(&result, self.rows[row].keys.len()) => {
                 self.sessions[client].rows.insert(row, Known::Created);
             }
             (Tag::Delete { row, .. }, Some(Reply::Int(_))) => {
                 self.note_deleted(client, |it| it == row)
             }
-            (Tag::Flush(_), Some(result)) if is_ok(&result) => self.note_deleted(client, |_| true),
+            (Tag::Flush(_), Some(result)) if result.is_simple("OK") => {
+                self.note_deleted(client, |_| true)
+            }
             (Tag::Read(row), Some(Reply::Array(values)))
                 if values.len() == self.rows[row].keys.len() =>
             {
@@ -234,9 +243,13 @@ impl Play for Multikey {
     }
 }
 
-fn is_ok(reply: &Reply) -> bool {
+/// Whether this is the right reply to the `MSET` or the transaction that creates this many keys.
+fn is_created(reply: &Reply, keys: usize) -> bool {
+    let lengths = (1..=keys).chain(std::iter::repeat_n(VALUE.len(), keys));
     match reply {
-        Reply::Array(replies) => replies.iter().all(is_ok),
+        Reply::Array(replies) => {
+            *replies == Vec::from_iter(lengths.map(|it| Reply::Int(it as i64)))
+        }
         reply => reply.is_simple("OK"),
     }
 }
