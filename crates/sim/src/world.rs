@@ -197,8 +197,7 @@ pub(crate) struct World {
     /// Where there is an eventual space.
     operator: Option<eventual::Operator>,
     witness: witness::Witness,
-    /// The nodes that hold more of an eventual cache than its limit, and since when.
-    oversized_since: BTreeMap<usize, Micros>,
+    oversized: cache::Oversized,
     last_fault_at: Option<Micros>,
     /// No fault begins any more.
     pub(crate) healed: bool,
@@ -276,7 +275,7 @@ impl World {
             copies: shape.copies.then(|| copies::Copies::new(seed)),
             operator: shape.eventual.as_ref().map(|_| eventual::Operator::new(seed, &shape)),
             witness: witness::Witness::default(),
-            oversized_since: BTreeMap::new(),
+            oversized: cache::Oversized::default(),
             last_fault_at: None,
             healed: false,
             violation: None,

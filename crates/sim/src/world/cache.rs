@@ -5,10 +5,21 @@ use crate::EventualLoad;
 use crate::load::eventual::cache::CAPACITY_KEYS;
 use crate::queue::{Micros, SECOND};
 use quorate_node::cluster::LEVEL;
+use std::collections::BTreeMap;
 
-/// How long a healthy node may hold more than the limit, as after a burst or a healed partition.
-/// Taking over from an unreachable replica alone takes about two seconds.
-const OVERSIZED_US_MAX: Micros = 3 * SECOND;
+/// How long a healthy node may hold more than the limit. Replicas take over eviction one after the
+/// other, so each adds to the time.
+const OVERSIZED_US_MAX: Micros = 3 * SECOND / 2;
+const PER_REPLICA_US: Micros = SECOND / 2;
+
+/// The nodes that hold more than the limit.
+#[derive(Debug, Default)]
+pub(super) struct Oversized {
+    since: BTreeMap<usize, Micros>,
+    /// The sessions of all links and the epochs of all shards. Eviction pauses after each change of
+    /// these, while replicas catch up and choose an evictor.
+    topology: Vec<u64>,
+}
 
 impl World {
     pub(super) fn watch_cache_size(&mut self) {
@@ -17,14 +28,22 @@ impl World {
         {
             return;
         }
+        let Some(shards) = self.newest_map().map(|map| map.copies.values()) else { return };
+        let replicas = shards.clone().map(|it| it.all.len() as u64).max().unwrap_or(0);
+        let processes = self.machines.iter().flat_map(|machine| &machine.process);
+        let links = processes.flat_map(|process| process.slots[0].sessions.values().copied());
+        let topology = Vec::from_iter(links.chain(shards.map(|it| it.epoch)));
+        if topology != self.oversized.topology {
+            self.oversized = Oversized { since: BTreeMap::new(), topology };
+        }
         for node in 0..self.shape.nodes {
             let Some(keys) = self.cached_keys(node).filter(|keys| *keys > 3 * CAPACITY_KEYS / 2)
             else {
-                self.oversized_since.remove(&node);
+                self.oversized.since.remove(&node);
                 continue;
             };
-            let since = *self.oversized_since.entry(node).or_insert(self.now);
-            if self.now > since + OVERSIZED_US_MAX {
+            let since = *self.oversized.since.entry(node).or_insert(self.now);
+            if self.now > since + OVERSIZED_US_MAX + replicas * PER_REPLICA_US {
                 self.violate(format!(
                     "cache: node {} has {keys} keys where {CAPACITY_KEYS} fit, and too many since {since} µs",
                     node + 1
