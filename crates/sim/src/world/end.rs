@@ -160,6 +160,9 @@ impl World {
     /// Compares what the replicas hold, and has the workload check it.
     fn compare(&mut self) {
         for shard in 0..self.all_shards() {
+            if self.is_merged_away(shard) {
+                continue;
+            }
             let mut first: Option<Held> = None;
             let holders = self.holders(shard);
             for node in 0..self.shape.nodes {

@@ -209,6 +209,7 @@ impl World {
             if left.is_empty() && migrating.is_empty() || self.violation.is_some() {
                 return;
             } else if self.now >= end {
+                let migrating = Vec::from_iter(migrating.iter().map(|it| self.handovers(*it)));
                 return self.violate(format!(
                     "liveness: copies still keep changes {} s after the last write (node, shard): {left:?}; \
                      shards that have not cleaned up after a migration: {migrating:?}",
@@ -223,7 +224,18 @@ impl World {
     pub(super) fn migrating_at(&self, node: usize) -> impl Iterator<Item = ShardId> {
         let slots = self.machines[node].process.iter().flat_map(|process| &process.slots);
         let views = slots.flat_map(|slot| slot.worker.replicas());
-        views.filter(|view| view.copy.is_some() && view.migrating).map(|view| view.shard)
+        views
+            .filter(|view| {
+                view.copy.is_some() && view.migrating && !self.is_merged_away(view.shard)
+            })
+            .map(|view| view.shard)
+    }
+
+    /// Whether an eventual shard has ended. Its replicas serve no keys and are deleted later; one that
+    /// restarts meanwhile no longer follows the others.
+    pub(super) fn is_merged_away(&self, shard: ShardId) -> bool {
+        self.agreement.is_eventual(shard)
+            && self.newest_map().is_some_and(|map| !map.copies.contains_key(&shard))
     }
 
     fn copies_at(&self, node: usize) -> impl Iterator<Item = (ShardId, CopyStatus)> {

@@ -334,7 +334,7 @@ impl World {
     }
 
     /// What a shard's leader knows of its handovers.
-    fn handovers(&self, shard: u32) -> String {
+    pub(super) fn handovers(&self, shard: u32) -> String {
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         let mut slots = processes.flat_map(|process| &process.slots);
         let found = slots.find_map(|slot| slot.worker.handovers(shard));
