@@ -103,3 +103,13 @@ fn replicas_without_a_direct_link_do_not_both_evict() {
         check_full(&mut cluster, hub);
     }
 }
+
+#[test]
+fn a_cache_shrinks_to_its_limit_with_no_keys_in_memory() {
+    let mut cluster = cluster_with(1, Config { memory_bytes_max: 20_000, ..config(1) }, "SHARDS 1");
+    fill(&mut cluster, 0, "cold", 300);
+    cluster.advance(2_000);
+    check(&mut cluster, 0, "QUORATE SPACE ALTER e MAXSIZE 100000 EVICTION allkeys-lru", ":0|");
+    cluster.advance(6_000);
+    check_full(&mut cluster, 0);
+}

@@ -77,6 +77,11 @@ impl SpaceSizes {
         goal.copied().unwrap_or(KEEP_ALL)
     }
 
+    /// The goal for keys that only the table has. These can go even if none in memory can.
+    pub(crate) fn goal_on_disk(&self, shard: ShardId) -> (Eviction, u64) {
+        self.goals.get(&shard).copied().unwrap_or(KEEP_ALL)
+    }
+
     /// Time has passed: what was stuck is tried again.
     pub(crate) fn try_again(&mut self) {
         self.stuck.clear();
