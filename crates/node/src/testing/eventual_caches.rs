@@ -113,3 +113,17 @@ fn a_cache_shrinks_to_its_limit_with_no_keys_in_memory() {
     cluster.advance(6_000);
     check_full(&mut cluster, 0);
 }
+
+#[test]
+fn the_limit_holds_while_the_disk_of_any_replica_stalls() {
+    let mut cluster = cache("allkeys-lru", 1);
+    cluster.advance(3_000);
+    for stalled in 0..3 {
+        cluster.nodes[stalled].manual_sync = true;
+        fill(&mut cluster, (stalled + 1) % 3, &stalled.to_string(), 150);
+        cluster.advance(4_000);
+        check_full(&mut cluster, (stalled + 1) % 3);
+        cluster.nodes[stalled].manual_sync = false;
+        settle(&mut cluster);
+    }
+}

@@ -3,9 +3,12 @@
 use crate::cluster::CACHE_REPORTS_LEVEL;
 use crate::protocol::peer::copies::{CacheReport, CopyMessage};
 use crate::worker::Worker;
-use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
+use quorate_base::{Millis, ShardId};
 use quorate_data::eventual::CopyId;
+
+/// A sync that takes this long shows a stalled disk.
+const STALLED_SYNC_MS: Millis = 500;
 
 /// Whether the replica here evicts the keys of a shard, strong or eventual.
 pub(crate) fn is_evictor(worker: &Worker, shard: ShardId) -> bool {
@@ -41,13 +44,13 @@ pub(super) fn tick(worker: &mut Worker, shard: ShardId) {
     let reads = keyspace.take_reads(limit.applies() && limit.eviction.depends_on_reads());
     let suspends = update_role(worker, shard, limit.applies());
     let Some(own) = worker.own_copy(shard) else { return };
-    if !own.cache.evicts && !suspends && reads.is_empty() {
+    let evicts = own.cache.evicts && !is_disk_stalled(worker);
+    if !evicts && !suspends && reads.is_empty() {
         return;
     }
     let nodes = own.streams.iter().map(|(_, peer)| peer.node);
     let (linked, forward_to) = nodes.partition(|node| worker.links.is_up(*node));
-    let report =
-        CacheReport { copy: own.id, evicts: own.cache.evicts, suspends, forward_to, reads };
+    let report = CacheReport { copy: own.id, evicts, suspends, forward_to, reads };
     send(worker, shard, &linked, &report);
 }
 
@@ -64,7 +67,8 @@ pub(super) fn before_batches(worker: &mut Worker, shard: ShardId, from: CopyId) 
 pub(super) fn on_report(worker: &mut Worker, shard: ShardId, mut report: CacheReport) {
     let Some(own) = worker.own_copy(shard) else { return };
     let Some(author) = own.streams.get(report.copy).map(|peer| peer.node) else { return };
-    let yields = report.suspends || report.evicts && report.copy < own.id;
+    let yields =
+        report.suspends || report.evicts && (report.copy < own.id || is_disk_stalled(worker));
     let now = worker.turn.now.mono;
     if let Some(own) = worker.own_copy_mut(shard).filter(|_| yields) {
         own.cache.step_down(now, report.evicts.then_some(author));
@@ -91,19 +95,26 @@ fn update_role(worker: &mut Worker, shard: ShardId, is_cache: bool) -> bool {
     // With a full disk a replica merges nothing, and does not see the cache grow.
     let is_stalled = !worker.is_open(shard) || worker.disk_full && !linked.is_empty();
     let now = worker.turn.now.mono;
+    let can_sync = !is_disk_stalled(worker);
     let Some(role) = worker.own_copy_mut(shard).map(|own| &mut own.cache) else { return false };
     let was_evictor = role.evicts;
     role.is_behind = (role.is_behind || is_stalled) && !is_current;
     let suspends = is_cache && !is_stalled && role.suspends(now);
     if !is_cache || is_stalled || suspends {
         role.step_down(now, None);
-    } else if role.may_take_over(now, rank) {
+    } else if role.may_take_over(now, rank) && can_sync {
         role.evicts = true;
     }
     if role.evicts != was_evictor {
         worker.sizes.on_role_change();
     }
     suspends
+}
+
+/// Evictions reach other replicas only after a sync. An evictor with a stalled disk stops claiming the
+/// role, but keeps it until another one takes over: all disks may be slow.
+fn is_disk_stalled(worker: &Worker) -> bool {
+    worker.journal.late_at(STALLED_SYNC_MS).is_some_and(|at| worker.turn.now.mono >= at)
 }
 
 fn send(worker: &mut Worker, shard: ShardId, nodes: &[NodeId], report: &CacheReport) {
