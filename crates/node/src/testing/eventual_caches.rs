@@ -107,7 +107,8 @@ fn replicas_without_a_direct_link_do_not_both_evict() {
 #[test]
 fn a_cache_shrinks_to_its_limit_with_no_keys_in_memory() {
     let mut cluster = cluster_with(1, Config { memory_bytes_max: 20_000, ..config(1) }, "SHARDS 1");
-    fill(&mut cluster, 0, "cold", 300);
+    // The size is sampled again each time the keys have halved.
+    fill(&mut cluster, 0, "cold", 1_000);
     cluster.advance(2_000);
     check(&mut cluster, 0, "QUORATE SPACE ALTER e MAXSIZE 100000 EVICTION allkeys-lru", ":0|");
     cluster.advance(6_000);

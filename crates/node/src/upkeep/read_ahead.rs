@@ -160,6 +160,8 @@ impl Worker {
         (way.until, way.asked) = (Some((stretch.until.clone(), self.turn.now.mono)), None);
         match reader {
             Reader::Sample => {
+                // Only a read yields a sample, so the next one must not count as read already.
+                self.ahead.ways.remove(&(shard, reader));
                 if self.shards.db.get(shard).is_some() {
                     self.shards.db.shard(shard).note_sample(&stretch);
                 }
