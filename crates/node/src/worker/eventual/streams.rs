@@ -268,7 +268,9 @@ impl Worker {
         let Some((eventual, own)) = self.eventual(shard).zip(self.own_copy(shard)) else { return };
         let leader = self.cluster.dynamic.as_ref().and_then(|dynamic| dynamic.meta_leader);
         let has_majority = leader.is_some_and(|it| it == self.links.node || self.links.is_up(it));
-        let waits = has_majority && self.merged(shard).backlog().changes() > 0;
+        let waits = has_majority
+            && self.may_make_batches(shard)
+            && self.merged(shard).backlog().changes() > 0;
         let observe = |(id, peer): (CopyId, &Peer)| {
             let is_linked = self.links.is_up(peer.node);
             // A new replica shows no progress until it has its table, and neither would its successor.
