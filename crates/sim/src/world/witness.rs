@@ -21,6 +21,8 @@ pub(crate) struct Witness {
     /// Writes whose copy has gone, maybe when only one other copy had them.
     handed_on: BTreeSet<u64>,
     mishaps: Mishaps,
+    /// The cluster has reached the level of batch format 3.
+    has_new_rules: bool,
     /// A node was lost, or its journal or a table was damaged.
     pub(super) has_lost_disk: bool,
 }
@@ -34,6 +36,7 @@ impl Witness {
     }
 
     fn on_map(&mut self, map: &ClusterMap) {
+        self.has_new_rules |= map.level >= MERGE_RULES_LEVEL;
         if map.level < MERGE_RULES_LEVEL {
             let mut retired = map.copies.values().flat_map(|it| it.nodes(CopyState::Retired));
             self.mishaps.had_old_rules = true;
@@ -86,8 +89,21 @@ impl World {
                     self.agreement.note_eventual(map.copies.keys().copied());
                     self.witness.on_map(map);
                 }
+                Effect::Persist(frame) => {
+                    frame.records.iter().for_each(|it| self.check_format(it.shard, &it.body));
+                }
                 _ => {}
             }
+        }
+    }
+
+    /// Simulated nodes of older levels could read the new batches, but released ones cannot.
+    fn check_format(&mut self, shard: ShardId, body: &Body) {
+        if matches!(body, Body::Entry(entry) if entry.payload.first() == Some(&3))
+            && self.agreement.is_eventual(shard)
+            && !self.witness.has_new_rules
+        {
+            self.violate(format!("shard {shard} logs a batch of format 3 before its level"));
         }
     }
 
