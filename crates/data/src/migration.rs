@@ -64,12 +64,35 @@ pub(crate) fn put_item(items: &mut Vec<u8>, key: &[u8], found: Option<(Value, Op
 }
 
 impl Db {
+    /// Runs a step of a migration. An eventual shard includes its expired keys, because the clock of
+    /// one replica does not decide that a key is gone.
+    fn migrating<T>(&mut self, shard: ShardId, step: impl FnOnce(&mut Self) -> T) -> T {
+        if self.shard(shard).eventual().is_none() {
+            return step(self);
+        }
+        let keeps = self.shard(shard).keep_expired(true);
+        let result = step(self);
+        self.shard(shard).keep_expired(keeps);
+        result
+    }
+
     /// Appends what is next of `part`, which is being copied out of `shard`, to `items`, until
     /// these have about as much as `limits` say: what changed since it was copied, and more keys,
     /// from the place `from` on, which moves. True if nothing is left, unless something changes
     /// again. What takes long to load is wanted from then on, and stays for later pieces. The
     /// shard's trail was begun before the first piece.
     pub fn migrate_piece(
+        &mut self,
+        shard: ShardId,
+        part: &Part,
+        from: &mut Option<u64>,
+        limits: Limits,
+        items: &mut Vec<u8>,
+    ) -> Result<bool, Error> {
+        self.migrating(shard, |db| db.fill_piece(shard, part, from, limits, items))
+    }
+
+    fn fill_piece(
         &mut self,
         shard: ShardId,
         part: &Part,
@@ -214,7 +237,7 @@ impl Db {
         let place = place_hash(self.map().seed(), key);
         let keyspace = self.shard(shard);
         keyspace.load(place, key)?;
-        let now = keyspace.now();
+        let now = keyspace.expired_until();
         let entry = keyspace.index.get(place, key).filter(|entry| entry.is_live(now));
         let Some(trail) = keyspace.interest.trail() else { return Ok(None) };
         if entry.is_none() {
@@ -245,14 +268,14 @@ impl Db {
         let mut reader = Reader::new(items);
         let mut result = Ok(Some(()));
         while !reader.is_empty() && matches!(result, Ok(Some(()))) {
-            result = match item(&mut reader) {
+            result = self.migrating(shard, |db| match item(&mut reader) {
                 None => Ok(None),
-                Some((key, Item::Absent)) => self.delete(key).map(|_| Some(())),
+                Some((key, Item::Absent)) => db.delete(key).map(|_| Some(())),
                 Some((key, Item::Whole(value, expiry))) => {
-                    self.put_value(key, value, expiry).map(Some)
+                    db.put_value(key, value, expiry).map(Some)
                 }
-                Some((key, Item::Part(part))) => self.take_part(key, &part),
-            };
+                Some((key, Item::Part(part))) => db.take_part(key, &part),
+            });
         }
         // A key that moves is not new to clients.
         self.shard(shard).noted.take_back(events);
@@ -314,16 +337,17 @@ impl Db {
         let end = part.places().end;
         let seed = self.map().seed();
         let mut names: Vec<Vec<u8>> = Vec::new();
-        let keyspace = self.get(shard).expect("the caller holds the shard");
-        let (_, next) = keyspace.walk_hidden(from, limit, &mut |name, _| {
-            if part.contains(place_hash(seed, name), name) {
-                names.push(name.to_vec());
-            }
+        let (_, next) = self.migrating(shard, |db| {
+            db.shard(shard).walk_hidden(from, limit, &mut |name, _| {
+                if part.contains(place_hash(seed, name), name) {
+                    names.push(name.to_vec());
+                }
+            })
         })?;
         let before = self.pin(Some(shard));
         let mut dropped = Ok(0);
         for name in &names {
-            dropped = self.delete(name).map(|_| names.len());
+            dropped = self.migrating(shard, |db| db.delete(name)).map(|_| names.len());
             if dropped.is_err() {
                 break;
             }

@@ -75,3 +75,22 @@ fn a_removed_replica_does_not_block_its_successor_on_the_same_node() {
     settle(&mut cluster);
     everywhere(&mut cluster, "GET e:n", "$1|1|");
 }
+
+#[test]
+fn a_clock_that_is_ahead_during_a_split_loses_no_keys() {
+    const HOUR_MS: u64 = 3_600_000;
+    for ahead in 0..3 {
+        let mut cluster = three();
+        at_once(&mut cluster, 0, "SETEX e:string 600 v", "+OK|");
+        at_once(&mut cluster, 0, "SADD e:set a", ":1|");
+        at_once(&mut cluster, 0, "EXPIRE e:set 600", ":1|");
+        cluster.nodes[ahead].now.wall += HOUR_MS;
+        cluster.change(0, Change::Split { shard: SHARD, at: 1, founder: 2 });
+        settle(&mut cluster);
+        cluster.nodes[ahead].now.wall -= HOUR_MS;
+        cluster.advance(2_000);
+        assert_eq!(map(&cluster).copies.len(), 2);
+        everywhere(&mut cluster, "EXISTS e:string e:set", ":2|");
+        everywhere(&mut cluster, "DBSIZE", ":2|");
+    }
+}
