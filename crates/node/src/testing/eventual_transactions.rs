@@ -111,3 +111,12 @@ fn the_setting_needs_an_eventual_space_and_upgraded_nodes() {
         check(&mut cluster, 0, "SETNX e:k v", ":1|");
     }
 }
+
+#[test]
+fn an_mset_that_lacks_a_value_aborts_the_transaction_before_any_part_runs() {
+    let mut cluster = cluster_with(3, config(1), "SHARDS 2 SPLIT-TRANSACTIONS allow");
+    let client = cluster.nodes[0].client();
+    let replies = cluster.run(0, client, "MULTI\r\nINCR e:{a}\r\nMSET e:{b} 1 e:{a}\r\nEXEC");
+    assert!(replies.contains("for 'mset' command|-EXECABORT"), "{replies}");
+    everywhere(&mut cluster, "DBSIZE", ":0|");
+}

@@ -8,8 +8,8 @@ use crate::protocol::request::Args;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_base::ShardId;
-use quorate_data::Spec;
-use quorate_data::command::{Merging, Split, flag};
+use quorate_data::command::{Keys, Merging, Split, flag};
+use quorate_data::{Error, Spec};
 
 /// The error for what would have to happen at once in several shards.
 pub(crate) const ACROSS_SHARDS: &str = "CROSSSLOT Keys in request don't hash to the same slot: in an eventual space the keys of a transaction, a \
@@ -34,10 +34,14 @@ impl Worker {
     pub(crate) fn check_spaces(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), String> {
         let is_refused =
             matches!(spec.merging(args), Some(Merging::NeedsAgreement | Merging::Refused));
-        let has_one_key =
-            matches!(spec.keys, quorate_data::command::Keys::Range { first: 1, last: 1, .. });
+        let has_one_key = matches!(spec.keys, Keys::Range { first: 1, last: 1, .. });
         // MSET and DEL are divided among shards, each of which does its part by itself.
         let is_divided = has_one_key || matches!(spec.split, Split::Same | Split::Sum);
+        // One that lacks a value cannot be divided, and no single shard would accept its keys.
+        if matches!(spec.keys, Keys::Range { step: 2, .. }) && args.len().is_multiple_of(2) {
+            let wrong_arity = |_| Error::WrongArity(spec.name.into()).to_string();
+            self.check_together(&keys_of(spec, args)).map_err(wrong_arity)?;
+        }
         if !is_refused && (is_divided || spec.is(flag::READONLY)) {
             return Ok(());
         }
