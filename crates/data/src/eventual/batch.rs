@@ -140,6 +140,11 @@ impl<'a> Batch<'a> {
         dot == self.dot || self.context.has(dot)
     }
 
+    /// Like [`Batch::saw`], for the dot under which a write was first made.
+    pub(super) fn saw_origin(&self, dot: Dot) -> bool {
+        dot == self.origin || self.saw(dot)
+    }
+
     pub(super) fn operations(&self) -> impl Iterator<Item = Operation<'a>> + use<'a> {
         self.operations_with_bytes().map(|(operation, _)| operation)
     }

@@ -24,13 +24,13 @@ use quorate_base::codec::{Reader, put_varint};
 use smallvec::SmallVec;
 
 /// The expiry of a key without a TTL.
-pub(super) const NEVER: Millis = Millis::MAX;
+const NEVER: Millis = Millis::MAX;
 
 const FLAG_GONE: u8 = 1;
 const FLAG_SOURCES: u8 = 2;
 
 /// The claims on one key that are not compacted yet.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Lifetime {
     claims: SmallVec<[Claim; 1]>,
     /// If the key does not exist: what had been applied when it went. A replica that has not seen this
@@ -38,7 +38,7 @@ pub(super) struct Lifetime {
     pub(super) gone: Option<Box<Context>>,
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 struct Claim {
     dot: Dot,
     at: Millis,
@@ -56,9 +56,20 @@ enum Source {
 impl Lifetime {
     /// Drops the claims that an operation replaces, and adds its own.
     pub(super) fn apply(&mut self, operation: &Operation<'_>, batch: &Batch<'_>) {
-        let own = Claim::of(operation, batch);
+        self.apply_as(operation, batch, batch.dot, |dot| batch.saw(dot));
+    }
+
+    /// Like [`Lifetime::apply`], for an operation that has this dot and had seen those that `saw` accepts.
+    pub(super) fn apply_as(
+        &mut self,
+        operation: &Operation<'_>,
+        batch: &Batch<'_>,
+        dot: Dot,
+        saw: impl Fn(Dot) -> bool,
+    ) {
+        let own = Claim::of(operation, batch, dot);
         self.claims.retain(|claim| match (operation, claim.source) {
-            _ if !batch.saw(claim.dot) => true,
+            _ if !saw(claim.dot) => true,
             (Operation::Expire { .. }, Source::Set(_)) => {
                 // Its value stays, so it still overrules the claims of earlier SETs.
                 claim.at = 0;
@@ -144,7 +155,7 @@ impl Lifetime {
 }
 
 impl Claim {
-    fn of(operation: &Operation<'_>, batch: &Batch<'_>) -> Option<Self> {
+    fn of(operation: &Operation<'_>, batch: &Batch<'_>, dot: Dot) -> Option<Self> {
         let is_v3 = batch.format == Format::V3;
         let (source, at) = match *operation {
             Operation::Expire { at, .. } => (Source::Explicit, at),
@@ -157,6 +168,6 @@ impl Claim {
             _ if operation.creates_key() => (Source::Inherited, operation.inherited_expiry()),
             _ => (Source::Inherited, Some(operation.inherited_expiry()?)),
         };
-        Some(Self { dot: batch.dot, at: at.unwrap_or(NEVER), source })
+        Some(Self { dot, at: at.unwrap_or(NEVER), source })
     }
 }

@@ -7,15 +7,13 @@
 //! | assignment | assignment or increment that is later |
 //! | removal | assignment, or an increment that is later |
 //! | write of another type | write that is later |
-//! | TTL | TTL, and the key lives longer without it |
 //!
-//! Increments always apply. This is the ordinary merge, except that the amounts of unseen increments are
-//! no longer known: an assignment or removal wins or loses against their sum as a whole.
+//! Increments always apply, and TTLs follow `lifetime.rs`. This is the ordinary merge, except that the
+//! amounts of unseen increments are no longer known: an assignment or removal wins or loses against their sum.
 
 use super::batch::{Batch, Change, Changes, Operation, Sum};
 use super::conflicts::Conflict;
 use super::dot::Dot;
-use super::lifetime::NEVER;
 use super::timestamps::{Record, WriteKind};
 use super::{A_COPY, Eventual};
 use crate::commands::merged::is_derived;
@@ -45,15 +43,17 @@ pub(super) fn rebase(
     let mut out = Recorder::default();
     out.record_for_copies(eventual.me.expect(A_COPY), |header| header.extend_from_slice(head));
     out.begin_for_copies();
+    let entry = keyspace.index.get(place, key).filter(|entry| !entry.is_tomb());
     let mut rebase = Rebase {
         keyspace,
         eventual,
         old,
         place,
         key,
-        entry: keyspace.index.get(place, key).filter(|entry| !entry.is_tomb()),
+        entry,
         unseen: unseen(eventual.timestamps.of_key(&keyspace.table, place, key)?, eventual, old),
         out,
+        expiry: entry.map(Entry::expiry),
         conflicts: Vec::new(),
         bytes_left: ADOPTED_BYTES_MAX.saturating_sub(bytes),
     };
@@ -63,7 +63,7 @@ pub(super) fn rebase(
 
 /// The part of a record that the author of `old` had not seen.
 fn unseen(mut record: Record, eventual: &Eventual, old: &Batch<'_>) -> Record {
-    record.drop_seen(&WriteKind::ALL, old);
+    record.drop_seen(old);
     if !eventual.roster.has_timestamps_for(old.dot.copy) {
         // Any value may be unseen. This entry protects none, but lists those that are replaced.
         record.add(WriteKind::Increment, Dot::STABLE);
@@ -81,19 +81,31 @@ struct Rebase<'a> {
     entry: Option<&'a Entry>,
     unseen: Record,
     out: Recorder,
+    /// The expiry of the key after the operations in `out`; none if there is no key then.
+    expiry: Option<Option<Millis>>,
     conflicts: Vec<u8>,
     bytes_left: usize,
 }
 
 impl Rebase<'_> {
     fn rewrite(&mut self, operation: &Operation<'_>) -> Result<(), TableError> {
-        let has_expired = self.expiry().is_some_and(|at| at <= self.keyspace.now());
-        if has_expired && operation.creates_key() {
+        let (old, now) = (self.old, self.keyspace.now());
+        let has_passed = |expiry: Option<Millis>| expiry.is_some_and(|at| at <= now);
+        if operation.creates_key() && has_passed(self.expiry.flatten()) {
             self.delete(true);
         }
+        self.unseen.lifetime.apply_as(operation, old, old.origin, |dot| old.saw_origin(dot));
+        let merged_expiry = self.unseen.lifetime.until().flatten();
+        let has_unseen = self.unseen.latest(&WriteKind::ALL) > Some(Dot::STABLE);
+        let is_removal =
+            matches!(operation, Operation::Delete { .. } | Operation::Open { emptied: true, .. });
+        let survives = self.entry.is_some() && (has_unseen || !is_removal);
         match *operation {
-            Operation::Expire { at, .. } => self.expire(at),
-            Operation::Delete { because_expired: true, .. } => self.delete(true),
+            Operation::Delete { because_expired: true, .. }
+                if !has_unseen || has_passed(merged_expiry) =>
+            {
+                self.delete(true);
+            }
             Operation::Delete { .. } => self.delete_seen()?,
             Operation::Set { value, ref sum, expiry, keeps_expiry, raw, .. } => {
                 let sets_ttl = sum.is_none() && !keeps_expiry;
@@ -109,29 +121,20 @@ impl Rebase<'_> {
             }
             _ => {}
         }
-        Ok(())
-    }
-
-    fn expiry(&self) -> Option<Millis> {
-        self.entry.and_then(Entry::expiry)
-    }
-
-    /// Whether an unseen write of these kinds keeps the key beyond `at`.
-    fn outlives(&self, kinds: &[WriteKind], at: Option<Millis>) -> bool {
-        self.entry.is_some()
-            && self.unseen.latest(kinds).is_some()
-            && self.expiry().unwrap_or(NEVER) > at.unwrap_or(NEVER)
-    }
-
-    fn expire(&mut self, at: Option<Millis>) {
-        if self.entry.is_some() && !self.outlives(&WriteKind::TTLS, at) {
-            self.out.expire(self.key, at);
+        let is_explicit = matches!(operation, Operation::Expire { .. });
+        if survives
+            && operation.ends_lifetime()
+            && self.expiry.is_some_and(|expiry| is_explicit || expiry != merged_expiry)
+        {
+            self.out.expire(self.key, merged_expiry);
         }
+        Ok(())
     }
 
     fn delete(&mut self, because_expired: bool) {
         if self.entry.take().is_some() {
             self.out.delete(self.key, because_expired, 0);
+            self.expiry = None;
         }
     }
 
@@ -139,7 +142,7 @@ impl Rebase<'_> {
     fn claim_type(&mut self, kind: Kind, value: &[u8]) -> bool {
         let Some(other) = self.entry.filter(|entry| entry.kind() != kind) else { return true };
         let current = (other.kind(), other.value().unwrap_or_default());
-        let wins = self.wins(self.unseen.latest(&WriteKind::VALUES), b"", current, (kind, value));
+        let wins = self.wins(self.unseen.latest(&WriteKind::ALL), b"", current, (kind, value));
         if wins {
             self.delete(false);
         }
@@ -156,23 +159,17 @@ impl Rebase<'_> {
         if let Some(sum) = sum {
             self.out.added(&sum.by, None);
         } else if let Some(current) = self.entry.and_then(Entry::value) {
-            let rival = self.unseen.latest(&WriteKind::VALUES);
+            let rival = self.unseen.latest(&WriteKind::ALL);
             if !self.wins(rival, b"", (Kind::String, current), (Kind::String, value)) {
-                // Increments bring no TTL of their own.
-                if sets_ttl && self.unseen.latest(&[WriteKind::SetTtl]).is_none() {
-                    self.expire(expiry);
-                }
                 return;
             }
         }
         if !sets_ttl {
             self.out.keeps_expiry();
-            expiry = self.entry.map_or(expiry, Entry::expiry);
+            expiry = self.expiry.unwrap_or(expiry);
         }
         self.out.set(self.key, value, expiry, raw, self.entry.is_none(), 0);
-        if self.outlives(&[WriteKind::Expire], expiry) {
-            self.out.expire(self.key, self.expiry());
-        }
+        self.expiry = Some(expiry);
     }
 
     fn change_elements(
@@ -182,7 +179,7 @@ impl Rebase<'_> {
         expiry: Option<Millis>,
     ) -> Result<(), TableError> {
         let coll = self.entry.and_then(Entry::coll);
-        self.out.inherits(self.entry.map_or(expiry, Entry::expiry));
+        self.out.inherits(*self.expiry.get_or_insert(expiry));
         self.out.open(self.key, kind, coll.is_none());
         for change in changes.merged(kind) {
             let sub = change.sub();
@@ -192,7 +189,7 @@ impl Rebase<'_> {
                     self.out.put(sub, val);
                 }
                 (Change::Put { val, .. }, Some(current)) => {
-                    let rival = self.unseen_of(kind, sub)?.latest(&WriteKind::VALUES);
+                    let rival = self.unseen_of(kind, sub)?.latest(&WriteKind::ALL);
                     if self.wins(rival, sub, (kind, current), (kind, val)) {
                         self.out.put(sub, val);
                     }
@@ -232,7 +229,7 @@ impl Rebase<'_> {
             self.list_conflict(b"", (kind, b""), [self.old.origin, rival]);
             return Ok(());
         }
-        self.out.inherits(self.expiry());
+        self.out.inherits(self.expiry.flatten());
         self.out.open(self.key, kind, false);
         elements().try_for_each(|(sub, current)| self.remove(kind, sub, current))?;
         self.out.close(false, coll.encoding(), &[]);
@@ -263,6 +260,8 @@ impl Rebase<'_> {
     ) -> bool {
         match rival {
             None => true,
+            // The unseen add must stay, or the retired replica's next removal would undo it.
+            Some(_) if current.0 == Kind::Set && current == adopted => false,
             Some(rival) if current == adopted => rival < self.old.origin,
             Some(rival) => self.resolve(rival, sub, current, adopted),
         }

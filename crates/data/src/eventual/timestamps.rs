@@ -9,11 +9,12 @@
 //!
 //! ```text
 //! table key   0x87 │ generation u32 │ hash of the key u64 │ [hash of the element u64]
-//! record      epoch of creation │ ( kind u8 │ dot ) …
+//! record      epoch of creation │ lifetime │ ( kind u8 │ dot ) …
 //! ```
 
 use super::batch::{Batch, Change, Operation};
 use super::dot::Dot;
+use super::lifetime::Lifetime;
 use crate::checked::CheckedTable;
 use crate::disk::TIMESTAMPS_PREFIX;
 use crate::entry::Kind;
@@ -27,7 +28,7 @@ use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// About what a record takes in memory until it is flushed.
-const RECORD_BYTES: usize = 128;
+const RECORD_BYTES: usize = 200;
 
 /// The records of a shard: recent ones in memory, the others in its table.
 #[derive(Debug, Default)]
@@ -49,17 +50,10 @@ pub(super) enum WriteKind {
     Increment,
     /// It assigned or incremented some element of the key.
     Element,
-    /// It set or cleared the TTL together with the value.
-    SetTtl,
-    /// It set or cleared only the TTL.
-    Expire,
 }
 
 impl WriteKind {
-    pub(super) const ALL: [Self; 5] =
-        [Self::Assign, Self::Increment, Self::Element, Self::SetTtl, Self::Expire];
-    pub(super) const VALUES: [Self; 3] = [Self::Assign, Self::Increment, Self::Element];
-    pub(super) const TTLS: [Self; 2] = [Self::SetTtl, Self::Expire];
+    pub(super) const ALL: [Self; 3] = [Self::Assign, Self::Increment, Self::Element];
 
     fn of_put(is_sum: bool) -> Self {
         if is_sum { Self::Increment } else { Self::Assign }
@@ -71,6 +65,7 @@ impl WriteKind {
 pub(super) struct Record {
     /// The epoch in which the key was created; 0 if that is unknown or a write to it was adopted.
     pub(super) created_in: u64,
+    pub(super) lifetime: Lifetime,
     writes: SmallVec<[(WriteKind, Dot); 2]>,
 }
 
@@ -87,49 +82,50 @@ impl Record {
         }
     }
 
-    /// Drops the writes of these kinds that the author of a batch had seen.
-    pub(super) fn drop_seen(&mut self, kinds: &[WriteKind], batch: &Batch<'_>) {
-        let is_seen = |dot: Dot| batch.saw(dot) || dot == batch.origin;
-        self.writes.retain(|(kind, dot)| !(kinds.contains(kind) && is_seen(*dot)));
+    fn is_empty(&self) -> bool {
+        self.writes.is_empty() && self.lifetime.is_empty()
+    }
+
+    /// Drops the writes that the author of a batch had seen.
+    pub(super) fn drop_seen(&mut self, batch: &Batch<'_>) {
+        self.writes.retain(|(_, dot)| !batch.saw_origin(*dot));
     }
 
     /// Applies an operation to the record of its key.
     fn apply(&mut self, operation: &Operation<'_>, batch: &Batch<'_>) {
         let (dot, is_adopted) = (batch.origin, batch.origin != batch.dot);
-        let is_new = self.writes.is_empty();
         self.created_in = match operation.creates_key() {
             _ if is_adopted => 0,
-            true if is_new => batch.epoch,
+            true if self.is_empty() => batch.epoch,
             _ => self.created_in.min(batch.epoch),
         };
-        // Later writes of the retired replica have not seen these TTLs either.
-        if operation.ends_lifetime() && !is_adopted {
-            self.drop_seen(&WriteKind::TTLS, batch);
-        }
+        // The TTLs of other replicas count again if the retired one withdraws its own.
+        let keeps_others = is_adopted && !matches!(operation, Operation::Delete { .. });
+        let replaces =
+            |other: Dot| batch.saw_origin(other) && (!keeps_others || other.copy == dot.copy);
+        self.lifetime.apply_as(operation, batch, dot, replaces);
         match operation {
-            Operation::Delete { .. } | Operation::Open { emptied: true, .. } => {
-                self.drop_seen(&WriteKind::ALL, batch);
+            Operation::Delete { .. } | Operation::Clear | Operation::Open { emptied: true, .. } => {
+                self.drop_seen(batch);
             }
             Operation::Set { sum: Some(_), .. } => self.add(WriteKind::Increment, dot),
-            Operation::Set { keeps_expiry, .. } => {
-                self.drop_seen(&WriteKind::VALUES, batch);
+            Operation::Set { .. } => {
+                self.drop_seen(batch);
                 self.add(WriteKind::Assign, dot);
-                if !keeps_expiry {
-                    self.add(WriteKind::SetTtl, dot);
-                }
             }
             Operation::Open { kind, changes, .. } => {
                 if changes.merged(*kind).any(|change| matches!(change, Change::Put { .. })) {
                     self.add(WriteKind::Element, dot);
                 }
             }
-            _ => self.add(WriteKind::Expire, dot),
+            _ => {}
         }
     }
 
     fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         put_varint(&mut out, self.created_in);
+        self.lifetime.encode(&mut out);
         for (kind, dot) in &self.writes {
             out.push(*kind as u8);
             dot.encode(&mut out);
@@ -139,7 +135,8 @@ impl Record {
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(bytes);
-        let mut record = Self { created_in: reader.varint()?, ..Self::default() };
+        let (created_in, lifetime) = (reader.varint()?, Lifetime::decode(&mut reader)?);
+        let mut record = Self { created_in, lifetime, ..Self::default() };
         while !reader.is_empty() {
             let kind = *WriteKind::ALL.get(usize::from(reader.u8()?))?;
             record.writes.push((kind, Dot::decode(&mut reader)?));
@@ -214,7 +211,7 @@ impl Timestamps {
                 count += 1;
                 self.update(table, element_name(name, *kind, change.sub()), |record| {
                     if !matches!(change, Change::Put { sum: Some(_), .. }) {
-                        record.drop_seen(&WriteKind::VALUES, batch);
+                        record.drop_seen(batch);
                     }
                     if let Change::Put { sum, .. } = &change {
                         record.add(WriteKind::of_put(sum.is_some()), batch.origin);
@@ -241,13 +238,12 @@ impl Timestamps {
             true
         })?;
         for records in [&self.changed, &self.flushing] {
-            let live =
-                records.range(from.clone()..to.clone()).filter(|(_, it)| !it.writes.is_empty());
+            let live = records.range(from.clone()..to.clone()).filter(|(_, it)| !it.is_empty());
             names.extend(live.map(|(name, _)| name.clone()));
         }
         let count = names.len();
         for name in names {
-            self.update(table, name, |record| record.drop_seen(&WriteKind::ALL, batch))?;
+            self.update(table, name, |record| record.apply(&Operation::Clear, batch))?;
         }
         Ok(count)
     }
@@ -261,7 +257,7 @@ impl Timestamps {
         let before = self.get(table, &name)?;
         let mut record = before.clone();
         change(&mut record);
-        if record.writes.is_empty() {
+        if record.is_empty() {
             record = Record::default();
         }
         if record != before {
@@ -294,7 +290,7 @@ impl Timestamps {
             ops.push(TableOp::DeletePrefix(prefix(stored)));
         }
         self.flushing = std::mem::take(&mut self.changed);
-        ops.extend(self.flushing.iter().map(|(name, record)| match record.writes.is_empty() {
+        ops.extend(self.flushing.iter().map(|(name, record)| match record.is_empty() {
             true => TableOp::Delete(name.clone()),
             false => TableOp::Put(name.clone(), record.encode()),
         }));

@@ -239,7 +239,7 @@ impl<'a> Oracle<'a> {
     fn check_cell(&self, has: Writes, cell: usize, value: Option<u64>) -> Result<(), String> {
         let doing = |act| has & self.those(|write| write.acts.contains(&(cell, act)));
         let [puts, adds, removals] = [Act::Put, Act::Add, Act::Remove].map(doing);
-        let outranked = self.outranked([puts, adds, removals]);
+        let outranked = self.outranked(cell, [puts, adds, removals]);
         let replaced_by = |writes, seen: &[Writes]| each(writes).fold(0, |all, by| all | seen[by]);
         // Increments that an outranked write had seen stay in the sum with those that outranked it.
         let may_stay = !replaced_by((puts | removals) & !outranked, &self.saw);
@@ -275,14 +275,15 @@ impl<'a> Oracle<'a> {
     }
 
     /// The adopted writes to a cell that may have been left out: for an unseen write that is not
-    /// earlier, or, if they are removals, for any unseen assignment.
-    fn outranked(&self, [puts, adds, removals]: [Writes; 3]) -> Writes {
+    /// earlier, or, if they are removals or about a set, for any unseen assignment.
+    fn outranked(&self, cell: usize, [puts, adds, removals]: [Writes; 3]) -> Writes {
         let is_outranked = |write: &usize| {
             let bit = 1 << write;
+            let yields = removals & bit != 0 || MEMBERS.contains(&cell);
             let concurrent = each((puts | adds) & !self.saw[*write] & !bit);
-            concurrent.filter(|other| self.saw[*other] & bit == 0).any(|other| {
-                !self.is_later(*write, other) || removals & bit != 0 && puts & 1 << other != 0
-            })
+            concurrent
+                .filter(|other| self.saw[*other] & bit == 0)
+                .any(|other| !self.is_later(*write, other) || yields && puts & 1 << other != 0)
         };
         each(self.adopted & (puts | removals)).filter(is_outranked).fold(0, |all, n| all | 1 << n)
     }

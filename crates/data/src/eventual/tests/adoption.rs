@@ -113,6 +113,11 @@ fn an_adopted_write_replaces_no_later_one() {
         ("retired: EXPIRE k 60;retired: EXPIRE k 5", "TTL k", ":5|", ""),
         ("retired: SET k 2 EX 5;EXPIRE k 60", "TTL k", ":60|", ""),
         ("retired: EXPIRE k 60;retired: INCR k;DEL k", "TTL k", ":60|", ""),
+        ("retired: EXPIRE h 1;retired: DEL h;HSET h f 3", "TTL h", ":-1|", ""),
+        ("retired: PEXPIRE h 1;retired: HSET h g 2;HSET h f 3", "HVALS h", "*2|$1|3|$1|2|", ""),
+        ("retired: SET k 7;retired: DEL k;INCR k;EXPIRE k 60", "TTL k", ":60|", "k  "),
+        ("EXPIRE k 60;retired: EXPIRE k 99;retired: EXPIRE k 5", "TTL k", ":60|", ""),
+        ("SADD s z;retired: SADD s z;retired: SREM s z", "SCARD s", ":2|", ""),
         ("SADD t a;EXPIRE t 60;retired: SADD t b", "TTL t", ":60|", ""),
     ] {
         let mut all = Retirement::after(&before);
