@@ -205,6 +205,7 @@ impl RaftLog {
         }
         self.reached.mark_if(told_to_campaign, RarePath::HandOverTaken);
         self.note_vouching(&message);
+        self.resume_after_snapshot(&message);
         let (from, first) = (message.from, message.index + 1);
         self.floor = self.floor.max(floor);
         let lacking = self.look_past_log(&mut message);
@@ -233,6 +234,24 @@ impl RaftLog {
             && self.raft.prs().get(message.from).is_some_and(|peer| message.index <= peer.matched);
         self.reached.mark_if(stale, RarePath::StaleRejection);
         stale
+    }
+
+    /// A follower acknowledges a snapshot only once, and only if it knows a leader then. If that did not
+    /// arrive, the commit index in its heartbeat replies shows that it needs entries, not another
+    /// snapshot. This only moves the probe: nothing counts as acknowledged.
+    fn resume_after_snapshot(&mut self, message: &Message) {
+        if message.get_msg_type() != MessageType::MsgHeartbeatResponse
+            || message.term != self.raft.term
+            || self.leading.is_none()
+        {
+            return;
+        }
+        let (first, last) = (self.raft.store().first(), self.raft.store().last());
+        let Some(progress) = self.raft.mut_prs().get_mut(message.from) else { return };
+        if progress.next_idx < first && (first - 1..=last).contains(&message.commit) {
+            progress.become_probe();
+            progress.next_idx = message.commit + 1;
+        }
     }
 
     /// Notes that a leader is heard; `false` for a request that the promise to it forbids.

@@ -135,3 +135,23 @@ fn a_stopping_node_keeps_its_table_when_a_snapshot_arrives() {
     cluster.advance(1_000);
     assert_eq!(count(&cluster, RarePath::SnapshotInstalled), 1);
 }
+
+#[test]
+fn a_follower_gets_entries_though_its_acknowledgement_of_a_snapshot_was_lost() {
+    // The transfer spans heartbeats, so the leader hears before its end that the follower is lost.
+    let mut cluster = fall_behind(1, 13, VALUE_BYTES, 2 * VALUE_BYTES);
+    cluster.reconnect_without_delivering(BEHIND);
+    for _ in 0..1_000 {
+        if count(&cluster, RarePath::SnapshotInstalled) == 0 {
+            cluster.nodes.iter_mut().for_each(|node| node.advance(20));
+            cluster.advance_one_hop();
+        }
+    }
+    cluster.nodes[BEHIND].parcels.clear();
+    cluster.isolate(BEHIND, true);
+    cluster.isolate(BEHIND, false);
+    cluster.advance(30_000);
+    let log = &cluster.nodes[cluster.leader(0).unwrap()].workers[0].shards[0].log;
+    assert!(log.followers().iter().all(|follower| follower.matched == log.last_index()));
+    assert_eq!(count(&cluster, RarePath::SnapshotBegun), 1);
+}
