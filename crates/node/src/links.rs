@@ -10,6 +10,7 @@
 mod pieces;
 
 use crate::cluster::LONG_LEVEL;
+use crate::cluster::known::KnownMap;
 use crate::config::Config;
 use crate::protocol::event::Effect;
 use crate::protocol::ids::WorkerId;
@@ -58,6 +59,8 @@ struct Link {
     about: Option<PeerAbout>,
     /// The node there has turned this process away since the link was last up.
     is_refused: bool,
+    /// It told that after the link was last down.
+    is_introduced: bool,
 }
 
 impl Links {
@@ -119,6 +122,7 @@ impl Links {
     pub(crate) fn on_down(&mut self, node: NodeId, now: Millis) -> bool {
         let Some(link) = self.links.get_mut(&node) else { return false };
         link.begin(0, now);
+        link.is_introduced = false;
         if let Some(about) = &mut link.about {
             // It may come back as an older release.
             about.level = 0;
@@ -149,13 +153,28 @@ impl Links {
 
     pub(crate) fn on_about(&mut self, node: NodeId, about: PeerAbout) {
         if let Some(link) = self.links.get_mut(&node) {
-            link.about = Some(about);
+            (link.about, link.is_introduced) = (Some(about), true);
         }
     }
 
     /// What a node told of itself when it was last linked.
     pub(crate) fn about(&self, node: NodeId) -> Option<&PeerAbout> {
         self.links.get(&node)?.about.as_ref()
+    }
+
+    /// Whether a node supports a level. Its introduction passes through worker 0 of both nodes, so its
+    /// other messages may come first. Until then only the cluster map can tell, if there is one.
+    pub(crate) fn supports(
+        &self,
+        node: NodeId,
+        level: u32,
+        map: Option<&KnownMap>,
+    ) -> Option<bool> {
+        if map.is_some_and(|map| map.level >= level) {
+            return Some(true);
+        }
+        let link = self.links.get(&node).filter(|link| link.is_introduced)?;
+        Some(link.about.as_ref()?.level >= level)
     }
 
     /// How the links are, in a node that started at this time.

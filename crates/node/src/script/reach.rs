@@ -43,6 +43,10 @@ const FOLLOWED: &str = "TRYAGAIN The script was not executed: it needs keys of s
                         does not name, and later commands of its pipeline did not wait for it, as they \
                         will from now on";
 
+/// The error for a script whose gateway may be too old to execute it on copies.
+const NOT_INTRODUCED: &str = "TRYAGAIN The script was not executed: it needs keys of several shards \
+                              that it does not name, and the nodes are still connecting";
+
 /// Which keys a script or function uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reach {
@@ -143,21 +147,18 @@ impl Worker {
     ) {
         let is_script =
             |name| matches!(self.commands.get(name), Some(command) if command.is(flag::SCRIPT));
-        let knows = |node| {
-            let about = self.links.about(node);
-            about.is_some_and(|about| about.level >= SCRIPT_KEYS_LEVEL)
-        };
-        let may_be = match asked.reply_to {
-            ReplyTo::Here(_) => true,
-            ReplyTo::Peer { node, .. } => knows(node),
-        };
-        self.scripts.wanted = (commands.any(is_script) && may_be).then(BTreeSet::new);
+        let may_give_back =
+            commands.any(is_script) && takes_scripts_back(self, asked) != Some(false);
+        self.scripts.wanted = may_give_back.then(BTreeSet::new);
     }
 
     /// Tells a gateway which keys a script needs besides those of this shard.
     pub(crate) fn give_script_back(&mut self, asked: PendingRequest, wanted: &BTreeSet<Vec<u8>>) {
         let mut reply = vec![MORE_KEYS];
         wanted.iter().for_each(|key| put_bytes(&mut reply, key));
+        if takes_scripts_back(self, &asked).is_none() {
+            reply = replies::error(NOT_INTRODUCED);
+        }
         self.refuse_part(asked, reply);
         self.wake_waiters(asked.shard);
     }
@@ -193,6 +194,16 @@ impl Worker {
         match division {
             Ok(division) => self.transaction_request(origin, proto, division),
             Err(text) => self.turn.replies.push((origin, replies::error(&text))),
+        }
+    }
+}
+
+/// Whether the gateway of a request understands [`MORE_KEYS`], if that is known yet.
+fn takes_scripts_back(worker: &Worker, asked: &PendingRequest) -> Option<bool> {
+    match asked.reply_to {
+        ReplyTo::Here(_) => Some(true),
+        ReplyTo::Peer { node, .. } => {
+            worker.links.supports(node, SCRIPT_KEYS_LEVEL, worker.cluster_map())
         }
     }
 }

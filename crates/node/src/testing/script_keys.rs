@@ -1,6 +1,7 @@
 //! Scripts of a cluster that use keys which they do not name.
 
 use super::distributed_txn::{SHARDS, cluster, is_at_rest, key_in, reached};
+use super::layout::cluster_of;
 use super::together::check_as_on_one_node;
 use crate::cluster::SCRIPT_KEYS_LEVEL;
 use crate::protocol::ids::ConnId;
@@ -539,4 +540,27 @@ fn before_all_nodes_are_upgraded_keys_are_copied_whole() {
         assert_eq!(cluster.wait(0, client, line, 3_000), alone.run(here, line), "{line}");
     }
     assert_eq!(reached(&cluster, RarePath::KeyTried), 0);
+}
+
+/// Calls a script over a new link whose introduction has not arrived. Returns its reply, and how many
+/// of its two keys exist afterwards.
+fn call_before_introduction(mut cluster: Cluster) -> (String, String) {
+    let (named, unnamed) = (key_in(&cluster, "k", 0), key_in(&cluster, "k", 1));
+    let at = (cluster.leader(0).unwrap() + 1) % 3;
+    cluster.isolate(at, true);
+    cluster.reconnect_without_delivering(at);
+    cluster.nodes[at].parcels.clear();
+    let client = cluster.nodes[at].client();
+    let text = "redis.call('INCR', KEYS[1]) return redis.call('INCR', ARGV[1])";
+    let reply = cluster.wait(at, client, &format!("EVAL \"{text}\" 1 {named} {unnamed}"), 6_000);
+    (reply, cluster.wait(at, client, &format!("EXISTS {named} {unnamed}"), 6_000))
+}
+
+#[test]
+fn a_script_that_overtakes_the_introduction_of_its_node_is_not_executed_halfway() {
+    assert_eq!(call_before_introduction(cluster_of(3, 1)), (":1|".into(), ":2|".into()));
+    // A cluster of fixed nodes has no map that tells their level.
+    let (reply, existing) = call_before_introduction(cluster(1).0);
+    assert!(reply.starts_with("-TRYAGAIN The script was not executed"), "{reply}");
+    assert_eq!(existing, ":0|");
 }

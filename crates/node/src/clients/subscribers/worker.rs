@@ -23,7 +23,7 @@ impl Worker {
     ) {
         let found = self.pubsub.find(&asked);
         let knows = |node: &NodeId| {
-            self.links.about(*node).is_some_and(|about| about.level >= SUBSCRIBERS_LEVEL)
+            self.links.supports(*node, SUBSCRIBERS_LEVEL, self.cluster_map()) == Some(true)
         };
         let missing: BTreeSet<NodeId> = self.links.in_reach().filter(knows).collect();
         if missing.is_empty() || conn.in_exec {

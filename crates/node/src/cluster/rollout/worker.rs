@@ -14,8 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Answers a client when all linked nodes know `version`.
 pub(crate) fn begin(worker: &mut Worker, conn: ConnId, slot: u64, answer: &[u8], version: Version) {
-    let confirms =
-        |node: &NodeId| worker.links.about(*node).is_some_and(|about| about.level >= ROLLOUT_LEVEL);
+    let confirms = |node: &NodeId| {
+        worker.links.supports(*node, ROLLOUT_LEVEL, worker.cluster_map()) == Some(true)
+    };
     let nodes = worker.links.in_reach().filter(confirms);
     let missing: BTreeMap<_, _> = nodes.map(|node| (node, BTreeSet::new())).collect();
     for node in missing.keys() {
