@@ -63,14 +63,15 @@ impl Look {
 impl Planner<'_> {
     /// Takes the next step of every shard whose replicas are not as they should be.
     pub(crate) fn mend(&mut self) {
-        let mut wanting: Vec<(Urgency, bool, usize)> = Vec::new();
+        let mut wanting: Vec<(Urgency, bool, bool, usize)> = Vec::new();
         for shard in 0..self.state.shards.len() {
             if let Some((urgency, is_led_well)) = self.want(shard) {
-                wanting.push((urgency, is_led_well, shard));
+                // A shard that clients wait for is the newest, and would otherwise come last.
+                wanting.push((urgency, !self.shard(shard).awaited, is_led_well, shard));
             }
         }
         wanting.sort_unstable();
-        for (urgency, _, shard) in wanting {
+        for (urgency, _, _, shard) in wanting {
             if let Some(action) = self.shard(shard).under_way {
                 self.hinder(shard, urgency, Hindrance::UnderWay(action));
                 continue;

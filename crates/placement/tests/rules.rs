@@ -98,6 +98,17 @@ fn a_node_that_comes_back_in_time_keeps_its_replicas() {
 }
 
 #[test]
+fn a_shard_that_clients_wait_for_gets_its_replicas_before_other_new_shards() {
+    let mut world = three_zones(1);
+    for _ in 0..20 {
+        let space = world.space(3);
+        world.shard(space, ALL, &[1]);
+    }
+    world.state.shards[19].awaited = true;
+    assert_eq!(plan(&world.state, &world.limits).unwrap().moves[0].shard, 19);
+}
+
+#[test]
 fn two_of_five_gone_is_quorum_at_risk_and_one_is_not() {
     let mut world = World::new(&[("eu", "a", 4), ("eu", "b", 4), ("eu", "c", 4)]);
     let space = world.space(5);

@@ -116,6 +116,18 @@ impl Moving {
         shards.filter(|shard| !self.reports.contains_key(shard)).count()
     }
 
+    /// Whether clients wait for a new database, and no report is missing. If each new leader waited for
+    /// [`GATHER_MS`], a few drains in a row would outlast their timeout.
+    fn may_plan_early(&self, map: &ClusterMap) -> bool {
+        let is_known = |shard: ShardId| {
+            shard == map.meta
+                || map.founders.contains_key(&shard)
+                || self.reports.contains_key(&shard)
+        };
+        map.spaces.iter().any(|space| space.preparing)
+            && map.shards_in_use().into_iter().all(is_known)
+    }
+
     /// What nodes said that are no more does not count, and what was said of shards that are no
     /// more.
     pub(crate) fn forget_all_but(&mut self, map: &KnownMap) {
@@ -430,7 +442,8 @@ impl Worker {
                 moving.gone.entry(other).or_insert(now);
             }
         }
-        if dynamic.map.version == 0 || now < since + GATHER_MS || now < moving.next {
+        let is_gathering = now < since + GATHER_MS && !moving.may_plan_early(&dynamic.map);
+        if dynamic.map.version == 0 || is_gathering || now < moving.next {
             return;
         }
         (moving.next, moving.soon) = (now + PLAN_MS, None);

@@ -137,3 +137,24 @@ fn a_user_that_deletes_itself_is_answered_and_then_closed() {
         assert_eq!(cluster.nodes[at].text(client), "");
     }
 }
+
+#[test]
+fn a_new_database_gets_ready_while_the_meta_group_keeps_changing_its_leader() {
+    let mut cluster = cluster_of(3, 1);
+    let meta = cluster.nodes[0].map().unwrap().meta;
+    let client = cluster.nodes[0].client();
+    for round in 0..6 {
+        let leader = cluster.leader(meta).unwrap();
+        let worker = &mut cluster.nodes[leader].workers[0];
+        worker.shards[meta].log.transfer((leader as u64 + 1) % 3 + 1);
+        worker.mark_ready(meta);
+        cluster.nodes[leader].turn(0, Vec::new());
+        cluster.settle();
+        if round == 0 {
+            cluster.nodes[0].feed(client, b"SELECT 1\r\n");
+        }
+        cluster.advance(2_000);
+        assert_ne!(cluster.leader(meta), Some(leader));
+    }
+    assert_eq!(cluster.nodes[0].text(client), "+OK|");
+}
