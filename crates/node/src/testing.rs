@@ -675,6 +675,8 @@ mod old_maps;
 #[cfg(test)]
 mod one_server;
 #[cfg(test)]
+mod outcomes;
+#[cfg(test)]
 mod partial;
 #[cfg(test)]
 mod pipelines;

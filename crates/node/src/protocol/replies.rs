@@ -39,6 +39,16 @@ pub(crate) fn unknown(ids: &RequestIds, shard: ShardId, id: RequestId) -> Vec<u8
     ))
 }
 
+/// To `QUORATE OUTCOME`: the request was executed, with this reply.
+pub(crate) fn executed(reply: &[u8]) -> Vec<u8> {
+    [b"*2\r\n$8\r\nEXECUTED\r\n", reply].concat()
+}
+
+/// To `QUORATE OUTCOME`: the request was not executed, and never will be.
+pub(crate) fn not_executed() -> Vec<u8> {
+    b"*1\r\n$12\r\nNOT-EXECUTED\r\n".to_vec()
+}
+
 /// What became of a request is not on record any more.
 pub(crate) fn forgotten() -> Vec<u8> {
     let mut out = Vec::new();

@@ -25,9 +25,11 @@ use crate::clients::conn::{Conn, Parked};
 use crate::cluster::NUMBERS_LEVEL;
 use crate::cluster::definitions::{Change, Definitions, Known, Numbers, SWAP_BEGUN, Version};
 use crate::cluster::rollout::worker as rollout;
+use crate::cluster::swaps::SwapOutcome;
 use crate::protocol::ids::{ConnId, home};
 use crate::protocol::message::{Forwarded, Message, Question};
 use crate::protocol::peer::message::Body;
+use crate::protocol::replies;
 use crate::protocol::request::Args;
 use crate::users::rights::Rights;
 use crate::worker::Worker;
@@ -49,6 +51,8 @@ pub(crate) const CHANGED: u8 = 1;
 
 /// The key whose shard keeps the libraries. No space but the default one can ever have it.
 pub(crate) const KEY: &[u8] = b"";
+
+const SWAP_PENDING: &str = "TRYAGAIN This SWAPDB has not ended yet; ask for its outcome again";
 
 /// The functions that a worker can call.
 #[derive(Debug, Default)]
@@ -91,6 +95,21 @@ pub(crate) fn answer(version: Version, libraries: &[u8], reply: &[u8]) -> Vec<u8
     put_bytes(&mut out, reply);
     out.extend_from_slice(libraries);
     out
+}
+
+/// The reply to `QUORATE OUTCOME` for a change with this recorded [`answer`], which clients must not
+/// see: it is not RESP, and has the password hashes of all users.
+pub(crate) fn outcome_of_change(current: &Known, answer: &[u8]) -> Vec<u8> {
+    let Some((after, reply)) = read_answer(answer) else { return replies::forgotten() };
+    if reply != SWAP_BEGUN {
+        return replies::executed(&reply);
+    }
+    match current.definitions.swaps().outcome(after.definitions.swaps().last_id()) {
+        SwapOutcome::Committed => replies::executed(b"+OK\r\n"),
+        SwapOutcome::Aborted => replies::not_executed(),
+        SwapOutcome::Pending => replies::error(SWAP_PENDING),
+        SwapOutcome::Forgotten => replies::forgotten(),
+    }
 }
 
 fn read_answer(answer: &[u8]) -> Option<(Known, Vec<u8>)> {

@@ -17,6 +17,7 @@ use crate::protocol::peer::message::{Body, Cancel, PeerMessage, Refusal, Request
 use crate::protocol::peer::{Address, PARCEL_BYTES_MAX};
 use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin, PendingRequest, ReplyTo};
+use crate::script::functions;
 use crate::stats::calls::Caller;
 use crate::turn::Turn;
 use crate::worker::Worker;
@@ -492,37 +493,27 @@ impl Worker {
         self.shards.touch(&mut self.turn, shard);
         let keyspace = self.shards.db.shard(shard);
         let mut done = Done { reply: Vec::new(), changed: false, observed: 0 };
-        let mut reply = Reply::new(&mut done.reply, Proto::Resp2);
-        match keyspace.fate(id) {
+        done.reply = match keyspace.fate(id) {
             RequestState::Executed(index, outcome) => {
                 done.observed = index;
                 self.turn.mark(RarePath::OutcomeExecuted);
                 match outcome {
-                    Outcome::Reply(bytes) => {
-                        reply.array(2);
-                        reply.bulk(b"EXECUTED");
-                        done.reply.extend(bytes);
+                    Outcome::Reply(answer) if answer.first() == Some(&functions::CHANGED) => {
+                        functions::outcome_of_change(&self.functions.known, &answer)
                     }
-                    Outcome::NotKept => {
-                        reply.array(2);
-                        reply.bulk(b"EXECUTED");
-                        done.reply.extend(lost_reply(&self.turn, shard, id));
-                    }
-                    Outcome::Void => {
-                        reply.array(1);
-                        reply.bulk(b"NOT-EXECUTED");
-                    }
+                    Outcome::Reply(reply) => replies::executed(&reply),
+                    Outcome::NotKept => replies::executed(&lost_reply(&self.turn, shard, id)),
+                    Outcome::Void => replies::not_executed(),
                 }
             }
             RequestState::New => {
                 keyspace.void_request(id);
                 done.changed = true;
                 self.turn.mark(RarePath::OutcomeVoid);
-                reply.array(1);
-                reply.bulk(b"NOT-EXECUTED");
+                replies::not_executed()
             }
-            RequestState::NoSession | RequestState::Forgotten => reply.raw(&replies::forgotten()),
-        }
+            RequestState::NoSession | RequestState::Forgotten => replies::forgotten(),
+        };
         done
     }
 

@@ -74,6 +74,9 @@ impl Stream {
                 self.count(|tally| &mut tally.outcomes);
                 let expected = self.replay(client, call, reply)?;
                 self.compare(client, call, std::slice::from_ref(reply), &expected)?;
+                // Unlike a reply, an outcome does not wait until other nodes know of the change.
+                self.definitions = self.cluster.state().conditions.definitions.1;
+                self.await_definitions().await;
             }
             _ => self.settle_by_audit(client, call, session.database).await?,
         }
