@@ -96,6 +96,8 @@ pub trait Sequential {
 pub struct Conditions {
     /// No fault lasts, and all nodes run and are linked.
     pub is_healthy: bool,
+    /// When a process last ended, in µs. A removed node closes its connections without any fault.
+    pub last_exit_us: u64,
     /// The oldest and the newest version of users, functions and settings among the running nodes.
     pub definitions: (u64, u64),
     /// The load is to make its last checks.

@@ -199,6 +199,8 @@ pub(crate) struct World {
     witness: witness::Witness,
     oversized: cache::Oversized,
     last_fault_at: Option<Micros>,
+    /// When a process last ended.
+    last_exit_at: Micros,
     /// No fault begins any more.
     pub(crate) healed: bool,
     /// Why the run ends here.
@@ -277,6 +279,7 @@ impl World {
             witness: witness::Witness::default(),
             oversized: cache::Oversized::default(),
             last_fault_at: None,
+            last_exit_at: 0,
             healed: false,
             violation: None,
             cues: None,
@@ -429,6 +432,7 @@ impl World {
             self.witness.on_lost(node);
         }
         self.machines[node].stop(end);
+        self.last_exit_at = self.now;
         self.back_up(node);
         let now = self.now;
         self.trace.add([now, node as u64, 2, end as u64]);

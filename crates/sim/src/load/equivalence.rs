@@ -159,6 +159,7 @@ impl Sequential for Equivalence {
     fn observe(&mut self, now_us: u64, conditions: Conditions) {
         let mut state = self.cluster.state();
         state.conditions = conditions;
+        state.disturbed_at = state.disturbed_at.max(conditions.last_exit_us);
         if !conditions.is_healthy {
             state.disturbed_at = now_us;
         }

@@ -23,6 +23,7 @@ impl World {
             is_healthy: self.last_fault_at.is_none_or(|at| self.now > at + LAST_MAX)
                 && members().all(|machine| machine.process.is_some())
                 && slots().all(|slot| slot.sessions.len() == peers),
+            last_exit_us: self.last_exit_at,
             definitions: (versions().min().unwrap_or(0), versions().max().unwrap_or(0)),
             is_ending: self.clients.is_ending,
         };
