@@ -82,6 +82,23 @@ impl Stream {
         }
     }
 
+    /// `CLIENT TRACKINGINFO` shows `broken_redirect` from the first invalidation after the target has
+    /// gone, and the cluster's may be spurious or early. While the target is there, the flag is compared.
+    pub(super) fn drop_broken_redirect(&self, info: &mut Value) {
+        let mut values: Vec<&mut Value> = match info {
+            Value::Array(fields) => fields.iter_mut().skip(1).step_by(2).collect(),
+            Value::Map(fields) => fields.iter_mut().map(|(_, value)| value).collect(),
+            _ => return,
+        };
+        let mut open = self.pairs.values().filter(|pair| self.cluster.is_open(pair.conn));
+        if let [Value::Array(flags) | Value::Set(flags), Value::Int(target @ 1..), ..] =
+            &mut values[..]
+            && open.all(|pair| self.ids[&pair.id] != *target)
+        {
+            flags.retain(|flag| *flag != Value::bulk("broken_redirect"));
+        }
+    }
+
     /// Cursors differ, so a whole iteration is compared.
     pub(super) async fn scan(&mut self, client: usize, mut call: Call) -> Checked {
         let (conn, twin) = (self.pairs[&client].conn, self.pairs[&client].twin);

@@ -44,7 +44,7 @@ pub(super) struct Pair {
     pub(super) conn: Conn,
     pub(super) twin: ConnId,
     /// Its client id in the cluster.
-    id: i64,
+    pub(super) id: i64,
     pub(super) queued: Vec<Call>,
     /// When its last transaction began.
     queued_since: Micros,
@@ -341,6 +341,7 @@ impl Stream {
         let is_healthy = self.cluster.was_healthy(began);
         if call.is("client|getredir client|trackinginfo") {
             actual = actual.iter().map(|reply| self.with_reference_ids(reply)).collect();
+            actual.iter_mut().chain(&mut expected).for_each(|it| self.drop_broken_redirect(it));
         }
         // PUBSUB counts the nodes that answer.
         if is_healthy || !call.is("pubsub") {
