@@ -123,8 +123,7 @@ impl Stream {
     pub(super) async fn expire(&mut self) -> Checked {
         let (database, began) = (self.prng.below(DATABASES), self.cluster.now());
         let key = one(&mut self.prng, &["register:1", "list1"]);
-        self.insist(database, command!["SET", key, 1]).await?;
-        self.insist(database, command!["PEXPIRE", key, 200]).await?;
+        self.insist(database, command!["SET", key, 1, "PX", 200]).await?;
         self.cluster.sleep(500 * MILLISECOND).await;
         self.reference.advance_to(self.cluster.now());
         self.check_messages(began).await?;
