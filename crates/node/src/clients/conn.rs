@@ -94,6 +94,8 @@ pub(crate) struct Conn {
     pub(crate) deferred: Option<(u64, Box<Division>)>,
     /// A command that waits for the end of `CLIENT PAUSE`.
     pub(crate) held: Option<Args>,
+    /// The number of the last command that monitors were shown. A held one keeps its number.
+    pub(crate) monitored: u64,
     pub(crate) subscriptions: [BTreeSet<Vec<u8>>; 3],
     /// Who it is, and what that one may do.
     pub(crate) user: Vec<u8>,
@@ -230,6 +232,7 @@ impl Conn {
             line: None,
             deferred: None,
             held: None,
+            monitored: 0,
             subscriptions: Default::default(),
             user: Vec::new(),
             access: Access::Free,

@@ -158,3 +158,28 @@ fn a_new_database_gets_ready_while_the_meta_group_keeps_changing_its_leader() {
     }
     assert_eq!(cluster.nodes[0].text(client), "+OK|");
 }
+
+#[test]
+fn broadcast_tracking_does_not_report_the_cluster_map() {
+    let mut cluster = cluster_of(3, 1);
+    let (tracker, writer) = (cluster.nodes[0].client(), cluster.nodes[0].client());
+    cluster.wait(0, tracker, "HELLO 3", 1_000);
+    cluster.wait(0, tracker, "CLIENT TRACKING on BCAST", 1_000);
+    for line in ["ACL SETUSER reader on", "SET visible 1"] {
+        assert_eq!(cluster.wait(0, writer, line, 6_000), "+OK|");
+    }
+    cluster.advance(200);
+    let pushes = cluster.nodes[0].text(tracker);
+    assert!(pushes.contains("visible") && !pushes.contains("quorate:"), "{pushes}");
+}
+
+#[test]
+fn monitor_shows_a_command_once_though_it_waits_for_its_database() {
+    let mut cluster = cluster_of(3, 1);
+    let (monitor, client) = (cluster.nodes[0].client(), cluster.nodes[0].client());
+    cluster.wait(0, monitor, "MONITOR", 1_000);
+    for _ in 0..2 {
+        assert_eq!(cluster.wait(0, client, "SELECT 5", 10_000), "+OK|");
+        assert_eq!(cluster.nodes[0].text(monitor).matches("SELECT").count(), 1);
+    }
+}

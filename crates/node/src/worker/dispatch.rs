@@ -170,7 +170,8 @@ impl Worker {
                 return ControlFlow::Break(());
             }
         }
-        if !self.monitors.is_empty() {
+        if !self.monitors.is_empty() && conn.monitored != conn.commands {
+            conn.monitored = conn.commands;
             self.show_command(conn.selected.number, &conn.peer, command, args);
         }
         if command.is(flag::SCRIPT) && matches!(conn.access, Access::Bound(_)) {

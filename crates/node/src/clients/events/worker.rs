@@ -33,7 +33,8 @@ impl Worker {
             let index = all.latest_index(shard);
             let keyspace = all.db.shard(shard);
             let (events, changes) = (keyspace.take_events(), keyspace.interest().take_changes());
-            Some((shard, index, Told { events, changes }))
+            // The cluster's own keys are not for clients.
+            (all.db.map().meta() != Some(shard)).then_some((shard, index, Told { events, changes }))
         }));
     }
 
