@@ -20,8 +20,10 @@
 
 pub(crate) mod worker;
 
+use crate::cluster::Member;
+use crate::cluster::known::KnownMap;
 use crate::cluster::swaps::{SwapOutcome, Swaps};
-use crate::cluster::{ClusterMap, Member};
+use crate::membership::placing::Moving;
 use crate::protocol::ids::{ConnId, WorkerId};
 use crate::protocol::message::SwapReady;
 use quorate_base::Millis;
@@ -170,7 +172,14 @@ impl Swapping {
 
     /// At the leader of the meta group, which is `own`: whether to commit or abort the pending swaps,
     /// or none to wait. `paused` are their databases, as they are inside.
-    fn decide(&self, map: &ClusterMap, own: NodeId, paused: &[u8], now: Millis) -> Option<bool> {
+    fn decide(
+        &self,
+        map: &KnownMap,
+        moving: &Moving,
+        own: NodeId,
+        paused: &[u8],
+        now: Millis,
+    ) -> Option<bool> {
         let linked = self.ready.values().flat_map(|ready| &ready.linked);
         let present: BTreeSet<NodeId> = linked.copied().chain([own]).collect();
         let is_ready = |node: NodeId| {
@@ -184,6 +193,16 @@ impl Swapping {
         }
         if !absent.is_empty() && now < self.since + ABSENT_MS {
             return None;
+        }
+        let nodes: Vec<NodeId> = absent.iter().map(|(node, _)| **node).collect();
+        let may_miss_swap = |shard| {
+            shard != map.meta
+                && !map.copies.contains_key(&shard)
+                && map.space_of(shard).is_some_and(|it| paused.contains(&it.database()))
+                && moving.may_serve_alone(map, shard, &nodes)
+        };
+        if !nodes.is_empty() && map.shards_in_use().into_iter().any(may_miss_swap) {
+            return Some(false);
         }
         let mut spaces = map.spaces.iter().filter(|space| paused.contains(&space.database()));
         Some(spaces.all(|space| {

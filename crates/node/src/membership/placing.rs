@@ -116,6 +116,21 @@ impl Moving {
         shards.filter(|shard| !self.reports.contains_key(shard)).count()
     }
 
+    /// Whether these nodes may be able to serve a strong shard without the others. A new shard has fewer
+    /// replicas than its space asks for, and a learner may have been promoted since the last report.
+    pub(crate) fn may_serve_alone(
+        &self,
+        map: &ClusterMap,
+        shard: ShardId,
+        nodes: &[NodeId],
+    ) -> bool {
+        let Some(Report { members, .. }) = self.reports.get(&shard) else {
+            return map.founders.get(&shard).is_none_or(|founder| nodes.contains(founder));
+        };
+        let among = nodes.iter().filter(|node| all(members).any(|member| member == **node)).count();
+        2 * among >= members.voters.len()
+    }
+
     /// Whether clients wait for a new database, and no report is missing. If each new leader waited for
     /// [`GATHER_MS`], a few drains in a row would outlast their timeout.
     fn may_plan_early(&self, map: &ClusterMap) -> bool {

@@ -2,6 +2,7 @@
 
 use super::cluster::Cluster;
 use super::layout::{cluster_of, settle};
+use crate::cluster::Change;
 use crate::protocol::ids::ConnId;
 use quorate_base::Prng;
 
@@ -151,4 +152,17 @@ fn a_swap_aborts_only_transactions_with_keys_and_says_why() {
     assert!(reply.starts_with("-EXECABORT") && reply.contains("SWAPDB"), "{reply}");
     assert_eq!(cluster.wait(1, writer, "GET k", 6_000), "$1|1|");
     assert_eq!(cluster.wait(2, pinger, "EXEC", 6_000), "*1|+PONG|");
+}
+
+#[test]
+fn a_swap_is_aborted_if_an_absent_node_has_the_only_replica_of_a_new_shard() {
+    let mut cluster = filled(1);
+    let leader = cluster.leader(cluster.nodes[0].map().unwrap().meta).unwrap();
+    let absent = (leader + 1) % 3;
+    let split = Change::Split { shard: 0, at: 100, founder: absent as u64 + 1 };
+    assert!(cluster.change(leader, split).starts_with(':'));
+    cluster.isolate(absent, true);
+    let client = client_in(&mut cluster, leader, 0);
+    let reply = cluster.wait(leader, client, "SWAPDB 0 1", 10_000);
+    assert!(reply.starts_with("-TRYAGAIN SWAPDB was not executed"), "{reply}");
 }

@@ -132,7 +132,7 @@ fn report_if_drained(worker: &mut Worker) {
 }
 
 fn end_if_decided(worker: &mut Worker) {
-    let (Some(map), Some((meta, home))) = (worker.cluster_map(), worker.meta_home()) else {
+    let (Some(dynamic), Some((meta, home))) = (&worker.cluster.dynamic, worker.meta_home()) else {
         return;
     };
     if home != worker.id || !worker.shards.speaks_for(meta) {
@@ -141,7 +141,8 @@ fn end_if_decided(worker: &mut Worker) {
     let (swaps, now) = (&worker.swapping.swaps, worker.turn.now.mono);
     let paused: Vec<u8> = swaps.pending_numbers().map(|it| worker.database(it).inside).collect();
     let through = swaps.last_id();
-    if let Some(commit) = worker.swapping.decide(map, worker.links.node, &paused, now)
+    if let Some(commit) =
+        worker.swapping.decide(&dynamic.map, &dynamic.moving, worker.links.node, &paused, now)
         && is_due(&mut worker.swapping.proposed_at, now)
     {
         let change = definitions::Change::EndSwaps { through, commit };
