@@ -178,7 +178,9 @@ impl Worker {
             return refused(reply);
         }
         if let Err(text) = self.check_part(shard, part) {
-            return refused(replies::error(&text));
+            // Never recorded as a reply, or `QUORATE OUTCOME` would call it executed.
+            let reply = replies::error(&text);
+            return if given { refused(reply) } else { Err(reply) };
         }
         if let Err(problem) = self.drop_expired(shard, part) {
             return Err(replies::error(&quorate_data::Error::from(problem).to_string()));

@@ -1,8 +1,12 @@
-//! `QUORATE OUTCOME` of commands that change users, functions or the numbers of databases.
+//! `QUORATE OUTCOME` of requests whose recorded answer is not a reply for the client.
 
 use super::cluster::Cluster;
+use super::distributed_txn::{self, key_in};
 use super::layout::cluster_of;
 use crate::protocol::ids::ConnId;
+use crate::protocol::peer;
+use crate::protocol::peer::message::{Body, PeerMessage};
+use quorate_base::codec::Reader;
 
 /// A client of a node that is not in the meta group.
 struct Client {
@@ -75,4 +79,38 @@ fn a_swap_that_began_and_was_aborted_was_not_executed() {
     assert_eq!(client.call_leader(&ask), "*1|$12|NOT-EXECUTED|");
     client.cluster.isolate(client.at, false);
     assert_eq!(client.call_leader("GET k"), "$1|v|");
+}
+
+fn has_decision(parcel: &[u8]) -> bool {
+    let mut reader = Reader::new(parcel);
+    std::iter::from_fn(|| peer::next(&mut reader)).any(|(_, body)| {
+        matches!(PeerMessage::decode(body), Some(PeerMessage::Request(request))
+            if matches!(request.body, Body::Decide { .. }))
+    })
+}
+
+#[test]
+fn a_transaction_that_its_coordinator_refused_was_not_executed() {
+    let (mut cluster, clients) = distributed_txn::cluster(1);
+    let (a, b) = (key_in(&cluster, "k", 0), key_in(&cluster, "k", 1));
+    let leader = cluster.leader(1).unwrap();
+    let at = (leader + 1) % 3;
+    cluster.nodes[at].feed(clients[at], format!("MSET {a} 1 {b} 1\r\n").as_bytes());
+    let is_deciding = (0..100).any(|_| {
+        cluster.advance_one_hop();
+        cluster.nodes[at].parcels.iter().any(|(_, parcel)| has_decision(parcel))
+    });
+    assert!(is_deciding);
+    cluster.nodes[leader].disk_full(true);
+    while let Some((to, parcel)) = cluster.nodes[at].parcels.pop_front() {
+        cluster.deliver(at as u64 + 1, to, &parcel);
+    }
+    cluster.nodes[leader].disk_full(false);
+    cluster.cut(at, leader, true);
+    cluster.isolate(at, true);
+    cluster.advance(6_000);
+    let reply = cluster.nodes[at].text(clients[at]);
+    assert!(reply.starts_with("-UNKNOWN "), "{reply}");
+    let ask = format!("QUORATE OUTCOME {}", reply.split(' ').nth(1).unwrap());
+    assert_eq!(cluster.wait(leader, clients[leader], &ask, 6_000), "*1|$12|NOT-EXECUTED|");
 }

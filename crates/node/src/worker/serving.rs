@@ -12,7 +12,7 @@ use crate::clients::key_names::RESERVED;
 use crate::eventual::tokens::SEEN;
 use crate::executor::{Done, Mode, TRANSACTION_BYTES_MAX, TRANSACTION_TOO_LARGE, keys_of, owned};
 use crate::protocol::ids::JobId;
-use crate::protocol::peer::answer::{BUSY, TOKENS};
+use crate::protocol::peer::answer::{BUSY, MOVED, TOKENS};
 use crate::protocol::peer::message::{Body, Cancel, PeerMessage, Refusal, Request};
 use crate::protocol::peer::{Address, PARCEL_BYTES_MAX};
 use crate::protocol::replies;
@@ -501,6 +501,7 @@ impl Worker {
                     Outcome::Reply(answer) if answer.first() == Some(&functions::CHANGED) => {
                         functions::outcome_of_change(&self.functions.known, &answer)
                     }
+                    Outcome::Reply(answer) if answer == [MOVED] => replies::not_executed(),
                     Outcome::Reply(reply) => replies::executed(&reply),
                     Outcome::NotKept => replies::executed(&lost_reply(&self.turn, shard, id)),
                     Outcome::Void => replies::not_executed(),
