@@ -37,6 +37,8 @@ pub(super) struct Session {
     pub(super) only_listens: bool,
     /// It speaks RESP3 or has subscriptions, so it can receive invalidations.
     pub(super) can_hear: bool,
+    /// If it tracks keys: the id of the client that gets its invalidations, or 0 for itself.
+    pub(super) redirect: Option<i64>,
 }
 
 impl Reference {
@@ -117,6 +119,7 @@ impl Reference {
             database: field("db=").parse().unwrap_or_default(),
             in_multi: field("flags=").contains('x'),
             only_listens: field("flags=").contains('P') && field("resp=") == "2",
+            redirect: field("redir=").parse().ok().filter(|id| *id >= 0),
             can_hear: field("flags=").contains('P') || field("resp=") == "3",
         }
     }

@@ -329,7 +329,7 @@ impl Stream {
         reply: Value,
         began: Micros,
     ) -> Checked<Value> {
-        let (conn, could_hear) = (self.pairs[&client].conn, self.session(client).can_hear);
+        let (conn, before) = (self.pairs[&client].conn, self.session(client));
         let mut expected = self.replay(client, call, &reply)?;
         let mut actual = vec![reply.clone()];
         while actual.len() < expected.len() && matches!(reply, Value::Array(_) | Value::Push(_)) {
@@ -373,9 +373,10 @@ impl Stream {
             pair.queued_since = began;
         } else if call.is(LISTENING) {
             pair.listening_since = now;
-            if !could_hear && self.redirects {
+            if !before.can_hear && self.redirects {
                 pair.ledger.begin_hearing();
             }
+            self.follow_redirect(client, before);
             self.pairs.values_mut().for_each(|pair| pair.ledger.forgive_invalidations());
         }
         if call.is(DEFINITIONS) {
@@ -385,6 +386,18 @@ impl Stream {
             }
         }
         Ok(reply)
+    }
+
+    /// If a client's invalidations have a new target, the early ones went to the old target.
+    fn follow_redirect(&mut self, client: usize, before: Session) {
+        let (Some(old), Some(new)) = (before.redirect, self.session(client).redirect) else {
+            return;
+        };
+        let target = if new == 0 { before.id } else { new };
+        let pair = self.pairs.values_mut().find(|pair| self.ids[&pair.id] == target);
+        if let Some(pair) = pair.filter(|_| old != new) {
+            pair.ledger.begin_hearing();
+        }
     }
 
     pub(super) fn compare(
