@@ -15,10 +15,12 @@
 
 mod answer;
 mod archiver;
+mod history;
 mod record;
 mod shards;
 
 pub use answer::{About, LogAnswer, SpaceAbout, TableAnswer, UnsharedAnswer};
 pub use archiver::{Archiver, Ask, Progress};
+pub use history::History;
 pub use record::{Cut, Entry, Mark, Record};
 pub use shards::{ShardAtCut, shards_at};

@@ -11,9 +11,11 @@
 //! exchange  follows a Redis server, writes RDB files (exchange.rs)
 //! member    what the node belongs to, and how that changes (membership.rs)
 //! http      the last minutes of the node (watch.rs); metrics, health and the page (http.rs)
+//! history   stores the backup markers that the node has seen (backup_history.rs)
 //! renewal   certificates that change, or run out (renewal.rs)
 //! ```
 
+mod backup_history;
 mod belongs;
 mod call;
 mod client_tls;
@@ -429,6 +431,7 @@ impl Node {
             exchange: exchange_sender.clone(),
             observed: Arc::clone(&observed),
             shard_events: Arc::default(),
+            backup_history: backup_history::HistoryFile::open(&dir.path)?,
             fatal: Fatal,
             last_conn: Arc::new(AtomicU64::new(node_config.client_ids_from())),
             connected: Arc::default(),

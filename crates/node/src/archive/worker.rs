@@ -14,7 +14,9 @@ use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin};
 use crate::upkeep::read_ahead::Reader;
 use crate::worker::Worker;
-use quorate_archive::{About, Entry, LogAnswer, Mark, SpaceAbout, TableAnswer, UnsharedAnswer};
+use quorate_archive::{
+    About, Entry, History, LogAnswer, Mark, SpaceAbout, TableAnswer, UnsharedAnswer,
+};
 use quorate_base::codec::Reader as Bytes;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, active};
@@ -25,6 +27,12 @@ use quorate_log::Committed;
 use quorate_resp::{Proto, Reply};
 
 impl Worker {
+    /// The backup markers seen so far. The runtime loads them at the start and stores their changes.
+    #[inline]
+    pub fn backup_history(&mut self) -> &mut History {
+        &mut self.backup_history
+    }
+
     /// An archiver wants to know how things are now. Returns the number of the moment.
     pub(crate) fn begin_moment(&mut self, moment: Moment) -> Millis {
         let time = moment.time.max(self.moment.time + 1);
@@ -49,6 +57,7 @@ impl Worker {
             self.turn.number += 1;
         }
         self.moment.learn(moment);
+        self.backup_history.add(moment.time);
         self.note_moment();
         let this = self.id;
         for worker in (0..self.config.workers).filter(|&other| other != this) {

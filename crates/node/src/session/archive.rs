@@ -40,6 +40,10 @@ pub(super) fn archive(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
                 conn.reply().bulk(&about);
             }
         },
+        (0, _) if is_word(verb, "history") => conn.reply().bulk(&worker.backup_history.encode()),
+        (0, _) if is_word(verb, "databases") => {
+            conn.reply().bulk(worker.databases.numbers.show().as_bytes());
+        }
         (1, 1) | (3, 3) if is_word(verb, "moment") => {
             let (time, of) = (numbers[0], |at: usize| numbers.get(at).copied().unwrap_or(0));
             if time > worker.turn.now.wall + AHEAD_MS {
@@ -55,7 +59,7 @@ pub(super) fn archive(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         (2, 1..) if is_word(verb, "unshared") && knows_copies => ask(b"unshared"),
         _ => conn.error(
             "ERR QUORATE ARCHIVE has ABOUT, MOMENT time [backed-up verified], LOG shard archiver [after term], TABLE shard \
-             archiver since [from] and UNSHARED shard context",
+             archiver since [from], UNSHARED shard context, HISTORY and DATABASES",
         ),
     }
 }

@@ -5,6 +5,7 @@
 //!   LOCK            held by the process that uses the directory
 //!   node.json       format, the node's identity, and where each space's shards are
 //!   peers.json      what is known of the other nodes of a cluster (known.rs)
+//!   backup.history  the backup markers that this directory has seen (backup_history.rs)
 //!   starts.json     which process of each node is the last one (the same)
 //!   cluster.map     the cluster that the node has joined or begun (belongs.rs)
 //!   restoring       a backup is being restored into the directory (restored.rs)

@@ -7,6 +7,7 @@
 //! across an await.
 
 use crate::allocator::{self, REGION_BYTES};
+use crate::serve::backup_history::HistoryFile;
 use crate::serve::client_tls::{HANDSHAKE_PATIENCE, Next, Shown, Speech};
 use crate::serve::exchange::{self, Receiver};
 use crate::serve::gathered::Gathered;
@@ -71,6 +72,7 @@ pub(crate) struct Outlets {
     /// What the threads outside the workers see.
     pub(crate) observed: Arc<Observed>,
     pub(crate) shard_events: Arc<ShardEvents>,
+    pub(crate) backup_history: Arc<HistoryFile>,
     pub(crate) fatal: Fatal,
     /// The last client id given out, over all workers.
     pub(crate) last_conn: Arc<AtomicU64>,
@@ -131,12 +133,13 @@ struct Client {
 /// start, as which users there are.
 pub(crate) async fn run(
     id: WorkerId,
-    worker: Worker,
+    mut worker: Worker,
     clock: Clock,
     outlets: Outlets,
     (inbox, shortcut): (UnboundedReceiver<Input>, Option<journal::Shortcut>),
     ready: impl FnOnce(),
 ) {
+    worker.backup_history().clone_from(&outlets.backup_history.loaded);
     let shared = Rc::new(Shared {
         id,
         worker: RefCell::new(worker),
@@ -160,6 +163,7 @@ pub(crate) async fn run(
     tokio::task::spawn_local(Rc::clone(&shared).keep_time());
     tokio::task::spawn_local(Rc::clone(&shared).read_inbox());
     shared.end_turns(ready).await;
+    shared.outlets.backup_history.flush();
 }
 
 impl Shared {
@@ -202,6 +206,12 @@ impl Shared {
             let (saturated, deadline, stopped) = {
                 let mut worker = self.worker.borrow_mut();
                 worker.end_turn(self.clock.now(), &mut effects);
+                // All workers see the same markers.
+                if self.id == 0
+                    && let Some(bytes) = worker.backup_history().take_change()
+                {
+                    self.outlets.backup_history.store(bytes);
+                }
                 (worker.is_saturated(), worker.next_deadline(), worker.is_stopped())
             };
             let frame = self.take_lone_frame(&mut effects);
