@@ -192,6 +192,13 @@ struct Shard {
 }
 
 impl Shard {
+    /// The new copy must contain the log so far. The node's table may not have been flushed since the
+    /// last copy, and would then replace none of it.
+    fn renew(&mut self) {
+        self.copy += 1;
+        (self.table, self.since) = (Table::Missing, Some(self.after));
+    }
+
     fn is_copy_old(&self, now: Millis) -> bool {
         let is_long = self.log_bytes >= self.table_bytes.max(LOG_BYTES_MIN);
         is_long || self.log_bytes > 0 && now >= self.copied_at + COPY_MS_MAX
@@ -263,6 +270,15 @@ impl Archiver {
         if let Some(shard) = self.shards.get_mut(&shard) {
             shard.copy += 1;
             shard.table = Table::Copying { number: 0, from: Vec::new(), is_asked: false, at };
+        }
+    }
+
+    /// Copies a shard again so that its old log can be deleted. With `delays_cuts` no cut is made until
+    /// the copy is complete.
+    pub fn renew(&mut self, shard: ShardId, delays_cuts: bool) {
+        if let Some(shard) = self.shards.get_mut(&shard).filter(|it| it.table == Table::Copied) {
+            shard.renew();
+            shard.has_copy &= !delays_cuts;
         }
     }
 
@@ -338,10 +354,7 @@ impl Archiver {
         if !self.shards.values().any(is_due) {
             let is_old =
                 |shard: &&mut Shard| shard.table == Table::Copied && shard.is_copy_old(now);
-            for shard in self.shards.values_mut().filter(is_old) {
-                shard.copy += 1;
-                shard.table = Table::Missing;
-            }
+            self.shards.values_mut().filter(is_old).for_each(Shard::renew);
         }
         for (&id, shard) in &mut self.shards {
             let Some(since) = shard.since else { continue };
@@ -601,5 +614,14 @@ mod tests {
             copied.push(shard);
         }
         assert_eq!(copied, (0..10).chain(0..10).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn a_renewed_copy_contains_the_log_so_far() {
+        let mut archiver = Archiver::resume(0, 1, &[(3, (10, 1))].into());
+        archiver.shards.get_mut(&3).unwrap().after = 50;
+        assert_eq!(archiver.next_table(0), None);
+        archiver.renew(3, false);
+        assert_eq!(archiver.next_table(0), Some(Ask::Table { shard: 3, since: 50, from: vec![] }));
     }
 }
