@@ -22,10 +22,14 @@ pub(super) fn write(moment: &Moment, path: &Path) -> Result<String, String> {
     let failed = |error| format!("cannot write {}: {error}", path.display());
     rdb_file::check_replaceable(path).map_err(failed)?;
     // Whatever is there now is no worse than half a file.
-    let mut file = rdb_file::create(&rdb_file::unfinished(path)).map_err(failed)?;
-    let trial = Trial::start(moment)?;
-    let keys = export(moment, trial, &mut |piece| file.write_all(piece).map_err(failed))?;
-    rdb_file::publish(&file, path).map_err(failed)?;
+    let unfinished = rdb_file::unfinished(path);
+    let mut file = rdb_file::create(&unfinished).map_err(failed)?;
+    let written = Trial::start(moment).and_then(|trial| {
+        let keys = export(moment, trial, &mut |piece| file.write_all(piece).map_err(failed))?;
+        rdb_file::publish(&file, path).map_err(failed)?;
+        Ok(keys)
+    });
+    let keys = written.inspect_err(|_| drop(std::fs::remove_file(&unfinished)))?;
     Ok(format!("{} has {}", path.display(), count(keys as usize, "key")))
 }
 

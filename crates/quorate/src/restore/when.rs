@@ -47,6 +47,7 @@ fn parse_in(text: &str, now: Millis, zone: &TimeZone) -> Option<Millis> {
         Some((time, offset)) if offset.starts_with(['+', '-']) => format!("{time}{offset}"),
         _ => text.to_owned(),
     };
+    let text = pad_hour(text);
     if let Ok(moment) = text.parse::<Timestamp>() {
         return millis(moment);
     }
@@ -58,6 +59,17 @@ fn parse_in(text: &str, now: Millis, zone: &TimeZone) -> Option<Millis> {
     let today = moment(now)?.to_zoned(zone.clone()).date();
     let at = here(today.to_datetime(time))?;
     if at <= now { Some(at) } else { here(today.checked_sub(1.day()).ok()?.to_datetime(time)) }
+}
+
+/// `8:15` becomes `08:15`, also after a date.
+fn pad_hour(mut text: String) -> String {
+    if let Some((before, _)) = text.split_once(':') {
+        let hour_at = before.trim_end_matches(|c: char| c.is_ascii_digit()).len();
+        if before.len() == hour_at + 1 {
+            text.insert(hour_at, '0');
+        }
+    }
+    text
 }
 
 /// Seconds, maybe with a fraction, or milliseconds.
@@ -107,6 +119,8 @@ mod tests {
             ("2026-12-24 21:00", 30),
             ("2026-12-24", 21 * 3_600 + 30),
             ("21:00", 30),
+            ("8:00", 13 * 3_600 + 30),
+            ("2026-12-24 8:00:30", 13 * 3_600),
             ("21:00:31", 86_400 - 1),
             ("10 minutes ago", 600),
             ("-10m", 600),

@@ -110,6 +110,8 @@ fn only_a_whole_backup_is_served_and_nothing_is_overwritten() {
     let new = dir("new");
     let (code, said) = restore(&backup, &["--data", path(&new)]);
     assert!(code == 1 && said.contains("cut short"), "{said}");
+    assert_eq!(restore(&backup, &["--rdb", path(&dir("dump.rdb"))]).0, 1);
+    assert!(!dir("dump.rdb.quorate-tmp").exists());
     let exit = run_to_end(free_address(), &new, &[]);
     assert!(exit.stderr.contains("repeat `quorate restore`"), "{exit:?}");
     std::fs::write(&table, &bytes).expect("our file");
@@ -149,7 +151,11 @@ fn backups_of_a_restored_node_are_not_those_of_the_original() {
     let (is_done, said) = restore(&["--data", path(&dir("x"))]);
     assert!(!is_done && said.contains("--series"), "{said}");
     let (_, list) = restore(&["--list"]);
-    let series: Vec<&str> = list.lines().filter_map(|line| line.split(' ').next()).collect();
+    let series: Vec<&str> = list
+        .lines()
+        .filter_map(|line| line.split(' ').next())
+        .filter(|name| !name.is_empty())
+        .collect();
     assert_eq!(series.len(), 2, "{list}");
     // A moment can be given as it is shown.
     let shown = list.lines().next().and_then(|line| line.split("  ").nth(1)).expect("a moment");
