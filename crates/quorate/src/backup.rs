@@ -4,7 +4,11 @@
 //! archiving.rs  asks the nodes (crates/archive says what), and shows how far it is
 //! beside.rs     leaves it to an archiver that is already at work
 //! keeping.rs    writes what they answer, in threads of their own
+//! maintenance.rs checks a series and applies --keep
+//! nodes.rs      connects to nodes and checks their history
 //! pace.rs       how fast tables are read
+//! replicas.rs   which replica of an eventual shard is archived
+//! series.rs     continues the last series or starts a new one
 //! unshared.rs   asks the other copies of eventual shards
 //! vault.rs      where backups are kept, and how: see there for the layout
 //! ```
@@ -12,7 +16,11 @@
 mod archiving;
 mod beside;
 mod keeping;
+mod maintenance;
+mod nodes;
 mod pace;
+mod replicas;
+mod series;
 mod unshared;
 pub(crate) mod vault;
 
@@ -21,10 +29,12 @@ use crate::look::Session;
 use crate::look::text::{age, bytes, count};
 use crate::restore;
 use crate::serve::signal;
-pub(crate) use archiving::Host;
-use archiving::{Caller, PATIENCE, Plan, about, archive, now, tell_nodes};
+use archiving::{Plan, now};
+use nodes::{Caller, PATIENCE, about, tell_nodes};
+pub(crate) use nodes::{Host, call};
 use quorate_base::Millis;
 use quorate_base::text::{printable_lines, shell_quote};
+use series::archive;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,7 +47,7 @@ const FOLLOW_CUT_MS: Millis = 1_000;
 /// Executes `quorate backup`.
 pub(crate) fn backup(args: &BackupArgs) -> ExitCode {
     let done = match &args.verb {
-        BackupVerb::Create { place, how } => create(&args.at, place, how),
+        BackupVerb::Create { place, how, full } => create(&args.at, place, how, *full),
         BackupVerb::Follow { place, how } => follow(&args.at, place, how),
         BackupVerb::Verify { place, deep } => verify(&args.at, place, *deep),
     };
@@ -56,9 +66,18 @@ pub(crate) fn backup(args: &BackupArgs) -> ExitCode {
 /// Has a node write a backup of its cluster to a directory, for its own use.
 pub(crate) fn create_for(host: &dyn Host, url: &str) -> Result<(), String> {
     let (caller, every_ms, stop) = (Caller::Node(host), CREATE_CUT_MS, Arc::default());
-    let plan =
-        Plan { caller, url, key: None, follows: false, every_ms, rate: None, keep_ms: None, stop };
-    archive(plan).map(drop)
+    let plan = Plan {
+        caller,
+        url,
+        key: None,
+        follows: false,
+        is_full: true,
+        every_ms,
+        rate: None,
+        keep_ms: None,
+        stop,
+    };
+    archive(&plan).map(drop)
 }
 
 fn plan<'a>(at: &'a At, place: &'a Place, how: &How, follows: bool) -> Result<Plan<'a>, String> {
@@ -66,12 +85,22 @@ fn plan<'a>(at: &'a At, place: &'a Place, how: &How, follows: bool) -> Result<Pl
     let every_ms = if follows { FOLLOW_CUT_MS } else { CREATE_CUT_MS };
     let stop = Arc::<AtomicBool>::default();
     let (url, rate, keep_ms) = (&place.url, how.rate, how.keep);
-    Ok(Plan { caller: Caller::Command(at), url, key, follows, every_ms, rate, keep_ms, stop })
+    Ok(Plan {
+        caller: Caller::Command(at),
+        url,
+        key,
+        follows,
+        is_full: false,
+        every_ms,
+        rate,
+        keep_ms,
+        stop,
+    })
 }
 
-fn create(at: &At, place: &Place, how: &How) -> Result<String, String> {
+fn create(at: &At, place: &Place, how: &How, is_full: bool) -> Result<String, String> {
     let begun = now();
-    let done = archive(plan(at, place, how, false)?)?;
+    let done = archive(&Plan { is_full, ..plan(at, place, how, false)? })?;
     let ended = now();
     let how = match done.progress {
         Some(progress) => format!(
@@ -98,7 +127,7 @@ fn follow(at: &At, place: &Place, how: &How) -> Result<String, String> {
         place.url
     );
     stop_on_signal(Arc::clone(&plan.stop)).map_err(|error| error.to_string())?;
-    let done = archive(plan)?;
+    let done = archive(&plan)?;
     Ok(format!("{} has everything up to {} ago", done.series, age(now().saturating_sub(done.cut))))
 }
 

@@ -40,6 +40,9 @@ use tables::Tables;
 /// How often the line with the progress changes.
 const REFRESH: Duration = Duration::from_millis(250);
 
+/// A restore warns if its point in time is this much earlier than `--to`.
+const EARLY_MS: Millis = 5_000;
+
 /// `quorate restore`.
 pub(crate) fn restore(args: &RestoreArgs) -> ExitCode {
     match run(args) {
@@ -59,9 +62,16 @@ fn run(args: &RestoreArgs) -> Result<(String, ExitCode), String> {
     let time = args.to.as_deref().map(|text| when::parse(text, now)).transpose()?;
     let source = Source::open(&args.place, args.series.as_deref())?;
     if args.list {
-        return Ok((source.list(now), ExitCode::SUCCESS));
+        let problems = source.problems();
+        let code = if problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+        return Ok(([vec![source.list(now)], problems].concat().join("\n"), code));
     }
+    let time = time.map(|time| source.resolve(time, now)).transpose()?;
     let moment = source.at(time)?;
+    let early_ms = time.map_or(0, |time| time.saturating_sub(moment.cut().time));
+    if early_ms > EARLY_MS {
+        eprintln!("quorate: the closest backup is {} before the requested time", age(early_ms));
+    }
     let what = describe(&moment, now);
     if let Some(path) = &args.rdb {
         let text = format!("{}: {what}", rdb::write(&moment, path)?);

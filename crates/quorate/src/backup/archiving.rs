@@ -1,14 +1,15 @@
 //! `quorate backup create` and `quorate backup follow`: an archiver at work.
 //!
 //! One thread speaks with the nodes and never waits for the storage, since a node keeps entries for an
-//! archiver only for a while. Two others write (`keeping.rs`).
+//! archiver only for a while. Others write (`keeping.rs`).
 
-use super::beside;
 use super::keeping::{Keeping, Kept};
+use super::maintenance::{Maintained, maintain};
+use super::nodes::{Caller, Found, PATIENCE, send_marker, tell_nodes};
 use super::pace::Pace;
+use super::replicas::Replicas;
 use super::unshared::Collector;
-use super::vault::{Key, Vault, Writer};
-use crate::cli::At;
+use super::vault::{Depth, Key, Series, Vault, VaultError, Writer};
 use crate::look::Session;
 use crate::look::text::{age, bytes, count};
 use crate::serve::random;
@@ -17,17 +18,14 @@ use quorate_base::Millis;
 use quorate_resp::{Value, write_request};
 use std::collections::VecDeque;
 use std::io::{IsTerminal as _, Write as _};
-use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
 /// Questions on their way to the nodes.
 /// At the bound: the next waits for an answer.
 const ASKED_MAX: usize = 64;
-
-/// How long a node may take for an answer before another one is asked.
-pub(super) const PATIENCE: Duration = Duration::from_secs(20);
 
 /// How long to wait before the nodes are called again.
 const RECONNECT: Duration = Duration::from_secs(1);
@@ -40,8 +38,11 @@ const AWAY_MAX: Duration = Duration::from_secs(120);
 const TROUBLE: Duration = Duration::from_secs(20);
 const TROUBLE_MAX: Duration = Duration::from_secs(300);
 
-/// How often an archiver that goes on deletes what need not be kept.
-const RETIRE: Duration = Duration::from_secs(3_600);
+/// How often `follow` checks its series and applies `--keep`: once in that time, within these limits.
+const MAINTAIN_MS: (Millis, Millis) = (10_000, 3_600_000);
+
+/// How often a marker is made while there are no cuts.
+const MARKER_EVERY: Duration = Duration::from_secs(2);
 
 /// How often it is said at most that shards are copied again, because their logs went on or because the
 /// storage failed.
@@ -49,7 +50,7 @@ const SAY_GAPS: Duration = Duration::from_secs(10);
 const SAY_LOST: Duration = Duration::from_secs(60);
 
 /// How long to try to make a last cut once somebody has asked to stop.
-const STOP_MS: Millis = 10_000;
+const STOP_MS: Millis = 20_000;
 
 /// How soon a shard is copied again whose copy could not be written.
 const COPY_AGAIN_MS: Millis = 5_000;
@@ -62,33 +63,6 @@ const LOOK_UP: Duration = Duration::from_millis(100);
 const SHOW: Duration = Duration::from_millis(500);
 const SHOW_IN_LOG: Duration = Duration::from_secs(60);
 
-/// For whom an archiver works.
-#[derive(Clone, Copy)]
-pub(super) enum Caller<'a> {
-    /// A command, which names nodes.
-    Command(&'a At),
-    /// A node that wants the data for a moment. That is no backup to rely on, and nobody is told of it.
-    Node(&'a dyn Host),
-}
-
-/// A node in which an archiver runs.
-pub(crate) trait Host {
-    /// A connection with it that needs no password.
-    fn connect(&self) -> Result<TcpStream, String>;
-
-    /// An error if nothing more may be written to its disk.
-    fn check_room(&self) -> Result<(), String>;
-}
-
-impl Caller<'_> {
-    fn session(self) -> Result<Session, String> {
-        match self {
-            Self::Command(at) => Session::open(at, PATIENCE),
-            Self::Node(host) => Session::over(host.connect()?, PATIENCE),
-        }
-    }
-}
-
 /// What an archiver is to do.
 pub(super) struct Plan<'a> {
     pub(super) caller: Caller<'a>,
@@ -96,6 +70,8 @@ pub(super) struct Plan<'a> {
     pub(super) key: Option<Key>,
     /// It goes on for ever.
     pub(super) follows: bool,
+    /// It starts a new series.
+    pub(super) is_full: bool,
     /// How often it makes a cut.
     pub(super) every_ms: Millis,
     /// Bytes of tables a second, if it is not left to [`Pace`].
@@ -104,6 +80,45 @@ pub(super) struct Plan<'a> {
     pub(super) keep_ms: Option<Millis>,
     /// Somebody has asked to stop.
     pub(super) stop: Arc<AtomicBool>,
+}
+
+impl Plan<'_> {
+    /// Prints a message in place of the progress line.
+    pub(super) fn say(&self, text: &str) {
+        self.clear_line();
+        match self.caller {
+            Caller::Command(_) => eprintln!("quorate: {text}"),
+            Caller::Node(_) => tracing::info!("the RDB file takes longer: {text}"),
+        }
+    }
+
+    fn clear_line(&self) {
+        if matches!(self.caller, Caller::Command(_)) && std::io::stderr().is_terminal() {
+            eprint!("\r\x1b[K");
+        }
+    }
+}
+
+/// Why a series is not written any further.
+pub(super) enum Ended {
+    Failed(String),
+    /// Only a new series can continue the backup.
+    Unusable(String),
+    /// See [`Found::OtherCluster`].
+    OtherCluster(u64),
+}
+
+impl From<String> for Ended {
+    fn from(why: String) -> Self {
+        Self::Failed(why)
+    }
+}
+
+impl From<VaultError> for Ended {
+    fn from(error: VaultError) -> Self {
+        let why = error.to_string();
+        if error.is_damage() { Self::Unusable(why) } else { Self::Failed(why) }
+    }
 }
 
 /// A backup that is complete.
@@ -116,27 +131,34 @@ pub(super) struct Done {
 
 /// See the module.
 struct Archiving<'a> {
-    plan: Plan<'a>,
+    plan: &'a Plan<'a>,
     id: u64,
     archiver: Archiver,
     collector: Collector,
     keeping: Keeping,
-    vault: Vault,
-    writer: Writer,
+    replicas: Replicas,
+    vault: &'a Vault,
+    writer: &'a Writer,
+    /// The series before this archiver wrote to it.
+    inherited: Series,
     session: Option<Session>,
-    /// On their way, and since when.
-    asked: VecDeque<(Ask, Instant)>,
+    /// On their way, and since when; `None` for a marker without a cut.
+    asked: VecDeque<(Option<Ask>, Instant)>,
+    /// The last two markers. The older one has had time to reach the disks of all nodes.
+    markers: [Millis; 2],
+    marked_at: Instant,
     away_since: Option<Instant>,
     pace: Pace,
     begun: Instant,
     shown: Option<Instant>,
-    retired: Option<Instant>,
+    maintained_at: Option<Instant>,
+    maintenance: Option<JoinHandle<Result<Maintained, VaultError>>>,
+    /// The last error of the nodes or the storage.
+    last_error: Option<String>,
     /// Those that were told, and when.
     gaps: (u64, Option<Instant>),
     /// When it was said last that a copy was lost.
     lost: Option<Instant>,
-    /// The cluster that is archived, or the node.
-    cluster: u64,
     /// What nodes have answered instead of what was asked for, since the last cut: since when, and when
     /// that was told.
     trouble: Option<(Instant, Instant)>,
@@ -146,87 +168,57 @@ struct Archiving<'a> {
     stopped: Option<Millis>,
 }
 
-/// Makes a backup, or goes on with one until something fails for good.
-pub(super) fn archive(plan: Plan<'_>) -> Result<Done, String> {
-    let mut session = plan.caller.session()?;
-    let about = about(&mut session)?;
-    // Only now: where no node answers there is nothing to keep.
-    let vault = Vault::create(plan.url, plan.key.as_ref()).map_err(|error| error.to_string())?;
-    if !plan.follows
-        && let Some((series, cut)) =
-            beside::next_cut(&vault, about.cluster).map_err(|error| error.to_string())?
-    {
-        return Ok(Done { series, cut, progress: None });
-    }
-    let series = vault.series().map_err(|error| error.to_string())?;
-    let last = series.iter().rfind(|series| series.cluster() == about.cluster);
-    let now = now();
-    let writer = match last {
-        Some(last) => vault.resume(last),
-        None => vault.begin(about.cluster, now),
-    };
-    let writer = writer.map_err(|error| error.to_string())?;
-    let archiver = Archiver::resume(now, plan.every_ms, &writer.positions());
-    let id = random().map_err(|error| error.to_string())?;
-    let keeping = Keeping::start(writer.clone(), plan.follows);
-    let begun = Instant::now();
-    let pace = Pace::new(plan.rate, begun);
-    let archiving = Archiving {
+/// Adds to a series: one cut, or all changes until it is stopped.
+pub(super) fn write_series(plan: &Plan<'_>, vault: &Vault, writer: &Writer) -> Result<Done, Ended> {
+    let (replicas, begun) = (Replicas(writer.clone()), Instant::now());
+    let mut archiving = Archiving {
         plan,
-        id,
-        archiver,
+        id: random().map_err(|error| error.to_string())?,
+        archiver: Archiver::resume(now(), plan.every_ms, &replicas.resume()),
         collector: Collector::default(),
-        keeping,
+        keeping: Keeping::start(writer.clone(), plan.follows),
+        replicas,
         vault,
         writer,
-        session: Some(session),
+        inherited: writer.listing()?,
+        session: None,
         asked: VecDeque::new(),
-        away_since: None,
-        pace,
+        markers: [0; 2],
+        marked_at: begun,
+        away_since: Some(begun),
+        pace: Pace::new(plan.rate, begun),
         begun,
         shown: None,
-        retired: None,
+        maintained_at: None,
+        maintenance: None,
+        last_error: None,
         gaps: (0, None),
         lost: None,
-        cluster: about.cluster,
         trouble: None,
         fatal: None,
         stopped: None,
     };
-    archiving.run(now)
-}
-
-/// Has the nodes show up to when there is a backup, and when one was verified; 0 says nothing.
-pub(super) fn tell_nodes(session: &mut Session, backed_up: Millis, verified: Millis) {
-    let times = [now(), backed_up, verified].map(|time| time.to_string());
-    let mut news = Vec::new();
-    write_request(&mut news, &["QUORATE", "ARCHIVE", "MOMENT", &times[0], &times[1], &times[2]]);
-    // They hear it next time.
-    let _ = session.send(&news).and_then(|()| session.receive_value());
-}
-
-/// What there is to archive.
-pub(super) fn about(session: &mut Session) -> Result<About, String> {
-    let mut question = Vec::new();
-    write_request(&mut question, &Ask::About.command(0));
-    session.send(&question)?;
-    match session.receive_value()? {
-        Value::Bulk(bytes) => {
-            About::decode(&bytes).ok_or_else(|| "the node's answer makes no sense".into())
-        }
-        Value::Error(error) if error.starts_with("ERR unknown subcommand") => {
-            Err("the node is of a release that has no backups: upgrade it first".into())
-        }
-        Value::Error(error) => Err(error.trim_start_matches("ERR ").to_owned()),
-        other => Err(format!("the node's answer makes no sense: {other:?}")),
+    let cut = archiving.run();
+    plan.clear_line();
+    if matches!(cut, Err(Ended::Unusable(_) | Ended::OtherCluster(_))) {
+        // These may be the last changes of data that no longer exists anywhere else.
+        archiving.keeping.finish();
     }
+    Ok(Done { series: writer.series(), cut: cut?, progress: Some(archiving.archiver.progress()) })
 }
 
 impl Archiving<'_> {
-    fn run(mut self, since: Millis) -> Result<Done, String> {
+    /// Returns the time of the last cut.
+    fn run(&mut self) -> Result<Millis, Ended> {
+        let inherited_cut = self.writer.last_cut();
+        if !self.plan.follows {
+            // Deleting first may be what makes room for the backup.
+            let maintained = maintain(self.vault, &self.inherited, Depth::Names, self.plan.keep_ms);
+            self.on_maintained(maintained)?;
+        }
         loop {
             if let Some(cut) = self.hear_keepers()?
-                && cut >= since
+                && Some(cut) > inherited_cut
                 && !self.plan.follows
             {
                 return self.end(cut);
@@ -234,13 +226,15 @@ impl Archiving<'_> {
             if self.plan.stop.load(Ordering::Relaxed) {
                 let asked = *self.stopped.get_or_insert_with(now);
                 if self.archiver.progress().cut >= Some(asked) || now() > asked + STOP_MS {
-                    return self.stop();
+                    return self.stop(asked);
                 }
             }
             if self.archiver.progress().is_other {
-                self.begin_anew()?;
+                return Err(Ended::Unusable("the nodes' logs differ from the backup".into()));
             }
-            self.retire();
+            if self.plan.follows {
+                self.tick_maintenance()?;
+            }
             match self.plan.caller {
                 Caller::Command(_) => self.show(),
                 Caller::Node(host) => host.check_room()?,
@@ -251,7 +245,7 @@ impl Archiving<'_> {
             }
             if let Err(why) = self.converse() {
                 if let Some(why) = self.fatal.take() {
-                    return Err(why);
+                    return Err(why.into());
                 }
                 self.lose(&why);
             }
@@ -266,14 +260,24 @@ impl Archiving<'_> {
         done
     }
 
-    fn converse_with(&mut self, session: &mut Session) -> Result<(), String> {
+    fn next_questions(&mut self) -> Vec<u8> {
         let mut questions = Vec::new();
+        if self.marked_at.elapsed() > MARKER_EVERY && self.asked.len() < ASKED_MAX {
+            self.marked_at = Instant::now();
+            write_request(&mut questions, &Ask::Moment { time: now(), backed_up: 0 }.command(0));
+            self.asked.push_back((None, self.marked_at));
+        }
         while self.asked.len() < ASKED_MAX && !self.keeping.is_full() {
             let copies = Instant::now() >= self.copies_at() && !self.keeping.is_busy();
             let Some(ask) = self.archiver.next(now(), copies) else { break };
-            write_request(&mut questions, &ask.command(self.id));
-            self.asked.push_back((ask, Instant::now()));
+            write_request(&mut questions, &self.replicas.command(&ask, self.id));
+            self.asked.push_back((Some(ask), Instant::now()));
         }
+        questions
+    }
+
+    fn converse_with(&mut self, session: &mut Session) -> Result<(), String> {
+        let questions = self.next_questions();
         if !questions.is_empty() {
             session.send(&questions)?;
         }
@@ -285,8 +289,12 @@ impl Archiving<'_> {
             return Ok(());
         };
         let answer = match session.receive_value()? {
-            Value::Bulk(bytes) => Some(bytes),
-            Value::Int(number) => Some(number.to_string().into_bytes()),
+            Value::Bulk(bytes) => Some(self.examine(ask.as_ref(), bytes)?),
+            Value::Int(marker) => {
+                self.markers = [self.markers[1], marker.unsigned_abs()];
+                self.marked_at = Instant::now();
+                Some(marker.to_string().into_bytes())
+            }
             Value::Error(error) if error.starts_with("NOPERM") || error.starts_with("NOAUTH") => {
                 return Err(error);
             }
@@ -296,35 +304,59 @@ impl Archiving<'_> {
             }
             _ => None,
         };
+        self.asked.pop_front();
+        let Some(ask) = ask else { return Ok(()) };
         let mut records = Vec::new();
         self.archiver.on_answer(now(), &ask, answer.as_deref(), &mut records);
-        self.asked.pop_front();
         if let (Some(Record::Table { .. }), Some(answer)) = (records.first(), &answer) {
             self.pace.on_piece(asked_at, answer.len(), self.archiver.progress().is_busy);
         }
+        if !records.is_empty() {
+            self.keep(records);
+        }
+        Ok(())
+    }
+
+    /// Looks at an answer before the archiver gets it.
+    fn examine(&self, ask: Option<&Ask>, answer: Vec<u8>) -> Result<Vec<u8>, String> {
+        match ask {
+            Some(Ask::Log { shard, .. }) => return Ok(self.replicas.on_log(*shard, answer)),
+            Some(Ask::About) => match About::decode(&answer) {
+                Some(about) if about.cluster != self.inherited.cluster() => {
+                    return Err("the node belongs to another cluster now".into());
+                }
+                Some(about) => self.replicas.on_about(&about),
+                None => {}
+            },
+            _ => {}
+        }
+        Ok(answer)
+    }
+
+    fn keep(&mut self, mut records: Vec<Record>) {
+        self.writer.update(|state| state.marker = self.markers[0]);
+        records.iter_mut().for_each(|record| self.replicas.add_generations(record));
         records.iter().for_each(|record| self.collector.note(record));
         if let Some(cut) = records.iter().find_map(Record::cut) {
             self.trouble = None;
             if let Caller::Command(at) = self.plan.caller {
-                let (mut collector, is_last) =
-                    (std::mem::take(&mut self.collector), !self.plan.follows);
-                self.keeping.keep(collector.collect(at, cut, is_last, |text| self.say(text)));
-                self.collector = collector;
+                let say = |text: &str| self.plan.say(text);
+                self.keeping.keep(self.collector.collect(at, cut, !self.plan.follows, say));
             }
         }
         self.keeping.keep(records);
-        Ok(())
     }
 
     /// When the next piece of a table may be asked for.
     fn copies_at(&self) -> Instant {
-        let pieces = self.asked.iter().filter(|(ask, _)| matches!(ask, Ask::Table { .. }));
+        let pieces = self.asked.iter().filter(|(ask, _)| matches!(ask, Some(Ask::Table { .. })));
         self.pace.next_at(pieces.count())
     }
 
     /// A node has answered with an error. Most pass, as while a shard gets another leader.
     fn note_trouble(&mut self, error: &str) -> Result<(), String> {
         let now = Instant::now();
+        self.last_error = Some(error.to_owned());
         let (since, told) = *self.trouble.get_or_insert((now, now));
         if now.duration_since(since) > TROUBLE_MAX && !self.plan.follows {
             self.fatal = Some(error.to_owned());
@@ -332,7 +364,7 @@ impl Archiving<'_> {
         }
         if now.duration_since(told) > TROUBLE {
             self.trouble = Some((since, now));
-            self.say(&format!("there is no backup of this moment: {error}"));
+            self.plan.say(&format!("there is no backup of this moment: {error}"));
         }
         Ok(())
     }
@@ -348,11 +380,13 @@ impl Archiving<'_> {
                     self.archiver.copy_again(shard, now() + COPY_AGAIN_MS);
                     if self.lost.is_none_or(|told| told.elapsed() > SAY_LOST) {
                         self.lost = Some(Instant::now());
-                        self.say(&format!("shard {shard} is copied again: {why}"));
+                        self.plan.say(&format!("shard {shard} is copied again: {why}"));
                     }
+                    self.last_error = Some(why);
                 }
                 Kept::Delayed(why) => {
-                    self.say(&format!("the storage does not take the log: {why}"));
+                    self.plan.say(&format!("the storage does not take the log: {why}"));
+                    self.last_error = Some(why);
                 }
                 Kept::Failed(why) => return Err(why),
             }
@@ -362,94 +396,121 @@ impl Archiving<'_> {
         if gaps > told && at.is_none_or(|at| at.elapsed() > SAY_GAPS) {
             self.gaps = (gaps, Some(Instant::now()));
             let shards = count((gaps - told) as usize, "shard");
-            self.say(&format!(
-                "{shards} went on without the archiver and will be copied again; moments from between \
-                 cannot be restored"
+            self.plan.say(&format!(
+                "copying {shards} again, as the log has moved on or another replica answers; points in \
+                 time until then cannot be restored"
             ));
         }
         Ok(self.writer.last_cut())
     }
 
-    /// Somebody has put an older copy of the data back, or another copy of an eventual shard answers. What
-    /// follows is another history.
-    fn begin_anew(&mut self) -> Result<(), String> {
-        self.say(
-            "the nodes have older data than the backup, or other copies of an eventual space: \
-             another one begins",
-        );
-        let begun = self.vault.begin(self.cluster, now());
-        self.writer = begun.map_err(|error| error.to_string())?;
-        self.keeping = Keeping::start(self.writer.clone(), self.plan.follows);
-        self.archiver = Archiver::new(self.plan.every_ms);
-        (self.session, self.gaps) = (None, (0, None));
-        self.asked.clear();
-        Ok(())
-    }
-
-    /// Leaves a backup to which changes followed in order, for whoever goes on with it.
-    fn stop(self) -> Result<Done, String> {
-        self.end_line();
+    /// Ends `follow`. Fails unless everything up to the time `asked` is stored.
+    fn stop(&mut self, asked: Millis) -> Result<Millis, Ended> {
         self.keeping.finish();
-        self.writer.release();
-        let cut = self.writer.last_cut().ok_or("stopped before there was anything to restore")?;
-        Ok(Done { series: self.writer.series(), cut, progress: Some(self.archiver.progress()) })
+        let state = match self.hear_keepers()? {
+            Some(cut) if cut >= asked => return Ok(cut),
+            Some(cut) => format!("with the last {} not backed up", age(asked - cut)),
+            None => "before there was anything to restore".into(),
+        };
+        let why = match &self.last_error {
+            Some(error) => format!("the last error was: {error}"),
+            None => "the nodes or the storage did not finish in time".into(),
+        };
+        Err(format!("stopped {state}; {why}").into())
     }
 
-    fn end(mut self, cut: Millis) -> Result<Done, String> {
-        self.end_line();
+    /// Ends `create`, whose cut is stored.
+    fn end(&mut self, cut: Millis) -> Result<Millis, Ended> {
         // The answers to its last questions do not matter.
         self.session = None;
-        if let Caller::Command(at) = self.plan.caller
-            && let Ok(mut session) = Session::open(at, PATIENCE)
-        {
+        let Caller::Command(at) = self.plan.caller else { return Ok(cut) };
+        self.keeping.finish();
+        let series = self.writer.listing()?;
+        self.vault.check(&series, Depth::Reused(&self.inherited))?;
+        if let Ok(mut session) = Session::open(at, PATIENCE) {
             tell_nodes(&mut session, cut, 0);
         }
-        self.retired = None;
-        self.retire();
-        self.writer.release();
-        Ok(Done { series: self.writer.series(), cut, progress: Some(self.archiver.progress()) })
+        let maintained = maintain(self.vault, &series, Depth::Names, self.plan.keep_ms)
+            .map_err(|error| format!("the backup is complete, but --keep failed: {error}"))?;
+        maintained.deleted.iter().for_each(|text| self.plan.say(text));
+        Ok(cut)
     }
 
     fn lose(&mut self, why: &str) {
         self.session = None;
         let now = now();
         let mut records = Vec::new();
-        for (ask, _) in std::mem::take(&mut self.asked) {
+        for ask in self.asked.drain(..).filter_map(|(ask, _)| ask) {
             self.archiver.on_answer(now, &ask, None, &mut records);
         }
         self.away_since = Some(Instant::now());
-        self.say(&format!("{why}; another node is asked"));
+        self.plan.say(&format!("{why}; another node is asked"));
     }
 
-    fn reconnect(&mut self) -> Result<bool, String> {
-        match self.plan.caller.session() {
-            Ok(session) => {
-                (self.session, self.away_since) = (Some(session), None);
-                Ok(true)
-            }
-            Err(why) if self.away_since.is_some_and(|since| since.elapsed() > AWAY_MAX) => {
-                if self.plan.follows {
-                    self.say(&why);
-                    self.away_since = Some(Instant::now());
-                    return Ok(false);
+    /// Every connection is checked: the nodes may have been replaced or rolled back since the last.
+    fn reconnect(&mut self) -> Result<bool, Ended> {
+        let marker = self.writer.update(|state| state.marker);
+        // Cuts must ascend even if the clock was set back.
+        let time = now().max(marker + 1);
+        let why = match self.plan.caller.find(self.inherited.cluster(), marker) {
+            Ok(Found::Same(mut session)) => match send_marker(&mut session, time) {
+                Ok(marker) => {
+                    (self.session, self.away_since) = (Some(session), None);
+                    (self.markers, self.marked_at) = ([marker; 2], Instant::now());
+                    return Ok(true);
                 }
-                Err(why)
+                Err(why) => why,
+            },
+            Ok(Found::OtherCluster(other)) => return Err(Ended::OtherCluster(other)),
+            Ok(Found::OtherHistory) => {
+                return Err(Ended::Unusable(format!(
+                    "the nodes have no record of where {} ends, as after a rollback of their data",
+                    self.writer.series()
+                )));
             }
-            Err(_) => Ok(false),
+            Err(why) => why,
+        };
+        if self.away_since.is_some_and(|since| since.elapsed() > AWAY_MAX) {
+            if !self.plan.follows {
+                return Err(why.into());
+            }
+            self.away_since = Some(Instant::now());
+            self.plan.say(&why);
+        } else if self.last_error.is_none() {
+            self.plan.say(&why);
         }
+        self.last_error = Some(why);
+        Ok(false)
     }
 
-    /// Deletes what need not be kept, now and then.
-    fn retire(&mut self) {
-        let Some(keep_ms) = self.plan.keep_ms else { return };
-        if self.retired.is_some_and(|last| last.elapsed() < RETIRE) {
-            return;
+    /// Starts maintenance in the background when it is due, and takes its result.
+    fn tick_maintenance(&mut self) -> Result<(), Ended> {
+        if let Some(thread) = self.maintenance.take_if(|thread| thread.is_finished()) {
+            self.on_maintained(thread.join().expect("maintenance does not panic"))?;
         }
-        self.retired = Some(Instant::now());
-        let now = now();
-        if let Err(error) = self.vault.retire(now.saturating_sub(keep_ms), now) {
-            self.say(&format!("old backups are not deleted: {error}"));
+        let keep_ms = self.plan.keep_ms;
+        let every_ms = keep_ms.unwrap_or(Millis::MAX).clamp(MAINTAIN_MS.0, MAINTAIN_MS.1);
+        let is_due = |last: Instant| last.elapsed() >= Duration::from_millis(every_ms);
+        if self.maintenance.is_none() && self.maintained_at.is_none_or(is_due) {
+            let is_first = self.maintained_at.replace(Instant::now()).is_none();
+            let depth = if is_first { Depth::All } else { Depth::Names };
+            let (vault, writer) = (self.vault.clone(), self.writer.clone());
+            let run = move || maintain(&vault, &writer.listing()?, depth, keep_ms);
+            self.maintenance = Some(std::thread::spawn(run));
         }
+        Ok(())
+    }
+
+    fn on_maintained(&mut self, maintained: Result<Maintained, VaultError>) -> Result<(), Ended> {
+        match maintained {
+            Ok(Maintained { deleted, stale }) => {
+                deleted.iter().for_each(|text| self.plan.say(text));
+                stale.into_iter().for_each(|shard| self.archiver.renew(shard, !self.plan.follows));
+            }
+            Err(error) if error.is_damage() => return Err(error.into()),
+            Err(error) => self.plan.say(&format!("cannot check or delete old backups: {error}")),
+        }
+        Ok(())
     }
 
     fn show(&mut self) {
@@ -468,20 +529,6 @@ impl Archiving<'_> {
             let _ = std::io::stderr().flush();
         } else {
             eprintln!("{line}");
-        }
-    }
-
-    fn end_line(&self) {
-        if std::io::stderr().is_terminal() && self.shown.is_some() {
-            eprint!("\r\x1b[K");
-        }
-    }
-
-    fn say(&self, text: &str) {
-        self.end_line();
-        match self.plan.caller {
-            Caller::Command(_) => eprintln!("quorate: {text}"),
-            Caller::Node(_) => tracing::info!("the RDB file takes longer: {text}"),
         }
     }
 }

@@ -1,38 +1,55 @@
-//! `quorate backup create` to a place that changes already follow to: the next cut that is written there
-//! is the backup, and nobody is replaced.
+//! `quorate backup create` while another archiver is running: that archiver's next cut is the backup.
 
 use super::archiving::now;
-use super::keeping::LOG_EVERY;
-use super::vault::{Vault, VaultError};
+use super::keeping::HEARTBEAT;
+use super::vault::{Series, Vault, VaultError};
 use quorate_base::Millis;
 use std::time::{Duration, Instant};
 
-/// An archiver that has written no cut for so long has ended without a word, and is replaced.
-const PATIENCE: Duration = Duration::from_secs(LOG_EVERY.as_secs() + 5);
+/// How long a running archiver may show no sign of life.
+/// At the bound: `backup create` takes its series over.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+const _: () = assert!(SILENCE_MAX.as_secs() >= 4 * HEARTBEAT.as_secs());
 
-/// How often to look.
-const LOOK_UP: Duration = Duration::from_millis(500);
+/// How long a running archiver may add nothing to its series.
+/// At the bound: `backup create` fails, and leaves that archiver running.
+const STALL_MAX: Duration = Duration::from_secs(300);
 
-/// The series and the time of a cut of this cluster that another archiver has made since now; `None` if
-/// there is no such archiver.
-pub(super) fn next_cut(
-    vault: &Vault,
-    cluster: u64,
-) -> Result<Option<(String, Millis)>, VaultError> {
-    let (begun, since) = (Instant::now(), now());
+/// A heartbeat this old is not waited for. The margin is for clocks that differ.
+const STALE_MS: Millis = 120_000;
+
+const POLL: Duration = Duration::from_millis(500);
+
+/// Waits until a running archiver of this cluster has stored a cut from after now, and returns its
+/// series; `None` if no archiver is running.
+pub(super) fn next_cut(vault: &Vault, cluster: u64) -> Result<Option<Series>, String> {
+    let text = |error: VaultError| error.to_string();
+    let last_cut = |series: &Series| series.restorable().map_or(0, |(_, last)| last);
+    let (since, mut seen) = (now(), None);
+    let (mut alive_at, mut grown_at) = (Instant::now(), Instant::now());
     loop {
-        let series = vault.series()?;
-        let last = series.iter().rfind(|series| series.cluster() == cluster);
-        let last = last.filter(|series| series.has_writer());
-        let Some((cut, series)) = last.and_then(|last| Some((last.restorable()?.1, last))) else {
-            return Ok(None);
-        };
-        if cut >= since {
-            return Ok(Some((series.name(), cut)));
+        let all = vault.series_of(cluster).map_err(text)?;
+        let Some(series) = all.into_iter().rfind(Series::has_writer) else { return Ok(None) };
+        let (cut, bytes) = (last_cut(&series), series.bytes());
+        // Archivers of release 8da1496 have no heartbeat: only their objects show that they run.
+        let sign = vault.state(&series).map_err(text)?.heartbeat.max(cut);
+        match seen.replace((cut, bytes, sign)) {
+            None if sign > 0 && sign.saturating_add(STALE_MS) < since => return Ok(None),
+            None => eprintln!("quorate: waiting for the archiver that writes {}", series.name()),
+            Some((before, ..)) if cut > before && cut >= since => return Ok(Some(series)),
+            Some((_, before, _)) if bytes != before => {
+                (alive_at, grown_at) = (Instant::now(), Instant::now());
+            }
+            Some((.., before)) if sign != before => alive_at = Instant::now(),
+            Some(_) if alive_at.elapsed() > SILENCE_MAX => return Ok(None),
+            Some(_) => {}
         }
-        if cut + (PATIENCE.as_millis() as Millis) < since || begun.elapsed() > PATIENCE {
-            return Ok(None);
+        if grown_at.elapsed() > STALL_MAX {
+            return Err(format!(
+                "the archiver that writes {} makes no progress: see its log, or use --full",
+                series.name()
+            ));
         }
-        std::thread::sleep(LOOK_UP);
+        std::thread::sleep(POLL);
     }
 }

@@ -1,11 +1,12 @@
 //! Writes what an archiver gets, in threads of their own: the storage may be slow, or away for a while.
 
+use super::archiving::now;
 use super::vault::{TableCopy, VaultError, Writer};
 use quorate_archive::Record;
 use quorate_base::{Millis, ShardId};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -19,8 +20,11 @@ const TABLE_BYTES_MAX: usize = 64 << 20;
 const LOG_BYTES_MAX: usize = 512 << 20;
 
 /// How often the log is written, unless it has so many bytes before.
-pub(super) const LOG_EVERY: Duration = Duration::from_secs(10);
+const LOG_EVERY: Duration = Duration::from_secs(10);
 const LOG_BYTES: usize = 16 << 20;
+
+/// How often the archiver stores its state.
+pub(super) const HEARTBEAT: Duration = Duration::from_secs(5);
 
 /// What is not written so soon after somebody has asked to stop is left out.
 const FINISH_MAX: Duration = Duration::from_secs(10);
@@ -50,6 +54,8 @@ pub(super) struct Keeping {
     news: Receiver<Kept>,
     /// See [`Keeping::start`].
     is_patient: bool,
+    /// The heartbeat ends when this is dropped.
+    _running: Sender<()>,
 }
 
 /// The log that waits to be written.
@@ -65,6 +71,8 @@ struct Waiting {
     bytes: usize,
     /// It is to be written soon.
     hurries: bool,
+    /// The thread is to end.
+    is_closed: bool,
 }
 
 impl Log {
@@ -74,7 +82,7 @@ impl Log {
 }
 
 impl Keeping {
-    /// Starts the threads. They end with the process, and no unfinished object counts.
+    /// Starts the threads. They end when this is dropped, and no unfinished object counts.
     ///
     /// A patient one goes on for ever: the storage may be away for any time, and cuts wait for the next
     /// log object. Another one writes a cut at once, and fails if the storage does.
@@ -84,11 +92,13 @@ impl Keeping {
         let (table_bytes, log) = (Arc::<AtomicUsize>::default(), Arc::<Log>::default());
         let (written, of_log) = (Arc::clone(&table_bytes), (writer.clone(), Arc::clone(&log)));
         let of_tables = news.clone();
+        let ((running, ended), of_heartbeat) = (channel(), (writer.clone(), news.clone()));
+        std::thread::spawn(move || write_heartbeats(&of_heartbeat.0, &ended, &of_heartbeat.1));
         std::thread::spawn(move || {
             write_tables(&writer, &pieces, &written, &of_tables, is_patient);
         });
         std::thread::spawn(move || write_log(&of_log.0, &of_log.1, &news, is_patient));
-        Self { tables, table_bytes, log, news: heard, is_patient }
+        Self { tables, table_bytes, log, news: heard, is_patient, _running: running }
     }
 
     /// Whether further pieces of tables have to wait.
@@ -107,7 +117,7 @@ impl Keeping {
             let bytes = bytes_of(&record);
             if matches!(record, Record::Table { .. }) {
                 self.table_bytes.fetch_add(bytes, Ordering::Relaxed);
-                // Its thread ends with the process.
+                // A thread that has ended has reported why.
                 let _ = self.tables.send(record);
                 continue;
             }
@@ -115,12 +125,19 @@ impl Keeping {
             waiting.hurries |= !self.is_patient && matches!(record, Record::Cut(_));
             waiting.records.push(record);
             waiting.bytes += bytes;
-            self.log.woken.notify_one();
+            if waiting.hurries || waiting.bytes >= LOG_BYTES {
+                self.log.woken.notify_one();
+            }
         }
     }
 
     /// Writes now what waits, and returns when that is done or has taken too long.
     pub(super) fn finish(&self) {
+        let begun = Instant::now();
+        // A cut is left out if it is written before the copies that it needs.
+        while self.table_bytes.load(Ordering::Relaxed) > 0 && begun.elapsed() < FINISH_MAX {
+            std::thread::sleep(Duration::from_millis(10));
+        }
         let begun = Instant::now();
         self.log.state().hurries = true;
         self.log.woken.notify_one();
@@ -135,10 +152,31 @@ impl Keeping {
     }
 }
 
+impl Drop for Keeping {
+    fn drop(&mut self) {
+        let mut waiting = self.log.state();
+        (waiting.is_closed, waiting.hurries) = (true, true);
+        self.log.woken.notify_one();
+    }
+}
+
+fn write_heartbeats(writer: &Writer, ended: &Receiver<()>, news: &Sender<Kept>) {
+    while ended.recv_timeout(HEARTBEAT) == Err(RecvTimeoutError::Timeout) {
+        // The other threads report errors that may pass.
+        if let Err(error) = writer.heartbeat(now())
+            && error.is_permanent()
+        {
+            let _ = news.send(Kept::Failed(error.to_string()));
+            return;
+        }
+    }
+}
+
 fn bytes_of(record: &Record) -> usize {
     match record {
         Record::Table { pairs, .. } => {
-            pairs.iter().map(|(key, value)| key.len() + value.len()).sum()
+            // An empty piece must count as waiting too.
+            1 + pairs.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>()
         }
         Record::Log { entries, .. } => entries.iter().map(|entry| entry.payload.len() + 16).sum(),
         Record::Unshared { batches, .. } => batches.iter().map(Vec::len).sum(),
@@ -166,7 +204,7 @@ fn write_tables(
             match write_piece(copy, pairs, last) {
                 Ok(Some(copy)) => drop(copies.insert(shard, copy)),
                 Ok(None) => {}
-                Err(error) if is_patient => {
+                Err(error) if is_patient && !error.is_permanent() => {
                     let _ = news.send(Kept::TableLost(shard, error.to_string()));
                 }
                 Err(error) => {
@@ -197,12 +235,14 @@ fn write_log(writer: &Writer, log: &Log, news: &Sender<Kept>, is_patient: bool) 
             let woken = log.woken.wait_timeout(waiting, wait);
             waiting = woken.unwrap_or_else(PoisonError::into_inner).0;
         }
+        if waiting.is_closed {
+            return;
+        }
         waiting.hurries = false;
         let records = std::mem::take(&mut waiting.records);
         drop(waiting);
         while let Err(error) = writer.put_log(&records) {
-            let is_over = matches!(error, VaultError::TakenOver(_) | VaultError::Gone(_));
-            if is_over || !is_patient {
+            if error.is_permanent() || !is_patient || log.state().is_closed {
                 let _ = news.send(Kept::Failed(error.to_string()));
                 return;
             }

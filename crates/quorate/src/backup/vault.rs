@@ -7,10 +7,11 @@
 //!     log-<number>[-<first cut>-<last cut>]
 //!     since-<time>-<log>
 //!     writer
+//!     state
 //! ```
 //!
 //! A *series* is what one archiver, or several after each other, kept of a cluster: copies of all
-//! shards, and the log behind them. Every object but `writer` has [`Record`]s or nothing, and is
+//! shards, and the log behind them. Every object but `writer` and `state` has [`Record`]s or nothing, and is
 //! sealed (`sealed.rs`): it cannot be cut short, damaged or exchanged unnoticed. It is there as a whole
 //! or not at all, and never changes. Names tell what can be restored, so that finding out takes a
 //! listing:
@@ -27,6 +28,7 @@
 //!   only they needed. The highest one counts.
 //! - `writer`: who may write. An archiver that goes on with a series takes it over, and the one before
 //!   notices it before its next object. Whoever is done deletes it.
+//! - `state`: the archiver's heartbeat, and what the next one needs to continue (`state.rs`).
 //!
 //! To restore a cut, take the tables of [`Vault::plan`], then go through its log objects in order and
 //! take each entry that is the next one of its shard, up to the cut's end. The others are older, come
@@ -35,7 +37,9 @@
 //! All calls wait for the storage, which retries for a while what may pass (`storage.rs`). They belong on
 //! threads that may wait.
 
+mod check;
 mod coverage;
+pub(crate) mod generation;
 mod head;
 mod key;
 mod names;
@@ -43,15 +47,18 @@ mod plan;
 mod retention;
 mod sealed;
 mod series;
+mod state;
 mod storage;
 #[cfg(test)]
 mod tests;
 mod verify;
 mod writer;
 
+pub(crate) use check::Depth;
 pub(crate) use key::Key;
 pub(crate) use plan::Plan;
 pub(crate) use series::Series;
+pub(crate) use state::{ArchiverState, Replica};
 pub(crate) use storage::StorageError;
 pub(crate) use writer::{TableCopy, Writer};
 
@@ -92,6 +99,8 @@ pub(crate) enum VaultError {
     PiecesMissing(quorate_base::ShardId, u64),
     #[error("{0} has lost its log object number {1}")]
     LogMissing(String, u64),
+    #[error("{0} is incomplete: {1}")]
+    Incomplete(String, coverage::Gap),
     #[error("another archiver goes on with {0}")]
     TakenOver(String),
     #[error("{0} is gone: was it deleted, or is a disk not mounted any more?")]
@@ -102,6 +111,21 @@ pub(crate) enum VaultError {
     TooEarly(String, Millis),
     #[error("{0} cannot be restored at that time: a shard of it, {1}, has no copy")]
     CopyMissing(String, quorate_base::ShardId),
+}
+
+impl VaultError {
+    /// An object of the series is lost or damaged, so that only a full backup helps.
+    pub(crate) fn is_damage(&self) -> bool {
+        matches!(
+            self,
+            Self::Damaged(..) | Self::LogMissing(..) | Self::CopyMissing(..) | Self::Incomplete(..)
+        )
+    }
+
+    /// Retrying a write cannot help.
+    pub(crate) fn is_permanent(&self) -> bool {
+        matches!(self, Self::TakenOver(_) | Self::Gone(_) | Self::Storage(StorageError::Expired(_)))
+    }
 }
 
 type Result<T> = std::result::Result<T, VaultError>;
@@ -144,17 +168,26 @@ impl Vault {
 
     fn create_at(storage: Storage, key: Option<&Key>) -> Result<Self> {
         if storage.get(head::NAME)?.is_none() {
-            storage.put_first(head::NAME, &head::new(key))?;
+            storage.put_if_absent(head::NAME, &head::new(key))?;
         }
         Self::open_at(storage, key)
     }
 
     /// All series, the oldest first. Reads only names.
     pub(crate) fn series(&self) -> Result<Vec<Series>> {
+        self.series_where(|_| true)
+    }
+
+    /// The series of one cluster or standalone node, the oldest first.
+    pub(crate) fn series_of(&self, cluster: u64) -> Result<Vec<Series>> {
+        self.series_where(|name| name.cluster == cluster)
+    }
+
+    fn series_where(&self, is_wanted: impl Fn(&SeriesName) -> bool) -> Result<Vec<Series>> {
         let folders = self.0.storage.folders()?;
         let mut names: Vec<_> = folders.iter().filter_map(|name| SeriesName::parse(name)).collect();
         names.sort_unstable();
-        names.into_iter().map(|name| self.0.series(name)).collect()
+        names.into_iter().filter(is_wanted).map(|name| self.0.series(name)).collect()
     }
 
     /// Begins a series of a cluster, or of a node that stands alone.

@@ -11,8 +11,8 @@ Copies a node, or a whole cluster, while it serves: everything as of one moment,
 S3-compatible storage. `quorate restore` brings it back.";
 
 const BACKUP_HELP: &str = "\
-URL is a directory, or s3://BUCKET/PATH with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and,
-for storage that is not Amazon's, AWS_ENDPOINT_URL.
+URL is a directory or s3://BUCKET/PATH. Credentials come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY,
+AWS_WEB_IDENTITY_TOKEN_FILE or AWS_PROFILE. Set AWS_REGION, and AWS_ENDPOINT_URL for other providers.
 
 Examples:
   quorate backup create /backup                       one backup; the next one copies what has changed
@@ -45,6 +45,9 @@ pub(crate) enum BackupVerb {
         place: Place,
         #[command(flatten)]
         how: How,
+        /// Copy everything into a new series that depends on no earlier backup
+        #[arg(long)]
+        full: bool,
     },
     /// Make one and add what changes, until it is stopped
     Follow {
@@ -81,7 +84,7 @@ pub(crate) struct How {
     /// are served, else no limit]
     #[arg(long, value_name = "SIZE", value_parser = rate_flag)]
     pub(crate) rate: Option<u64>,
-    /// Delete what is not needed to restore a moment of the last so many hours or days, such as 7d
+    /// Keep this period restorable, such as 7d, and delete this cluster's older backups
     #[arg(long, value_name = "TIME", value_parser = duration_flag)]
     pub(crate) keep: Option<Millis>,
 }

@@ -3,16 +3,29 @@
 use super::source::Moment;
 use super::trial::Trial;
 use super::walk::walk;
+use crate::backup::call;
 use crate::cli::{At, RestoreArgs};
 use crate::import::{Report, Writer};
+use crate::look::Session;
+use quorate_data::database;
+use quorate_resp::Value;
 use std::process::ExitCode;
+use std::time::Duration;
 
 /// The exit code if something was left out.
 const LEFT_OUT: u8 = 3;
 
+/// Asks a node which database has which number, which `SWAPDB` changes.
+const ASK_NUMBERS: [&str; 3] = ["QUORATE", "ARCHIVE", "DATABASES"];
+
+/// How long the target may take to answer that.
+const PATIENCE: Duration = Duration::from_secs(20);
+
 /// Which keys, and what becomes of their names.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Wanted {
+    /// The database of a space, by its number before any `SWAPDB`; `None` for all databases.
+    database: Option<u8>,
     prefix: Vec<u8>,
     /// Prefixes of spaces within the one that is wanted.
     without: Vec<Vec<u8>>,
@@ -35,17 +48,27 @@ pub(super) fn take_over(
     let (trial, mut client) = Trial::start(moment)?;
     let rename = args.rename.as_ref().map(|prefix| prefix.clone().into_bytes());
     let wanted = match &args.space {
-        Some(name) => Wanted::of_space(&trial.restored.spaces, name)?,
+        Some(name) => Wanted::of_space(&spaces(&trial), name)?,
         None => {
             let prefix = args.prefix.clone().unwrap_or_default().into_bytes();
             Wanted { prefix, ..Wanted::default() }
         }
     };
     let wanted = Wanted { rename, ..wanted };
-    let copied = trial.databases().into_iter().try_for_each(|database| {
-        client.ask(&["SELECT", &database.to_string()])?;
+    let databases: Vec<(u8, u8)> = match wanted.database {
+        Some(database) => {
+            let source = number_of(database, &client.ask(&ASK_NUMBERS)?);
+            let source = source.ok_or("the restored node does not list its databases")?;
+            // Older releases do not tell, and the user may lack the permission.
+            let target = call(&mut Session::open(&at, PATIENCE)?, &ASK_NUMBERS)?;
+            vec![(source, number_of(database, &target).unwrap_or(source))]
+        }
+        None => trial.databases().into_iter().map(|number| (number, number)).collect(),
+    };
+    let copied = databases.into_iter().try_for_each(|(source, target)| {
+        client.ask(&["SELECT", &source.to_string()])?;
         walk(&mut client, &wanted.pattern(), &|key| wanted.has(key), &mut |key, expiry, payload| {
-            writer.restore(database.into(), &wanted.name(key), expiry, payload)
+            writer.restore(target.into(), &wanted.name(key), expiry, payload)
         })
     });
     // The connection may have been idle for long while the backup was restored.
@@ -56,6 +79,23 @@ pub(super) fn take_over(
     Ok((report.text(false).trim_end().to_owned(), code))
 }
 
+/// Names and prefixes of all spaces. The backup of a standalone node does not list those of databases.
+fn spaces(trial: &Trial) -> Vec<(String, Vec<u8>)> {
+    let mut spaces = trial.restored.spaces.clone();
+    if trial.restored.cluster.is_none() {
+        let space = |number| (format!("database-{number}"), database::marker(number).to_vec());
+        spaces.extend((1..database::DATABASES).map(space));
+    }
+    spaces
+}
+
+/// The current number of a database, from the reply to [`ASK_NUMBERS`].
+fn number_of(database: u8, reply: &Value) -> Option<u8> {
+    let Value::Bulk(digits) = reply else { return None };
+    let is_it = |digit: &u8| char::from(*digit).to_digit(16) == Some(database.into());
+    digits.iter().position(is_it)?.try_into().ok()
+}
+
 impl Wanted {
     /// The keys of a space: those that no space within it has.
     fn of_space(spaces: &[(String, Vec<u8>)], name: &str) -> Result<Self, String> {
@@ -64,9 +104,18 @@ impl Wanted {
             let names: Vec<&str> = spaces.iter().map(|(name, _)| name.as_str()).collect();
             format!("the backup has no space '{name}', but {}", names.join(", "))
         })?;
+        if let Some(number) = database::of_prefix(prefix) {
+            return Ok(Self { database: Some(number), ..Self::default() });
+        }
         let within = spaces.iter().map(|(_, other)| other);
+        let within = within.filter(|other| database::of_prefix(other).is_none());
         let within = within.filter(|other| *other != prefix && other.starts_with(prefix));
-        Ok(Self { prefix: prefix.clone(), without: within.cloned().collect(), rename: None })
+        Ok(Self {
+            database: Some(0),
+            prefix: prefix.clone(),
+            without: within.cloned().collect(),
+            rename: None,
+        })
     }
 
     /// What SCAN is to look for.

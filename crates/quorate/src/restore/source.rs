@@ -86,8 +86,22 @@ impl Source {
         }
     }
 
-    /// The last moment that is not after `time`, or the last one of all. The first one may be later in the
-    /// same second: so it can be given as it is shown.
+    /// The series that have lost log objects, for people.
+    pub(super) fn problems(&self) -> Vec<String> {
+        let problem = |series: &Series| {
+            let lost = VaultError::LogMissing(series.name(), series.missing_log()?);
+            Some(format!("PROBLEM: {lost}; `quorate backup verify` shows what can be restored"))
+        };
+        self.series.iter().filter_map(problem).collect()
+    }
+
+    /// The time that `--to` means.
+    pub(super) fn resolve(&self, time: Millis, now: Millis) -> Result<Millis, String> {
+        let ranges = self.series.iter().flat_map(Series::ranges);
+        resolve(&ranges.flat_map(<[Millis; 2]>::from).collect::<Vec<_>>(), time, now)
+    }
+
+    /// The last moment that is not after `time`, or the last one of all.
     pub(crate) fn at(self, time: Option<Millis>) -> Result<Moment, String> {
         let Self { vault, url, series } = self;
         let usable = || series.iter().filter_map(|series| Some((series.restorable()?, series)));
@@ -98,12 +112,14 @@ impl Source {
                  them"
             ));
         }
-        let until =
-            |&((_, until), _): &((Millis, Millis), &Series)| time.map_or(until, |t| t.min(until));
-        let fits = |&((since, _), _): &((Millis, Millis), &Series)| {
-            time.is_none_or(|t| since / SECOND <= t / SECOND)
+        // Series overlap after `create --full` beside `follow`; the closest cut counts.
+        let until = |series: &Series| {
+            let time = time.unwrap_or(Millis::MAX);
+            let range = series.ranges().into_iter().rfind(|(first, _)| *first <= time);
+            range.map(|(_, last)| last.min(time))
         };
-        let Some(((since, _), series)) = usable().filter(fits).max_by_key(until) else {
+        let fitting = series.iter().filter_map(|series| Some((until(series)?, series)));
+        let Some((_, series)) = fitting.max_by_key(|(until, _)| *until) else {
             let first = usable().map(|((since, _), _)| since).min();
             return Err(match first {
                 Some(since) => {
@@ -112,7 +128,6 @@ impl Source {
                 None => format!("{url} has nothing that can be restored yet"),
             });
         };
-        let time = time.map(|time| time.max(since));
         Moment::of(&vault, series, time).map_err(|error| error.to_string())
     }
 
@@ -157,6 +172,20 @@ impl Moment {
     }
 }
 
+/// `listed` are the times that `--list` shows without their milliseconds: a whole second stands for the
+/// one that is shown so. Other times are never rounded up, as that could include the mistake to undo.
+fn resolve(listed: &[Millis], time: Millis, now: Millis) -> Result<Millis, String> {
+    // The archiver's clock may have been ahead of this one.
+    if time > listed.iter().copied().fold(now, Millis::max).saturating_add(SECOND) {
+        return Err(format!(
+            "{} is in the future (it is now {}): check the time zone, or omit --to for the latest backup",
+            when::show(time),
+            when::show(now)
+        ));
+    }
+    Ok(listed.iter().copied().filter(|cut| cut - cut % SECOND == time).max().unwrap_or(time))
+}
+
 fn show_range((first, last): (Millis, Millis)) -> String {
     let (first, last) = (when::show(first), when::show(last));
     if first == last { last } else { format!("{first}  to  {last}") }
@@ -191,5 +220,22 @@ impl Iterator for Records<'_> {
         let (bytes, receiver) = self.fetched.pop_front()?;
         let records = receiver.recv().unwrap_or_else(|_| Err("a part could not be read".into()));
         Some(records.map(|records| (records, bytes)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listed_times_reach_their_backups_and_future_times_are_refused() {
+        let resolve = |time, now| resolve(&[10_700, 50_700], time, now);
+        for (time, meant) in
+            [(10_000, 10_700), (50_000, 50_700), (50_200, 50_200), (30_000, 30_000)]
+        {
+            assert_eq!(resolve(time, 90_000), Ok(meant));
+        }
+        assert_eq!(resolve(50_000, 0), Ok(50_700));
+        assert!(resolve(95_000, 90_000).unwrap_err().contains("is in the future"));
     }
 }

@@ -3,6 +3,7 @@
 //!
 //! What is in memory is written whenever it becomes much, so a backup may be larger than that.
 
+use crate::backup::vault::generation;
 use quorate_archive::{Cut, Entry, Record};
 use quorate_base::{Index, Millis, ShardId, Term};
 use quorate_data::Keyspace;
@@ -101,6 +102,7 @@ impl<'a> Tables<'a> {
         (own.applied, own.term) = (mark.applied, mark.term);
         let bytes: usize = pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
         let ops = pairs.into_iter().map(|(key, value)| TableOp::Put(key, value)).collect();
+        let mark = Mark { applied: generation::index(mark.applied), ..mark };
         self.write(Flush { shard, mark, clear: false, durable: false, ops }, bytes)
     }
 
@@ -119,7 +121,7 @@ impl<'a> Tables<'a> {
                 none => none.insert(open(self.store, shard, self.seed)?),
             };
             keyspace
-                .replay(entry.index, &entry.payload)
+                .replay(generation::index(entry.index), &entry.payload)
                 .map_err(|error| format!("entry {} of shard {shard}: {error}", entry.index))?;
             (own.applied, own.term) = (entry.index, entry.term);
             own.unshared.note_logged(&entry.payload);
@@ -142,7 +144,11 @@ impl<'a> Tables<'a> {
             }
             let keyspace = own.keyspace.insert(open(self.store, shard, self.seed)?);
             let unfit = |error| format!("what another copy had of shard {shard}: {error}");
-            while own.unshared.merge_next(keyspace, own.applied + 1, self.time).map_err(unfit)? {
+            while own
+                .unshared
+                .merge_next(keyspace, generation::index(own.applied) + 1, self.time)
+                .map_err(unfit)?
+            {
                 own.applied += 1;
             }
             own.bytes = keyspace.memory_bytes();
@@ -156,7 +162,7 @@ impl<'a> Tables<'a> {
         let mut flushes = Vec::new();
         for own in self.shards.values_mut() {
             if let Some(mut keyspace) = own.keyspace.take() {
-                flushes.push((keyspace.cut(own.applied, own.term), own.bytes));
+                flushes.push((keyspace.cut(generation::index(own.applied), own.term), own.bytes));
                 own.bytes = 0;
             }
         }

@@ -6,6 +6,7 @@
 
 mod advice;
 mod backup;
+mod backup_series;
 mod clients;
 mod cluster;
 mod crash;

@@ -80,11 +80,13 @@ const POLICIES: &[Policy] = &[
         inner: &["base", "resp", "log", "data", "archive", "node", "storage", "drivers", "sim"],
         outer: &[
             "axum",
+            "base64",
             "clap",
             "hyper",
             "hyper-util",
             "jiff",
             "lz4_flex",
+            "md5",
             "mimalloc",
             "rcgen",
             "ring",

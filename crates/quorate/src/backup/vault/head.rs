@@ -6,16 +6,21 @@
 //!
 //! The id goes into the keys of its objects. `key_check` is there if they are encrypted: it tells a
 //! wrong key at once, and does not tell the key.
+//!
+//! Format 2 adds generations (`generation.rs`); format 1 is format 2 with generation 0 only. A
+//! repository is raised before its first object that needs it, so older releases read it until then.
 
 use super::VaultError;
 use super::key::{Key, hex};
 use super::sealed::{Seal, random};
+use super::storage::Storage;
 use serde::{Deserialize, Serialize};
 
 pub(super) const NAME: &str = "quorate-backup.json";
 
 /// Of the layout and the objects. Later releases read all earlier ones.
-const FORMAT: u64 = 1;
+const FORMAT: u64 = 2;
+const FIRST_FORMAT: u64 = 1;
 
 #[derive(Serialize, Deserialize)]
 struct Head {
@@ -29,8 +34,22 @@ struct Head {
 pub(super) fn new(key: Option<&Key>) -> Vec<u8> {
     let id = hex(&random::<16>());
     let key_check = key.map(|key| check(key, &id));
-    let head = Head { format: FORMAT, id, key_check };
-    let mut text = serde_json::to_vec_pretty(&head).expect("it has only text and numbers");
+    encode(&Head { format: FIRST_FORMAT, id, key_check })
+}
+
+/// Raises a repository to the current format.
+pub(super) fn raise(storage: &Storage) -> Result<(), VaultError> {
+    let text = storage.get(NAME)?.ok_or_else(|| VaultError::Gone(storage.to_string()))?;
+    let head: Head = serde_json::from_slice(&text)
+        .map_err(|error| VaultError::Head(format!("{storage}/{NAME}"), error.to_string()))?;
+    if head.format < FORMAT {
+        storage.put(NAME, &encode(&Head { format: FORMAT, ..head }))?;
+    }
+    Ok(())
+}
+
+fn encode(head: &Head) -> Vec<u8> {
+    let mut text = serde_json::to_vec_pretty(head).expect("it has only text and numbers");
     text.push(b'\n');
     text
 }
@@ -80,7 +99,7 @@ mod tests {
         assert!(said(&encrypted, Some(&key("b"))).ends_with("with another key"));
         assert!(said(&encrypted, None).ends_with("give its key"));
         assert!(said(&plain, Some(&key("a"))).contains("is not encrypted"));
-        assert!(said(b"{\"format\":2,\"all\":\"new\"}", None).contains("a later release"));
+        assert!(said(b"{\"format\":3,\"all\":\"new\"}", None).contains("a later release"));
         assert!(said(b"", None).starts_with("URL/quorate-backup.json is damaged"));
     }
 }

@@ -18,6 +18,7 @@ pub(super) enum Name {
     Log { number: u64, cuts: Option<(Millis, Millis)> },
     Since { time: Millis, log: u64 },
     Writer,
+    State,
 }
 
 const DAY_SECONDS: u64 = 24 * 60 * 60;
@@ -78,6 +79,7 @@ impl Name {
             ("log", &[number, first, last]) => Self::Log { number, cuts: Some((first, last)) },
             ("since", &[time, log]) => Self::Since { time, log },
             ("writer", []) => Self::Writer,
+            ("state", []) => Self::State,
             _ => return None,
         };
         // Nothing else may have the same meaning.
@@ -98,6 +100,7 @@ impl Display for Name {
             }
             Self::Since { time, log } => write!(f, "since-{time}-{log}"),
             Self::Writer => write!(f, "writer"),
+            Self::State => write!(f, "state"),
         }
     }
 }

@@ -4,7 +4,8 @@ use super::series::{Log, Series, copy_for};
 use super::{Place, Result, Store, VaultError};
 use quorate_archive::{Cut, Record};
 use quorate_base::{Index, Millis, ShardId};
-use std::collections::BTreeMap;
+use quorate_node::cluster::ClusterMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A cut, and all that it needs.
 #[derive(Clone, Debug)]
@@ -24,6 +25,10 @@ pub(crate) struct TablePlan {
     pub(crate) pieces: Vec<Place>,
     /// The first log object that may have more.
     pub(super) log: u64,
+    /// It contains the log up to here.
+    pub(super) applied: Index,
+    /// False if the copy alone is the shard as of the cut.
+    pub(super) needs_log: bool,
 }
 
 /// For the last cut that is not after `time`, or the last one of all.
@@ -36,16 +41,18 @@ pub(super) fn plan(store: &Store, series: &Series, time: Option<Millis>) -> Resu
         return Err(VaultError::TooEarly(series.name(), since));
     }
     let (log, cut) = find_cut(store, series, time)?;
-    let copies = series.copies();
+    let (copies, replicated) = (series.copies(), with_other_replicas(&cut));
     let table = |(shard, end): (&ShardId, &Index)| {
         let copy = copies.get(shard).and_then(|copies| copy_for(copies, log, *end));
         let copy = copy.ok_or_else(|| VaultError::CopyMissing(series.name(), *shard))?;
         let pieces = copy.objects.iter().map(|object| series.place(object)).collect();
-        Ok((*shard, TablePlan { pieces, log: copy.log }))
+        let needs_log = copy.applied < *end || replicated.contains(shard);
+        Ok((*shard, TablePlan { pieces, log: copy.log, applied: copy.applied, needs_log }))
     };
     let tables = cut.ends.iter().map(table).collect::<Result<BTreeMap<_, _>>>()?;
     // An archiver that has just started may not know so well what a copy needs.
-    let first = tables.values().map(|table| table.log).min().unwrap_or(log).max(series.kept().1);
+    let changed = tables.values().filter(|table| table.needs_log);
+    let first = changed.map(|table| table.log).min().unwrap_or(log).max(series.kept().1);
     let mut next = first;
     let mut logs = Vec::new();
     for found in series.logs().filter(|found| (first..=log).contains(&found.number)) {
@@ -60,6 +67,13 @@ pub(super) fn plan(store: &Store, series: &Series, time: Option<Millis>) -> Resu
         return Err(VaultError::LogMissing(series.name(), next));
     }
     Ok(Plan { cut, tables, logs })
+}
+
+/// The eventual shards for which the log may have batches of other replicas, even if the archived
+/// replica is idle.
+pub(super) fn with_other_replicas(cut: &Cut) -> BTreeSet<ShardId> {
+    let shards = ClusterMap::decode(&cut.about.map).into_iter().flat_map(|map| map.copies);
+    shards.filter(|(_, replicas)| replicas.last_id > 1).map(|(shard, _)| shard).collect()
 }
 
 /// The last cut that is not after `time`, and the number of its log object.

@@ -4,11 +4,11 @@
 //! deleted in part is never listed with more than it has.
 
 use super::names::{Name, SeriesName};
-use super::plan::find_cut;
+use super::plan::{find_cut, with_other_replicas};
 use super::series::{Copy, Series, copy_for};
 use super::{Result, Store, Vault};
 use quorate_archive::Cut;
-use quorate_base::Millis;
+use quorate_base::{Millis, ShardId};
 use std::collections::BTreeSet;
 
 /// For so long a series stays that was never finished, since its archiver may still be copying.
@@ -30,14 +30,18 @@ pub(crate) struct Retired {
 
 impl Vault {
     /// Everything that can be restored for a time from `since` on stays so, and with it the last cut
-    /// before that. So the last backup of a cluster stays, however old it is.
-    pub(crate) fn retire(&self, since: Millis, now: Millis) -> Result<Retired> {
-        let all = self.series()?;
+    /// before that. So the last backup of a cluster stays, however old it is. Other clusters' series are
+    /// not touched.
+    pub(crate) fn retire(&self, cluster: u64, since: Millis, now: Millis) -> Result<Retired> {
+        let all = self.series_of(cluster)?;
         let mut retired = Retired::default();
         for series in &all {
-            let others = all.iter().filter(|other| other.cluster() == series.cluster());
-            if is_needed(series, others, since, now) {
-                trim(&self.0, series, since, &mut retired)?;
+            if is_needed(series, all.iter(), since, now) {
+                match trim(&self.0, series, since, &mut retired) {
+                    // It is deleted as a whole once its successor is old enough.
+                    Err(error) if error.is_damage() => {}
+                    trimmed => trimmed?,
+                }
             } else {
                 remove(&self.0, series, NEVER, &series.objects.iter().map(|o| o.name).collect())?;
                 self.0.storage.delete(&[series.name.path(&mark(NEVER))])?;
@@ -48,6 +52,23 @@ impl Vault {
             }
         }
         Ok(retired)
+    }
+
+    /// The shards to copy again so that the log from before `since` can be deleted. None as long as
+    /// that log is smaller than their copies.
+    pub(crate) fn stale_shards(&self, series: &Series, since: Millis) -> Result<Vec<ShardId>> {
+        let expired = series.logs().rfind(|log| log.cuts.is_some_and(|(_, last)| last < since));
+        let Some(expired) = expired.filter(|_| series.restorable().is_some()) else {
+            return Ok(Vec::new());
+        };
+        let mut tables = self.plan(series, None)?.tables;
+        tables.retain(|_, table| table.needs_log && table.log < expired.number);
+        let first = tables.values().map(|table| table.log).min().unwrap_or(expired.number);
+        let pinned = series.logs().filter(|log| (first..expired.number).contains(&log.number));
+        let log_bytes: u64 = pinned.map(|log| log.object.bytes).sum();
+        let pieces = tables.values().flat_map(|table| &table.pieces);
+        let table_bytes: u64 = pieces.map(|piece| piece.bytes).sum();
+        Ok(if log_bytes >= table_bytes { tables.into_keys().collect() } else { Vec::new() })
     }
 }
 
@@ -104,8 +125,17 @@ fn needless(series: &Series, at: u64, oldest: &Cut, newest: &Cut) -> (u64, BTree
         let end = oldest.ends.get(shard)?;
         copy_for(copies.get(shard)?, at, *end)
     };
-    // A copy may be younger than the cut, if nothing has changed since.
-    let log = oldest.ends.keys().filter_map(chosen).map(|copy| copy.log).fold(at, u64::min);
+    // A shard that was idle until the cut needs only entries that came later. They may precede the cut
+    // in the log, but not the cut before it.
+    let previous = series.logs().rfind(|log| log.number < at && log.cuts.is_some());
+    let (previous, replicated) =
+        (previous.map_or(0, |log| log.number), with_other_replicas(oldest));
+    let needed = oldest.ends.iter().filter_map(|(shard, end)| {
+        let copy = chosen(shard)?;
+        let is_idle = copy.applied == *end && !replicated.contains(shard);
+        Some(if is_idle { copy.log.max(previous) } else { copy.log })
+    });
+    let log = needed.fold(at, u64::min);
     let log = log.max(series.kept().1);
     let mut names: BTreeSet<_> =
         series.logs().filter(|found| found.number < log).map(|found| found.object.name).collect();
@@ -187,9 +217,9 @@ mod tests {
             cluster.step(&writer).unwrap();
             moments.insert(cluster.now, cluster.ends.clone());
             let since = cluster.now.saturating_sub(3 * SECOND);
-            vault.retire(since, cluster.now).unwrap();
+            vault.retire(9, since, cluster.now).unwrap();
             check(&vault, &moments, since);
-            assert_eq!(vault.retire(since, cluster.now).unwrap(), Retired::default());
+            assert_eq!(vault.retire(9, since, cluster.now).unwrap(), Retired::default());
         }
         let series = &vault.series().unwrap()[0];
         let (first, _) = series.restorable().unwrap();
@@ -223,13 +253,13 @@ mod tests {
         let all = names();
         let times: Vec<_> = moments.keys().copied().collect();
         // Between the first and the second series.
-        assert_eq!(vault.retire(times[3] - 1, cluster.now).unwrap().series, [""; 0]);
+        assert_eq!(vault.retire(9, times[3] - 1, cluster.now).unwrap().series, [""; 0]);
         check(&vault, &moments, times[2]);
-        let retired = vault.retire(times[3], cluster.now).unwrap();
+        let retired = vault.retire(9, times[3], cluster.now).unwrap();
         assert_eq!(retired.series.len(), 1);
         check(&vault, &moments, times[3]);
         let later = cluster.now + 2 * UNFINISHED_KEPT;
-        assert_eq!(vault.retire(later, later).unwrap().series.len(), 2);
+        assert_eq!(vault.retire(9, later, later).unwrap().series.len(), 2);
         let left = names();
         assert_eq!(left.len(), 2, "the last one of each cluster: {left:?} of {all:?}");
         check(&vault, &moments, cluster.now);
@@ -249,7 +279,36 @@ mod tests {
         remove(&vault.0, series, NEVER, &BTreeSet::new()).unwrap();
         let series = &vault.series().unwrap()[0];
         assert_eq!(series.restorable(), None);
-        assert_eq!(vault.retire(0, cluster.now).unwrap().series, [series.name()]);
+        assert_eq!(vault.retire(9, 0, cluster.now).unwrap().series, [series.name()]);
         assert_eq!(vault.series().unwrap().len(), 0);
+    }
+
+    #[test]
+    fn idle_shards_do_not_pin_the_log_and_other_clusters_are_left_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        let vault = Vault::create(url(dir.path()), None).unwrap();
+        let mut cluster = Cluster::new(&[(0, 5), (1, 5), (2, 5)]);
+        let writer = vault.begin(9, cluster.now).unwrap();
+        (0..3).for_each(|shard| cluster.copy(&writer, shard));
+        let write = |cluster: &mut Cluster, shard| {
+            let after = cluster.ends[&shard];
+            cluster.ends.insert(shard, after + 1);
+            cluster.now += SECOND;
+            writer.put_log(&[cluster.log(shard, after), cluster.cut()]).unwrap();
+        };
+        // Shard 1 changes once, shard 2 never.
+        write(&mut cluster, 1);
+        (0..10).for_each(|_| write(&mut cluster, 0));
+        assert_eq!(vault.stale_shards(&writer.listing().unwrap(), 0).unwrap(), [0; 0]);
+        assert_eq!(vault.stale_shards(&writer.listing().unwrap(), cluster.now).unwrap(), [0, 1]);
+        (0..2).for_each(|shard| cluster.copy(&writer, shard));
+        write(&mut cluster, 0);
+        assert_eq!(vault.plan(&writer.listing().unwrap(), None).unwrap().logs.len(), 1);
+
+        assert_eq!(vault.retire(8, cluster.now, cluster.now).unwrap(), Retired::default());
+        vault.retire(9, cluster.now, cluster.now).unwrap();
+        assert_eq!(writer.listing().unwrap().logs().count(), 2);
+        write(&mut cluster, 2);
+        check(&vault, &[(cluster.now, cluster.ends.clone())].into(), 0);
     }
 }

@@ -6,7 +6,7 @@ use quorate_base::{Index, Millis, ShardId};
 use std::collections::BTreeMap;
 
 /// Cuts that are further apart are shown as what they are, single moments.
-const CUTS_APART_MS: Millis = 60_000;
+const CUTS_APART_MS: Millis = 5_000;
 
 /// Copies of all shards of a cluster, and the log behind them.
 #[derive(Clone, Debug)]
@@ -84,6 +84,18 @@ impl Series {
         ranges
     }
 
+    /// The number of the first log object that is lost.
+    pub(crate) fn missing_log(&self) -> Option<u64> {
+        let mut next = self.kept().1;
+        for log in self.logs() {
+            if log.number > next {
+                return Some(next);
+            }
+            next = next.max(log.number + 1);
+        }
+        None
+    }
+
     /// Before this, nothing can be restored any more.
     pub(super) fn since(&self) -> Millis {
         self.kept().0
@@ -150,7 +162,8 @@ pub(super) fn copy_for(copies: &[Copy], at: u64, end: Index) -> Option<&Copy> {
     // What a copy lacks that was made after the cut may be in the log before and after it.
     let is_whole = |copy: &Copy| copy.log <= at || copy.applied == end;
     let fits = |copy: &&Copy| copy.is_complete && copy.applied <= end && is_whole(copy);
-    copies.iter().filter(fits).max_by_key(|copy| (copy.applied, copy.log))
+    // A copy from after the cut comes without the batches that other replicas had then.
+    copies.iter().filter(fits).max_by_key(|copy| (copy.applied, copy.log <= at, copy.log))
 }
 
 #[cfg(test)]
@@ -193,5 +206,14 @@ mod tests {
         assert_eq!(series(&names).restorable(), Some((7, 19)));
         names.push("since-20-3");
         assert_eq!(series(&names).restorable(), None);
+    }
+
+    #[test]
+    fn a_listing_shows_short_gaps_and_lost_objects() {
+        let mut names = vec!["log-0000000000-5-9", "log-0000000002-8000-9000"];
+        assert_eq!(series(&names).ranges(), [(5, 9), (8_000, 9_000)]);
+        assert_eq!(series(&names).missing_log(), Some(1));
+        names.push("since-8000-2");
+        assert_eq!(series(&names).missing_log(), None);
     }
 }

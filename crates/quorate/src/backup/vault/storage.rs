@@ -29,6 +29,10 @@ pub(crate) enum StorageError {
     Url(String, &'static str),
     #[error("{0} cannot be used: {1}")]
     Bucket(String, String),
+    #[error(
+        "{0} cannot be used: AWS_SESSION_TOKEN is not valid any more, or does not belong to the key"
+    )]
+    Expired(String),
     #[error("{path} cannot be {doing}: {source}")]
     File { path: String, doing: &'static str, source: std::io::Error },
     #[error("{url} cannot be {doing}: {why}")]
@@ -105,6 +109,14 @@ impl Storage {
         match self {
             Self::Directory(directory) => directory.put_first(path, bytes),
             Self::Bucket(bucket) => bucket.put(path, bytes),
+        }
+    }
+
+    /// Writes an object outside all folders unless it exists. Of concurrent calls, one wins.
+    pub(super) fn put_if_absent(&self, name: &str, bytes: &[u8]) -> Result<()> {
+        match self {
+            Self::Directory(directory) => directory.put_if_absent(name, bytes),
+            Self::Bucket(bucket) => bucket.put_if_absent(name, bytes),
         }
     }
 

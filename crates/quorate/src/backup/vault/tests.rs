@@ -253,7 +253,7 @@ fn check_history(seed: u64) {
             5 => drop(writer.copy(shard, Mark { applied: 1, term: 1, keys: 1 })),
             6 => {
                 since = since.max(cluster.now - random.below(30) * SECOND);
-                vault.retire(since, cluster.now).unwrap();
+                vault.retire(9, since, cluster.now).unwrap();
             }
             7..10 if cluster.ends.contains_key(&shard) => {
                 sent.entry(shard).or_insert(cluster.copy_late(&writer, shard, random.below(4)));
@@ -284,7 +284,7 @@ fn check_history(seed: u64) {
     for series in all.iter().filter(|series| series.restorable().is_some()) {
         let verified = vault.verify(series).unwrap();
         assert_eq!(verified.problems, [""; 0], "seed {seed}");
-        assert_eq!(verified.restorable, [series.restorable().unwrap()], "seed {seed}");
+        assert_eq!(verified.restorable, series.ranges(), "seed {seed}");
     }
 }
 
@@ -318,4 +318,26 @@ fn a_place_that_vanishes_is_not_filled_anew() {
     assert!(error.contains("is gone: was it deleted, or is a disk not mounted"), "{error}");
     let error = Vault::open(url(&path), None).map(|_| ()).unwrap_err().to_string();
     assert!(error.starts_with("there is no backup at"), "{error}");
+}
+
+#[test]
+fn the_format_is_raised_before_the_first_new_generation() {
+    let dir = tempfile::tempdir().unwrap();
+    let key = Key::parse(&"ab".repeat(32), "x").unwrap();
+    let vault = Vault::create(url(dir.path()), Some(&key)).unwrap();
+    let head = || std::fs::read_to_string(dir.path().join(head::NAME)).unwrap();
+    let mut cluster = Cluster::new(&[]);
+    let writer = vault.begin(9, cluster.now).unwrap();
+    let mut moments = Vec::new();
+    for (generation, index, format) in [(0, 50, 1), (1, 7, 2)] {
+        writer.update(|state| state.replicas = [(0, Replica { generation, id: 1 })].into());
+        cluster.ends.insert(0, generation::join(generation, index));
+        cluster.copy(&writer, 0);
+        moments.push((cluster.step(&writer).unwrap(), cluster.ends.clone()));
+        assert!(head().contains(&format!("\"format\": {format}")), "{}", head());
+    }
+    let vault = Vault::open(url(dir.path()), Some(&key)).unwrap();
+    for (time, ends) in moments {
+        assert_eq!(restore(&vault, &vault.plan(&writer.listing().unwrap(), time).unwrap()), ends);
+    }
 }

@@ -4,8 +4,8 @@ use super::coverage::Coverage;
 use super::key::hex;
 use super::names::{Name, SeriesName};
 use super::sealed::random;
-use super::series::copy_for;
-use super::{Result, Store, VaultError};
+use super::series::{Series, copy_for, follows};
+use super::{ArchiverState, Result, Store, VaultError, head};
 use quorate_archive::{Mark, Record};
 use quorate_base::{Index, Millis, ShardId, Term};
 use std::collections::{BTreeMap, VecDeque};
@@ -36,16 +36,19 @@ struct Inner {
     state: Mutex<State>,
     /// Held while a log object is written, since they have an order.
     log: Mutex<()>,
+    /// What the `state` object contains. Held while it is written.
+    saved: Mutex<ArchiverState>,
 }
 
 struct State {
+    archiver: ArchiverState,
     coverage: Coverage,
     /// The number of the next log object.
     next_log: u64,
     /// The time of the last cut that can be restored.
     last_cut: Option<Millis>,
-    /// Of shards that were busy when the archiver before this one ended: index and term.
-    last_entries: BTreeMap<ShardId, (Index, Term)>,
+    /// The terms of the entries in the last log object of the previous archiver.
+    last_terms: BTreeMap<(ShardId, Index), Term>,
     shards: BTreeMap<ShardId, Shard>,
 }
 
@@ -67,8 +70,28 @@ impl Writer {
         let id = hex(&random::<16>());
         store.storage.put_first(&series.path(&Name::Writer), id.as_bytes())?;
         store.storage.tidy(&series.to_string());
-        let state = Mutex::new(State::read(&store, series)?);
-        Ok(Self(Arc::new(Inner { store, series, id, state, log: Mutex::new(()) })))
+        let state = State::read(&store, series)?;
+        let (saved, state) = (Mutex::new(state.archiver.clone()), Mutex::new(state));
+        Ok(Self(Arc::new(Inner { store, series, id, state, log: Mutex::new(()), saved })))
+    }
+
+    /// Changes the archiver's state in memory. Changed replicas are stored before the next object.
+    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut ArchiverState) -> T) -> T {
+        change(&mut self.0.state().archiver)
+    }
+
+    /// Stores the archiver's state, which also shows others that it is running.
+    pub(crate) fn heartbeat(&self, now: Millis) -> Result<()> {
+        self.update(|state| state.heartbeat = now);
+        self.0.check_owner()?;
+        self.0.save_state_if(|_, _| true)
+    }
+
+    /// Lists the series.
+    pub(crate) fn listing(&self) -> Result<Series> {
+        // A listing is not atomic: it could show a new cut without the objects before it.
+        let _order = self.0.log.lock().unwrap_or_else(PoisonError::into_inner);
+        self.0.store.series(self.0.series)
     }
 
     /// Nothing more will be written. It does not matter if nobody hears of it.
@@ -90,8 +113,7 @@ impl Writer {
     pub(crate) fn positions(&self) -> BTreeMap<ShardId, (Index, Term)> {
         let state = self.0.state();
         let with_term = |(shard, end)| {
-            let last = state.last_entries.get(&shard).filter(|(index, _)| *index == end);
-            (shard, (end, last.map_or(0, |(_, term)| *term)))
+            (shard, (end, state.last_terms.get(&(shard, end)).copied().unwrap_or(0)))
         };
         state.coverage.ends().into_iter().map(with_term).collect()
     }
@@ -115,9 +137,14 @@ impl Writer {
     pub(crate) fn put_log(&self, records: &[Record]) -> Result<Option<Millis>> {
         let _order = self.0.log.lock().unwrap_or_else(PoisonError::into_inner);
         let mut bytes = 0;
+        let mut last_cut = records.first().and_then(Record::cut).map(|cut| cut.time);
         let mut fits = |_: &Record, next: &Record| {
             bytes += payload_bytes(next);
-            let fits = bytes <= LOG_BYTES_MAX;
+            // Names must show every gap between cuts.
+            let is_gap = next.cut().is_some_and(|cut| {
+                last_cut.replace(cut.time).is_some_and(|last| !follows(last, cut.time))
+            });
+            let fits = bytes <= LOG_BYTES_MAX && !is_gap;
             bytes = if fits { bytes } else { payload_bytes(next) };
             fits
         };
@@ -157,12 +184,34 @@ impl Inner {
     }
 
     fn put(&self, name: &Name, records: &[&Record]) -> Result<()> {
-        match self.store.storage.get(&self.series.path(&Name::Writer))? {
-            Some(id) if id == self.id.as_bytes() => {}
-            Some(_) => return Err(VaultError::TakenOver(self.series.to_string())),
-            None => return Err(VaultError::Gone(self.series.to_string())),
-        }
+        self.check_owner()?;
+        self.save_state_if(|saved, state| {
+            saved.replicas != state.replicas || saved.marker == 0 && state.marker > 0
+        })?;
         self.store.put(&self.series.path(name), records)
+    }
+
+    fn check_owner(&self) -> Result<()> {
+        match self.store.storage.get(&self.series.path(&Name::Writer))? {
+            Some(id) if id == self.id.as_bytes() => Ok(()),
+            Some(_) => Err(VaultError::TakenOver(self.series.to_string())),
+            None => Err(VaultError::Gone(self.series.to_string())),
+        }
+    }
+
+    fn save_state_if(&self, is_due: fn(&ArchiverState, &ArchiverState) -> bool) -> Result<()> {
+        let mut saved = self.saved.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state().archiver.clone();
+        if is_due(&saved, &state) {
+            let has_generations =
+                |state: &ArchiverState| state.replicas.values().any(|it| it.generation > 0);
+            if has_generations(&state) && !has_generations(&saved) {
+                head::raise(&self.store.storage)?;
+            }
+            state.write(&self.store, self.series)?;
+            *saved = state;
+        }
+        Ok(())
     }
 }
 
@@ -181,7 +230,7 @@ impl State {
             let known = Shard { next_copy: last.number + 1, needs: last.log, ..Shard::default() };
             shards.insert(*shard, known);
         }
-        let mut last_entries = BTreeMap::new();
+        let mut last_terms = BTreeMap::new();
         let since = series.since();
         let last = series.logs().rfind(|log| log.cuts.is_some_and(|(_, last)| last >= since));
         if let Some(last) = last {
@@ -189,8 +238,7 @@ impl State {
                 let cut = match record {
                     Record::Cut(cut) => cut,
                     Record::Log { shard, entries } => {
-                        let last = entries.last().map(|entry| (entry.index, entry.term));
-                        last_entries.extend(last.map(|last| (shard, last)));
+                        last_terms.extend(entries.iter().map(|it| ((shard, it.index), it.term)));
                         continue;
                     }
                     Record::Table { .. } | Record::Unshared { .. } => continue,
@@ -208,11 +256,14 @@ impl State {
         for (shard, end) in coverage.ends() {
             shards.entry(shard).or_default().older = end;
         }
+        let next_log = series.logs().next_back().map_or(0, |log| log.number + 1);
         Ok(Self {
+            archiver: ArchiverState::read(store, name)?,
             coverage,
-            next_log: series.logs().next_back().map_or(0, |log| log.number + 1),
+            // If the last log objects are lost, their numbers stay unused so that the loss shows.
+            next_log: shards.values().map(|shard| shard.needs).fold(next_log, u64::max),
             last_cut: series.restorable().map(|(_, last)| last),
-            last_entries,
+            last_terms,
             shards,
         })
     }

@@ -2,6 +2,8 @@
 //! before it gets its own.
 
 use super::{Result, StorageError};
+use crate::backup::vault::key::hex;
+use crate::backup::vault::sealed::random;
 use std::fmt::{Display, Formatter};
 use std::fs::{DirBuilder, File, FileType};
 use std::io::{Error, ErrorKind, Write as _};
@@ -53,6 +55,21 @@ impl Directory {
         create(&self.0)?;
         create(parent(&self.0.join(path)))?;
         self.put(path, bytes)
+    }
+
+    pub(super) fn put_if_absent(&self, name: &str, bytes: &[u8]) -> Result<()> {
+        create(&self.0)?;
+        let path = self.0.join(name);
+        let unfinished = self.0.join(format!(".{name}-{}", hex(&random::<8>())));
+        let written = write(&unfinished, bytes).and_then(|()| {
+            // Unlike a rename, a link never replaces a file. Some file systems have no links.
+            if std::fs::hard_link(&unfinished, &path).is_err() && !path.exists() {
+                std::fs::rename(&unfinished, &path)?;
+            }
+            File::open(&self.0)?.sync_all()
+        });
+        let _ = std::fs::remove_file(&unfinished);
+        written.map_err(failed(&path, "written"))
     }
 
     pub(super) fn delete(&self, paths: &[String]) -> Result<()> {
@@ -143,7 +160,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let directory = Directory::new(dir.path().join("backups"));
         assert_eq!(directory.get("head").unwrap(), None);
-        directory.put_first("head", b"1").unwrap();
+        directory.put_if_absent("head", b"1").unwrap();
+        directory.put_if_absent("head", b"2").unwrap();
+        assert_eq!(directory.get("head").unwrap().unwrap(), b"1");
         directory.put_first("a/x", b"22").unwrap();
         directory.put("a/x", b"333").unwrap();
         std::fs::write(dir.path().join("backups/a/.y"), b"half").unwrap();

@@ -1,15 +1,20 @@
 //! Objects in a bucket of S3, or of a storage that speaks its protocol.
 //!
-//! Credentials and region come from the environment, by the names that Amazon's own tools use, and from
-//! nowhere else. The bucket is part of the host's name at Amazon, and of the path elsewhere
+//! By default the bucket is part of the host's name at Amazon, and of the path elsewhere
 //! (`AWS_ENDPOINT_URL`), where names of hosts are rarely made for buckets.
 //!
 //! ```text
-//! sign.rs      signs requests
-//! answer.rs    reads lists and errors
+//! settings.rs     reads profiles
+//! credentials.rs  finds and renews credentials
+//! sign.rs         signs requests
+//! answer.rs       reads lists and errors
 //! ```
 
 mod answer;
+mod credentials;
+#[cfg(test)]
+mod request_tests;
+mod settings;
 mod sign;
 #[cfg(test)]
 pub(in super::super) mod tests;
@@ -17,14 +22,19 @@ pub(in super::super) mod tests;
 use super::{Result, StorageError};
 use crate::certificates;
 use answer::{List, Refusal};
+use credentials::Provider;
+use jiff::Timestamp;
+use settings::Profile;
 use sign::Signer;
 use std::fmt::{Display, Formatter};
 use std::io::ErrorKind;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
+use ureq::config::ConfigBuilder;
 use ureq::http::{Method, Request};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
+use ureq::typestate::AgentScope;
 
 /// How often a request is sent that fails for reasons which may pass.
 /// At the bound: it has failed, with the last reason.
@@ -58,7 +68,8 @@ const DELETES_MAX: usize = 16;
 
 pub(in super::super) struct Bucket {
     agent: ureq::Agent,
-    signer: Signer,
+    credentials: Provider,
+    region: String,
     bucket: String,
     /// Of all names: empty, or with a slash at its end.
     prefix: String,
@@ -75,6 +86,8 @@ enum Failure {
     /// Before there was an answer, or in its middle.
     Broken(ureq::Error),
     Refused(Refusal),
+    /// No credentials could be loaded.
+    Credentials(String),
 }
 
 impl Bucket {
@@ -90,31 +103,36 @@ impl Bucket {
         }
         let prefix = prefix.trim_matches('/');
         let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
-        let variable = |name| variable(name).filter(|value| !value.trim().is_empty());
-        let needed = |name| {
-            variable(name).ok_or(format!(
-                "{name} is not set, and credentials are taken from the environment only"
-            ))
+        let variable = |name: &str| {
+            variable(name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
         };
-        let region = variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"));
+        // An unreadable profile matters only if the credentials are in it, and is reported then.
+        let profile = Profile::new(&variable).read().unwrap_or_default();
+        let setting = |variables: &[&str], name: &str| {
+            variables.iter().copied().find_map(variable).or_else(|| profile.get(name).cloned())
+        };
+        let region = setting(&["AWS_REGION", "AWS_DEFAULT_REGION"], "region");
         let region = region.unwrap_or("us-east-1".into());
-        let endpoint = variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT_URL"));
-        let (origin, root) = match endpoint {
-            Some(endpoint) => custom(&endpoint, bucket)?,
+        let endpoint = setting(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"], "endpoint_url");
+        let is_virtual = match setting(&["AWS_S3_ADDRESSING_STYLE"], "addressing_style").as_deref()
+        {
+            Some("virtual") => true,
+            Some("path") => false,
             // No certificate fits a bucket with dots.
-            None if bucket.contains('.') => (amazon(&region), format!("/{bucket}/")),
-            None => (amazon(&region).replacen("://", &format!("://{bucket}."), 1), "/".into()),
+            None | Some("auto") => endpoint.is_none() && !bucket.contains('.'),
+            Some(other) => {
+                return Err(format!(
+                    "invalid addressing style '{other}': expected path, virtual or auto"
+                ));
+            }
         };
-        let signer = Signer {
-            id: needed("AWS_ACCESS_KEY_ID")?.trim().into(),
-            secret: needed("AWS_SECRET_ACCESS_KEY")?.trim().into(),
-            token: variable("AWS_SESSION_TOKEN").map(|token| token.trim().into()),
-            region,
-        };
-        let agent = agent(&origin);
+        let endpoint = endpoint.unwrap_or_else(|| amazon("s3", &region));
+        let (origin, root) = address(&endpoint, bucket, is_virtual)?;
+        let credentials = Provider::new(&variable, &region)?;
+        let agent = agent_config(&origin).build().new_agent();
         let bucket = bucket.into();
         let has_answered = AtomicBool::new(false);
-        Ok(Self { agent, signer, bucket, prefix, origin, root, has_answered })
+        Ok(Self { agent, credentials, region, bucket, prefix, origin, root, has_answered })
     }
 
     pub(super) fn folders(&self) -> Result<Vec<String>> {
@@ -126,7 +144,7 @@ impl Bucket {
     }
 
     pub(super) fn get(&self, path: &str) -> Result<Option<Vec<u8>>> {
-        match self.send(&Method::GET, path, &[], &[]) {
+        match self.send(&Method::GET, path, &[], &[], &[]) {
             Ok(bytes) => Ok(Some(bytes)),
             Err(Failure::Refused(refusal)) if refusal.is_missing() => Ok(None),
             Err(failure) => Err(self.explain("read", path, failure)),
@@ -134,8 +152,16 @@ impl Bucket {
     }
 
     pub(super) fn put(&self, path: &str, bytes: &[u8]) -> Result<()> {
-        let sent = self.send(&Method::PUT, path, &[], bytes);
+        let sent = self.send(&Method::PUT, path, &[], &[], bytes);
         sent.map(drop).map_err(|failure| self.explain("written", path, failure))
+    }
+
+    pub(super) fn put_if_absent(&self, path: &str, bytes: &[u8]) -> Result<()> {
+        match self.send(&Method::PUT, path, &[], &[("if-none-match", "*")], bytes) {
+            Err(Failure::Refused(refusal)) if refusal.is_precondition_failed() => Ok(()),
+            Err(Failure::Refused(refusal)) if refusal.is_unsupported() => self.put(path, bytes),
+            sent => sent.map(drop).map_err(|failure| self.explain("written", path, failure)),
+        }
     }
 
     pub(super) fn delete(&self, paths: &[String]) -> Result<()> {
@@ -143,7 +169,7 @@ impl Bucket {
         let next = || waiting.lock().ok()?.next();
         let work = || {
             while let Some(path) = next() {
-                match self.send(&Method::DELETE, path, &[], &[]) {
+                match self.send(&Method::DELETE, path, &[], &[], &[]) {
                     Err(Failure::Refused(refusal)) if refusal.is_missing() => {}
                     sent => drop(sent.map_err(|failure| self.explain("deleted", path, failure))?),
                 }
@@ -166,7 +192,7 @@ impl Bucket {
             query.extend(folders.then_some(("delimiter", "/")));
             let next = all.next.take();
             query.extend(next.as_deref().map(|next| ("continuation-token", next)));
-            let page = self.send(&Method::GET, "", &query, &[]);
+            let page = self.send(&Method::GET, "", &query, &[], &[]);
             let page = page.map_err(|failure| self.explain("listed", start, failure))?;
             if !all.add(&String::from_utf8_lossy(&page), &prefix) {
                 let url = self.url(start);
@@ -184,16 +210,23 @@ impl Bucket {
         method: &Method,
         path: &str,
         query: &[(&str, &str)],
+        headers: &[(&str, &str)],
         body: &[u8],
     ) -> std::result::Result<Vec<u8>, Failure> {
         // A list is asked for at the bucket itself.
         let path = if query.is_empty() { format!("{}{path}", self.prefix) } else { String::new() };
-        let mut pause = PAUSE;
+        let (mut pause, mut may_renew) = (PAUSE, self.credentials.can_renew());
         for attempt in 1.. {
-            let failure = match self.send_once(method, &path, query, body) {
+            let failure = match self.send_once(method, &path, query, headers, body) {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => failure,
             };
+            if matches!(&failure, Failure::Refused(refusal) if refusal.rejects_credentials())
+                && std::mem::take(&mut may_renew)
+            {
+                self.credentials.invalidate();
+                continue;
+            }
             let has_answered = self.has_answered.load(Ordering::Relaxed);
             let tries_max = if has_answered { TRIES_MAX } else { FIRST_TRIES_MAX };
             if attempt >= tries_max || !failure.may_pass() {
@@ -211,6 +244,7 @@ impl Bucket {
         method: &Method,
         path: &str,
         query: &[(&str, &str)],
+        headers: &[(&str, &str)],
         body: &[u8],
     ) -> std::result::Result<Vec<u8>, Failure> {
         let root = if path.is_empty() && self.root.len() > 1 {
@@ -220,15 +254,21 @@ impl Bucket {
         };
         let path = sign::escape(&format!("{root}{path}"), true);
         let query = sign::query(query);
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now = Timestamp::now();
+        let credentials = self.credentials.get(now).map_err(Failure::Credentials)?;
+        let signer = Signer { credentials, region: &self.region };
         let host = self.origin.split_once("://").map_or("", |(_, host)| host);
-        let signed = self.signer.sign(now.as_secs(), method.as_str(), host, &path, &query, body);
+        let signed =
+            signer.sign(now.as_second().unsigned_abs(), method.as_str(), host, &path, &query, body);
         let separator = if query.is_empty() { "" } else { "?" };
         let mut request = Request::builder()
             .method(method)
             .uri(format!("{}{path}{separator}{query}", self.origin));
         for (name, value) in signed {
             request = request.header(name, value);
+        }
+        for (name, value) in headers {
+            request = request.header(*name, *value);
         }
         let answer = if *method == Method::PUT {
             self.agent.run(request.body(body).map_err(ureq::Error::from)?)
@@ -238,7 +278,10 @@ impl Bucket {
         let mut answer = answer?;
         self.has_answered.store(true, Ordering::Relaxed);
         let text = answer.body_mut().with_config().limit(u64::MAX).read_to_vec()?;
-        if answer.status().is_success() {
+        // A storage that sends its status early reports a later failure in the body.
+        let has_error = *method != Method::GET
+            && answer::element(&String::from_utf8_lossy(&text), "Error").is_some();
+        if answer.status().is_success() && !has_error {
             return Ok(text);
         }
         Err(Failure::Refused(Refusal::new(answer.status(), answer.headers(), &text)))
@@ -255,7 +298,11 @@ impl Bucket {
                 ),
                 error => format!("{}: {error}", self.origin),
             },
-            Failure::Refused(refusal) => refusal.explain(&self.bucket, &self.signer.region),
+            Failure::Refused(refusal) if refusal.is_expired() && !self.credentials.can_renew() => {
+                return StorageError::Expired(self.to_string());
+            }
+            Failure::Refused(refusal) => refusal.explain(&self.bucket, &self.region),
+            Failure::Credentials(why) => format!("no credentials: {why}"),
         };
         StorageError::Request { url: self.url(path), doing, why }
     }
@@ -287,6 +334,7 @@ impl Failure {
                     | ureq::Error::Protocol(_)
             ),
             Self::Refused(refusal) => refusal.may_pass(),
+            Self::Credentials(_) => true,
         }
     }
 }
@@ -297,13 +345,17 @@ impl Display for Bucket {
     }
 }
 
-fn amazon(region: &str) -> String {
+fn amazon(service: &str, region: &str) -> String {
     let china = if region.starts_with("cn-") { ".cn" } else { "" };
-    format!("https://s3.{region}.amazonaws.com{china}")
+    format!("https://{service}.{region}.amazonaws.com{china}")
 }
 
-/// Origin and root of another storage's URL.
-fn custom(endpoint: &str, bucket: &str) -> std::result::Result<(String, String), String> {
+/// Origin and root of a bucket's URL.
+fn address(
+    endpoint: &str,
+    bucket: &str,
+    is_virtual: bool,
+) -> std::result::Result<(String, String), String> {
     let endpoint = endpoint.trim().trim_end_matches('/');
     let Some((scheme @ ("http" | "https"), rest)) = endpoint.split_once("://") else {
         return Err(format!("AWS_ENDPOINT_URL has to begin with http:// or https://: {endpoint}"));
@@ -314,10 +366,13 @@ fn custom(endpoint: &str, bucket: &str) -> std::result::Result<(String, String),
     // The usual port is not named in requests.
     let port = if scheme == "http" { ":80" } else { ":443" };
     let host = host.strip_suffix(port).unwrap_or(host);
+    if is_virtual {
+        return Ok((format!("{scheme}://{bucket}.{host}"), format!("{path}/")));
+    }
     Ok((format!("{scheme}://{host}"), format!("{path}/{bucket}/")))
 }
 
-fn agent(origin: &str) -> ureq::Agent {
+fn agent_config(origin: &str) -> ConfigBuilder<AgentScope> {
     let config = ureq::Agent::config_builder()
         .http_status_as_error(false)
         // To another region, for which a request would have to be signed anew.
@@ -343,6 +398,5 @@ fn agent(origin: &str) -> ureq::Agent {
     let host = origin.split_once("://").map_or("", |(_, host)| host);
     let is_here = ["127.", "localhost", "[::1]"].iter().any(|here| host.starts_with(here));
     // No proxy leads to this machine itself.
-    let config = if is_here { config.proxy(None) } else { config };
-    config.build().new_agent()
+    if is_here { config.proxy(None) } else { config }
 }

@@ -65,12 +65,33 @@ impl Refusal {
         self.status == StatusCode::NOT_FOUND && matches!(&self.code[..], "NoSuchKey" | "")
     }
 
+    /// The session token has expired or is invalid.
+    pub(super) fn is_expired(&self) -> bool {
+        matches!(&self.code[..], "ExpiredToken" | "InvalidToken" | "TokenRefreshRequired")
+    }
+
+    /// Newer credentials might be accepted.
+    pub(super) fn rejects_credentials(&self) -> bool {
+        self.is_expired() || self.code == "InvalidAccessKeyId"
+    }
+
+    /// A conditional write found that the object exists.
+    pub(super) fn is_precondition_failed(&self) -> bool {
+        self.status == StatusCode::PRECONDITION_FAILED
+    }
+
+    /// The storage may not know a header of the request.
+    pub(super) fn is_unsupported(&self) -> bool {
+        matches!(self.status, StatusCode::NOT_IMPLEMENTED | StatusCode::BAD_REQUEST)
+    }
+
     pub(super) fn may_pass(&self) -> bool {
         self.status.is_server_error() && self.status != StatusCode::NOT_IMPLEMENTED
             || matches!(self.status.as_u16(), 408 | 425 | 429)
             || matches!(
                 &self.code[..],
                 "RequestTimeout" | "SlowDown" | "InternalError" | "OperationAborted"
+                    | "ConditionalRequestConflict"
                     // A body that did not arrive as it was sent.
                     | "BadDigest" | "IncompleteBody" | "XAmzContentSHA256Mismatch"
             )
@@ -82,14 +103,12 @@ impl Refusal {
         match &code[..] {
             "NoSuchBucket" => format!("there is no bucket {bucket}"),
             "AccessDenied" | "AllAccessDisabled" => {
-                format!("access denied: the key in AWS_ACCESS_KEY_ID may not do that ({message})")
+                format!("access denied: the access key may not do that ({message})")
             }
-            "InvalidAccessKeyId" => "the key in AWS_ACCESS_KEY_ID is not known there".into(),
-            "SignatureDoesNotMatch" => {
-                "AWS_SECRET_ACCESS_KEY does not belong to AWS_ACCESS_KEY_ID".into()
-            }
-            "ExpiredToken" | "InvalidToken" | "TokenRefreshRequired" => {
-                "AWS_SESSION_TOKEN is not valid any more, or does not belong to the key".into()
+            "InvalidAccessKeyId" => "the access key is not known there".into(),
+            "SignatureDoesNotMatch" => "the secret key does not belong to the access key".into(),
+            _ if self.is_expired() => {
+                "the session token has expired, and its source has no newer one".into()
             }
             "RequestTimeTooSkewed" => {
                 let date = self.date.as_deref().unwrap_or("another time");
@@ -114,6 +133,11 @@ impl Refusal {
             code => format!("{status} {code}: {message}"),
         }
     }
+}
+
+/// The text of the first element of a name.
+pub(super) fn element(xml: &str, name: &str) -> Option<String> {
+    first(xml, name).map(text_of)
 }
 
 /// What is in the first element of a name. The answers nest no element in one of the same name.
@@ -200,11 +224,11 @@ mod tests {
         };
         for (status, code, text) in [
             (404, "NoSuchBucket", "there is no bucket shop"),
-            (403, "AccessDenied", "access denied: the key in AWS_ACCESS_KEY_ID may not"),
+            (403, "AccessDenied", "access denied: the access key may not"),
             (403, "RequestTimeTooSkewed", "clock of this machine is wrong: it is Thu, 24 Dec"),
             (301, "PermanentRedirect", "set AWS_REGION=eu-west-1"),
             (301, "", "set AWS_REGION=eu-west-1"),
-            (403, "SignatureDoesNotMatch", "AWS_SECRET_ACCESS_KEY does not belong"),
+            (403, "SignatureDoesNotMatch", "the secret key does not belong"),
             (400, "EntityTooLarge", "400 Bad Request EntityTooLarge: m"),
         ] {
             let said = said(status, code);

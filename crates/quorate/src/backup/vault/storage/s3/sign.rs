@@ -1,20 +1,20 @@
 //! Signature version 4 of Amazon's requests, as "Authenticating Requests (AWS Signature Version 4)" in
 //! the reference of S3 has it.
 
+use super::credentials::Credentials;
 use crate::backup::vault::key::hex;
 use crate::backup::vault::names::civil;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use ring::{digest, hmac};
 use std::fmt::Write as _;
 
 /// Whose requests they are.
-pub(super) struct Signer {
-    pub(super) id: String,
-    pub(super) secret: String,
-    pub(super) token: Option<String>,
-    pub(super) region: String,
+pub(super) struct Signer<'a> {
+    pub(super) credentials: Credentials,
+    pub(super) region: &'a str,
 }
 
-impl Signer {
+impl Signer<'_> {
     /// The headers of a request. `path` and `query` are as in the URL.
     pub(super) fn sign(
         &self,
@@ -28,26 +28,31 @@ impl Signer {
         let (year, month, day, [hour, minute, second]) = civil(now_seconds * 1000);
         let date = format!("{year:04}{month:02}{day:02}");
         let time = format!("{date}T{hour:02}{minute:02}{second:02}Z");
-        let mut headers = vec![
+        let Credentials { id, secret, token, .. } = &self.credentials;
+        let (mut headers, body_hash) = (Vec::new(), sha256(body));
+        if method == "PUT" {
+            // Object Lock requires a checksum, and this is the one that all providers know.
+            headers.push(("content-md5", BASE64_STANDARD.encode(md5::compute(body).0)));
+        }
+        headers.extend([
             ("host", host.to_owned()),
-            ("x-amz-content-sha256", sha256(body)),
+            ("x-amz-content-sha256", body_hash.clone()),
             ("x-amz-date", time.clone()),
-        ];
-        headers.extend(self.token.clone().map(|token| ("x-amz-security-token", token)));
+        ]);
+        headers.extend(token.clone().map(|token| ("x-amz-security-token", token)));
         let names = headers.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(";");
         let mut request = format!("{method}\n{path}\n{query}\n");
         for (name, value) in &headers {
             writeln!(request, "{name}:{value}").expect("a text grows");
         }
-        write!(request, "\n{names}\n{}", headers[1].1).expect("a text grows");
+        write!(request, "\n{names}\n{body_hash}").expect("a text grows");
         let scope = format!("{date}/{}/s3/aws4_request", self.region);
         let text = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{}", sha256(request.as_bytes()));
-        let first = format!("AWS4{}", self.secret).into_bytes();
-        let key = [&date, &self.region, "s3", "aws4_request"]
+        let first = format!("AWS4{secret}").into_bytes();
+        let key = [&date, self.region, "s3", "aws4_request"]
             .into_iter()
             .fold(first, |key, part| hmac(&key, part.as_bytes()));
         let signature = hex(&hmac(&key, text.as_bytes()));
-        let id = &self.id;
         let authorization = format!(
             "AWS4-HMAC-SHA256 Credential={id}/{scope},SignedHeaders={names},Signature={signature}"
         );
@@ -95,12 +100,13 @@ mod tests {
 
     #[test]
     fn signatures_are_those_of_the_reference() {
-        let signer = Signer {
+        let credentials = Credentials {
             id: "AKIAIOSFODNN7EXAMPLE".into(),
             secret: "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY".into(),
             token: None,
-            region: "us-east-1".into(),
+            expires: None,
         };
+        let signer = Signer { credentials, region: "us-east-1" };
         let host = "examplebucket.s3.amazonaws.com";
         // "GET Bucket (List Objects)", of 24 May 2013.
         let query = query(&[("prefix", "J"), ("max-keys", "2")]);

@@ -233,7 +233,7 @@ fn errors_name_the_cause() {
         ),
         (
             said(|_| Fate::Refused(403, "AccessDenied"), "s3://shop"),
-            "s3://shop/log cannot be written: access denied: the key in AWS_ACCESS_KEY_ID may not do \
+            "s3://shop/log cannot be written: access denied: the access key may not do \
              that (no)",
         ),
         (
@@ -275,6 +275,7 @@ fn buckets_have_their_usual_addresses() {
         let variable = |name: &str| match name {
             "AWS_REGION" => Some(region.to_owned()),
             "AWS_ENDPOINT_URL_S3" => Some(endpoint.to_owned()),
+            "AWS_S3_ADDRESSING_STYLE" => url.contains("virtual").then(|| "virtual".to_owned()),
             _ => Some("x".to_owned()),
         };
         let Ok(Storage::Bucket(bucket)) = Storage::parse_with(url, &variable) else { panic!() };
@@ -282,11 +283,12 @@ fn buckets_have_their_usual_addresses() {
     };
     for (url, region, endpoint, expected) in [
         ("s3://shop/a/", "", "https://s3.example:443/", "https://s3.example/shop/a/"),
+        ("s3://shop/virtual", "", "https://s3.example", "https://shop.s3.example/virtual/"),
         ("s3://shop", "", "http://localhost:9000/x", "http://localhost:9000/x/shop/"),
     ] {
         assert_eq!(address(url, region, endpoint), expected);
     }
-    assert_eq!(amazon("cn-north-1"), "https://s3.cn-north-1.amazonaws.com.cn");
+    assert_eq!(amazon("s3", "cn-north-1"), "https://s3.cn-north-1.amazonaws.com.cn");
 }
 
 /// SeaweedFS with a bucket called "shop". It checks signatures.
@@ -325,7 +327,7 @@ impl Seaweed {
         let mut started = Self { server, endpoint, ports, _dir: dir };
         let Storage::Bucket(bucket) = started.storage("s3://shop") else { panic!() };
         // It refuses until it has started.
-        while bucket.send_once(&Method::PUT, "", &[], &[]).is_err() {
+        while bucket.send_once(&Method::PUT, "", &[], &[], &[]).is_err() {
             if started.server.try_wait().unwrap().is_some() {
                 return None;
             }
@@ -360,6 +362,9 @@ impl Drop for Seaweed {
 fn every_moment_comes_back_from_seaweedfs() {
     let server = (0..5).find_map(|_| Seaweed::start()).expect("SeaweedFS starts");
     check_every_moment(&|| server.storage("s3://shop/a b"));
+    let storage = server.storage("s3://shop");
+    [b"1", b"2"].into_iter().for_each(|bytes| storage.put_if_absent("once", bytes).unwrap());
+    assert_eq!(storage.get("once").unwrap().unwrap(), b"1");
     let unknown = server.storage("s3://shoe").get("log").unwrap_err().to_string();
     assert!(unknown.contains("there is no bucket shoe"), "{unknown}");
 }

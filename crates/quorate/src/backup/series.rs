@@ -1,0 +1,76 @@
+//! Chooses the series that an archiver writes: the last one if that can safely continue, else a new one.
+
+use super::archiving::{Done, Ended, Plan, now, write_series};
+use super::beside;
+use super::maintenance::maintain;
+use super::nodes::about;
+use super::vault::{Depth, Vault, VaultError, Writer};
+
+/// New series that one `backup create` may need.
+/// At the bound: it fails with the last reason.
+const RESTARTS_MAX: u32 = 3;
+
+/// Makes a backup, or continues one until it is stopped or fails permanently.
+pub(super) fn archive(plan: &Plan<'_>) -> Result<Done, String> {
+    let mut cluster = about(&mut plan.caller.session()?)?.cluster;
+    // Only now: where no node answers there is nothing to keep.
+    let vault = Vault::create(plan.url, plan.key.as_ref()).map_err(|error| error.to_string())?;
+    let (mut is_full, mut restarts) = (plan.is_full, 0);
+    loop {
+        let why = match attempt(plan, &vault, cluster, is_full) {
+            Ok(done) => return Ok(done),
+            Err(Ended::Failed(why)) => return Err(why),
+            Err(Ended::Unusable(why)) => why,
+            Err(Ended::OtherCluster(other)) => {
+                let why = format!(
+                    "another cluster or node answers now ({other:016x} instead of {cluster:016x})"
+                );
+                if !plan.follows {
+                    return Err(why);
+                }
+                cluster = other;
+                why
+            }
+        };
+        restarts += u32::from(!plan.follows);
+        if restarts > RESTARTS_MAX {
+            return Err(why);
+        }
+        plan.say(&format!("{why}; starting a new series with a full backup"));
+        is_full = true;
+    }
+}
+
+fn attempt(plan: &Plan<'_>, vault: &Vault, cluster: u64, is_full: bool) -> Result<Done, Ended> {
+    if !is_full
+        && !plan.follows
+        && let Some(series) = beside::next_cut(vault, cluster)?
+    {
+        let maintained = maintain(vault, &series, Depth::Reused(&series), plan.keep_ms)?;
+        maintained.deleted.iter().for_each(|text| plan.say(text));
+        let cut = series.restorable().map_or(0, |(_, last)| last);
+        return Ok(Done { series: series.name(), cut, progress: None });
+    }
+    let resumed = if is_full { None } else { resume(vault, cluster)? };
+    let writer = resumed.map_or_else(|| vault.begin(cluster, now()), Ok)?;
+    let done = write_series(plan, vault, &writer);
+    // After a failure of `follow` the storage may be unreachable, and exiting matters more.
+    if !(plan.follows && matches!(done, Err(Ended::Failed(_)))) {
+        writer.release();
+    }
+    done
+}
+
+/// Takes over the newest series, unless nothing identifies its history.
+fn resume(vault: &Vault, cluster: u64) -> Result<Option<Writer>, VaultError> {
+    let Some(series) = vault.series_of(cluster)?.pop() else { return Ok(None) };
+    let last_cut = series.restorable().map_or(0, |(_, last)| last);
+    let marker = vault.state(&series)?.marker.max(last_cut);
+    if marker == 0 {
+        return Ok(None);
+    }
+    vault.check(&series, Depth::Names)?;
+    let writer = vault.resume(&series)?;
+    writer.update(|state| state.marker = marker);
+    Ok(Some(writer))
+}
