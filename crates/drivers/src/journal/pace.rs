@@ -15,6 +15,9 @@
 //! So the pause grows while syncs stand still again and again, and shrinks slowly otherwise, as the
 //! window of a TCP connection does the other way round (RFC 5681). Where nothing is rationed there is
 //! none.
+//!
+//! Another program that writes to the disk, such as a backup, stalls syncs too. A real quota shows
+//! again as soon as the pause has shrunk a little; if none does, the pause is dropped quickly.
 
 use crate::{MILLISECOND, Micros, SECOND};
 
@@ -29,6 +32,9 @@ const AGAIN: Micros = 250 * MILLISECOND;
 const LONGER: Micros = 100;
 const SHORTER: Micros = 50;
 
+/// Under a quota the pause grows again within this time. After it, the pause halves every [`AGAIN`].
+const RECOVERED: Micros = (LONGER / SHORTER + 1) * SECOND;
+
 /// The longest time from the beginning of a sync to that of the next.
 const PAUSE_MAX: Micros = 1_800;
 
@@ -40,6 +46,8 @@ pub(super) struct Pace {
     still: Option<Micros>,
     /// When the pause changed last.
     changed: Option<Micros>,
+    /// When the pause is halved next, unless it grows before.
+    halve_at: Micros,
     /// What syncs take: an average in which the last one has an eighth.
     usual: Option<Micros>,
 }
@@ -53,8 +61,11 @@ impl Pace {
         if time > STILL && time > usual * STILL_TIMES {
             if self.still.is_some_and(|still| now - still < AGAIN) {
                 self.pause = (self.pause + LONGER).min(PAUSE_MAX);
+                self.halve_at = now + RECOVERED;
             }
             (self.still, self.changed) = (Some(now), Some(now));
+        } else if self.pause > LONGER && now >= self.halve_at {
+            (self.pause, self.halve_at) = (self.pause / 2, now + AGAIN);
         } else if self.changed.is_some_and(|changed| now - changed >= SECOND) {
             self.pause = self.pause.saturating_sub(SHORTER);
             self.changed = Some(now).filter(|_| self.pause > 0);
@@ -114,5 +125,19 @@ mod tests {
         pace.took(0, USUAL);
         (1..10).for_each(|n| pace.took(n * SECOND, 30 * MILLISECOND));
         assert_eq!(pace.pause(), 0);
+    }
+
+    #[test]
+    fn the_pause_ends_soon_after_a_burst_of_stalls() {
+        let mut pace = Pace::default();
+        assert_eq!(run(&mut pace, 0, 10, 40).0, PAUSE_MAX);
+        assert!(run(&mut pace, 10 * SECOND, 4, u32::MAX).0 <= LONGER);
+    }
+
+    #[test]
+    fn the_pause_lasts_as_long_as_the_quota() {
+        for seconds in 3..30 {
+            assert!(run(&mut Pace::default(), 0, seconds, 80).0 >= 1_000, "after {seconds} s");
+        }
     }
 }
