@@ -470,7 +470,7 @@ Exit code: 0 everything was taken over, 1 it failed, 2 the options are invalid, 
 pub(crate) struct ImportArgs {
     #[command(flatten)]
     pub(crate) at: At,
-    /// The RDB file, or - for standard input, which cannot be checked before
+    /// The RDB file, or - for standard input. A pipe cannot be checked before it is imported
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
     /// Overwrite keys that exist already
@@ -494,6 +494,9 @@ pub(crate) struct ImportArgs {
     /// Write the names of all keys that were left out, and why, to a file
     #[arg(long, value_name = "FILE")]
     pub(crate) list: Option<PathBuf>,
+    /// Accept the base file of an append-only directory, which lacks all writes since the last rewrite
+    #[arg(long)]
+    pub(crate) allow_aof_base: bool,
 }
 
 const SERVE_HELP: &str = "\

@@ -1,19 +1,22 @@
 //! `quorate import`: a node takes over the keys of an RDB file, as any client could write them.
 //!
 //! A file is read twice: first to the end, so that nothing is written if it is damaged or no RDB file,
-//! then key by key. Standard input can be read only once.
+//! then key by key. Standard input and pipes can be read only once.
 //!
 //! ```text
 //! source.rs   the file, and what it is if it is no RDB file
+//! check.rs    reading without writing
 //! writer.rs   a pipeline of RESTORE to one node
 //! report.rs   what was taken, what was not and why, and how far it is
 //! ```
 
+mod check;
 mod report;
 mod source;
 mod writer;
 
 use crate::cli::ImportArgs;
+use check::{Discard, DryRun};
 use quorate_base::limits::VALUE_BYTES_MAX;
 use quorate_base::text::printable_lines;
 use quorate_data::parse::glob;
@@ -26,7 +29,16 @@ use std::time::{SystemTime, UNIX_EPOCH};
 pub(crate) use writer::{Writer, put_restore};
 
 /// The longest value that fits one argument of `RESTORE` with what surrounds it.
-const STORED_BYTES_MAX: usize = VALUE_BYTES_MAX - 16;
+pub(crate) const STORED_BYTES_MAX: usize = VALUE_BYTES_MAX - 16;
+
+/// The length of the random hexadecimal mark that ends a diskless transfer.
+pub(crate) const EOF_MARK_BYTES: usize = 40;
+
+/// The RDB field in which KeyDB names an expiring member of the preceding key.
+pub(crate) const MEMBER_EXPIRY_FIELD: &[u8] = b"keydb-subexpire-key";
+
+/// Why [`Item::ModuleData`] is left out.
+pub(crate) const MODULE_DATA: &str = "data that a module keeps outside its keys";
 
 /// The exit code if something was left out.
 const LEFT_OUT: u8 = 3;
@@ -57,18 +69,26 @@ fn failed(why: &str) -> ExitCode {
 
 fn run(args: &ImportArgs, report: &mut Report) -> Result<(), String> {
     if args.check {
-        return read(args, Source::open(&args.file)?, "checking", &mut Checked(report));
+        return read(
+            args,
+            &mut Source::open(&args.file)?,
+            "checking",
+            &mut DryRun::new(args, report),
+        );
     }
-    // Whoever cannot be reached need not be waited for.
+    // Connect first, so that a wrong address fails before a long file is read.
     let mut writer = Writer::open(&args.at, (args.replace, args.keep), report)?;
-    if !source::is_stdin(&args.file) {
-        let mut ignored = Report::default();
-        read(args, Source::open(&args.file)?, "checking", &mut Checked(&mut ignored))
+    let mut source = Source::open(&args.file)?;
+    if source.bytes().is_some() {
+        read(args, &mut source, "checking", &mut Discard::default())
             .map_err(|why| format!("{why}; nothing was written"))?;
+        source = Source::open(&args.file)?;
     }
-    let done = read(args, Source::open(&args.file)?, "writing", &mut writer);
-    done.and_then(|()| writer.finish()).map_err(|why| {
-        format!("{why}. What was written stays; run it again to go on: what is there is kept")
+    let done = read(args, &mut source, "writing", &mut writer);
+    // After bad input too, so that the report counts every key that was written.
+    let finished = if writer.has_failed { Ok(()) } else { writer.finish() };
+    done.and(finished).map_err(|why| {
+        format!("{why}. What was written stays; run it again with --keep to continue")
     })
 }
 
@@ -76,8 +96,6 @@ fn run(args: &ImportArgs, report: &mut Report) -> Result<(), String> {
 trait Sink {
     fn key(&mut self, database: u64, item: &Key<'_>) -> Result<(), String>;
     fn library(&mut self, code: &[u8]) -> Result<(), String>;
-    /// A field or member of the last key was to expire, in KeyDB.
-    fn member_expires(&mut self, key: &[u8]);
     fn report(&mut self) -> &mut Report;
 }
 
@@ -89,33 +107,10 @@ struct Key<'a> {
     value: quorate_data::rdb::StoredValue<'a>,
 }
 
-/// Only counts.
-struct Checked<'a>(&'a mut Report);
-
-impl Sink for Checked<'_> {
-    fn key(&mut self, _: u64, _: &Key<'_>) -> Result<(), String> {
-        self.0.taken += 1;
-        Ok(())
-    }
-
-    fn library(&mut self, _: &[u8]) -> Result<(), String> {
-        self.0.libraries += 1;
-        Ok(())
-    }
-
-    fn member_expires(&mut self, key: &[u8]) {
-        self.0.member_expires(key);
-    }
-
-    fn report(&mut self) -> &mut Report {
-        self.0
-    }
-}
-
 /// Reads a file to its end and hands on what is wanted of it.
 fn read(
     args: &ImportArgs,
-    mut source: Source,
+    source: &mut Source,
     doing: &'static str,
     sink: &mut dyn Sink,
 ) -> Result<(), String> {
@@ -139,10 +134,15 @@ fn read(
             Err(error) => return Err(source.explain(&error)),
         };
         match item {
-            Item::About(name, value) if *name == *b"keydb-subexpire-key" => {
-                let _ = value;
-                sink.member_expires(&last_key);
+            Item::About(name, _) if *name == *MEMBER_EXPIRY_FIELD => {
+                sink.report().member_expires(&last_key)
             }
+            Item::About(name, value)
+                if *name == *b"aof-base" && *value == *b"1" && !args.allow_aof_base =>
+            {
+                return Err(source::AOF_BASE.into());
+            }
+            Item::ModuleData(name) => sink.report().leave(MODULE_DATA, name.as_bytes(), 0),
             Item::About(..) => {}
             Item::Library(code) => sink.library(&code)?,
             Item::Key { database, name, expiry, idle_seconds, value } => {
@@ -166,9 +166,8 @@ fn read(
             Item::End => break,
         }
     }
-    let has_more = !reader.rest().is_empty() || !source.read()?.is_empty();
     progress.end();
-    if has_more { Err(source::TAIL.into()) } else { Ok(()) }
+    source.check_tail(reader.rest())
 }
 
 fn is_wanted(args: &ImportArgs, database: u64, name: &[u8]) -> bool {

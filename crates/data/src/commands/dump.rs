@@ -16,6 +16,7 @@ use crate::command::{Ctx, KeyUse, Keys, Spec, has_option};
 use crate::error::Error;
 use crate::events::Classes;
 use crate::parse;
+use crate::settings::Settings;
 use crate::uses::Usage;
 use crc::{CRC_64_REDIS, Crc, Table};
 
@@ -219,8 +220,7 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     }
     let ttl = u64::try_from(parse::int(args[2])?).map_err(|_| TTL)?;
     let (body, version) = unseal(args[3]).ok_or(CHECKSUM)?;
-    let is_known = version < VALKEY_VERSION_MIN || body.first().is_some_and(|k| *k < OWN_TYPE_MIN);
-    let value = is_known.then(|| rdb_read::read(body, ctx.settings)).flatten();
+    let value = is_known(body, version).then(|| rdb_read::read(body, ctx.settings)).flatten();
     let value = value.ok_or_else(|| refusal(body, version))?;
     let base = if options.absolute { 0 } else { ctx.now };
     let expiry = (ttl > 0).then(|| ttl.saturating_add(base).min(i64::MAX as u64));
@@ -238,6 +238,17 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     }
     ctx.reply.ok();
     Ok(())
+}
+
+/// Fails as `RESTORE` of this value would with the default settings.
+pub(crate) fn check(body: &[u8], version: u16) -> Result<(), Error> {
+    let settings = Settings::default();
+    let value = is_known(body, version).then(|| rdb_read::read(body, &settings)).flatten();
+    settings.check_logged(value.ok_or_else(|| refusal(body, version))?.logged_bytes())
+}
+
+fn is_known(body: &[u8], version: u16) -> bool {
+    version < VALKEY_VERSION_MIN || body.first().is_some_and(|kind| *kind < OWN_TYPE_MIN)
 }
 
 /// Why a payload is refused whose checksum is right.

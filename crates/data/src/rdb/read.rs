@@ -14,6 +14,9 @@ use std::borrow::Cow;
 /// Both kinds of files begin with so many bytes, version included.
 const MAGIC_BYTES: usize = 9;
 
+/// The encoded id of a module has at most this many bytes.
+const MODULE_ID_BYTES: usize = 9;
+
 /// The first version that has a checksum at the end.
 const CHECKSUM_VERSION_MIN: u16 = 5;
 
@@ -31,6 +34,9 @@ pub enum Item<'a> {
     About(Cow<'a, [u8]>, Cow<'a, [u8]>),
     /// The code of a library of functions.
     Library(Cow<'a, [u8]>),
+    /// Data that a module keeps outside its keys, such as index definitions. It is skipped; this
+    /// names it.
+    ModuleData(String),
     /// A key.
     Key {
         /// The number of its database.
@@ -77,6 +83,12 @@ impl StoredValue<'_> {
             return Some(format!("a value of the module{name}").into());
         }
         dump::foreign(self.kind, self.version, self.bytes).map(Cow::Borrowed)
+    }
+
+    /// The error with which `RESTORE` would refuse it. Decodes the whole value.
+    pub fn refusal(&self) -> Option<String> {
+        let body = [&[self.kind], self.bytes].concat();
+        dump::check(&body, self.version).err().map(|error| error.to_string())
     }
 
     /// The length of what `RESTORE` takes.
@@ -278,8 +290,22 @@ impl RdbReader {
                 State::Between => {
                     self.from = self.at;
                     let Some(&first) = self.kept.get(self.at) else { return Ok(None) };
+                    let module = match first {
+                        opcode::MODULE_AUX => match self.kept[self.at + 1..].get(..MODULE_ID_BYTES)
+                        {
+                            Some(id) => Some(Found::ModuleData(Source::new(id).len())),
+                            None => return Ok(None),
+                        },
+                        opcode::SLOT_IMPORT_OR_KEY_META if !self.is_valkey => {
+                            Some(Found::ModuleData(None))
+                        }
+                        _ => None,
+                    };
                     self.at += 1;
                     self.state = self.begin(first)?;
+                    if module.is_some() {
+                        return Ok(module);
+                    }
                 }
                 State::Other { opcode, walk } => {
                     let opcode = *opcode;
@@ -405,6 +431,9 @@ impl RdbReader {
                 let (database, name) = (self.key.database, &*self.key.name);
                 Item::Key { database, name, expiry, idle_seconds, value }
             }
+            Found::ModuleData(id) => {
+                Item::ModuleData(id.map_or_else(|| "metadata of a key".into(), module_name))
+            }
             Found::End => Item::End,
         }
     }
@@ -436,6 +465,7 @@ impl RdbReader {
 enum Found {
     About,
     Library,
+    ModuleData(Option<u64>),
     Key { kind: u8, len: u64 },
     End,
 }

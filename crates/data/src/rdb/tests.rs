@@ -52,6 +52,7 @@ fn read_in(file: &[u8], piece: usize, value_bytes_max: usize) -> Result<Vec<Stri
                 let idle = idle_seconds.map_or(String::new(), |idle| format!(" idle for {idle}"));
                 format!("{database}:{}{expiry}{idle} is {is}", show(name))
             }
+            Item::ModuleData(name) => format!("module {name}"),
             Item::End => {
                 let is_more = !reader.rest().is_empty() || pieces.next().is_some();
                 found.push(if is_more { "more" } else { "end" }.into());
@@ -161,7 +162,8 @@ fn what_cannot_be_restored_is_named_and_passed_over() {
     ] {
         let things: &[&[u8]] =
             &[b"\xf7\x01\x02\x02\x05\x01x\x00", &thing, b"\xf4\x01\x02\x03\x00\x01l\x01v"];
-        let found = read_in(&file(magic, things), 5, 1 << 20).unwrap();
+        let mut found = read_in(&file(magic, things), 5, 1 << 20).unwrap();
+        assert_eq!(found.remove(0), "module AAAAAAAAA");
         assert_eq!(found[0], format!("0:k is {what}"));
         assert!(found.len() == 3 && found[1].starts_with("0:l is 000176"), "{found:?}");
     }

@@ -1,5 +1,7 @@
 //! The file that is read, and what it is if it is no RDB file.
 
+use super::EOF_MARK_BYTES;
+use quorate_base::text::shell_quote;
 use quorate_data::rdb::{RdbError, RdbReader};
 use std::fs::File;
 use std::io::{ErrorKind, Read};
@@ -9,9 +11,12 @@ use std::path::{Path, PathBuf};
 const PIECE_BYTES: usize = 1 << 20;
 
 /// What follows the end of an RDB file is not part of it.
-pub(super) const TAIL: &str = "after the keys, the file goes on with commands: it is an append-only file \
+const TAIL: &str = "after the keys, the file goes on with commands: it is an append-only file \
     of Redis 4 to 6, and its last writes would be missing. Let that server write an RDB file with \
     BGSAVE, and import that";
+
+pub(super) const AOF_BASE: &str = "this is the base file of an append-only directory, and lacks all \
+    writes since the last rewrite. Import a file from BGSAVE, or accept that with --allow-aof-base";
 
 pub(super) struct Source {
     path: PathBuf,
@@ -22,7 +27,7 @@ pub(super) struct Source {
     begin: Vec<u8>,
 }
 
-pub(super) fn is_stdin(path: &Path) -> bool {
+fn is_stdin(path: &Path) -> bool {
     path.as_os_str() == "-"
 }
 
@@ -44,7 +49,7 @@ impl Source {
         Ok(Self { path: path.into(), input, bytes, piece, begin: Vec::new() })
     }
 
-    /// Its length, if it has one.
+    /// Its length, if it is a regular file. Nothing else can be read twice.
     pub(super) fn bytes(&self) -> Option<u64> {
         self.bytes
     }
@@ -62,6 +67,24 @@ impl Source {
             self.begin = self.piece[..len.min(64)].to_vec();
         }
         Ok(&self.piece[..len])
+    }
+
+    /// Checks the bytes after the checksum, which begin with `rest`. On a pipe, `redis-cli --rdb` leaves
+    /// the mark of a diskless transfer there.
+    pub(super) fn check_tail(&mut self, rest: &[u8]) -> Result<(), String> {
+        let mut tail = rest.to_vec();
+        while tail.len() <= EOF_MARK_BYTES {
+            match self.read()? {
+                [] => break,
+                piece => tail.extend_from_slice(piece),
+            }
+        }
+        match tail[..] {
+            [] => Ok(()),
+            [b'*' | b'#', ..] => Err(TAIL.into()),
+            _ if tail.len() == EOF_MARK_BYTES && tail.iter().all(u8::is_ascii_hexdigit) => Ok(()),
+            _ => Err(format!("{} has unknown data after the end of the RDB file", self.name())),
+        }
     }
 
     fn name(&self) -> String {
@@ -103,7 +126,7 @@ impl Source {
         let compressed = |with: &str, tool: &str| {
             let unpack = match is_stdin(&self.path) {
                 true => format!("… | {tool}"),
-                false => format!("{tool} {name}"),
+                false => format!("{tool} {}", shell_quote(&name)),
             };
             format!("{name} is compressed with {with}: {unpack} | quorate import -")
         };

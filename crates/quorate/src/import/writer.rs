@@ -52,6 +52,8 @@ pub(crate) struct Writer<'a> {
     repeating: Option<Instant>,
     /// The libraries of functions that the node had.
     libraries: Option<Vec<String>>,
+    /// Writing an item of a file failed, so replies may no longer match their requests.
+    pub(super) has_failed: bool,
 }
 
 #[derive(Default)]
@@ -88,6 +90,7 @@ impl<'a> Writer<'a> {
             sent: VecDeque::new(),
             repeating: None,
             libraries: None,
+            has_failed: false,
         })
     }
 
@@ -221,10 +224,8 @@ impl<'a> Writer<'a> {
             if request.key.is_some() { &mut self.report.taken } else { &mut self.report.libraries };
         *counter += 1;
     }
-}
 
-impl Sink for Writer<'_> {
-    fn key(&mut self, database: u64, key: &Key<'_>) -> Result<(), String> {
+    fn write_key(&mut self, database: u64, key: &Key<'_>) -> Result<(), String> {
         self.select(database)?;
         if !self.has_database {
             self.report.leave(NO_DATABASE, key.name, database);
@@ -235,7 +236,7 @@ impl Sink for Writer<'_> {
         self.push(Some(key.name.to_vec()), false)
     }
 
-    fn library(&mut self, code: &[u8]) -> Result<(), String> {
+    fn write_library(&mut self, code: &[u8]) -> Result<(), String> {
         if !self.replace && self.libraries()?.iter().any(|there| there.as_bytes() == code) {
             self.report.libraries += 1;
             return Ok(());
@@ -245,9 +246,15 @@ impl Sink for Writer<'_> {
         write_request(&mut self.next.bytes, &words);
         self.push(None, false)
     }
+}
 
-    fn member_expires(&mut self, key: &[u8]) {
-        self.report.member_expires(key);
+impl Sink for Writer<'_> {
+    fn key(&mut self, database: u64, key: &Key<'_>) -> Result<(), String> {
+        self.write_key(database, key).inspect_err(|_| self.has_failed = true)
+    }
+
+    fn library(&mut self, code: &[u8]) -> Result<(), String> {
+        self.write_library(code).inspect_err(|_| self.has_failed = true)
     }
 
     fn report(&mut self) -> &mut Report {
@@ -294,7 +301,7 @@ fn is_there(error: &str) -> bool {
 }
 
 /// An error as the reason why a key was left out.
-fn reason(error: &str) -> &str {
+pub(super) fn reason(error: &str) -> &str {
     if is_there(error) {
         return "exists here, and was kept (--replace overwrites)";
     } else if error.starts_with("EVENTUAL This RESTORE needs copies that agree") {

@@ -179,3 +179,62 @@ fn what_is_no_rdb_file_is_told_by_name() {
     let (code, text) = said(&output.expect("the binary runs"));
     assert!(code == 1 && text.contains("nothing listens there"), "{text}");
 }
+
+#[test]
+fn a_pipe_is_read_once_and_may_end_with_the_mark_of_a_transfer() {
+    let (_data, node) = node();
+    let (_dir, path) = file(&[b"\x00\x01a\x01v"]);
+    let (bytes, mark) = (fs::read(path).expect("it was written"), "0f".repeat(20));
+    for (name, tail, want) in
+        [("-", &*mark, 0), ("/dev/stdin", "", 0), ("-", &mark[1..], 1), ("-", "*1\r\n", 1)]
+    {
+        let mut child = quorate()
+            .args(["import", "--at", &node.address.to_string(), name])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("the binary runs");
+        child
+            .stdin
+            .take()
+            .expect("a pipe")
+            .write_all(&[&bytes, tail.as_bytes()].concat())
+            .expect("it reads");
+        let (code, text) = said(&child.wait_with_output().expect("a child of ours"));
+        assert!(code == want && text.contains("taken over: 1 key\n"), "{name} {tail}: {text}");
+        assert_eq!(node.client().line("GETDEL a").bytes(), b"v");
+    }
+}
+
+#[test]
+fn the_base_of_an_append_only_directory_needs_a_flag() {
+    let (_data, node) = node();
+    let (_dir, path) = file(&[b"\xfa\x08aof-base\xc0\x01\x00\x01a\x01v"]);
+    for args in [&["--check"][..], &[]] {
+        let (code, text) = import(&node, &path, args);
+        assert!(code == 1 && text.contains("--allow-aof-base"), "{text}");
+    }
+    assert!(node.client().line("GET a").is_null());
+    assert_eq!(import(&node, &path, &["--allow-aof-base"]).0, 0);
+}
+
+#[test]
+fn the_check_reports_what_the_import_does() {
+    let (_data, node) = node();
+    let (_dir, path) = file(&[
+        b"\xf7\x81\x1c\x45\x21\x81\x9a\x5e\x04\x00\x02\x02\x00",
+        b"\x00\x05\0db1x\x01v",
+        // An empty stream of Redis 5 that claims three entries.
+        b"\x0f\x03old\x00\x03\x05\x00\x00",
+        b"\x10\x09malformed\x02xx",
+        b"\xfe\x14\x00\x03old\x01v",
+    ]);
+    let (checked, imported) = (import(&node, &path, &["--check"]), import(&node, &path, &[]));
+    assert_eq!(checked, (3, format!("can be {}", imported.1)));
+    for part in ["over: 2 keys", "outside its keys: 1\n    HEUhgZpeB", "malformed", "old (db 20)"] {
+        assert!(imported.0 == 3 && imported.1.contains(part), "{part}: {imported:?}");
+    }
+    let (_, text) = import(&node, &path, &["--check", "--into", "0"]);
+    assert!(text.contains("--into merges: 1\n    old\n"), "{text}");
+}

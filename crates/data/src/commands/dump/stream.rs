@@ -162,7 +162,8 @@ pub(super) fn read(
         entries.read_node(master, &source.string()?)?;
     }
     stream.entries = entries.entries;
-    if source.len()? != stream.entries.len() as u64 {
+    // Early builds of Redis 5 stored a wrong length, and Redis loads their files.
+    if source.len()? != stream.entries.len() as u64 && layout != Layout::First {
         return None;
     }
     stream.last = id(source)?;

@@ -397,6 +397,9 @@ impl Stream {
             };
             match item {
                 Item::About(..) => {}
+                Item::ModuleData(name) => {
+                    self.node.queue().leave_out(name.as_bytes(), crate::import::MODULE_DATA);
+                }
                 Item::Library(code) => {
                     let words = [&b"FUNCTION"[..], b"LOAD", b"REPLACE", &code];
                     self.push_words("a library", &words)?;

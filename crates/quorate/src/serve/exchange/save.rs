@@ -221,7 +221,7 @@ mod tests {
             match reader.next_item().unwrap().expect("it is whole") {
                 Item::Key { .. } => keys += 1,
                 Item::End => break,
-                Item::About(..) | Item::Library(_) => {}
+                Item::About(..) | Item::Library(_) | Item::ModuleData(_) => {}
             }
         }
         assert_eq!(keys, 100);
