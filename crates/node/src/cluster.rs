@@ -134,6 +134,9 @@ pub const SPLIT_TRANSACTIONS_LEVEL: u32 = 14;
 /// The level from which on the replicas of an eventual cache report their reads, and any can evict.
 pub(crate) const CACHE_REPORTS_LEVEL: u32 = 14;
 
+/// Reports on a followed server list its primaries and say why the data is incomplete.
+pub(crate) const SOURCE_DETAILS_LEVEL: u32 = 14;
+
 /// The level from which on request ids carry a signature.
 pub(crate) const SIGNED_IDS_LEVEL: u32 = 13;
 

@@ -1,6 +1,7 @@
 //! Following another server, and the cut that an RDB file shows.
 
 use crate::clients::job::{Job, Work};
+use crate::cluster::SOURCE_DETAILS_LEVEL;
 use crate::cluster::definitions::{Authority, Server};
 use crate::exchange::Exchange;
 use crate::protocol::event::Effect;
@@ -45,7 +46,13 @@ impl Worker {
         let server = self.exchange.authority.server.as_ref();
         let is_here = server.is_some_and(|server| server.node == self.links.node);
         if let (0, true, Some(facts)) = (self.id, is_here, &self.exchange.source) {
-            self.links.post(node, Address::Worker(0), &PeerMessage::Source(facts.clone()));
+            let mut facts = facts.clone();
+            if !self.has_level(SOURCE_DETAILS_LEVEL) {
+                // The closest that the older message has: it also makes REPLICAOF NO ONE refuse.
+                facts.is_syncing |= !std::mem::take(&mut facts.incomplete).is_empty();
+                facts.primaries.clear();
+            }
+            self.links.post(node, Address::Worker(0), &PeerMessage::Source(facts));
         }
     }
 
@@ -60,7 +67,13 @@ impl Worker {
         let server = self.exchange.authority.server.as_ref();
         if let Some(Server { host, port, .. }) = server.filter(|server| server.node == node) {
             let (host, port) = (host.clone(), *port);
-            self.exchange.source = Some(Box::new(SourceFacts { host, port, ..facts.clone() }));
+            let mut facts = SourceFacts { host, port, ..facts.clone() };
+            // Missing data stays missing when that node is unreachable or has restarted.
+            let is_blank = facts.id.is_empty() && !facts.is_up && facts.missing().is_none();
+            if let Some(last) = self.exchange.source.take().filter(|_| is_blank) {
+                (facts.left_out, facts.incomplete) = (last.left_out, last.incomplete);
+            }
+            self.exchange.source = Some(Box::new(facts));
         }
     }
 
@@ -343,7 +356,7 @@ mod tests {
         node.check(client, "REPLICAOF host x", "-ERR Invalid master port|");
         node.check(client, "REPLICAOF host 1 now", "-ERR syntax error|");
         node.check(client, "REPLICAOF host 1 REPLACE", "");
-        let Some((_, slot, Errand::Follow(Some(source)))) = node.errands.pop() else {
+        let Some((_, slot, Errand::Follow(source))) = node.errands.pop() else {
             panic!("nobody was asked")
         };
         assert_eq!((source.host.as_str(), source.port, source.replaces), ("host", 1, true));

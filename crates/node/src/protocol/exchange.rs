@@ -6,8 +6,15 @@ use quorate_data::table::Table;
 /// What a client asks of the outside that is about whole data sets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Errand {
-    /// `REPLICAOF`: follow another server, or none.
-    Follow(Option<Source>),
+    /// `REPLICAOF`: follow another server.
+    Follow(Source),
+    /// `REPLICAOF NO ONE`.
+    Unfollow {
+        /// Accept missing data.
+        force: bool,
+        /// What is missing according to the last report of the node that follows.
+        missing: Option<String>,
+    },
     /// `SAVE` and `BGSAVE`: write an RDB file.
     Save {
         /// The answer waits until it is complete.
@@ -45,9 +52,42 @@ pub struct SourceFacts {
     pub heard_s: u64,
     /// Keys and commands that could not be taken over.
     pub left_out: u64,
+    /// Why the data here is not a full copy, apart from `left_out`; otherwise empty.
+    pub incomplete: String,
+    /// The primaries, if the source is a Redis Cluster. `offset` is then the sum of theirs.
+    pub primaries: Vec<PrimaryFacts>,
+}
+
+/// The replication link to one primary of a Redis Cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PrimaryFacts {
+    /// `host:port`.
+    pub address: String,
+    /// It is connected, and its full sync is complete.
+    pub is_up: bool,
+    /// The replication offset that has been applied.
+    pub offset: u64,
 }
 
 impl SourceFacts {
+    /// The data that is known to be missing here, for an error message.
+    pub fn missing(&self) -> Option<String> {
+        if !self.incomplete.is_empty() {
+            Some(self.incomplete.clone())
+        } else if self.is_syncing {
+            Some("a full sync is in progress".into())
+        } else if self.left_out > 0 {
+            Some(format!("{} keys or commands were left out (see the log)", self.left_out))
+        } else {
+            None
+        }
+    }
+
+    /// Whether it has fields that nodes below level 14 cannot decode.
+    pub(crate) fn has_details(&self) -> bool {
+        !self.incomplete.is_empty() || !self.primaries.is_empty()
+    }
+
     /// The state in Redis' words.
     pub(crate) fn state(&self) -> &'static str {
         match (self.is_up, self.is_syncing) {

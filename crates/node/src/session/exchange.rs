@@ -9,6 +9,7 @@ use crate::protocol::exchange::{Errand, Source};
 use crate::worker::Worker;
 use quorate_data::command::flag;
 use quorate_data::parse::{integer, is_word};
+use std::collections::BTreeSet;
 
 const ADMIN: u32 = flag::ADMIN | flag::NOSCRIPT;
 const REPLICATION: u32 = ADMIN | flag::STALE | flag::NO_ASYNC_LOADING | flag::NO_MULTI;
@@ -17,9 +18,9 @@ const QUICK: u32 = flag::LOADING | flag::STALE | flag::FAST;
 /// The commands of this file.
 pub(crate) const COMMANDS: &[SessionSpec] = &[
     command("replicaof", -3, REPLICATION, replicaof)
-        .doc("(host port [REPLACE]|NO ONE)", "Follows a Redis server, or none any more."),
+        .doc("(host port [REPLACE]|NO ONE [FORCE])", "Follows a Redis server, or none any more."),
     command("slaveof", -3, REPLICATION, replicaof)
-        .doc("(host port [REPLACE]|NO ONE)", "Follows a Redis server, or none any more."),
+        .doc("(host port [REPLACE]|NO ONE [FORCE])", "Follows a Redis server, or none any more."),
     ROLE,
     LASTSAVE,
     command("save", 1, ADMIN | flag::NO_ASYNC_LOADING | flag::NO_MULTI, |worker, conn, _| {
@@ -42,16 +43,21 @@ const FIXED: &str = "ERR A cluster of fixed nodes (--peers) cannot follow anothe
                      can join; or import an RDB file with `quorate import`";
 
 fn replicaof(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
-    let replaces = match &args[3..] {
-        [] => false,
-        [word] if is_word(word, "replace") => true,
+    let ends = is_word(args[1], "no") && is_word(args[2], "one");
+    let (replaces, force) = match &args[3..] {
+        [] => (false, false),
+        [word] if is_word(word, "replace") => (true, false),
+        [word] if ends && is_word(word, "force") => (false, true),
         _ => return conn.error(SYNTAX),
     };
-    if is_word(args[1], "no") && is_word(args[2], "one") {
+    if ends {
         return match worker.exchange.source() {
             _ if conn.is_trusted => worker.set_authority(conn, None),
             None => conn.reply().ok(),
-            Some(_) => ask_outside(worker, conn, Errand::Follow(None)),
+            Some(source) => {
+                let missing = source.missing();
+                ask_outside(worker, conn, Errand::Unfollow { force, missing });
+            }
         };
     }
     let port = integer(args[2]).and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0);
@@ -67,7 +73,7 @@ fn replicaof(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
     worker.log_request(conn, args);
     let source = Source { host: host.to_owned(), port, replaces };
-    ask_outside(worker, conn, Errand::Follow(Some(source)));
+    ask_outside(worker, conn, Errand::Follow(source));
 }
 
 const ROLE: SessionSpec = command("role", 1, QUICK | flag::NOSCRIPT, role)
@@ -121,14 +127,25 @@ fn replicate(worker: &mut Worker, conn: &mut Conn, names: bool) {
 }
 
 /// Whoever follows gets everything, whatever it can do.
-fn replconf(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn replconf(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     match args {
+        [_, word] if conn.is_trusted && is_word(word, "databases") => databases(worker, conn),
         [_, word, ..] if is_word(word, "rdb-filter-only") => {
             conn.error("ERR An RDB file has all data here");
         }
         _ if args.len().is_multiple_of(2) => conn.error(SYNTAX),
         _ => conn.reply().ok(),
     }
+}
+
+/// Lists the databases that have shards, for the runtime: probing with `SELECT` would create the others.
+fn databases(worker: &Worker, conn: &mut Conn) {
+    let map = worker.shards.db.map();
+    let number = |shard| worker.database_inside(map.database_of(shard)).number;
+    let numbers: BTreeSet<u8> = map.user_shards().map(number).collect();
+    let mut reply = conn.reply();
+    reply.array(numbers.len());
+    numbers.into_iter().for_each(|number| reply.int(number.into()));
 }
 
 /// The client waits for what the outside says.

@@ -7,13 +7,14 @@
 //! send                sends a file, then signs of life
 //! follow              reads from another server            ┐ commands
 //! follow: rounds      has them executed, in their order    ┘ ─▶ the node, as a client that is trusted
-//! follow: signs       tells that server, and the workers, how far it is
+//! follow: reports     tells that server, and the workers, how far it is
 //! ```
 
 mod apply;
 mod follow;
 mod save;
 mod send;
+mod target;
 pub(super) mod trusted;
 
 use crate::serve::inbox::{Inboxes, Input};
@@ -21,6 +22,7 @@ use crate::serve::membership::Client;
 use crate::serve::observed::Observed;
 use crate::serve::spawn;
 use follow::Follower;
+use quorate_base::text::printable;
 use quorate_node::{CutTable, Errand, SaveFacts, Source, SourceFacts};
 use quorate_resp::Value;
 pub(crate) use send::Receiver;
@@ -126,10 +128,11 @@ impl ExchangeThread {
     fn take(&mut self, request: Request) {
         match request {
             Request::Errand { client, errand: Errand::Follow(source) } => {
-                let reply = match source {
-                    Some(source) => self.follow(source),
-                    None => self.stop_following(),
-                };
+                let reply = self.follow(source);
+                self.reply(client, reply);
+            }
+            Request::Errand { client, errand: Errand::Unfollow { force, missing } } => {
+                let reply = self.stop_following(force, missing);
                 self.reply(client, reply);
             }
             Request::Errand { client, errand: Errand::Save { waits } } => self.save(client, waits),
@@ -139,7 +142,7 @@ impl ExchangeThread {
                 self.on_written(Err(why));
             }
             Request::CutByBackup => self.write(save::Content::Cluster),
-            Request::Unfollow => self.end_follower(),
+            Request::Unfollow => self.state.follower = None,
             Request::Replicate(receiver) => {
                 let of_file =
                     self.state.writing.as_ref().map_or(0, |writing| match &writing.purpose {
@@ -284,31 +287,10 @@ impl ExchangeThread {
             return Ok("OK Already connected to specified master");
         }
         let mut node = Trusted::connect(&self.inboxes)?;
-        let Value::Int(all) = node.ask(&["DBSIZE"])? else {
-            return Err("The node does not tell how many keys there are".into());
-        };
-        // Those of all databases, of which a node of a cluster may not have all.
-        let here: u64 = match node.ask(&["INFO", "keyspace"])? {
-            Value::Bulk(text) => String::from_utf8_lossy(&text)
-                .split("keys=")
-                .skip(1)
-                .filter_map(|counts| counts.split(',').next()?.parse::<u64>().ok())
-                .sum(),
-            _ => return Err("The node does not tell how many keys it has".into()),
-        };
-        let keys = here.max(all as u64);
-        let libraries = match node.ask(&["FUNCTION", "LIST"])? {
-            Value::Array(libraries) => libraries.len(),
-            _ => 0,
-        };
-        if (keys > 0 || libraries > 0) && !source.replaces {
-            let Source { host, port, .. } = &source;
-            return Err(format!(
-                "There are {keys} keys and {libraries} libraries of functions here, and a server that follows another has only what that one \
-                 has. To delete them: REPLICAOF {host} {port} REPLACE"
-            ));
-        }
-        self.end_follower();
+        check_empty(&mut node, &source)?;
+        let was_writable =
+            target::items(&node.ask(&["ROLE"])?).first() == Some(&Value::bulk("master"));
+        let missing = self.state.follower.take().and_then(|follower| follower.missing());
         let facts =
             SourceFacts { host: source.host.clone(), port: source.port, ..Default::default() };
         let tell = || self.inboxes.send_all(|| Input::Following(Some(Box::new(facts.clone()))));
@@ -317,32 +299,55 @@ impl ExchangeThread {
         let follower =
             node.ask(&["REPLICAOF", &source.host, &source.port.to_string()]).and_then(|_| {
                 tell();
-                let facts = facts.clone();
-                Follower::start(source, facts, node, &self.inboxes, &self.id, self.port)
+                // Clients could write until now.
+                if was_writable && let Err(why) = check_empty(&mut node, &source) {
+                    node.ask(&["REPLICAOF", "NO", "ONE"])?;
+                    return Err(why);
+                }
+                Follower::start(source, &self.inboxes, (self.id.clone(), self.port), missing)
             });
-        match follower {
-            Ok(follower) => {
-                self.state.follower = Some(follower);
-                Ok("OK")
-            }
-            Err(error) => {
-                self.inboxes.send_all(|| Input::Following(None));
-                Err(error.to_string())
-            }
-        }
+        let follower =
+            follower.inspect_err(|_| self.inboxes.send_all(|| Input::Following(None)))?;
+        self.state.follower = Some(follower);
+        Ok("OK")
     }
 
-    fn stop_following(&mut self) -> Result<&'static str, String> {
-        self.end_follower();
+    /// `reported` counts only if another node holds the links.
+    fn stop_following(
+        &mut self,
+        force: bool,
+        reported: Option<String>,
+    ) -> Result<&'static str, String> {
+        let missing = match &self.state.follower {
+            Some(follower) if force => follower.missing(),
+            Some(follower) => follower.finish().err(),
+            None => reported,
+        };
+        match missing.as_deref().map(printable) {
+            Some(why) if force => tracing::warn!("following was ended by force: {why}"),
+            Some(why) => {
+                return Err(format!(
+                    "The data here is incomplete: {why}. To accept writes anyway: REPLICAOF NO ONE FORCE"
+                ));
+            }
+            None => {}
+        }
+        self.state.follower = None;
         Trusted::connect(&self.inboxes)?.ask(&["REPLICAOF", "NO", "ONE"])?;
         self.inboxes.send_all(|| Input::Following(None));
         Ok("OK")
     }
+}
 
-    fn end_follower(&mut self) {
-        if let Some(follower) = self.state.follower.take() {
-            follower.stop();
-        }
+/// Fails if following would delete data without `REPLACE`.
+fn check_empty(node: &mut Trusted, source: &Source) -> Result<(), String> {
+    let Source { host, port, replaces: false } = source else { return Ok(()) };
+    match target::count_contents(node)? {
+        (0, 0) => Ok(()),
+        (keys, libraries) => Err(format!(
+            "There are {keys} keys and {libraries} libraries of functions here, and a server that follows another has only what that one \
+             has. To delete them: REPLICAOF {host} {port} REPLACE"
+        )),
     }
 }
 

@@ -16,14 +16,14 @@ fn node() -> (TempDir, Node) {
 }
 
 /// A line of `INFO replication` or `INFO persistence`.
-fn info(client: &mut Client, name: &str) -> String {
+pub(crate) fn info(client: &mut Client, name: &str) -> String {
     let text = client.line("INFO").text();
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     line.unwrap_or_else(|| panic!("no {name} in {text}")).trim().to_owned()
 }
 
 /// Waits until a node has all that the server has that it follows.
-fn catch_up(source: &mut Client, client: &mut Client) {
+pub(crate) fn catch_up(source: &mut Client, client: &mut Client) {
     eventually("the offsets are equal", || {
         let is_up = info(client, "master_link_status") == "up";
         let offset = "master_repl_offset";
@@ -247,6 +247,8 @@ fn a_broken_connection_goes_on_where_it_was() {
     // All of it, of unknown length, then half a transaction.
     let (mut source, words) = Source::accept(&listener);
     assert_eq!(words, ["PSYNC", "?", "-1"]);
+    let refused = client.line("REPLICAOF NO ONE").text();
+    assert!(refused.contains("the full sync has not finished"), "{refused}");
     let mark = "m".repeat(40);
     source.say(format!("+FULLRESYNC {id} 1000\r\n\n$EOF:{mark}\r\n").as_bytes());
     // One key should have expired: the source has not said so.
@@ -282,6 +284,8 @@ fn a_broken_connection_goes_on_where_it_was() {
     eventually("INFO has the new id", || (info(&mut client, "master_replid") == new).then_some(()));
     // A key of database 99, and a command that is not here.
     eventually("both are counted", || (info(&mut client, "quorate_left_out") == "2").then_some(()));
+    let refused = client.line("REPLICAOF NO ONE").text();
+    assert!(refused.contains("2 keys or commands were left out"), "{refused}");
     drop(source);
 
     // The source has forgotten what came since.
@@ -290,8 +294,50 @@ fn a_broken_connection_goes_on_where_it_was() {
     source.say(b"REDIS0011\0\x01c\x013\xff\0\0\0\0\0\0\0\0");
     eventually("all is new", || (client.line("GET c").bytes() == b"3").then_some(()));
     assert!(client.line("GET a").is_null());
+    eventually("the full sync has finished", || {
+        (info(&mut client, "master_repl_offset") == "7"
+            && info(&mut client, "master_link_status") == "up")
+            .then_some(())
+    });
     assert_eq!(client.line("REPLICAOF NO ONE").bytes(), b"OK");
     assert_eq!(client.line("INCR c").number(), Some(4));
+}
+
+#[test]
+fn fields_of_the_file_and_unusual_transactions_are_followed() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let port = listener.local_addr().expect("it is bound").port();
+    let (_data, node) = node();
+    let mut client = node.client();
+    assert_eq!(client.line(&format!("REPLICAOF 127.0.0.1 {port}")).bytes(), b"OK");
+    let (mut source, _) = Source::accept(&listener);
+    let file = b"REDIS0011\xfa\x0erepl-stream-db\xc0\x03\xfa\x13keydb-subexpire-key\x01m\
+                 \xf7\x01\x02\x02\x05\x01x\x00\xff\0\0\0\0\0\0\0\0";
+    source.say(format!("+FULLRESYNC {} 0\r\n${}\r\n", "a".repeat(40), file.len()).as_bytes());
+    source.say(file);
+    let load = "FUNCTION LOAD #!lua\tname=lib\nredis.register_function('f',function()return(1)end)";
+    let stream = [
+        "MULTI",
+        "HSETEX h KEEPTTL FIELDS 1 f 2.5",
+        "SWAPDB 0 3",
+        "EXEC",
+        "MULTI",
+        load,
+        "INCR n",
+        "EXEC",
+    ];
+    // The tab keeps the library in one word until it is encoded.
+    let stream =
+        String::from_utf8_lossy(&stream.map(command).concat()).replace('\t', " ").into_bytes();
+    source.say(&stream);
+    eventually("all is applied", || {
+        (info(&mut client, "master_repl_offset") == stream.len().to_string()).then_some(())
+    });
+    // KeyDB's expiry and the module's data.
+    assert_eq!(info(&mut client, "quorate_left_out"), "2");
+    assert_eq!(client.line("REPLICAOF NO ONE FORCE").bytes(), b"OK");
+    assert_eq!(client.line("HGET h f").bytes(), b"2.5");
+    assert_eq!(client.line("FCALL f 0").number(), Some(1));
 }
 
 #[test]

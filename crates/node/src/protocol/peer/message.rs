@@ -31,7 +31,8 @@
 //! 36 LISTENING  worker │ count │ reader … │ ( address │ subscription │ number ) …: see `clients/listeners.rs`
 //! 37 MOMENT   time │ backed up │ verified: for every worker, see `archive.rs`
 //! 38 OWN      ( client │ key ) …: CHANGED, for others than these clients of the receiver
-//! 39 SOURCE    up u8 │ syncing u8 │ offset │ heard │ left out │ id: see `exchange.rs`
+//! 39 SOURCE    up u8 │ syncing u8 │ offset │ heard │ left out │ id: see `exchange.rs`. From level 14 on
+//!              optionally: │ incomplete │ count │ (address │ up u8 │ offset) …
 //! 40 COPIES    see `copies.rs`
 //! 41 and 42 are not for workers: see `status/parcel.rs`
 //! 43 SWAP READY  through │ worker │ workers │ count │ node …: see `clients/swap.rs`
@@ -59,7 +60,7 @@
 
 use crate::cluster::Change;
 use crate::cluster::definitions::Version;
-use crate::protocol::exchange::SourceFacts;
+use crate::protocol::exchange::{PrimaryFacts, SourceFacts};
 use crate::protocol::ids::{ConnId, WorkerId};
 use crate::protocol::message::{
     AskedSubscribers, Kind, Listening, MigrationEpoch, ShardSizes, Sizes, SubscriberCounts,
@@ -583,6 +584,15 @@ impl PeerMessage {
                     put_varint(out, number);
                 }
                 put_bytes(out, facts.id.as_bytes());
+                if facts.has_details() {
+                    put_bytes(out, facts.incomplete.as_bytes());
+                    put_varint(out, facts.primaries.len() as u64);
+                    for primary in &facts.primaries {
+                        put_bytes(out, primary.address.as_bytes());
+                        out.push(u8::from(primary.is_up));
+                        put_varint(out, primary.offset);
+                    }
+                }
             }
         }
     }
@@ -704,15 +714,7 @@ impl PeerMessage {
                 backed_up: reader.varint()?,
                 verified: reader.varint()?,
             }),
-            39 => Self::Source(Box::new(SourceFacts {
-                is_up: flag(&mut reader)?,
-                is_syncing: flag(&mut reader)?,
-                offset: reader.varint()?,
-                heard_s: reader.varint()?,
-                left_out: reader.varint()?,
-                id: String::from_utf8(reader.bytes()?.to_vec()).ok()?,
-                ..SourceFacts::default()
-            })),
+            39 => Self::Source(Box::new(source_facts(&mut reader)?)),
             25 => Self::Subscribers {
                 ticket: reader.varint()?,
                 worker: reader.varint()?.try_into().ok()?,
@@ -1070,6 +1072,28 @@ fn args(reader: &mut Reader<'_>, least: usize) -> Option<Args> {
         slices.push(reader.bytes()?);
     }
     (slices.len() >= least).then(|| Args::new(&slices))
+}
+
+fn source_facts(reader: &mut Reader<'_>) -> Option<SourceFacts> {
+    let text = |reader: &mut Reader<'_>| String::from_utf8(reader.bytes()?.to_vec()).ok();
+    let mut facts = SourceFacts {
+        is_up: flag(reader)?,
+        is_syncing: flag(reader)?,
+        offset: reader.varint()?,
+        heard_s: reader.varint()?,
+        left_out: reader.varint()?,
+        id: text(reader)?,
+        ..SourceFacts::default()
+    };
+    if reader.is_empty() {
+        return Some(facts);
+    }
+    facts.incomplete = text(reader)?;
+    for _ in 0..reader.varint()? {
+        let (address, is_up, offset) = (text(reader)?, flag(reader)?, reader.varint()?);
+        facts.primaries.push(PrimaryFacts { address, is_up, offset });
+    }
+    facts.has_details().then_some(facts)
 }
 
 #[cfg(test)]

@@ -131,7 +131,10 @@ impl Worker {
 
     /// Closes this worker's clients that have used a shard.
     pub(crate) fn end_sessions(&mut self, shard: ShardId) {
-        let has_used = |conn: &&Conn| conn.used_shards.all().contains(&shard) && !conn.is_trusted;
+        // A replication stream must not continue on a replica that lacks its earlier writes.
+        let follows = self.exchange.source().is_some();
+        let has_used =
+            |conn: &&Conn| conn.used_shards.all().contains(&shard) && (follows || !conn.is_trusted);
         let conns = self.clients.values().map(|client| &client.conn);
         let mut ids: Vec<_> = conns.filter(has_used).map(|conn| conn.id).collect();
         ids.sort_unstable();

@@ -47,7 +47,7 @@ impl Worker {
         }
         let keys = keys_of(spec, args);
         let mut spaces = keys.iter().filter_map(|key| self.eventual_space_of(key));
-        spaces.try_for_each(|space| check(space, spec.name, spec.merging(args)))?;
+        spaces.try_for_each(|space| check(space, spec.name, merging_of(self, spec, args)))?;
         if is_divided { Ok(()) } else { self.check_together(&keys) }
     }
 
@@ -103,7 +103,7 @@ impl Worker {
         args: &[&[u8]],
         shards: &[ShardId],
     ) -> Result<(), String> {
-        let merging = spec.merging(args);
+        let merging = merging_of(self, spec, args);
         let is_copy =
             |shard: &&ShardId| self.shards.get(**shard).is_some_and(|it| it.log.copy().is_some());
         if !matches!(merging, Some(Merging::NeedsAgreement | Merging::Refused)) || self.has_copies()
@@ -137,6 +137,14 @@ impl Worker {
 /// Whether all keys are in eventual spaces that execute transactions shard by shard.
 pub(crate) fn splits_transactions(worker: &Worker, keys: &[Vec<u8>]) -> bool {
     keys.iter().all(|key| worker.eventual_space_of(key).is_some_and(|it| it.splits_transactions))
+}
+
+/// How a command merges. A followed server is the only writer, so its commands need no agreement.
+fn merging_of(worker: &Worker, spec: &Spec, args: &[&[u8]]) -> Option<Merging> {
+    match spec.merging(args) {
+        Some(Merging::NeedsAgreement) if worker.exchange.source().is_some() => None,
+        merging => merging,
+    }
 }
 
 fn check(space: &Space, command: &str, merging: Option<Merging>) -> Result<(), String> {

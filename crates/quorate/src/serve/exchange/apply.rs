@@ -6,13 +6,13 @@
 //! that later commands of a slot hardly ever execute when earlier ones do not. If they do, or if something
 //! stays undecided, all must be taken over anew.
 
+mod cross_shard;
+
+use super::target::{Order, Target, words};
 use super::trusted::Trusted;
 use crate::serve::spawn;
-use quorate_base::slot::slot_of;
-use quorate_data::Spec;
-use quorate_data::command::{KeyPositions, all};
-use quorate_resp::{Token, take_value, write_request};
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use quorate_resp::{Token, Value, take_value, write_request};
+use std::collections::{BTreeSet, VecDeque};
 use std::io::Write as _;
 use std::net::{Shutdown, TcpStream};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
@@ -44,15 +44,28 @@ const REPEAT_PAUSE: Duration = Duration::from_millis(100);
 const NAMED_MAX: u64 = 50;
 
 /// Errors that say that a command was not executed, and may be later.
-const FOR_NOW: [&[u8]; 3] = [b"NOQUORUM", b"TRYAGAIN", b"LOADING"];
+const FOR_NOW: [&[u8]; 4] =
+    [b"NOQUORUM", b"TRYAGAIN", b"LOADING", b"EVENTUAL The write was not executed"];
+
+/// Errors of `MSET`, `DEL` and flushes that may have reached only some shards. They have no id to ask
+/// about, but these commands are idempotent.
+const PARTIAL: [&[u8]; 2] = [b"UNKNOWN PARTIAL", b"UNKNOWN FLUSH"];
+
+/// Errors of commands that [`cross_shard`] can replace.
+const CROSS_SHARD: [&[u8]; 2] = [b"CROSSSLOT", b"EVENTUAL This MOVE"];
+
+/// The bytes of each word that name a command in the log.
+const DESCRIBED_BYTES: usize = 100;
 
 /// Errors after which what follows must not be executed either: all of it comes again.
-const FATAL: [&[u8]; 4] = [b"MISCONF", b"OOM", b"READONLY", b"ERR the store failed"];
+const FATAL: [&[u8]; 5] =
+    [b"ERR The node is shutting down", b"MISCONF", b"OOM", b"READONLY", b"ERR the store failed"];
 
 /// See the module.
 pub(super) struct Applier {
     socket: TcpStream,
     queue: Arc<Queue>,
+    target: Arc<Target>,
     rounds: Option<JoinHandle<()>>,
 }
 
@@ -69,6 +82,21 @@ pub(super) struct Command {
     pub(super) reached: Option<u64>,
     /// It writes a key that no other command writes before [`Applier::drain`].
     pub(super) is_copy: bool,
+}
+
+impl Command {
+    pub(super) fn new(database: u64, words: &[&[u8]]) -> Self {
+        let mut bytes = Vec::new();
+        write_request(&mut bytes, words);
+        Self { about: Self::describe(words), bytes, database, ..Self::default() }
+    }
+
+    /// Its name and first argument.
+    pub(super) fn describe(words: &[&[u8]]) -> Vec<u8> {
+        let word =
+            |at: usize| words.get(at).map_or(&[][..], |it| &it[..it.len().min(DESCRIBED_BYTES)]);
+        [word(0), word(1)].join(&b' ')
+    }
 }
 
 /// What both ends know.
@@ -109,6 +137,11 @@ impl Queue {
         (state.applied, state.left_out)
     }
 
+    /// Why nothing more can be executed.
+    pub(super) fn failure(&self) -> Option<String> {
+        self.state().failed.clone()
+    }
+
     /// Somebody waits for the end: what the node does not execute now is given up.
     pub(super) fn hurry(&self) {
         self.state().is_hurried = true;
@@ -138,23 +171,33 @@ impl Queue {
 }
 
 impl Applier {
-    /// In a cluster commands may have to be repeated.
-    pub(super) fn new(node: Trusted, in_cluster: bool) -> Result<Self, String> {
+    pub(super) fn new(node: Trusted, target: Target) -> Result<Self, String> {
+        let target = Arc::new(target);
         let queue = Arc::<Queue>::default();
         let socket = node.socket.try_clone().map_err(|error| error.to_string())?;
         let rounds = Rounds {
             node,
             queue: Arc::clone(&queue),
-            specs: in_cluster.then(|| all().map(|spec| (spec.name.as_bytes(), spec)).collect()),
+            target: Arc::clone(&target),
             selected: None,
             known: BTreeSet::new(),
         };
         let rounds = spawn("follow: rounds".into(), move || rounds.run());
-        Ok(Self { socket, queue, rounds: Some(rounds.map_err(|error| error.to_string())?) })
+        Ok(Self { socket, queue, target, rounds: Some(rounds.map_err(|error| error.to_string())?) })
     }
 
     pub(super) fn queue(&self) -> &Arc<Queue> {
         &self.queue
+    }
+
+    pub(super) fn target(&self) -> &Target {
+        &self.target
+    }
+
+    /// Forgets the progress, as a full sync replaces all that came before.
+    pub(super) fn reset(&mut self) {
+        let mut state = self.queue.state();
+        (state.applied, state.left_out) = (0, 0);
     }
 
     /// Hands in a command.
@@ -203,17 +246,6 @@ impl Drop for Applier {
     }
 }
 
-/// Which others a command must not change places with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Order {
-    /// None.
-    Free,
-    /// Those of its slot.
-    Slot(u16),
-    /// All: it has a round of its own.
-    Alone,
-}
-
 /// What became of a command.
 enum Fate {
     /// It was executed, perhaps with an error.
@@ -226,8 +258,7 @@ enum Fate {
 struct Rounds {
     node: Trusted,
     queue: Arc<Queue>,
-    /// The node's commands by name, in a cluster.
-    specs: Option<HashMap<&'static [u8], &'static Spec>>,
+    target: Arc<Target>,
     /// The database of the connection, if that is certain.
     selected: Option<u64>,
     /// Databases that were selected before: a cluster may have to make one first.
@@ -267,10 +298,10 @@ impl Rounds {
         }
         let (mut commands, mut orders, mut bytes) = (Vec::new(), Vec::new(), 0);
         // Alone a node repeats nothing, and each round costs a sync.
-        let commands_max = if self.specs.is_some() { ROUND_COMMANDS_MAX } else { WAITING_MAX };
+        let commands_max = if self.target.in_cluster { ROUND_COMMANDS_MAX } else { WAITING_MAX };
         while commands.len() < commands_max && bytes < ROUND_BYTES_MAX {
             let Some(next) = state.waiting.front() else { break };
-            let order = self.order_of(next);
+            let order = if next.is_copy { Order::Free } else { self.target.order_of(&next.bytes) };
             if order == Order::Alone && !commands.is_empty() {
                 break;
             }
@@ -287,33 +318,6 @@ impl Rounds {
         drop(state);
         self.queue.changed.notify_all();
         Some((commands, orders))
-    }
-
-    fn order_of(&self, command: &Command) -> Order {
-        let Some(specs) = self.specs.as_ref().filter(|_| !command.is_copy) else {
-            return Order::Free;
-        };
-        let mut tokens = &command.bytes[..];
-        let mut args = Vec::new();
-        while let Ok(Some(token)) = Token::take(&mut tokens) {
-            if let Token::Bulk(word) = token {
-                args.push(word);
-            }
-        }
-        let Some(name) = args.first().map(|name| name.to_ascii_lowercase()) else {
-            return Order::Free;
-        };
-        let mut keys = KeyPositions::new();
-        match specs.get(&name[..]) {
-            Some(spec) if spec.key_positions(&args, &mut keys) => {}
-            None if name.ends_with(b"publish") => return Order::Free,
-            _ => return Order::Alone,
-        }
-        let mut slots = keys.iter().filter_map(|&at| args.get(at)).map(|key| slot_of(key));
-        match slots.next() {
-            Some(slot) if slots.all(|other| other == slot) => Order::Slot(slot),
-            _ => Order::Alone,
-        }
     }
 
     /// Executes the commands of a round, each once.
@@ -339,8 +343,7 @@ impl Rounds {
                             return Err("commands were executed out of order".into());
                         }
                         if let Some(error) = error {
-                            let why = String::from_utf8_lossy(&error);
-                            self.queue.leave_out(&commands[at].about, &why);
+                            self.on_refusal(&commands[at], orders[at], &error)?;
                         }
                     }
                 }
@@ -359,6 +362,45 @@ impl Rounds {
             left = again;
         }
         Ok(())
+    }
+
+    /// Replaces a command that failed permanently, or counts it as left out.
+    fn on_refusal(&mut self, command: &Command, order: Order, error: &[u8]) -> Result<(), String> {
+        let (args, why) = (words(&command.bytes), String::from_utf8_lossy(error));
+        if why == "ERR Library not found" {
+            // Every primary of a Redis Cluster sends the same FUNCTION DELETE.
+            return Ok(());
+        }
+        if is_any(error, &CROSS_SHARD) && self.target.may_span_shards(&args) {
+            if order != Order::Alone {
+                return Err("an eventual space was created while following".into());
+            }
+            let (keys, mut failure) = (self.target.keys(&args).unwrap_or_default(), None);
+            let writes =
+                cross_shard::plan(command.database, &args, &keys, &mut |database, words| {
+                    self.read(database, words).map_err(|why| failure = Some(why)).ok()?
+                });
+            failure.map_or(Ok(()), Err)?;
+            if let Some(writes) = writes {
+                let orders: Vec<_> =
+                    writes.iter().map(|it| self.target.order_of(&it.bytes)).collect();
+                return self.execute(&writes, &orders);
+            }
+        }
+        self.queue.leave_out(&command.about, &why);
+        Ok(())
+    }
+
+    /// Executes a read; `None` if it fails permanently.
+    fn read(&mut self, database: u64, words: &[&[u8]]) -> Result<Option<Value>, String> {
+        if self.selected != Some(database) {
+            self.select(database)?;
+        }
+        self.ask(words, |reply| match error_in(reply) {
+            Some(error) if is_any(&error, &FOR_NOW) || error.starts_with(b"UNKNOWN") => Err(error),
+            Some(_) => Ok(None),
+            None => Ok(Value::parse(reply).ok()),
+        })
     }
 
     /// Sends some of the commands, and finds out what became of each.
@@ -418,9 +460,10 @@ impl Rounds {
 
     /// Selects a database for the first time, by itself: if that fails, nothing may follow.
     fn make_known(&mut self, database: u64) -> Result<(), String> {
-        if self.known.contains(&database) {
-            return Ok(());
-        }
+        if self.known.contains(&database) { Ok(()) } else { self.select(database) }
+    }
+
+    fn select(&mut self, database: u64) -> Result<(), String> {
         self.ask(&["SELECT", &database.to_string()], |reply| error_in(reply).map_or(Ok(()), Err))?;
         self.selected = Some(database);
         self.known.insert(database);
@@ -430,7 +473,7 @@ impl Rounds {
     /// Asks the node until it does not answer with an error.
     fn ask<T>(
         &mut self,
-        words: &[&str],
+        words: &[impl AsRef<[u8]>],
         read: impl Fn(&[u8]) -> Result<T, Vec<u8>>,
     ) -> Result<T, String> {
         let since = Instant::now();
@@ -451,12 +494,12 @@ impl Rounds {
     /// What an error says of the command that it answers.
     fn decide(&mut self, error: Vec<u8>, is_copy: bool) -> Result<Fate, String> {
         let text = String::from_utf8_lossy(&error).into_owned();
-        let is = |kinds: &[&[u8]]| kinds.iter().any(|kind| error.starts_with(kind));
+        let is = |kinds: &[&[u8]]| is_any(&error, kinds);
         let is_unknown = is(&[b"UNKNOWN "]);
-        if is(&FATAL) || self.specs.is_none() && (is_unknown || is(&FOR_NOW)) {
+        if is(&FATAL) || !self.target.in_cluster && (is_unknown || is(&FOR_NOW)) {
             return Err(text);
         }
-        if is(&FOR_NOW) {
+        if is(&FOR_NOW) || is(&PARTIAL) {
             return Ok(Fate::NotExecuted(text));
         }
         if !is_unknown {
@@ -477,6 +520,10 @@ impl Rounds {
         };
         self.ask(&["QUORATE", "OUTCOME", id], outcome)?.ok_or(text)
     }
+}
+
+fn is_any(error: &[u8], kinds: &[&[u8]]) -> bool {
+    kinds.iter().any(|kind| error.starts_with(kind))
 }
 
 fn ends_transaction(command: &[u8]) -> bool {

@@ -7,7 +7,7 @@ fn pair(in_cluster: bool) -> (Applier, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let ours = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let (node, _) = listener.accept().unwrap();
-    (Applier::new(Trusted::with(ours), in_cluster).unwrap(), node)
+    (Applier::new(Trusted::with(ours), Target::new(in_cluster, Vec::new())).unwrap(), node)
 }
 
 fn command(line: &str, reached: u64) -> Command {
@@ -110,4 +110,20 @@ fn somebody_who_stops_it_does_not_wait_for_a_cluster_without_majority() {
     applier.queue().hurry();
     expect(&mut node, &["INCR a"], "-NOQUORUM no|");
     assert_eq!(applier.drain(), Err("NOQUORUM no".into()));
+}
+
+#[test]
+fn writes_that_reached_only_some_shards_are_repeated() {
+    let (mut applier, mut node) = pair(true);
+    push(&mut applier, &mut node, &["MSET a 1 b 2", "FLUSHALL", "INCR a"]);
+    for (line, error) in [
+        ("MSET a 1 b 2", "-UNKNOWN PARTIAL maybe|"),
+        ("FLUSHALL", "-UNKNOWN FLUSH maybe|"),
+        ("INCR a", "-EVENTUAL The write was not executed|"),
+    ] {
+        expect(&mut node, &[line], error);
+        expect(&mut node, &[line], "+OK|");
+    }
+    assert_eq!(applier.drain(), Ok(()));
+    assert_eq!(applier.queue().progress(), (4, 0));
 }
