@@ -16,6 +16,7 @@ mod differential;
 mod drill;
 mod eventual;
 mod exchange;
+mod following;
 mod growth;
 mod import;
 mod lab;

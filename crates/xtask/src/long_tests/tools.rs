@@ -13,6 +13,7 @@ struct Tool {
 }
 
 const REDIS: &str = "micromamba install -c conda-forge redis-server=7.2";
+const SERVERS: &str = ".ci/install-servers DIR && export QUORATE_SERVERS=DIR";
 
 const TOOLS: &[Tool] = &[
     Tool {
@@ -23,6 +24,26 @@ const TOOLS: &[Tool] = &[
     },
     Tool { name: "redis-cli", probe: "command -v redis-cli", remedy: REDIS },
     Tool { name: "redis-benchmark", probe: "command -v redis-benchmark", remedy: REDIS },
+    Tool {
+        name: "Redis 6.2.5",
+        probe: r#""$QUORATE_SERVERS/redis-6.2.5/bin/redis-server" --version"#,
+        remedy: SERVERS,
+    },
+    Tool {
+        name: "Redis 8.8.0",
+        probe: r#""$QUORATE_SERVERS/redis-8.8.0/bin/redis-server" --version"#,
+        remedy: SERVERS,
+    },
+    Tool {
+        name: "Valkey 9.0.3",
+        probe: r#""$QUORATE_SERVERS/valkey-9.0.3/bin/valkey-server" --version"#,
+        remedy: SERVERS,
+    },
+    Tool {
+        name: "Valkey 9.1.0",
+        probe: r#""$QUORATE_SERVERS/valkey-9.1.0/bin/valkey-server" --version"#,
+        remedy: SERVERS,
+    },
     Tool {
         name: "weed",
         probe: "command -v weed",

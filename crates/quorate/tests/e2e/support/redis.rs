@@ -2,7 +2,7 @@
 
 use super::{Client, PATIENCE, eventually, free_address};
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use tempfile::TempDir;
 
@@ -20,28 +20,46 @@ impl Redis {
     /// Starts Redis and waits until it answers. `QUORATE_REDIS_SERVER` names another binary than
     /// `redis-server`.
     pub(crate) fn start() -> Self {
-        Self::start_with(None)
+        Self::start_args(&[])
+    }
+
+    /// Starts it with further options.
+    pub(crate) fn start_args(args: &[&str]) -> Self {
+        Self::start_with(&default_binary(), None, args)
+    }
+
+    /// Starts a version such as `valkey-9.1.0`, which `.ci/install-servers` has put below `QUORATE_SERVERS`.
+    pub(crate) fn start_version(version: &str, args: &[&str]) -> Self {
+        let servers = std::env::var_os("QUORATE_SERVERS")
+            .expect("this test needs QUORATE_SERVERS: see .ci/install-servers");
+        let (product, _) = version.split_once('-').expect("a product and its version");
+        Self::start_with(
+            &Path::new(&servers).join(format!("{version}/bin/{product}-server")),
+            None,
+            args,
+        )
     }
 
     /// Starts it again with an RDB file.
     pub(crate) fn restart_with(self, file: &Path) -> Self {
         drop(self);
-        Self::start_with(Some(file))
+        Self::start_with(&default_binary(), Some(file), &[])
     }
 
-    fn start_with(file: Option<&Path>) -> Self {
-        let binary = std::env::var_os("QUORATE_REDIS_SERVER");
-        let binary = binary.unwrap_or_else(|| "redis-server".into());
+    fn start_with(binary: &Path, file: Option<&Path>, args: &[&str]) -> Self {
         for _ in 0..START_ATTEMPTS_MAX {
             let address = free_address();
             let dir = TempDir::new().expect("a temporary directory");
             if let Some(file) = file {
                 std::fs::copy(file, dir.path().join("dump.rdb")).expect("a directory of ours");
             }
-            let child = Command::new(&binary)
+            let child = Command::new(binary)
                 .args(["--port", &address.port().to_string(), "--bind", "127.0.0.1"])
                 .args(["--save", "", "--appendonly", "no", "--dir"])
                 .arg(dir.path())
+                .args(args)
+                // SORT … ALPHA depends on the locale.
+                .env("LC_ALL", "C")
                 .stdin(Stdio::null())
                 .stdout(Stdio::null())
                 .stderr(Stdio::null())
@@ -73,4 +91,8 @@ impl Drop for Redis {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+fn default_binary() -> PathBuf {
+    std::env::var_os("QUORATE_REDIS_SERVER").unwrap_or_else(|| "redis-server".into()).into()
 }
