@@ -540,7 +540,10 @@ impl Keyspace {
         };
         self.recorder.delete(key, true, dead);
         self.place_delete(place, key, true, dead);
-        self.note_expired(key);
+        // During a migration two shards have the key, and the one that serves it reports this.
+        if !self.ownership.hides(place, key) {
+            self.note_expired(key);
+        }
     }
 
     /// Removes a key that has expired, wherever it is.

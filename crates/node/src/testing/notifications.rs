@@ -275,3 +275,19 @@ fn a_read_that_waits_for_missing_streams_of_several_shards_misses_them_once() {
     cluster.advance(200);
     assert!(cluster.nodes[0].text(reader).contains("value"));
 }
+
+#[test]
+fn keys_that_expire_while_they_migrate_are_reported_once() {
+    let mut cluster = layout::cluster_of(3, 1);
+    let (writer, subscriber) = (cluster.nodes[0].client(), cluster.nodes[0].client());
+    assert_eq!(cluster.wait(0, writer, "CONFIG SET notify-keyspace-events Ex", 6_000), "+OK|");
+    cluster.run(0, subscriber, "PSUBSCRIBE __keyevent*");
+    for n in 1..=60 {
+        assert_eq!(cluster.wait(0, writer, &format!("SET cart:{n} v PX {n}00"), 6_000), "+OK|");
+    }
+    cluster.wait(0, writer, "QUORATE SPACE CREATE carts PREFIX cart:", 6_000);
+    layout::settle(&mut cluster);
+    cluster.advance(7_000);
+    let expected = Vec::from_iter((1..=60).map(|n| format!("expired cart:{n}")));
+    assert_eq!(told(&cluster.nodes[0].text(subscriber)), expected);
+}
