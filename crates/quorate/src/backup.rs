@@ -29,7 +29,7 @@ use crate::look::Session;
 use crate::look::text::{age, bytes, count};
 use crate::restore;
 use crate::serve::signal;
-use archiving::{Plan, now};
+use archiving::{Done, Plan, now};
 use nodes::{Caller, PATIENCE, about, tell_nodes};
 pub(crate) use nodes::{Host, call};
 use quorate_base::Millis;
@@ -100,7 +100,8 @@ fn plan<'a>(at: &'a At, place: &'a Place, how: &How, follows: bool) -> Result<Pl
 
 fn create(at: &At, place: &Place, how: &How, is_full: bool) -> Result<String, String> {
     let begun = now();
-    let done = archive(&Plan { is_full, ..plan(at, place, how, false)? })?;
+    let done =
+        archive(&Plan { is_full, ..plan(at, place, how, false)? }).and_then(require_all_nodes)?;
     let ended = now();
     let how = match done.progress {
         Some(progress) => format!(
@@ -127,8 +128,20 @@ fn follow(at: &At, place: &Place, how: &How) -> Result<String, String> {
         place.url
     );
     stop_on_signal(Arc::clone(&plan.stop)).map_err(|error| error.to_string())?;
-    let done = archive(&plan)?;
+    let done = archive(&plan).and_then(require_all_nodes)?;
     Ok(format!("{} has everything up to {} ago", done.series, age(now().saturating_sub(done.cut))))
+}
+
+fn require_all_nodes(done: Done) -> Result<Done, String> {
+    if done.unreached.is_empty() {
+        return Ok(done);
+    }
+    Err(format!(
+        "{} can be restored, but may lack writes to eventual spaces, because these nodes did not answer: {}. \
+         Repeat the backup when they are back or forgotten",
+        done.series,
+        done.unreached.join(", ")
+    ))
 }
 
 /// The second signal ends the process at once.

@@ -121,12 +121,14 @@ impl From<VaultError> for Ended {
     }
 }
 
-/// A backup that is complete.
+/// A backup that can be restored.
 pub(super) struct Done {
     pub(super) series: String,
     pub(super) cut: Millis,
     /// `None` if another archiver has made it.
     pub(super) progress: Option<Progress>,
+    /// Nodes with eventual replicas that could not be asked for their writes.
+    pub(super) unreached: Vec<String>,
 }
 
 /// See the module.
@@ -204,7 +206,9 @@ pub(super) fn write_series(plan: &Plan<'_>, vault: &Vault, writer: &Writer) -> R
         // These may be the last changes of data that no longer exists anywhere else.
         archiving.keeping.finish();
     }
-    Ok(Done { series: writer.series(), cut: cut?, progress: Some(archiving.archiver.progress()) })
+    let (progress, unreached) =
+        (Some(archiving.archiver.progress()), archiving.collector.unreached());
+    Ok(Done { series: writer.series(), cut: cut?, progress, unreached })
 }
 
 impl Archiving<'_> {

@@ -3,7 +3,8 @@
 use super::archiving::{Done, Ended, Plan, now, write_series};
 use super::beside;
 use super::maintenance::maintain;
-use super::nodes::about;
+use super::nodes::{Caller, about};
+use super::unshared::unreachable_nodes;
 use super::vault::{Depth, Vault, VaultError, Writer};
 
 /// New series that one `backup create` may need.
@@ -49,7 +50,11 @@ fn attempt(plan: &Plan<'_>, vault: &Vault, cluster: u64, is_full: bool) -> Resul
         let maintained = maintain(vault, &series, Depth::Reused(&series), plan.keep_ms)?;
         maintained.deleted.iter().for_each(|text| plan.say(text));
         let cut = series.restorable().map_or(0, |(_, last)| last);
-        return Ok(Done { series: series.name(), cut, progress: None });
+        let unreached = match plan.caller {
+            Caller::Command(at) => unreachable_nodes(at)?,
+            Caller::Node(_) => Vec::new(),
+        };
+        return Ok(Done { series: series.name(), cut, progress: None, unreached });
     }
     let resumed = if is_full { None } else { resume(vault, cluster)? };
     let writer = resumed.map_or_else(|| vault.begin(cluster, now()), Ok)?;

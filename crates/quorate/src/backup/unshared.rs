@@ -1,11 +1,14 @@
 //! What other copies of eventual shards have than the one whose log is followed. Their nodes are asked
 //! directly, as they may be cut off from the rest.
 
+use super::nodes::about;
 use crate::cli::At;
 use crate::look::Session;
 use quorate_archive::{Cut, Record, UnsharedAnswer};
 use quorate_base::ShardId;
+use quorate_base::ids::NodeId;
 use quorate_data::eventual::Context;
+use quorate_node::cluster::copies::Copies;
 use quorate_node::cluster::{ClusterMap, Member};
 use quorate_resp::{Value, write_request};
 use std::collections::BTreeMap;
@@ -57,6 +60,15 @@ impl Collector {
         self.kept.remove(&shard);
     }
 
+    /// The nodes that did not answer for the last cut.
+    pub(super) fn unreached(&self) -> Vec<String> {
+        self.nodes
+            .iter()
+            .filter(|(_, node)| node.failed.is_some())
+            .map(|(name, _)| name.clone())
+            .collect()
+    }
+
     /// What belongs in front of a cut, which may be the last one. `say` is told of nodes that do not answer.
     pub(super) fn collect(
         &mut self,
@@ -74,9 +86,7 @@ impl Collector {
         let answers: Vec<_> = std::thread::scope(|scope| {
             let mut threads = Vec::new();
             for (id, member) in &map.nodes {
-                let has_copy = |shard: &&ShardId| {
-                    map.copies[*shard].all.len() > 1 && map.copies[*shard].at(*id).is_some()
-                };
+                let has_copy = |shard: &&ShardId| is_one_of_several(&map.copies[*shard], *id);
                 let kept =
                     |shard: &ShardId| (*shard, self.kept.get(shard).cloned().unwrap_or_default());
                 let shards: Vec<_> = map.copies.keys().filter(has_copy).map(kept).collect();
@@ -106,6 +116,24 @@ impl Collector {
         records.iter().for_each(|record| self.note(record));
         records
     }
+}
+
+/// The nodes that a [`Collector`] could not ask now.
+pub(super) fn unreachable_nodes(at: &At) -> Result<Vec<String>, String> {
+    let cluster = about(&mut Session::open(at, PATIENCE)?)?;
+    let Some(map) = ClusterMap::decode(&cluster.map) else { return Ok(Vec::new()) };
+    let answers = |member: &Member| {
+        Session::connect(at, &member.client_address, PATIENCE).is_ok_and(|mut session| {
+            session.send(b"PING\r\n").and_then(|()| session.receive_value()).is_ok()
+        })
+    };
+    let is_asked = |id| map.copies.values().any(|copies| is_one_of_several(copies, id));
+    let silent = map.nodes.iter().filter(|(id, member)| is_asked(**id) && !answers(member));
+    Ok(silent.map(|(_, member)| member.name.clone()).collect())
+}
+
+fn is_one_of_several(copies: &Copies, node: NodeId) -> bool {
+    copies.all.len() > 1 && copies.at(node).is_some()
 }
 
 impl Node {

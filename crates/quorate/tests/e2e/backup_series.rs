@@ -188,6 +188,25 @@ fn another_replica_of_an_eventual_shard_continues_the_series() {
 
 #[test]
 #[ignore = "long"]
+fn a_backup_without_an_eventual_replica_is_stored_and_fails() {
+    let place = Place::new();
+    let first = place.start("a", ONE_WORKER);
+    let mut others = ["b", "c"].map(|name| place.join(name, &token(&first, ""), ONE_WORKER));
+    let space = ["space", "create", "likes", "--prefix", "like:", "--consistency", "eventual"];
+    eventually("the space exists", || run(&first, &space).status.success().then_some(()));
+    eventually("the space has settled", || {
+        success(&run(&first, &["space", "show", "likes"])).contains("settled").then_some(())
+    });
+    wait_until_healthy(&first);
+    others[1].kill();
+    let output = run(&first, &["backup", "create", &url(&place)]);
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && said.contains("may lack writes"), "{said}");
+    success(&run(&first, &["backup", "verify", &url(&place)]));
+}
+
+#[test]
+#[ignore = "long"]
 fn a_space_is_restored_into_its_own_database_only() {
     let place = Place::new();
     let node = place.start("a", ONE_WORKER);
