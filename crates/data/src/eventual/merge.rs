@@ -30,7 +30,7 @@ impl Keyspace {
                 Operation::Clear => self.merge_clear(histories, conflicts, batch, &applied)?,
                 Operation::Roster { .. } | Operation::Ask => {}
                 Operation::Adopted(dot) => {
-                    adopted = Some(*dot).filter(|_| batch.format == Format::V2)
+                    adopted = Some(*dot).filter(|_| batch.format == Format::V2);
                 }
                 Operation::Conflict(conflict) => conflicts.note(Conflict::clone(conflict)),
                 Operation::Local(_) if Some(batch.dot.copy) != *me => {}

@@ -113,10 +113,10 @@ impl Record {
                 self.drop_seen(batch);
                 self.add(WriteKind::Assign, dot);
             }
-            Operation::Open { kind, changes, .. } => {
-                if changes.merged(*kind).any(|change| matches!(change, Change::Put { .. })) {
-                    self.add(WriteKind::Element, dot);
-                }
+            Operation::Open { kind, changes, .. }
+                if changes.merged(*kind).any(|change| matches!(change, Change::Put { .. })) =>
+            {
+                self.add(WriteKind::Element, dot);
             }
             _ => {}
         }

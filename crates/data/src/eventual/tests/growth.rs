@@ -42,7 +42,7 @@ fn flushes_write_a_growing_history_in_linear_space() {
             let mut bytes = 0;
             for flush in 0..flushes {
                 (0..10).for_each(|n| {
-                    drop(write(&mut a, &line.replace('#', &format!("1{flush:02}{n}"))))
+                    drop(write(&mut a, &line.replace('#', &format!("1{flush:02}{n}"))));
                 });
                 bytes += a.flush().ops.iter().map(history_bytes).sum::<usize>();
             }

@@ -40,7 +40,9 @@ pub(super) fn draw_recent(prng: &mut Prng, count: usize) -> usize {
 /// The requests that read these strings.
 pub(super) fn read_strings(keys: impl Iterator<Item = String>) -> Vec<Vec<u8>> {
     let keys = Vec::from_iter(keys.map(String::into_bytes));
-    keys.chunks(KEYS_PER_READ).map(|keys| request(&[&command!["MGET"], keys].concat())).collect()
+    keys.chunks(KEYS_PER_READ)
+        .map(|keys| request(&[command!["MGET"], keys.to_vec()].concat()))
+        .collect()
 }
 
 /// The values that the requests of [`read_strings`] returned.

@@ -193,10 +193,10 @@ impl Play for Multikey {
                 self.sessions[client].rows.insert(row, Known::Created);
             }
             (Tag::Delete { row, .. }, Some(Reply::Int(_))) => {
-                self.note_deleted(client, |it| it == row)
+                self.note_deleted(client, |it| it == row);
             }
             (Tag::Flush(_), Some(result)) if result.is_simple("OK") => {
-                self.note_deleted(client, |_| true)
+                self.note_deleted(client, |_| true);
             }
             (Tag::Read(row), Some(Reply::Array(values)))
                 if values.len() == self.rows[row].keys.len() =>
