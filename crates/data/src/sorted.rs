@@ -52,13 +52,22 @@ struct Lows {
 }
 
 /// A sorted map with ranks.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub struct Sorted {
     groups: Vec<Group>,
     lows: Option<Box<Lows>>,
     len: usize,
     /// The memory that the chunks take.
     bytes: usize,
+}
+
+impl Clone for Sorted {
+    fn clone(&self) -> Self {
+        // Cloned chunks have other capacities.
+        let groups = self.groups.clone();
+        let bytes = groups.iter().flat_map(|group| &group.chunks).map(Chunk::bytes).sum();
+        Self { groups, lows: self.lows.clone(), len: self.len, bytes }
+    }
 }
 
 impl FromIterator<(Sub, Val)> for Sorted {
@@ -748,6 +757,17 @@ mod tests {
             }
             let chunks = map.groups.iter().flat_map(|group| &group.chunks);
             prop_assert_eq!(map.bytes, chunks.map(Chunk::bytes).sum::<usize>());
+        }
+    }
+
+    #[test]
+    fn a_clone_counts_its_own_memory() {
+        for name in [&[b'n'; 1][..], &[b'n'; 70], &[b'n'; 300]] {
+            let mut original = Sorted::default();
+            original.put(name, b"v", 0);
+            let mut clone = original.clone();
+            clone.remove(name);
+            assert_eq!((clone.bytes(), original.len()), (0, 1));
         }
     }
 
