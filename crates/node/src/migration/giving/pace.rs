@@ -8,7 +8,8 @@ use std::ops::Range;
 const WINDOW_MS: Millis = 10_000;
 const WINDOW_PIECES: u32 = 32;
 
-/// Pieces double if less than one part in so many of the range was copied in that time.
+/// Pieces double if less than one part in so many of the range was copied in that time, or less
+/// than half as much as before: then the data grows ahead of the copy.
 const SLOW_PARTS: u64 = 100;
 
 /// Pieces become at most so many times as large.
@@ -22,11 +23,13 @@ pub(super) struct Pace {
     /// When the window began, and at which place.
     begun: Option<(Millis, u64)>,
     pieces: u32,
+    /// The most places that one window has covered with this factor.
+    best: u64,
 }
 
 impl Pace {
     pub(super) fn new() -> Self {
-        Self { factor: 1, begun: None, pieces: 0 }
+        Self { factor: 1, begun: None, pieces: 0, best: 0 }
     }
 
     /// How many times the usual size the next piece has, which begins at `from` of `places`.
@@ -35,8 +38,10 @@ impl Pace {
         let (since, place) = *self.begun.get_or_insert((now, from));
         self.pieces += 1;
         if now >= since + WINDOW_MS && self.pieces >= WINDOW_PIECES {
-            if from.saturating_sub(place) < (places.end - places.start) / SLOW_PARTS {
-                self.factor = (2 * self.factor).min(FACTOR_MAX);
+            let covered = from.saturating_sub(place);
+            self.best = self.best.max(covered);
+            if covered < ((places.end - places.start) / SLOW_PARTS).max(self.best / 2) {
+                (self.factor, self.best) = ((2 * self.factor).min(FACTOR_MAX), 0);
             }
             (self.begun, self.pieces) = (Some((now, from)), 0);
         }
@@ -61,5 +66,16 @@ mod tests {
         assert_eq!(after(20, 60_000, 0), 1, "it waits for something else");
         assert_eq!(after(150, 100, 0), 2);
         assert_eq!(after(5_000, 100, 0), FACTOR_MAX);
+    }
+
+    #[test]
+    fn pieces_grow_with_data_that_keeps_growing() {
+        let (mut pace, mut from) = (Pace::new(), 0);
+        // The data doubles in the first 10 s, and would take over 20 minutes at the first size.
+        let pieces = (0..).take_while(|n| {
+            from += pace.next(n * 100, Some(from), &(0..1_000_000)) as u64 * 200_000 / (100 + n);
+            from < 1_000_000
+        });
+        assert!(pieces.count() < 2_000);
     }
 }
