@@ -4,6 +4,7 @@
 //! could take those of the other for their own.
 
 use super::ca::CaState;
+use super::definitions::{Change, Definitions};
 use super::{ClusterMap, LEVEL, MAP_KEY, Member};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
@@ -61,6 +62,13 @@ impl ClusterMap {
         self.secrets.clear();
         self.ca = CaState::default();
         self.give_shards_to(self.last_node);
+        // No node would hold the links to the source, and all writes would be refused.
+        if let Some(mut definitions) = Definitions::decode(&self.functions.1)
+            && definitions.authority().server.is_some()
+            && Change::Follow(None).apply(&mut definitions).is_ok()
+        {
+            self.functions = (self.version, definitions.encode());
+        }
         self.last_node
     }
 
@@ -77,8 +85,19 @@ impl ClusterMap {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::definitions::Server;
     use crate::cluster::{Space, Token};
     use quorate_data::table::NoTable;
+
+    #[test]
+    fn a_restored_cluster_follows_no_source() {
+        let (mut definitions, server) =
+            (Definitions::default(), Server { node: 1, host: "old".into(), port: 6379 });
+        Change::Follow(Some(server)).apply(&mut definitions).unwrap();
+        let mut map = ClusterMap { functions: (0, definitions.encode()), ..ClusterMap::default() };
+        map.begin_anew(2, Member::default());
+        assert!(Definitions::decode(&map.functions.1).unwrap().authority().server.is_none());
+    }
 
     #[test]
     fn a_map_begins_anew_without_what_the_original_goes_by() {
