@@ -49,6 +49,8 @@ pub(super) struct Pair {
     /// When its last transaction began.
     queued_since: Micros,
     pub(super) ledger: Ledger,
+    /// It has had tracking on, so the reference may remember keys that it read.
+    has_tracked: bool,
     /// Since when it watches keys, and whether one of them is a stream or did not exist.
     watch: Option<(Micros, bool)>,
     /// When it last changed what it listens to.
@@ -220,10 +222,20 @@ impl Stream {
         let twin = self.reference.connect();
         self.ids.insert(id, self.reference.session(twin).id);
         let listening_since = self.cluster.now();
-        let (queued, queued_since, ledger, watch) = Default::default();
+        let (queued, queued_since, ledger, has_tracked, watch) = Default::default();
         self.pairs.insert(
             client,
-            Pair { conn, twin, id, queued, queued_since, ledger, watch, listening_since },
+            Pair {
+                conn,
+                twin,
+                id,
+                queued,
+                queued_since,
+                ledger,
+                has_tracked,
+                watch,
+                listening_since,
+            },
         );
         Ok(true)
     }
@@ -373,7 +385,8 @@ impl Stream {
             pair.queued_since = began;
         } else if call.is(LISTENING) {
             pair.listening_since = now;
-            if !before.can_hear && self.redirects {
+            pair.has_tracked |= before.redirect.is_some();
+            if !before.can_hear && (self.redirects || pair.has_tracked) {
                 pair.ledger.begin_hearing();
             }
             self.follow_redirect(client, before);
@@ -388,14 +401,15 @@ impl Stream {
         Ok(reply)
     }
 
-    /// If a client's invalidations have a new target, the early ones went to the old target.
+    /// If a client's invalidations have a new target, the early ones went to the old target. If it turns
+    /// tracking on again, only a worker with other trackers still remembers its earlier reads.
     fn follow_redirect(&mut self, client: usize, before: Session) {
-        let (Some(old), Some(new)) = (before.redirect, self.session(client).redirect) else {
-            return;
-        };
+        let has_changed = |new: &i64| Some(*new) != before.redirect;
+        let Some(new) = self.session(client).redirect.filter(has_changed) else { return };
+        let has_tracked = self.pairs[&client].has_tracked;
         let target = if new == 0 { before.id } else { new };
         let pair = self.pairs.values_mut().find(|pair| self.ids[&pair.id] == target);
-        if let Some(pair) = pair.filter(|_| old != new) {
+        if let Some(pair) = pair.filter(|_| has_tracked) {
             pair.ledger.begin_hearing();
         }
     }
