@@ -4,7 +4,7 @@
 //! archiver only for a while. Others write (`keeping.rs`).
 
 use super::keeping::{Keeping, Kept};
-use super::maintenance::{Maintained, maintain};
+use super::maintenance::{DeepChecks, Maintained, maintain};
 use super::nodes::{Caller, Found, PATIENCE, send_marker, tell_nodes};
 use super::pace::Pace;
 use super::replicas::Replicas;
@@ -154,6 +154,7 @@ struct Archiving<'a> {
     begun: Instant,
     shown: Option<Instant>,
     maintained_at: Option<Instant>,
+    deep_checks: DeepChecks,
     maintenance: Option<JoinHandle<Result<Maintained, VaultError>>>,
     /// The last error of the nodes or the storage.
     last_error: Option<String>,
@@ -192,6 +193,7 @@ pub(super) fn write_series(plan: &Plan<'_>, vault: &Vault, writer: &Writer) -> R
         begun,
         shown: None,
         maintained_at: None,
+        deep_checks: DeepChecks::default(),
         maintenance: None,
         last_error: None,
         gaps: (0, None),
@@ -412,7 +414,10 @@ impl Archiving<'_> {
     fn stop(&mut self, asked: Millis) -> Result<Millis, Ended> {
         self.keeping.finish();
         let state = match self.hear_keepers()? {
-            Some(cut) if cut >= asked => return Ok(cut),
+            Some(cut) if cut >= asked => {
+                self.check_at_stop().map_err(|error| error.to_string())?;
+                return Ok(cut);
+            }
             Some(cut) => format!("with the last {} not backed up", age(asked - cut)),
             None => "before there was anything to restore".into(),
         };
@@ -421,6 +426,14 @@ impl Archiving<'_> {
             None => "the nodes or the storage did not finish in time".into(),
         };
         Err(format!("stopped {state}; {why}").into())
+    }
+
+    fn check_at_stop(&mut self) -> Result<(), VaultError> {
+        // Maintenance may be deleting objects. Damage that it has found is found again below.
+        drop(self.maintenance.take().map(JoinHandle::join));
+        let series = self.writer.listing()?;
+        self.deep_checks.check_if_due(self.vault, &series)?;
+        self.vault.check(&series, Depth::Names)
     }
 
     /// Ends `create`, whose cut is stored.
@@ -496,10 +509,14 @@ impl Archiving<'_> {
         let every_ms = keep_ms.unwrap_or(Millis::MAX).clamp(MAINTAIN_MS.0, MAINTAIN_MS.1);
         let is_due = |last: Instant| last.elapsed() >= Duration::from_millis(every_ms);
         if self.maintenance.is_none() && self.maintained_at.is_none_or(is_due) {
-            let is_first = self.maintained_at.replace(Instant::now()).is_none();
-            let depth = if is_first { Depth::All } else { Depth::Names };
+            self.maintained_at = Some(Instant::now());
+            let deep_checks = self.deep_checks.clone();
             let (vault, writer) = (self.vault.clone(), self.writer.clone());
-            let run = move || maintain(&vault, &writer.listing()?, depth, keep_ms);
+            let run = move || {
+                let series = writer.listing()?;
+                deep_checks.check_if_due(&vault, &series)?;
+                maintain(&vault, &series, Depth::Names, keep_ms)
+            };
             self.maintenance = Some(std::thread::spawn(run));
         }
         Ok(())

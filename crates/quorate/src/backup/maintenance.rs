@@ -5,6 +5,7 @@ use super::archiving::now;
 use super::vault::{Depth, Series, Vault, VaultError};
 use crate::look::text::{age, bytes, count};
 use quorate_base::{Millis, ShardId};
+use std::sync::{Arc, Mutex};
 
 /// What a round of maintenance did.
 #[derive(Default)]
@@ -13,6 +14,25 @@ pub(super) struct Maintained {
     pub(super) deleted: Option<String>,
     /// Shards whose old copies keep the log from being deleted.
     pub(super) stale: Vec<ShardId>,
+}
+
+/// Decides when `follow` reads its whole series back: at its start, and after another series has begun,
+/// since `backup create` begins one when it finds damage.
+#[derive(Clone, Default)]
+pub(super) struct DeepChecks {
+    newest_series: Arc<Mutex<Option<String>>>,
+}
+
+impl DeepChecks {
+    pub(super) fn check_if_due(&self, vault: &Vault, series: &Series) -> Result<(), VaultError> {
+        let newest = vault.series_of(series.cluster())?.pop().map(|series| series.name());
+        let mut checked = self.newest_series.lock().expect("a check does not panic");
+        if *checked != newest {
+            vault.check(series, Depth::All)?;
+            *checked = newest;
+        }
+        Ok(())
+    }
 }
 
 /// Deletes nothing unless the series passes the check.

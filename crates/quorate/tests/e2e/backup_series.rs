@@ -230,3 +230,18 @@ fn a_space_is_restored_into_its_own_database_only() {
         assert_eq!(in_each("GET key"), values);
     }
 }
+
+#[test]
+#[ignore = "long"]
+fn a_follower_does_not_report_success_for_a_series_that_create_found_damaged() {
+    let place = Place::new();
+    let node = place.start("a", ONE_WORKER);
+    let follower = Follower::start(&place, &node, &[]);
+    wait_for_table(&place, 0);
+    create(&place, &node, &[]);
+    for table in entries(&series(&place)[0], "table-") {
+        fs::write(table, "damaged").expect("our file");
+    }
+    assert!(create(&place, &node, &[]).contains("starting a new series"));
+    assert!(!follower.stop());
+}
