@@ -44,7 +44,7 @@ pub(crate) const MODULE_DATA: &str = "data that a module keeps outside its keys"
 const LEFT_OUT: u8 = 3;
 
 /// Why keys of a database are left out that is not here.
-const NO_DATABASE: &str = "there is no such database here (--into 0 puts all keys into one)";
+const NO_DATABASE: &str = "there is no such database here, or this user may not SELECT it (import --into 0 puts all keys into one)";
 
 /// `quorate import`.
 pub(crate) fn import(args: &ImportArgs) -> ExitCode {
@@ -87,9 +87,12 @@ fn run(args: &ImportArgs, report: &mut Report) -> Result<(), String> {
     let done = read(args, &mut source, "writing", &mut writer);
     // After bad input too, so that the report counts every key that was written.
     let finished = if writer.has_failed { Ok(()) } else { writer.finish() };
-    done.and(finished).map_err(|why| {
-        format!("{why}. What was written stays; run it again with --keep to continue")
-    })
+    // Values from a pipe are written before its checksum is known.
+    let advice = match args.replace || source.bytes().is_none() {
+        true => "run it again with --replace",
+        false => "run it again with --keep to continue",
+    };
+    done.and(finished).map_err(|why| format!("{why}. What was written stays; {advice}"))
 }
 
 /// What becomes of the things in a file.
@@ -135,7 +138,7 @@ fn read(
         };
         match item {
             Item::About(name, _) if *name == *MEMBER_EXPIRY_FIELD => {
-                sink.report().member_expires(&last_key)
+                sink.report().member_expires(&last_key);
             }
             Item::About(name, value)
                 if *name == *b"aof-base" && *value == *b"1" && !args.allow_aof_base =>

@@ -240,6 +240,7 @@ fn a_broken_connection_goes_on_where_it_was() {
     // The file breaks off: nothing of it counts.
     let (mut source, words) = Source::accept(&listener);
     assert_eq!(words, ["PSYNC", "?", "-1"]);
+    assert!(client.line("REPLICAOF NO ONE").is_error(), "nothing has arrived yet");
     let id = "a".repeat(40);
     source.say(format!("+FULLRESYNC {id} 1000\r\n\n\n$500\r\nREDIS0011\0\x01x\x01y").as_bytes());
     drop(source);

@@ -52,13 +52,13 @@ impl Interpreter {
             b"ping" => {}
             b"replconf" => self.steps.push(Step::Acknowledge),
             b"select" => {
-                self.position.database = database_number(first).ok_or("it selects no database")?
+                self.position.database = database_number(first).ok_or("it selects no database")?;
             }
             b"multi" => self.in_transaction = true,
             b"exec" => self.in_transaction = false,
             // A migration can begin and end between two polls of the topology.
             b"restore-asking" | b"cluster" | b"trimslots" if self.from_cluster => {
-                self.steps.push(Step::Stop(MIGRATING))
+                self.steps.push(Step::Stop(MIGRATING));
             }
             _ if database >= DATABASES.into() && !GLOBAL.contains(&&name[..]) => {
                 self.steps.push(Step::LeaveOut(first.to_vec(), NO_DATABASE));
@@ -66,7 +66,7 @@ impl Interpreter {
             b"flushall" if self.from_cluster => self.steps.push(Step::ClearSlots(None)),
             b"flushdb" if self.from_cluster => self.steps.push(Step::ClearSlots(Some(database))),
             b"function" if self.from_cluster => {
-                self.apply(&replacing_libraries(&args).unwrap_or(args))
+                self.apply(&replacing_libraries(&args).unwrap_or(args));
             }
             _ => match translate(&name, &args) {
                 Some(commands) => commands.iter().for_each(|words| self.apply(words)),

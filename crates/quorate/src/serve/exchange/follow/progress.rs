@@ -36,6 +36,8 @@ pub(super) struct State {
     pub(super) topology: Option<Arc<Topology>>,
     /// What was missing before this follower began, until it replaces the data.
     pub(super) inherited: Option<String>,
+    /// The source has accepted a connection. Until then a mistyped address can be cancelled without force.
+    pub(super) has_connected: bool,
     /// The error that stopped following.
     pub(super) error: Option<String>,
     pub(super) is_stopped: bool,
@@ -207,7 +209,7 @@ impl State {
             self.error.clone()
         } else if let Some(why) = self.links.iter().find_map(|link| link.queue.failure()) {
             Some(format!("a command could not be applied: {why}"))
-        } else if all(Data::Untouched) {
+        } else if all(Data::Untouched) && !self.has_connected {
             self.inherited.clone()
         } else {
             (!all(Data::Complete)).then(|| "the full sync has not finished".into())

@@ -81,6 +81,7 @@ impl Stream {
         if state.is_stopped {
             return Err("it was stopped".into());
         }
+        state.has_connected = true;
         state.links[self.index].socket =
             Some(server.socket.try_clone().map_err(|it| it.to_string())?);
         drop(state);
@@ -214,7 +215,7 @@ impl Stream {
             Item::About(..) | Item::End => {}
             Item::ModuleData(name) => queue.leave_out(name.as_bytes(), MODULE_DATA),
             Item::Library(code) => {
-                self.node.push(Command::new(0, &[b"FUNCTION", b"LOAD", b"REPLACE", &code]))?
+                self.node.push(Command::new(0, &[b"FUNCTION", b"LOAD", b"REPLACE", &code]))?;
             }
             Item::Key { database, name, expiry, idle_seconds, value } => {
                 if database >= DATABASES.into() {
