@@ -25,6 +25,7 @@ use quorate_base::codec::{Reader, put_varint};
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_data::distributed_txn::TransactionId;
+use quorate_data::events::Classes;
 use quorate_data::requests::RequestId;
 use quorate_resp::{Proto, Reply};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -467,7 +468,14 @@ impl Worker {
     pub(crate) fn begin_transaction(&mut self, what: TransactionRequest) {
         self.cluster.transactions.last += 1;
         let number = self.cluster.transactions.last;
-        let next = if what.division.writes { Next::Name } else { Next::Look };
+        // An optimistic read would send `keymiss` events even if a watched key then aborts it.
+        let parts = &what.division.parts;
+        let locks = self.shards.db.wanted_events().has(Classes::MISS)
+            && what.division.plan.exec
+            && what.division.whole.is_none()
+            && parts.values().any(|part| !part.watched.is_empty())
+            && !parts.keys().any(|shard| self.is_eventual(*shard));
+        let next = if what.division.writes || locks { Next::Name } else { Next::Look };
         let stage = Stage::Naming;
         let (looks, widened, patient, outcome) = (0, 0, false, None);
         let line = self.line_of(&what);

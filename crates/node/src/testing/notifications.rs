@@ -291,3 +291,19 @@ fn keys_that_expire_while_they_migrate_are_reported_once() {
     let expected = Vec::from_iter((1..=60).map(|n| format!("expired cart:{n}")));
     assert_eq!(told(&cluster.nodes[0].text(subscriber)), expected);
 }
+
+#[test]
+fn a_transaction_that_a_watched_key_aborts_misses_no_keys() {
+    let mut cluster = layout::cluster_of(3, 1);
+    let (client, subscriber) = (cluster.nodes[0].client(), cluster.nodes[0].client());
+    assert_eq!(cluster.wait(0, client, "CONFIG SET notify-keyspace-events Em", 6_000), "+OK|");
+    cluster.run(0, subscriber, "PSUBSCRIBE __keyevent*");
+    for (between, reply, misses) in [("SET watched 1", "*-1|", 0), ("PING", "*1|:0|", 4)] {
+        for line in ["WATCH watched", between, "MULTI", "EXISTS a b c d"] {
+            cluster.wait(0, client, line, 6_000);
+        }
+        assert_eq!(cluster.wait(0, client, "EXEC", 6_000), reply);
+        cluster.advance(200);
+        assert_eq!(told(&cluster.nodes[0].text(subscriber)).len(), misses);
+    }
+}
