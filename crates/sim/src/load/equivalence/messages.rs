@@ -38,6 +38,11 @@ pub(super) struct Ledger {
     other_credits: u64,
     /// When the reference last invalidated all keys.
     flushed_at: Option<Micros>,
+    /// When the connection, or one that redirects to it, last sent `SWAPDB`. The reference keeps
+    /// tracking the keys of a client that waits for a reply.
+    pub(super) swapped_at: Option<Micros>,
+    /// Its `EXEC` has changed the protocol. A message has the old one if it precedes that reply.
+    pub(super) switches_protocol: bool,
     /// Invalidations of the reference that the cluster has not matched.
     owed: BTreeSet<Invalidated>,
 }
@@ -66,7 +71,10 @@ impl Ledger {
             }
         }
         self.missing.retain(|message| {
-            let at = self.surplus.iter().position(|other| other == message);
+            let at = self.surplus.iter().position(|other| {
+                other == message
+                    || self.switches_protocol && members(Some(other)) == members(Some(message))
+            });
             at.map(|at| self.surplus.remove(at)).is_none()
         });
         self.owed.retain(|key| {
@@ -82,7 +90,8 @@ impl Ledger {
             return;
         }
         // The reference may still track a name in every database, unless it has just forgotten all too.
-        let is_echo = self.flushed_at.is_some_and(|at| now < at + ECHO);
+        let is_recent = |at: Option<Micros>| at.is_some_and(|at| now < at + ECHO);
+        let is_echo = is_recent(self.flushed_at) && !is_recent(self.swapped_at);
         self.credits.clear();
         self.other_credits = if is_echo { 1 } else { DATABASES };
     }
@@ -115,6 +124,7 @@ impl Ledger {
     }
 
     pub(super) fn take_surplus(&mut self) -> Vec<Value> {
+        self.switches_protocol = false;
         std::mem::take(&mut self.surplus)
     }
 }
@@ -158,6 +168,16 @@ mod tests {
         assert_eq!(ledger.outstanding().as_deref(), Some("an invalidation of \"k\""));
         ledger.add(0, key(), Vec::new());
         assert_eq!(ledger.outstanding(), None);
+    }
+
+    #[test]
+    fn the_framing_of_a_message_counts_unless_the_protocol_has_just_changed() {
+        let parts = || Vec::from(["message", "news", "text"].map(Value::bulk));
+        for switches_protocol in [false, true] {
+            let mut ledger = Ledger { switches_protocol, ..Ledger::default() };
+            ledger.add(0, vec![Value::Push(parts())], vec![Value::Array(parts())]);
+            assert_eq!(ledger.outstanding().is_none(), switches_protocol);
+        }
     }
 
     #[test]

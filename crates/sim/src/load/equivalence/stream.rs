@@ -385,12 +385,19 @@ impl Stream {
             pair.queued_since = began;
         } else if call.is(LISTENING) {
             pair.listening_since = now;
+            pair.ledger.switches_protocol =
+                call.is("exec") && pair.queued.iter().any(|it| it.is("hello"));
             pair.has_tracked |= before.redirect.is_some();
             if !before.can_hear && (self.redirects || pair.has_tracked) {
                 pair.ledger.begin_hearing();
             }
             self.follow_redirect(client, before);
             self.pairs.values_mut().for_each(|pair| pair.ledger.forgive_invalidations());
+        }
+        if call.is("swapdb")
+            && let Some(ledger) = self.ledger_of_target(before)
+        {
+            ledger.swapped_at = Some(now);
         }
         if call.is(DEFINITIONS) {
             self.definitions = self.cluster.state().conditions.definitions.1;
@@ -404,14 +411,20 @@ impl Stream {
     /// If a client's invalidations have a new target, the early ones went to the old target. If it turns
     /// tracking on again, only a worker with other trackers still remembers its earlier reads.
     fn follow_redirect(&mut self, client: usize, before: Session) {
-        let has_changed = |new: &i64| Some(*new) != before.redirect;
-        let Some(new) = self.session(client).redirect.filter(has_changed) else { return };
-        let has_tracked = self.pairs[&client].has_tracked;
-        let target = if new == 0 { before.id } else { new };
-        let pair = self.pairs.values_mut().find(|pair| self.ids[&pair.id] == target);
-        if let Some(pair) = pair.filter(|_| has_tracked) {
-            pair.ledger.begin_hearing();
+        let session = self.session(client);
+        if session.redirect != before.redirect
+            && self.pairs[&client].has_tracked
+            && let Some(ledger) = self.ledger_of_target(session)
+        {
+            ledger.begin_hearing();
         }
+    }
+
+    /// The ledger of the connection that gets the invalidations of a session.
+    fn ledger_of_target(&mut self, session: Session) -> Option<&mut Ledger> {
+        let target = Some(session.redirect?).filter(|id| *id > 0).unwrap_or(session.id);
+        let pair = self.pairs.values_mut().find(|pair| self.ids[&pair.id] == target)?;
+        Some(&mut pair.ledger)
     }
 
     pub(super) fn compare(
