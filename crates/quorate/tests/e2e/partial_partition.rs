@@ -48,7 +48,8 @@ impl World {
     fn leader_of(&self, space: &str) -> Option<usize> {
         let lines = |at: usize| self.nodes[at].client().line("QUORATE SHARDS");
         let shown = self.nodes[0].client().line(&format!("QUORATE SPACE SHOW {space}"));
-        let range = shown.items().last().and_then(|slots| slots.items().first().cloned())?;
+        let slots = shown.items().chunks(2).find(|field| field[0].text() == "slots")?;
+        let range = slots[1].items().first()?;
         let shard = format!("shard={} ", range.items().last()?.number()?);
         (0..HUB).find(|at| {
             let lines = lines(*at);
