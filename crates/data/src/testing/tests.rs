@@ -386,7 +386,8 @@ fn commands_run_without_a_node() {
 #[test]
 fn entries_that_make_no_sense_are_refused() {
     let mut keyspace = Keyspace::new(0, SEED, Box::new(MemoryTable::default()));
-    assert_eq!(keyspace.replay(1, b"\x03"), Err(ReplayError::Malformed(0)));
+    assert_eq!(keyspace.replay(1, b"\x04"), Err(ReplayError::Malformed(0)));
+    assert_eq!(keyspace.replay(1, b"\x03"), Err(ReplayError::Malformed(1)));
     assert_eq!(keyspace.replay(1, b"\x02"), Err(ReplayError::Malformed(1)));
     let unknown = [&[1u8][..], &7u64.to_le_bytes(), &[99]].concat();
     assert_eq!(keyspace.replay(1, &unknown), Err(ReplayError::Malformed(10)));

@@ -23,11 +23,10 @@ pub(crate) mod worker;
 use crate::cluster::Member;
 use crate::cluster::known::KnownMap;
 use crate::cluster::swaps::{SwapOutcome, Swaps};
-use crate::membership::placing::Moving;
 use crate::protocol::ids::{ConnId, WorkerId};
 use crate::protocol::message::SwapReady;
-use quorate_base::Millis;
 use quorate_base::ids::NodeId;
+use quorate_base::{Millis, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How often a worker checks on a pending swap.
@@ -175,7 +174,7 @@ impl Swapping {
     fn decide(
         &self,
         map: &KnownMap,
-        moving: &Moving,
+        may_serve_alone: impl Fn(ShardId, &[NodeId]) -> bool,
         own: NodeId,
         paused: &[u8],
         now: Millis,
@@ -199,7 +198,7 @@ impl Swapping {
             shard != map.meta
                 && !map.copies.contains_key(&shard)
                 && map.space_of(shard).is_some_and(|it| paused.contains(&it.database()))
-                && moving.may_serve_alone(map, shard, &nodes)
+                && may_serve_alone(shard, &nodes)
         };
         if !nodes.is_empty() && map.shards_in_use().into_iter().any(may_miss_swap) {
             return Some(false);

@@ -141,8 +141,10 @@ fn end_if_decided(worker: &mut Worker) {
     let (swaps, now) = (&worker.swapping.swaps, worker.turn.now.mono);
     let paused: Vec<u8> = swaps.pending_numbers().map(|it| worker.database(it).inside).collect();
     let through = swaps.last_id();
+    let may_serve_alone =
+        |shard, nodes: &[_]| dynamic.moving.may_serve_alone(&dynamic.map, shard, nodes);
     if let Some(commit) =
-        worker.swapping.decide(&dynamic.map, &dynamic.moving, worker.links.node, &paused, now)
+        worker.swapping.decide(&dynamic.map, may_serve_alone, worker.links.node, &paused, now)
         && is_due(&mut worker.swapping.proposed_at, now)
     {
         let change = definitions::Change::EndSwaps { through, commit };
