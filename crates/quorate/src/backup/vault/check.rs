@@ -30,7 +30,10 @@ impl Vault {
             Depth::Reused(earlier) => (earlier, plan.logs),
             Depth::All => {
                 let first = plan.tables.values().map(|table| table.log).min().unwrap_or(0);
-                let logs = series.logs().filter(|log| log.number >= first);
+                let first_read = plan.logs.first().map(|log| &log.path);
+                let logs = series.logs().skip_while(|log| {
+                    log.number < first && Some(&series.place(&log.object).path) != first_read
+                });
                 (series, logs.map(|log| series.place(&log.object)).collect())
             }
         };

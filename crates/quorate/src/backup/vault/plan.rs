@@ -1,6 +1,6 @@
 //! What to read to restore a cut.
 
-use super::series::{Log, Series, copy_for};
+use super::series::{Log, Series, copy_for, first_log_with_batches};
 use super::{Place, Result, Store, VaultError};
 use quorate_archive::{Cut, Record};
 use quorate_base::{Index, Millis, ShardId};
@@ -52,7 +52,14 @@ pub(super) fn plan(store: &Store, series: &Series, time: Option<Millis>) -> Resu
     let tables = cut.ends.iter().map(table).collect::<Result<BTreeMap<_, _>>>()?;
     // An archiver that has just started may not know so well what a copy needs.
     let changed = tables.values().filter(|table| table.needs_log);
-    let first = changed.map(|table| table.log).min().unwrap_or(log).max(series.kept().1);
+    let of_replicated = tables.keys().filter(|shard| replicated.contains(shard));
+    let with_batches = of_replicated.map(|shard| first_log_with_batches(&copies[shard], log));
+    let first = changed
+        .map(|table| table.log)
+        .chain(with_batches)
+        .min()
+        .unwrap_or(log)
+        .max(series.kept().1);
     let mut next = first;
     let mut logs = Vec::new();
     for found in series.logs().filter(|found| (first..=log).contains(&found.number)) {

@@ -5,7 +5,7 @@
 
 use super::names::{Name, SeriesName};
 use super::plan::{find_cut, with_other_replicas};
-use super::series::{Copy, Series, copy_for};
+use super::series::{Copy, Series, copy_for, first_log_with_batches};
 use super::{Result, Store, Vault};
 use quorate_archive::Cut;
 use quorate_base::{Millis, ShardId};
@@ -132,7 +132,10 @@ fn needless(series: &Series, at: u64, oldest: &Cut, newest: &Cut) -> (u64, BTree
         (previous.map_or(0, |log| log.number), with_other_replicas(oldest));
     let needed = oldest.ends.iter().filter_map(|(shard, end)| {
         let copy = chosen(shard)?;
-        let is_idle = copy.applied == *end && !replicated.contains(shard);
+        if replicated.contains(shard) {
+            return Some(copy.log.min(first_log_with_batches(&copies[shard], at)));
+        }
+        let is_idle = copy.applied == *end;
         Some(if is_idle { copy.log.max(previous) } else { copy.log })
     });
     let log = needed.fold(at, u64::min);

@@ -166,6 +166,15 @@ pub(super) fn copy_for(copies: &[Copy], at: u64, end: Index) -> Option<&Copy> {
     copies.iter().filter(fits).max_by_key(|copy| (copy.applied, copy.log <= at, copy.log))
 }
 
+/// The first log object that may have batches of other replicas for a cut in log object number `at`.
+///
+/// The archiver collects those batches again when a copy begins. Cuts that are being written or waiting
+/// at that time, in the next two log objects, still depend on the collection before.
+pub(super) fn first_log_with_batches(copies: &[Copy], at: u64) -> u64 {
+    let precedes_cut = |copy: &&Copy| copy.number == 0 || copy.log + 2 <= at;
+    copies.iter().filter(precedes_cut).map(|copy| copy.log).max().unwrap_or(0)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -175,6 +184,15 @@ mod tests {
         let mut objects: Vec<_> = names.iter().map(object).collect();
         objects.sort_unstable();
         Series { name: SeriesName::new(0, 1), objects }
+    }
+
+    #[test]
+    fn cuts_next_to_a_new_copy_need_the_batches_of_the_previous_one() {
+        let names = ["table-00001-0000-000000-50-3-end", "table-00001-0001-000000-50-7-end"];
+        let copies = &series(&names).copies()[&1];
+        assert_eq!([3, 7, 8, 9].map(|at| first_log_with_batches(copies, at)), [3, 3, 3, 7]);
+        // Retention has deleted the previous copy: all of the remaining log is read.
+        assert_eq!([8, 9].map(|at| first_log_with_batches(&copies[1..], at)), [0, 7]);
     }
 
     #[test]
