@@ -80,7 +80,9 @@ fn run(args: &RestoreArgs) -> Result<(String, ExitCode), String> {
     match (&args.data, &args.into) {
         (Some(dir), _) => {
             let mut progress = Progress::new(moment.bytes());
-            let (restored, keys) = restore_to(&moment, dir, &mut |bytes| progress.add(bytes))?;
+            let restoring = Restoring::begin(dir).map_err(|error| error.to_string())?;
+            let (restored, keys) =
+                restore_to(&moment, restoring, &mut |bytes| progress.add(bytes))?;
             let next = what_next(dir, &moment.cut().about, &restored);
             Ok((
                 format!("restored {}: {what}\n\n{next}", count(keys as usize, "key")),
@@ -124,11 +126,10 @@ type Watch<'a> = dyn FnMut(u64) -> Result<(), String> + 'a;
 /// Makes a data directory; what it is, and how many keys it has.
 fn restore_to(
     moment: &Moment,
-    dir: &Path,
+    restoring: Restoring,
     watch: &mut Watch<'_>,
 ) -> Result<(Restored, u64), String> {
     let about = &moment.cut().about;
-    let restoring = Restoring::begin(dir).map_err(|error| error.to_string())?;
     let store = restoring.store().map_err(|error| error.to_string())?;
     let mut tables = Tables::new(&store, moment.cut());
     for records in moment.records() {

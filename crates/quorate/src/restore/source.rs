@@ -128,7 +128,13 @@ impl Source {
                 None => format!("{url} has nothing that can be restored yet"),
             });
         };
-        Moment::of(&vault, series, time).map_err(|error| error.to_string())
+        Moment::of(&vault, series, time).map_err(|error| {
+            if error.is_damage() && usable().count() > 1 {
+                format!("{error}; choose another series with --series: --list shows them")
+            } else {
+                error.to_string()
+            }
+        })
     }
 
     /// The last moment of each cluster.

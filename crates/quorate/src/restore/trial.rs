@@ -4,7 +4,7 @@
 use super::source::Moment;
 use super::{Progress, Watch, restore_to, spaces_file};
 use crate::dial::socket_pair;
-use crate::serve::{Restored, random, signal};
+use crate::serve::{Restored, Restoring, random, signal};
 use quorate_data::database::{self, DATABASES};
 use quorate_resp::{ReplyDecoder, Value, write_request};
 use std::fs::{DirBuilder, File};
@@ -163,7 +163,9 @@ impl Trial {
     ) -> Result<(Self, Client), String> {
         let program = std::env::current_exe()
             .map_err(|error| format!("this program does not find itself: {error}"))?;
-        let (restored, _) = restore_to(moment, &scratch.0.join("data"), watch)?;
+        let restoring =
+            Restoring::begin(&scratch.0.join("data")).map_err(|error| error.to_string())?;
+        let (restored, _) = restore_to(moment, restoring.without_size_limits(), watch)?;
         let failed = |error: std::io::Error| format!("no node can be started: {error}");
         std::fs::write(scratch.0.join("spaces.toml"), spaces_file(&moment.cut().about))
             .map_err(failed)?;

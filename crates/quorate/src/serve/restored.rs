@@ -36,6 +36,7 @@ const TEXT: &str = "A backup is being restored into this directory, or that was 
 /// A directory that gets the data of a backup; its lock is held.
 pub(crate) struct Restoring {
     path: PathBuf,
+    keeps_size_limits: bool,
     _lock: File,
 }
 
@@ -75,7 +76,12 @@ impl Restoring {
                 if is_dir { std::fs::remove_dir_all(part) } else { std::fs::remove_file(part) };
             gone.map_err(|source| failed("remove what an earlier try has left in", source))?;
         }
-        Ok(Self { path, _lock: lock })
+        Ok(Self { path, keeps_size_limits: true, _lock: lock })
+    }
+
+    /// For a node that only exports the data: it must not evict from a cache that was above its limit.
+    pub(crate) fn without_size_limits(self) -> Self {
+        Self { keeps_size_limits: false, ..self }
     }
 
     /// The store, which is empty.
@@ -155,6 +161,9 @@ impl Restoring {
         }
         let own = Config::default().member(directory, None, None).map_err(ServeError::Config)?;
         let node = map.begin_anew(datadir::random().map_err(ServeError::Thread)?, own);
+        if !self.keeps_size_limits {
+            map.spaces.iter_mut().for_each(|space| space.size.bytes = 0);
+        }
         let authority = Authority::new()?;
         map.secrets = authority.to_secrets();
         let (key, public_key) = tls::new_key()?;

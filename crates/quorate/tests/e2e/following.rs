@@ -59,6 +59,24 @@ fn a_random_load_arrives_in_a_cluster() {
     follow_random_load("redis-8.8.0", &nodes[1], 5);
 }
 
+/// A follower does not evict, so its caches can be above their limits.
+#[test]
+#[ignore = "needs Redis"]
+fn an_export_has_all_keys_of_a_cache_above_its_limit() {
+    let (place, redis) = (Place::new(), Redis::start_args(&FAST));
+    let node =
+        place.start("a", &["--workers", "1", "--max-size", "1mb", "--eviction", "allkeys-lru"]);
+    // Only the backup of a cluster contains size limits.
+    token(&node, "");
+    let (mut source, mut client) = (redis.client(), node.client());
+    (0..600).for_each(|key| ok(&mut source, &format!("SET {key} {}", "x".repeat(10_000))));
+    ok(&mut client, &replicaof(redis.address));
+    assert_equal(&mut source, &mut client);
+    ok(&mut client, "SAVE");
+    let exported = Redis::start().restart_with(&place.data("a").join("dump.rdb"));
+    assert_eq!(exported.client().line("DBSIZE").number(), Some(600));
+}
+
 /// Compares after every round, because later writes and full syncs would hide a difference.
 fn follow_random_load(version: &str, node: &Node, rounds: usize) {
     let mut random = Prng::new(seed());
