@@ -145,18 +145,22 @@ impl<'a> Planner<'a> {
 
     fn improve(&self, set: &CopySet) -> Option<CopyStep> {
         let space = &self.state.spaces[set.space];
-        let mut nodes: Vec<&Node> = self.nodes(&set.serving).collect();
+        let nodes: Vec<&Node> = self.nodes(&set.serving).collect();
         let is_well =
             |node: &&Node| node.health == Health::Alive && self.cause(space, node).is_none();
         if set.is_busy || !set.leaving.is_empty() || !nodes.iter().all(is_well) {
             return None;
         }
-        let best = self.best(set, &nodes)?;
-        nodes.push(best);
-        // As rule 5 will see it: the new one counts.
-        let crowding = |node: &Node| self.crowding(node, &nodes, u64::from(node.id == best.id));
-        let worst = nodes.iter().map(|node| crowding(node)).max()?;
-        (crowding(best) < worst).then_some(CopyStep::Add(best.id))
+        // The least crowded node may displace no replica while a node in a fuller region does.
+        let displaces_one = |new: &&Node| {
+            // As rule 5 will see it: the new one counts.
+            let all = [&nodes[..], &[*new]].concat();
+            let crowding = self.crowding(new, &all, 1);
+            nodes.iter().any(|old| self.crowding(old, &all, 0) > crowding)
+        };
+        let roomy = self.candidates(set).filter(|node| self.has_room(set, node));
+        let best = roomy.filter(displaces_one).min_by_key(|node| self.crowding(node, &nodes, 1))?;
+        Some(CopyStep::Add(best.id))
     }
 
     /// Why the copy on a node does not count among those that a shard wants.
@@ -300,6 +304,18 @@ mod tests {
         rest(&state, &mut sets);
         let held = |node| sets.iter().filter(|set| set.serving.contains(&node)).count();
         assert_eq!([1, 2, 3, 4, 5].map(held), [4, 4, 4, 4, 8]);
+    }
+
+    /// Found by seed 260833141392 of `--eventual`.
+    #[test]
+    fn replicas_spread_over_the_zones_of_the_fuller_region() {
+        let mut state = state(&["eu", "us", "eu", "us", "eu"], 3);
+        for (node, zone) in state.nodes.iter_mut().zip(["x", "x", "x", "x", "y"]) {
+            node.zone = zone.into();
+        }
+        let mut sets = [CopySet { serving: vec![1, 3, 4], ..CopySet::default() }];
+        rest(&state, &mut sets);
+        assert_eq!(sets[0].serving, [1, 4, 5]);
     }
 
     #[test]
