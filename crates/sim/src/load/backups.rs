@@ -4,9 +4,11 @@
 use super::players::{Play, Requests};
 use super::wire::{Answer, Command, command};
 use super::{FinalView, Options, Tally, Violation};
+use crate::clock::EPOCH;
 use crate::trace::shorten;
 use quorate_archive::{Archiver, Ask, Cut, Record};
 use quorate_base::prng::Prng;
+use quorate_node::Time;
 use quorate_node::testing::backup::restored;
 use quorate_resp::{Value as Reply, write_request};
 
@@ -93,6 +95,8 @@ impl Backups {
     fn check(&self, cut: &Cut) -> Result<(), Violation> {
         let wrong = |why| Violation::new(format!("the backup of moment {}: {why}", cut.time));
         let mut node = restored(&self.records, cut).map_err(wrong)?;
+        // An earlier clock would show keys that had expired and were not removed yet.
+        node.now = node.now.max(Time::from_us(EPOCH + cut.time * 1_000, 0));
         let keys: String = (0..ACCOUNTS).map(|account| format!(" account:{account}")).collect();
         let text = node.patiently(&format!("MGET{keys}")).map_err(wrong)?;
         let amounts = text.split('|').filter_map(|part| part.parse::<i64>().ok());

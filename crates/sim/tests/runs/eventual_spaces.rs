@@ -28,6 +28,12 @@ fn a_seed_runs_the_same_way_twice() {
 
 #[test]
 #[ignore = "long"]
+fn a_restored_backup_hides_keys_that_had_expired() {
+    run_sound(419_891_106_243, &Options { load: None, faults_us: 10 * SECOND, ..options() });
+}
+
+#[test]
+#[ignore = "long"]
 fn copies_keep_their_promises() {
     let mut stats = Stats::default();
     (0..20).for_each(|seed| stats.add(&run_sound(seed, &options())));
