@@ -537,8 +537,8 @@ impl Worker {
         self.transaction_anew();
     }
 
-    /// True if a command of this client must wait, because one that was sent before the cluster map
-    /// changed is not answered: keys may go another way now.
+    /// Holds a command until the client's earlier ones are answered, as after a change of the cluster
+    /// map, when keys may go another way. False if all are answered.
     pub(crate) fn waits_for_answers(&mut self, conn: &mut Conn, args: &[&[u8]]) -> bool {
         let awaits = conn.output.awaits();
         conn.unsettled = awaits.is_some();

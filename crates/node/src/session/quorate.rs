@@ -42,7 +42,7 @@ const SUBS: &[SessionSpec] = &[
         .doc("id", "Tells what became of a command that was answered UNKNOWN."),
     command("recover", -3, ADMIN, super::membership::recover)
         .doc("action [arg...]", "Goes on without copies that are lost."),
-    command("seen", 2, LATER, |worker, conn, _| worker.make_token(conn))
+    command("seen", 2, LATER, Worker::make_token)
         .categories(&["connection"])
         .doc("", "Returns a token for what this connection has seen of eventual spaces."),
     command("shards", 2, ANY, |worker, conn, _| worker.ask(conn, &Question::Replicas))

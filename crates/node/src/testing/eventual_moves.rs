@@ -37,7 +37,13 @@ fn a_session_includes_the_shard_to_which_its_request_was_forwarded() {
         cluster.nodes[2].feed(client, format!("{line}\r\n").as_bytes());
         (line, client)
     }));
+    // Found by seed 260833141282 of `--eventual --reshape`.
+    let pipelining = cluster.nodes[2].client();
+    cluster.nodes[2].feed(pipelining, b"SET e:d 1\r\nQUORATE SEEN\r\n");
     settle(&mut cluster);
+    let replies = cluster.nodes[2].text(pipelining);
+    let token = Token::parse(replies.split('|').nth(2).unwrap().as_bytes()).unwrap();
+    assert!(token.0.contains_key(&target), "{replies}");
     for (line, client) in clients {
         let reply = cluster.nodes[2].text(client);
         assert!(reply.starts_with(['+', '*']), "{line}: {reply}");

@@ -19,7 +19,11 @@ const NO_COPY: &str = "TRYAGAIN no copy answers of a shard that this connection 
 
 impl Worker {
     /// `QUORATE SEEN`.
-    pub(crate) fn make_token(&mut self, conn: &mut Conn) {
+    pub(crate) fn make_token(&mut self, conn: &mut Conn, args: &[&[u8]]) {
+        // An earlier command of the pipeline may yet be forwarded to another shard.
+        if self.waits_for_answers(conn, args) {
+            return;
+        }
         let used = conn.used_shards.all().iter().map(|shard| (*shard, Context::default()));
         self.begin_token_wait(conn, Token(used.collect()), true, REQUEST_MS);
     }
