@@ -8,7 +8,7 @@
 //!  commits "begun" ──── map ────────▶ holds new commands on these databases,
 //!                                     waits for the replies to those that it has sent
 //!  its leader collects ◀── ready ──── and names the nodes that it has links to
-//!  commits "ended" ──── map ────────▶ uses the new numbers; the client gets its reply
+//!  commits "ended" ──── map ────────▶ uses the new numbers and confirms; the client gets its reply
 //! ```
 //!
 //! A node that no ready worker has a link to is *absent*. The swap goes on without absent nodes if they

@@ -1,4 +1,5 @@
-//! Delays the reply to a change of users, functions or settings until the other nodes use it.
+//! Delays the reply to a change of users, functions, settings or database numbers until the other
+//! nodes use it.
 //!
 //! Nodes learn of a committed change by themselves, but a client that is answered first could be faster
 //! at another node. So the client's worker asks every linked node to confirm, and each of its workers
@@ -25,11 +26,20 @@ pub(crate) struct Rollouts {
     askers: Vec<(Asker, Millis)>,
 }
 
+/// What a client is answered with.
+#[derive(Debug)]
+pub(crate) enum Answer {
+    /// The meta group's answer to a change.
+    Change(Vec<u8>),
+    /// `OK` to `SWAPDB`. A node that lags would publish later events under the old database number.
+    Swapped,
+}
+
 #[derive(Debug)]
 struct HeldReply {
     conn: ConnId,
     slot: u64,
-    answer: Vec<u8>,
+    answer: Answer,
     version: Version,
     /// The nodes that have not confirmed, each with those of its workers that have.
     missing: BTreeMap<NodeId, BTreeSet<WorkerId>>,

@@ -24,7 +24,7 @@ use super::{SINCE, libraries};
 use crate::clients::conn::{Conn, Parked};
 use crate::cluster::NUMBERS_LEVEL;
 use crate::cluster::definitions::{Change, Definitions, Known, Numbers, SWAP_BEGUN, Version};
-use crate::cluster::rollout::worker as rollout;
+use crate::cluster::rollout::{Answer, worker as rollout};
 use crate::cluster::swaps::SwapOutcome;
 use crate::protocol::ids::{ConnId, home};
 use crate::protocol::message::{Forwarded, Message, Question};
@@ -435,7 +435,7 @@ impl Worker {
             Some((known, reply))
                 if reply != SWAP_BEGUN && !mutation::active(Mutation::SwapInOnePhase) =>
             {
-                rollout::begin(self, id, slot, answer, known.version);
+                rollout::begin(self, id, slot, Answer::Change(answer.to_vec()), known.version);
             }
             _ => reply_to_change(self, id, slot, answer),
         }

@@ -88,6 +88,22 @@ fn a_node_that_missed_a_swap_does_not_write_to_the_old_database() {
     assert_eq!(cluster.wait(2, stale, "GET k", 6_000), expected, "{reply}");
 }
 
+/// Found by seed 98741508766 of `--grow --load equivalence`: a notification had the old number.
+#[test]
+fn every_worker_uses_the_new_numbers_when_a_swap_is_answered() {
+    let mut cluster = filled(2);
+    for at in 0..3 {
+        let swapper = client_in(&mut cluster, at, 0);
+        cluster.nodes[at].feed(swapper, b"SWAPDB 0 1\r\n");
+        assert!((0..10_000).any(|_| {
+            cluster.advance_one_hop();
+            cluster.nodes[at].text(swapper) == "+OK|"
+        }));
+        let mut workers = cluster.nodes.iter().flat_map(|node| &node.workers);
+        assert!(workers.all(|worker| !worker.swapping.is_pending()));
+    }
+}
+
 #[test]
 fn a_swap_ends_though_its_node_dies() {
     let mut cluster = filled(1);

@@ -2,6 +2,7 @@
 
 use super::{Admission, CHECK_MS, END_MS, READY_MS, REPEAT_MS, Swapping, is_due};
 use crate::clients::conn::{Conn, Parked};
+use crate::cluster::rollout::{Answer, worker as rollout};
 use crate::cluster::swaps::Swaps;
 use crate::cluster::{Change, definitions};
 use crate::protocol::ids::WorkerId;
@@ -46,8 +47,11 @@ impl Worker {
         let is_late = now >= self.swapping.since + READY_MS;
         self.swapping.check_at = now + if is_late { REPEAT_MS } else { CHECK_MS };
         for (caller, error) in self.swapping.take_answered(now) {
-            let reply = error.map_or_else(|| b"+OK\r\n".to_vec(), replies::error);
-            self.on_reply(caller.conn, caller.slot, reply);
+            let (conn, slot, version) = (caller.conn, caller.slot, self.functions.known.version);
+            match error {
+                Some(text) => self.on_reply(conn, slot, replies::error(text)),
+                None => rollout::begin(self, conn, slot, Answer::Swapped, version),
+            }
         }
         drain(self);
         if self.swapping.is_pending() {

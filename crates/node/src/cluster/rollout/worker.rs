@@ -1,6 +1,6 @@
 //! The worker's entry points for rollouts.
 
-use super::{CONFIRM_MS, HeldReply};
+use super::{Answer, CONFIRM_MS, HeldReply};
 use crate::cluster::ROLLOUT_LEVEL;
 use crate::cluster::definitions::Version;
 use crate::protocol::ids::{ConnId, WorkerId};
@@ -13,7 +13,13 @@ use quorate_base::ids::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Answers a client when all linked nodes know `version`.
-pub(crate) fn begin(worker: &mut Worker, conn: ConnId, slot: u64, answer: &[u8], version: Version) {
+pub(crate) fn begin(
+    worker: &mut Worker,
+    conn: ConnId,
+    slot: u64,
+    answer: Answer,
+    version: Version,
+) {
     let confirms = |node: &NodeId| {
         worker.links.supports(*node, ROLLOUT_LEVEL, worker.cluster_map()) == Some(true)
     };
@@ -23,7 +29,7 @@ pub(crate) fn begin(worker: &mut Worker, conn: ConnId, slot: u64, answer: &[u8],
         let message = PeerMessage::AwaitVersion { worker: worker.id, version };
         worker.links.post_in_order(*node, Address::Worker(0), message);
     }
-    let (answer, until) = (answer.to_vec(), worker.turn.now.mono + CONFIRM_MS);
+    let until = worker.turn.now.mono + CONFIRM_MS;
     worker.cluster.rollouts.replies.push(HeldReply { conn, slot, answer, version, missing, until });
     release_replies(worker);
 }
@@ -75,6 +81,9 @@ pub(crate) fn release_replies(worker: &mut Worker) {
     };
     let due: Vec<_> = worker.cluster.rollouts.replies.extract_if(.., is_due).collect();
     for HeldReply { conn, slot, answer, .. } in due {
-        reply_to_change(worker, conn, slot, &answer);
+        match answer {
+            Answer::Change(answer) => reply_to_change(worker, conn, slot, &answer),
+            Answer::Swapped => worker.on_reply(conn, slot, b"+OK\r\n".to_vec()),
+        }
     }
 }
