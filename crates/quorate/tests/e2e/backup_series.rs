@@ -206,6 +206,23 @@ fn a_backup_without_an_eventual_replica_is_stored_and_fails() {
 }
 
 #[test]
+fn verify_notices_the_loss_of_the_newest_log_object() {
+    let place = Place::new();
+    let node = place.start("a", ONE_WORKER);
+    for _ in 0..2 {
+        node.client().line("INCR key");
+        create(&place, &node, &[]);
+    }
+    let verify = || run(&node, &["backup", "verify", &url(&place)]);
+    success(&verify());
+    let newest = entries(&series(&place)[0], "log-").pop().expect("a backup has a log");
+    fs::remove_file(newest).expect("our file");
+    let output = verify();
+    let said = format!("{output:?}");
+    assert!(!output.status.success() && said.contains("has lost its log object"), "{said}");
+}
+
+#[test]
 #[ignore = "long"]
 fn a_space_is_restored_into_its_own_database_only() {
     let place = Place::new();

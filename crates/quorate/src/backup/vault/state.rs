@@ -17,6 +17,8 @@ pub(crate) struct ArchiverState {
     pub(crate) marker: Millis,
     /// Of eventual shards.
     pub(crate) replicas: BTreeMap<ShardId, Replica>,
+    /// The number of a stored log object, recently the newest. A listing cannot show the loss of that.
+    pub(crate) last_log: Option<u64>,
 }
 
 /// The replica of an eventual shard whose log is archived.

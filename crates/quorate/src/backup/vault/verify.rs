@@ -34,6 +34,12 @@ impl Vault {
             }
         }
         self.verify_log(series, coverage, &mut verified)?;
+        // An archiver may have written more since `series` was listed.
+        if let Some(last) = self.state(series)?.last_log
+            && self.0.series(series.name)?.logs().all(|log| log.number < last)
+        {
+            verified.problems.push(VaultError::LogMissing(series.name(), last).to_string());
+        }
         if verified.restorable.is_empty() {
             verified.problems.push("nothing can be restored".into());
         }

@@ -98,6 +98,7 @@ impl Writer {
     pub(crate) fn release(&self) {
         let path = self.0.series.path(&Name::Writer);
         if matches!(self.0.store.storage.get(&path), Ok(Some(id)) if id == self.0.id.as_bytes()) {
+            let _ = self.0.save_state_if(|saved, state| saved.last_log != state.last_log);
             let _ = self.0.store.storage.delete(&[path]);
         }
     }
@@ -295,6 +296,7 @@ impl State {
                 shard.older = shard.older.max(last);
             }
         }
+        self.archiver.last_log = Some(self.next_log);
         self.next_log += 1;
         self.last_cut = self.last_cut.max(cuts.map(|(_, last)| last));
     }
