@@ -3,6 +3,7 @@
 use super::cluster::Cluster;
 use super::eventual::{ask, at_once, cluster_with, config, settle};
 use super::layout::check;
+use crate::cluster::Change;
 use crate::config::Config;
 use crate::protocol::event::Event;
 
@@ -127,4 +128,29 @@ fn the_limit_holds_while_the_disk_of_any_replica_stalls() {
         cluster.nodes[stalled].manual_sync = false;
         settle(&mut cluster);
     }
+}
+
+/// Found by seed 459362108646 of `--eventual --reshape`.
+#[test]
+fn the_keys_of_a_stalled_split_do_not_empty_the_cache() {
+    let mut cluster = cache("allkeys-lru", 1);
+    fill(&mut cluster, 0, "k", 90);
+    let target = cluster.nodes[0].map().unwrap().next_shard();
+    let split = Change::Split { shard: target - 1, at: 1_000, founder: 1 };
+    assert_eq!(cluster.change(0, split), format!(":{target}\r\n"));
+    let incoming = |cluster: &Cluster| {
+        let keyspace = cluster.nodes[0].workers[0].shards.db.get(target);
+        keyspace.map_or(0, |keyspace| keyspace.ownership().hidden_keys())
+    };
+    assert!((0..20_000).any(|_| {
+        cluster.advance_one_hop();
+        incoming(&cluster) > 50
+    }));
+    cluster.crash(2);
+    cluster.advance(3_000);
+    check(&mut cluster, 0, "QUORATE SPACE ALTER e MAXSIZE 30000", ":0|");
+    cluster.advance(6_000);
+    assert!(incoming(&cluster) > 50);
+    let keys = ask(&mut cluster, 0, "KEYS e:*").matches("|e:").count();
+    assert!((20..=30).contains(&keys), "{keys} keys");
 }

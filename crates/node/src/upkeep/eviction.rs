@@ -10,6 +10,7 @@
 //!
 //! - Reports name shards. A shard that both its old and its new leader report counts once.
 //! - The source and the target of a split hold the same keys: only the larger one counts.
+//! - Keys that a target does not serve yet do not count: the source may have evicted them since.
 //! - A report from before a migration began or ended does not count with those from after it.
 //! - A shard neither counts nor evicts until it has deleted the keys that it migrated away.
 //! - The reports of a node are dropped when its link breaks, and sent again on a new link.
@@ -27,6 +28,7 @@ use quorate_base::{Millis, ShardId, SpaceId};
 use quorate_data::Keyspace;
 use quorate_data::eviction::{Eviction, KEEP_ALL};
 use quorate_data::place::{Handover, SpaceShards};
+use quorate_data::slot_ownership::Role;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Keys that one shard evicts in one go.
@@ -170,6 +172,8 @@ struct Led {
     shard: ShardId,
     space: SpaceId,
     bytes: u64,
+    /// The size of the keys that a migration has brought, which `bytes` excludes.
+    incoming: u64,
 }
 
 impl Worker {
@@ -198,9 +202,10 @@ impl Worker {
             let Some((space, keyspace)) = space.zip(self.shards.db.get(shard)) else { continue };
             let is_current = self.cluster_map().is_none_or(|map| agrees_with_map(keyspace, map));
             let bytes = keyspace.data_bytes().filter(|_| is_current);
+            let incoming = bytes.map_or(0, |bytes| incoming_bytes(keyspace, bytes));
             self.shards.db.shard(shard).count_uses(limit(space).eviction.counts_uses());
             if let Some(bytes) = bytes.filter(|_| limit(space).applies()) {
-                led.push(Led { shard, space, bytes });
+                led.push(Led { shard, space, bytes: bytes - incoming, incoming });
             }
         }
         let own = ShardSizes {
@@ -212,7 +217,7 @@ impl Worker {
         let is_reachable = |node: NodeId| node == 0 || self.links.is_up(node);
         let totals = self.sizes.totals(&own, map.moving(), space_of, is_reachable);
         self.sizes.goals.clear();
-        for &Led { shard, space, bytes } in &led {
+        for &Led { shard, space, bytes, incoming } in &led {
             if !is_evictor(self, shard) {
                 continue;
             }
@@ -230,7 +235,7 @@ impl Worker {
                 goal =
                     goal.max(self.sizes.held.entry(shard).or_insert((goal, now + HOLD_GOAL_MS)).0);
             }
-            self.sizes.goals.insert(shard, (limit.eviction, goal));
+            self.sizes.goals.insert(shard, (limit.eviction, goal.saturating_add(incoming)));
         }
         if !self.sizes.is_reported(&own, &led, |space| limit(space).bytes) {
             self.tell_sizes(own, &led);
@@ -304,6 +309,15 @@ impl Worker {
 fn agrees_with_map(keyspace: &Keyspace, map: &KnownMap) -> bool {
     let ownership = keyspace.ownership();
     map.version >= ownership.floor && ownership.shares.iter().all(|it| map.is_migrating(it.id))
+}
+
+/// Estimates how many of a shard's `bytes` belong to keys that their source still serves.
+fn incoming_bytes(keyspace: &Keyspace, bytes: u64) -> u64 {
+    let shares = keyspace.ownership().shares.iter();
+    let keys: u64 =
+        shares.filter(|it| matches!(it.role, Role::Incoming(_))).map(|it| it.keys).sum();
+    let all_keys = keyspace.keys() + keyspace.ownership().hidden_keys();
+    (u128::from(bytes) * u128::from(keys) / u128::from(all_keys.max(1))) as u64
 }
 
 fn sum_by_space(sizes: impl Iterator<Item = (SpaceId, u64)>) -> BTreeMap<SpaceId, u64> {
