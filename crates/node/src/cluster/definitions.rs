@@ -166,6 +166,13 @@ impl Definitions {
         self.settings.get(SWAPS).and_then(|set| Swaps::decode(set)).unwrap_or_default()
     }
 
+    /// The state of swaps, without libraries, users and other settings.
+    pub(crate) fn only_swaps(&self) -> Self {
+        let mut definitions = Self::default();
+        definitions.set_swaps(&self.swaps());
+        definitions
+    }
+
     fn set_swaps(&mut self, swaps: &Swaps) {
         Arc::make_mut(&mut self.settings).insert(SWAPS.to_vec(), swaps.encode());
     }

@@ -264,8 +264,12 @@ impl Worker {
 
     /// The answer to a change of functions or users.
     fn changed_libraries(&mut self, change: &[u8]) -> Option<Vec<u8>> {
-        let (version, definitions) = self.read_map().ok()??.functions;
+        let (version, mut definitions) = self.read_map().ok()??.functions;
         let reply = definitions::Change::decode(change)?.reply();
+        if reply == definitions::SWAP_BEGUN {
+            // `QUORATE OUTCOME` needs the id of the swap, and a long answer is not recorded.
+            definitions = definitions::Definitions::decode(&definitions)?.only_swaps().encode();
+        }
         // A map that never had any is not newer than what other nodes start with.
         let source = u8::from(version > 0);
         Some(functions::answer((source, version), &definitions, &reply))

@@ -71,6 +71,8 @@ fn the_outcome_of_a_change_of_definitions_is_its_reply() {
 fn a_swap_that_began_and_was_aborted_was_not_executed() {
     let mut client = Client::new();
     assert_eq!(client.call("SET k v"), "+OK|");
+    // The definitions are longer than any reply that a shard records.
+    assert_eq!(client.call(&format!("ACL SETUSER first ~{}", "x".repeat(8_000))), "+OK|");
     // The swap waits for the node, which the others reach, but never gets its report.
     let ask = client.lose_reply("SWAPDB 0 1", true);
     let pending = client.call_leader(&ask);
