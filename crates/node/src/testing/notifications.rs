@@ -307,3 +307,26 @@ fn a_transaction_that_a_watched_key_aborts_misses_no_keys() {
         assert_eq!(told(&cluster.nodes[0].text(subscriber)).len(), misses);
     }
 }
+
+/// Found by seed 98741508774 of `--reshape --load equivalence`.
+#[test]
+fn a_read_whose_reply_is_lost_reports_its_miss_and_nothing_else() {
+    let mut cluster = layout::cluster_of(3, 1);
+    let key = super::distributed_txn::key_in(&cluster, "k", 0);
+    let leader = cluster.leader(0).unwrap();
+    let at = (leader + 1) % 3;
+    let (reader, subscriber) = (cluster.nodes[at].client(), cluster.nodes[leader].client());
+    assert_eq!(cluster.wait(at, reader, "CONFIG SET notify-keyspace-events KEAm", 6_000), "+OK|");
+    cluster.run(leader, subscriber, "PSUBSCRIBE __keyevent*");
+    cluster.nodes[at].feed(reader, format!("GET {key}\r\n").as_bytes());
+    cluster.nodes[at].settle();
+    while let Some((to, batch)) = cluster.nodes[at].parcels.pop_front() {
+        cluster.deliver(at as u64 + 1, to, &batch);
+    }
+    cluster.cut(at, leader, true);
+    cluster.isolate(at, true);
+    cluster.advance(6_000);
+    let reply = cluster.nodes[at].text(reader);
+    assert!(reply.starts_with("-NOQUORUM"), "{reply}");
+    assert_eq!(told(&cluster.nodes[leader].text(subscriber)), [format!("keymiss {key}")]);
+}

@@ -69,11 +69,23 @@ impl Stream {
             let content = &parts[parts.len().saturating_sub(2)..];
             let is_eviction = content.iter().any(|part| text(part).ends_with("evicted"));
             // The observer cannot subscribe to shard channels by a pattern.
-            let is_real = text(&parts[0]) == "smessage" || self.reference.was_published(content);
+            let is_real = text(&parts[0]) == "smessage"
+                || self.reference.was_published(content)
+                || missed_key(content).is_some_and(|key| self.refused_args.contains(key));
             if !(may_be_late && is_real || is_eviction && (self.is_evicting || may_be_late)) {
                 return Err(format!("only the cluster sends {message:?} to client {client}"));
             }
         }
         Ok(())
+    }
+}
+
+/// The key of a `keymiss` event. A leader reports the lookup even if its reply is then lost.
+fn missed_key(channel_and_payload: &[Value]) -> Option<&[u8]> {
+    let [Value::Bulk(channel), Value::Bulk(payload)] = channel_and_payload else { return None };
+    let subject = channel.splitn(2, |byte| *byte == b':').nth(1)?;
+    match (subject, &payload[..]) {
+        (b"keymiss", key) | (key, b"keymiss") => Some(key),
+        _ => None,
     }
 }

@@ -79,6 +79,11 @@ pub(super) const DIFFERENCES: &[Difference] = &[
                and invalidations may be spurious.",
         kind: Kind::Special,
     },
+    Difference {
+        text: "`keymiss` reports a lookup, not a change: if a fault loses the reply to a read, the event \
+               can come twice, or although the client gets an error.",
+        kind: Kind::Special,
+    },
 ];
 
 /// Whether a reply is an error that only a cluster gives.

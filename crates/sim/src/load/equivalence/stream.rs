@@ -15,7 +15,7 @@ use quorate_base::Prng;
 use quorate_node::ConnId;
 use quorate_resp::Value;
 use std::cell::Cell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 /// The client that audits and settles outcomes. It sends no drawn commands, so it keeps its rights.
@@ -89,6 +89,8 @@ pub(super) struct Stream {
     pub(super) keys_move: bool,
     /// The reference's client ids by those of the cluster, also of clients that are gone.
     pub(super) ids: BTreeMap<i64, i64>,
+    /// The arguments of the commands that a fault refused.
+    pub(super) refused_args: BTreeSet<Vec<u8>>,
     generator: Generator,
     history: VecDeque<String>,
     tally: Rc<Cell<Tally>>,
@@ -110,6 +112,7 @@ impl Stream {
             comparer: Comparer { tolerance_ms: options.tolerance_us / MILLISECOND },
             pairs: BTreeMap::new(),
             ids: BTreeMap::new(),
+            refused_args: BTreeSet::new(),
             definitions: 0,
             is_evicting: false,
             redirects: false,
@@ -304,6 +307,8 @@ impl Stream {
             ));
         } else if fate == Fate::Refused {
             self.count(|tally| &mut tally.refused);
+            let queued = self.pairs[&client].queued.iter().filter(|_| call.is("exec"));
+            self.refused_args.extend(queued.chain([call]).flat_map(|it| it.args[1..].to_vec()));
             self.mirror_refusal(client, call);
             // Its node may be cut off for long. After a failed WATCH the sides watch different keys.
             if call.is("watch") || ppm(&mut self.prng, 500_000) {
