@@ -52,6 +52,14 @@ impl World {
         }
     }
 
+    /// Gives the evictors their usual time for the keys that the last migration or catch-up brought.
+    pub(super) fn finish_eviction(&mut self) {
+        if matches!(self.shape.eventual_load(), Some(EventualLoad::Cache(_))) {
+            self.run_until(self.now + OVERSIZED_US_MAX);
+            self.settle_copies();
+        }
+    }
+
     /// The keys of a node that must evict by itself. At older levels only the primary does.
     fn cached_keys(&self, node: usize) -> Option<usize> {
         let machine = &self.machines[node];

@@ -37,6 +37,7 @@ impl World {
         self.answer_all();
         self.lose_most();
         self.settle_copies();
+        self.finish_eviction();
         self.read_last();
         // Reads may have found a damaged table, or made a cache evict.
         self.settle_copies();

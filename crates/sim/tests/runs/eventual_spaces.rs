@@ -34,6 +34,12 @@ fn a_restored_backup_hides_keys_that_had_expired() {
 
 #[test]
 #[ignore = "long"]
+fn a_cache_evicts_the_keys_of_a_migration_that_ends_with_the_run() {
+    run_sound(718_796_738_892, &Options { load: None, faults_us: 10 * SECOND, ..options() });
+}
+
+#[test]
+#[ignore = "long"]
 fn copies_keep_their_promises() {
     let mut stats = Stats::default();
     (0..20).for_each(|seed| stats.add(&run_sound(seed, &options())));
