@@ -981,7 +981,8 @@ impl Keyspace {
                 .filter(|e| e.expiry() == Some(at) && !e.is_tomb())
                 .map(|e| e.key().to_vec())
                 .collect();
-            if keys.iter().any(|key| self.transactions.locks(key)) {
+            let is_migrating = |key: &[u8]| self.ownership.delays_expiry(place, key, now - at);
+            if keys.iter().any(|key| self.transactions.locks(key) || is_migrating(key)) {
                 continue;
             }
             if keys.iter().any(|key| self.may_be_prolonged(place, key)) {

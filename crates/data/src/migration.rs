@@ -64,12 +64,9 @@ pub(crate) fn put_item(items: &mut Vec<u8>, key: &[u8], found: Option<(Value, Op
 }
 
 impl Db {
-    /// Runs a step of a migration. An eventual shard includes its expired keys, because the clock of
-    /// one replica does not decide that a key is gone.
+    /// Runs a step of a migration, which includes expired keys: no shard has sent their `expired` event
+    /// yet, and in an eventual space the clock of one replica does not decide that a key is gone.
     fn migrating<T>(&mut self, shard: ShardId, step: impl FnOnce(&mut Self) -> T) -> T {
-        if self.shard(shard).eventual().is_none() {
-            return step(self);
-        }
         let keeps = self.shard(shard).keep_expired(true);
         let result = step(self);
         self.shard(shard).keep_expired(keeps);

@@ -24,10 +24,14 @@
 //! Numbers without a type are varints; `place.rs` draws a part.
 
 use crate::place::Part;
-use quorate_base::ShardId;
 use quorate_base::codec::{Reader, put_varint};
+use quorate_base::{Millis, ShardId};
 
 const FORMAT: u8 = 1;
+
+/// How long an expired key waits for the end of its migration.
+/// At the bound: both shards delete it, and only the source may send the event.
+const EXPIRY_DELAY_MS_MAX: Millis = 5_000;
 
 /// What a shard has to do with handovers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -110,6 +114,12 @@ impl SlotOwnership {
     pub fn hides(&self, place: u64, key: &[u8]) -> bool {
         !self.is_plain()
             && matches!(self.standing(b"", place, key), Standing::Incoming | Standing::Given(_))
+    }
+
+    /// Whether a key that expired `overdue_ms` ago stays until it is clear which shard reports that.
+    pub(crate) fn delays_expiry(&self, place: u64, key: &[u8], overdue_ms: Millis) -> bool {
+        overdue_ms < EXPIRY_DELAY_MS_MAX
+            && matches!(self.standing(b"", place, key), Standing::Incoming | Standing::Sealed)
     }
 
     /// How many keys are here and do not count.

@@ -52,7 +52,9 @@ impl Keyspace {
                     Some((place, RECORD, name)) => {
                         let Some(value) = value else { return true };
                         let expiry = decode_expiry(value);
-                        let has_expired = expiry.is_some_and(|at| at <= now);
+                        let has_expired = expiry.is_some_and(|at| {
+                            at <= now && !self.ownership.delays_expiry(place, name, now - at)
+                        });
                         if has_expired || policy.may_take(expiry.is_some()) {
                             found.push((place, name.to_vec(), has_expired));
                         }
