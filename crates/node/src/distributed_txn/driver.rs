@@ -21,6 +21,7 @@ use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::worker::eventual::sessions;
 use crate::worker::routing::CROSS_SLOT;
+use crate::worker::routing::has_key_patterns;
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
@@ -767,7 +768,10 @@ impl Worker {
 
     /// Sends on what was divided anew. It leaves this worker only as the first of its client.
     fn send_anew(&mut self, what: TransactionRequest) {
-        let is_transaction = what.division.parts.len() > 1 || what.in_vain.is_some();
+        let mut commands = what.division.whole.iter().flat_map(|whole| &whole.commands);
+        let is_transaction = what.division.parts.len() > 1
+            || what.in_vain.is_some()
+            || commands.any(|args| has_key_patterns(&self.commands, args));
         let worker = home(what.division.coordinator(), self.config.workers);
         if is_transaction && worker == self.id {
             return self.on_transaction(what);

@@ -13,7 +13,7 @@ use crate::protocol::request::{Args, Origin};
 use crate::protocol::request_ids::ParsedId;
 use crate::users::rights::Access;
 use crate::worker::Worker;
-use crate::worker::command::Command;
+use crate::worker::command::{Command, Commands};
 use crate::worker::dispatch::ShardList;
 use crate::worker::local_commands::{self, LocalCommands};
 use quorate_base::ShardId;
@@ -35,6 +35,12 @@ enum Undivided {
 /// Whether a command names keys, and its values may name further ones: `SORT … BY`.
 pub(crate) fn refers_to_keys(spec: &Spec) -> bool {
     spec.has_keys() && spec.split == Split::Never
+}
+
+/// Whether this call has patterns that may name keys of any shard, so that no leader can execute it alone.
+pub(crate) fn has_key_patterns(commands: &Commands, args: &Args) -> bool {
+    matches!(commands.get(args.first()), Some(Command::Data(spec))
+        if refers_to_keys(spec) && !spec.key_positions(&args.slices(), &mut KeyPositions::new()))
 }
 
 impl Worker {
