@@ -2,6 +2,7 @@
 //!
 //! As in Redis nothing of it survives a restart.
 
+use crate::protocol::request::Args;
 use crate::script::reach::Reaches;
 use quorate_base::ShardId;
 use quorate_script::header::Flags;
@@ -31,6 +32,8 @@ pub(crate) struct Scripts {
     /// In a cluster: the keys of other shards for which the script that ran last is to execute again.
     /// None: whoever has it execute would not know what to do with that.
     pub(crate) wanted: Option<BTreeSet<Vec<u8>>>,
+    /// While a script may still roll its transaction back: the `PUBLISH` commands that wait for the end.
+    pub(crate) deferred_messages: Option<Vec<Args>>,
     /// Which scripts and functions are such, as far as it is known here.
     pub(super) reaches: Reaches,
     /// It used other databases than its caller's, whose shards it needs as well.

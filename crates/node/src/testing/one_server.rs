@@ -1,7 +1,9 @@
 //! A cluster answers like one server: cases that the simulator's load `equivalence` found.
 
 use super::cluster::Cluster;
-use super::layout::cluster_of;
+use super::distributed_txn::key_in;
+use super::layout::{check, cluster_of, is_settled};
+use crate::cluster::Change;
 
 /// Delivers messages one by one until the client at node `at` has a reply.
 fn first_reply(cluster: &mut Cluster, at: usize, client: u64, line: &str) -> String {
@@ -182,4 +184,75 @@ fn monitor_shows_a_command_once_though_it_waits_for_its_database() {
         assert_eq!(cluster.wait(0, client, "SELECT 5", 10_000), "+OK|");
         assert_eq!(cluster.nodes[0].text(monitor).matches("SELECT").count(), 1);
     }
+}
+
+/// Found by seed 741324186043 of `--grow --load equivalence`.
+#[test]
+fn a_transaction_that_runs_again_with_more_keys_publishes_once() {
+    let mut cluster = cluster_of(3, 1);
+    let (named, other) = (key_in(&cluster, "k", 0), key_in(&cluster, "k", 1));
+    let (client, subscriber) = (cluster.nodes[0].client(), cluster.nodes[0].client());
+    cluster.run(0, subscriber, "SUBSCRIBE news");
+    for read in [&named, &other] {
+        cluster.run(0, client, "MULTI");
+        cluster.run(0, client, "PUBLISH news first");
+        cluster.run(
+            0,
+            client,
+            &format!("EVAL \"redis.call('PUBLISH','news','second')\" 1 {named}"),
+        );
+        cluster.run(0, client, &format!("EVAL \"redis.call('GET',ARGV[1])\" 1 {named} {read}"));
+        assert!(cluster.wait(0, client, "EXEC", 6_000).starts_with("*3|:"));
+        cluster.advance(100);
+        let messages = "*3|$7|message|$4|news|$5|first|*3|$7|message|$4|news|$6|second|";
+        assert_eq!(cluster.nodes[0].text(subscriber), messages, "{read}");
+    }
+}
+
+/// Splits shard 0 so that nearly all of its keys migrate, and calls `act` after each message hop.
+fn during_a_split(cluster: &mut Cluster, mut act: impl FnMut(&mut Cluster)) {
+    assert!(cluster.change(0, Change::Split { shard: 0, at: 1, founder: 2 }).starts_with(':'));
+    assert!((0..20_000).any(|_| {
+        act(cluster);
+        cluster.advance_one_hop();
+        is_settled(cluster)
+    }));
+}
+
+/// Found by seed 741324186036 of `--reshape --load equivalence`.
+#[test]
+fn sort_reads_other_shards_while_its_key_migrates() {
+    let mut cluster = cluster_of(3, 2);
+    let (list, other) = (key_in(&cluster, "k", 0), key_in(&cluster, "k", 1));
+    check(&mut cluster, 0, &format!("RPUSH {list} {other}"), ":1|");
+    check(&mut cluster, 0, &format!("SET {other} v"), "+OK|");
+    let mut clients = Vec::new();
+    during_a_split(&mut cluster, |cluster| {
+        if cluster.nodes[0].workers[0].replicas().iter().any(|view| view.migrating) {
+            let client = cluster.nodes[2].client();
+            cluster.nodes[2].feed(client, format!("SORT {list} BY nosort GET *\r\n").as_bytes());
+            clients.push(client);
+        }
+    });
+    cluster.advance(2_000);
+    assert!(!clients.is_empty());
+    for client in clients {
+        assert_eq!(cluster.nodes[2].text(client), "*1|$1|v|");
+    }
+}
+
+/// Found by seed 741324186220 of `--reshape --load equivalence`.
+#[test]
+fn each_key_that_expires_during_its_migration_has_one_event() {
+    let mut cluster = cluster_of(3, 1);
+    let (client, subscriber) = (cluster.nodes[0].client(), cluster.nodes[0].client());
+    check(&mut cluster, 0, "CONFIG SET notify-keyspace-events Ex", "+OK|");
+    cluster.run(0, subscriber, "SUBSCRIBE __keyevent@0__:expired");
+    let (tag, mut count) = (key_in(&cluster, "k", 0), 0);
+    during_a_split(&mut cluster, |cluster| {
+        count += 1;
+        cluster.nodes[0].feed(client, format!("SET {{{tag}}}{count} v PX 30\r\n").as_bytes());
+    });
+    cluster.advance(2_000);
+    assert_eq!(cluster.nodes[0].text(subscriber).matches("|message|").count(), count);
 }

@@ -29,7 +29,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, NodeGuard};
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId, mutation};
-use quorate_data::command::flag;
+use quorate_data::command::{Channels, Keys, flag};
 use quorate_data::requests::{Outcome, RequestId, RequestState};
 use quorate_resp::{Proto, Reply};
 use std::collections::BTreeSet;
@@ -400,8 +400,10 @@ impl Worker {
                 (key, version)
             }));
             keyspace.prepare_undo();
+            self.scripts.deferred_messages = Some(Vec::new());
         }
         let (replies, done) = self.run_commands(shard, proto, commands);
+        let messages = self.scripts.deferred_messages.take().unwrap_or_default();
         if self.scripts.is_taken_back() {
             // If that fails, another copy of the shard is to go on.
             let keyspace = self.shards.db.shard(shard);
@@ -412,6 +414,7 @@ impl Worker {
             }
         } else if may_be_taken_back {
             self.shards.db.shard(shard).keep();
+            self.run_commands(shard, proto, &messages);
         }
         Reply::new(&mut reply, proto).array(commands.len());
         replies.iter().for_each(|answer| reply.extend_from_slice(answer));
@@ -456,7 +459,14 @@ impl Worker {
                     all.observed = all.observed.max(done.observed);
                 }
                 Some(Command::Session(spec)) => {
-                    self.run_session(&mut conn, spec, &args);
+                    match &mut self.scripts.deferred_messages {
+                        Some(deferred) if spec.channels == Channels::Published => {
+                            deferred.push(Args::new(&args));
+                            let sharded = matches!(spec.keys, Keys::Range { .. });
+                            conn.reply().int(self.pubsub.receivers(sharded, args[1]));
+                        }
+                        _ => self.run_session(&mut conn, spec, &args),
+                    }
                     replies.push(conn.output.take(|_| Index::MAX));
                 }
                 _ => {
