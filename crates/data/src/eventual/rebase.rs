@@ -109,8 +109,11 @@ impl Rebase<'_> {
             Operation::Delete { .. } => self.delete_seen()?,
             Operation::Set { value, ref sum, expiry, keeps_expiry, raw, .. } => {
                 let sets_ttl = sum.is_none() && !keeps_expiry;
-                if self.claim_type(Kind::String, value) {
-                    self.set((value, raw), sum.as_ref(), expiry, sets_ttl);
+                let wins = self.claim_type(Kind::String, value)
+                    && self.set((value, raw), sum.as_ref(), expiry, sets_ttl);
+                if !wins && self.unseen.latest(&[WriteKind::Assign]) < Some(old.origin) {
+                    // The winner has no claim that would overrule the loser's TTL.
+                    return Ok(());
                 }
             }
             Operation::Open { kind, ref changes, encoding, expiry, .. } => {
@@ -149,19 +152,20 @@ impl Rebase<'_> {
         wins
     }
 
+    /// Returns false if the value loses.
     fn set(
         &mut self,
         (value, raw): (&[u8], bool),
         sum: Option<&Sum<'_>>,
         mut expiry: Option<Millis>,
         sets_ttl: bool,
-    ) {
+    ) -> bool {
         if let Some(sum) = sum {
             self.out.added(&sum.by, None);
         } else if let Some(current) = self.entry.and_then(Entry::value) {
             let rival = self.unseen.latest(&WriteKind::ALL);
             if !self.wins(rival, b"", (Kind::String, current), (Kind::String, value)) {
-                return;
+                return false;
             }
         }
         if !sets_ttl {
@@ -170,6 +174,7 @@ impl Rebase<'_> {
         }
         self.out.set(self.key, value, expiry, raw, self.entry.is_none(), 0);
         self.expiry = Some(expiry);
+        true
     }
 
     fn change_elements(

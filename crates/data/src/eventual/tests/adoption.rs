@@ -101,6 +101,8 @@ fn an_adopted_write_replaces_no_later_one() {
         ("retired: DEL k", "EXISTS k", ":0|", ""),
         ("retired: INCR k;SET k 5", "GET k", "$1|6|", ""),
         ("retired: SET k 7;INCR k", "GET k", "$1|2|", "k  7"),
+        ("retired: SET k 7 EX 9;INCR k", "TTL k", ":-1|", "k  7"),
+        ("retired: SET s old EX 9;SADD s new", "TTL s", ":-1|", "s  old"),
         ("INCR k;retired: DEL k", "EXISTS k", ":0|", "k  2"),
         ("retired: HSET h f 2 g 2;HSET h f 3", "HVALS h", "*2|$1|3|$1|2|", "h f 2"),
         ("retired: HDEL h f g;HSET h f 3", "HVALS h", "*1|$1|3|", ""),
