@@ -256,3 +256,19 @@ fn each_key_that_expires_during_its_migration_has_one_event() {
     cluster.advance(2_000);
     assert_eq!(cluster.nodes[0].text(subscriber).matches("|message|").count(), count);
 }
+
+#[test]
+fn an_mset_without_its_last_value_fails_alone_in_a_transaction() {
+    let mut cluster = cluster_of(3, 1);
+    let (a, b) = (key_in(&cluster, "k", 0), key_in(&cluster, "k", 1));
+    assert!(cluster.change(0, Change::Split { shard: 0, at: 8_000, founder: 2 }).starts_with(':'));
+    super::layout::settle(&mut cluster);
+    let client = cluster.nodes[0].client();
+    for (count, name) in [(1, "mset"), (2, "msetnx")] {
+        for line in ["MULTI", &format!("{name} {a} 1 {b} 1 c"), "INCR n"] {
+            cluster.run(0, client, line);
+        }
+        let expected = format!("*2|-ERR wrong number of arguments for '{name}' command|:{count}|");
+        assert_eq!(cluster.wait(0, client, "EXEC", 6_000), expected);
+    }
+}

@@ -139,7 +139,13 @@ impl Worker {
             // It may use keys that it has not declared.
             return Err(Undivided::Together);
         }
-        if let (&[shard], _) | (&[shard, ..], true) = (&shards[..], odd) {
+        if odd {
+            // The leader of the first key gives the error; it would refuse the keys of other shards.
+            let (name, key) = (args[0], args[1]);
+            let shard = self.shards.db.map().place(key).shard;
+            return Ok(Step::Whole(division.add(shard, Args::new(&[name, key, b"", key]))));
+        }
+        if let [shard] = shards[..] {
             let script = self.travelling_script(spec, args);
             let args = script.unwrap_or_else(|| Args::new(args));
             return Ok(Step::Whole(division.add(shard, args)));
