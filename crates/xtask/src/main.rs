@@ -5,6 +5,7 @@
 //! built binary, as a user would.
 
 mod bench;
+mod hashes;
 mod hunt;
 mod long_tests;
 mod package;
@@ -34,6 +35,9 @@ enum Task {
     /// Run fresh seeds of all simulator modes and list those that fail
     #[command(long_about = hunt::LONG_ABOUT)]
     Hunt(hunt::HuntArgs),
+    /// Print the simulator's trace hashes, to show that a refactoring changes no behaviour
+    #[command(long_about = hashes::LONG_ABOUT)]
+    Hashes(hashes::HashesArgs),
     /// Measure Quorate beside Redis 7, Valkey 9 and etcd on this machine
     #[command(long_about = bench::LONG_ABOUT, after_long_help = bench::AFTER_HELP)]
     Bench(bench::BenchArgs),
@@ -52,6 +56,7 @@ fn main() -> ExitCode {
     let outcome = match Cli::parse().task {
         Task::LongTests(args) => long_tests::run(&args),
         Task::Hunt(args) => hunt::run(&args),
+        Task::Hashes(args) => hashes::run(&args),
         Task::Bench(args) => bench::run(&args),
         Task::Release => release::run(),
         Task::Package(args) => package::run(&args),
