@@ -11,7 +11,7 @@
 //! ```
 //!
 //! The effects fit a shard only while its keys are as they were copied. Whoever brings all this
-//! together sees to that (`node/src/distributed_txn/copies.rs`).
+//! together sees to that (`node/src/distributed_txn/read_set.rs`).
 
 use crate::command::{Ctx, Keys, OnTimeout, Spec, Wanted, flag};
 use crate::commands::type_name;

@@ -4,10 +4,10 @@
 //! conn.rs         a connection              output.rs   its replies in order, held until committed
 //! acquire.rs      commands over several shards, and shards of other workers
 //! blocked.rs      commands that wait for a key
-//! transaction.rs  MULTI and WATCH           pubsub.rs   channels; subscribers.rs: of all nodes
-//! events.rs       what happened to keys     listeners.rs  who is told of it by every node
-//! tracking.rs     clients that keep values
-//! databases.rs    SELECT                    copies.rs   WAIT
+//! transaction.rs  MULTI and WATCH           notify/pubsub.rs   channels; notify/subscribers.rs: of all nodes
+//! notify/events.rs       what happened to keys     notify/listeners.rs  who is told of it by every node
+//! notify/tracking.rs     clients that keep values
+//! databases.rs    SELECT                    wait.rs   WAIT
 //! fanout.rs       commands over the whole keyspace; scan.rs: SCAN
 //! long_input.rs   very long commands        unread.rs   replies that clients do not take
 //! key_names.rs    reserved names            memory.rs   what clients make a node remember
@@ -18,22 +18,17 @@
 pub(crate) mod acquire;
 pub(crate) mod blocked;
 pub(crate) mod conn;
-pub(crate) mod copies;
 pub(crate) mod databases;
-pub(crate) mod events;
 pub(crate) mod fanout;
 pub(crate) mod job;
 pub(crate) mod key_names;
-pub(crate) mod listeners;
 pub(crate) mod long_input;
 pub(crate) mod memory;
 pub(crate) mod output;
-pub(crate) mod pubsub;
 pub(crate) mod scan;
-pub(crate) mod subscribers;
 pub(crate) mod swap;
 pub(crate) mod timed;
-pub(crate) mod tracking;
 pub(crate) mod transaction;
 pub(crate) mod unread;
+pub(crate) mod wait;
 pub(crate) mod waiters;

@@ -6,7 +6,7 @@
 //! newest they have heard of, in memory and on disk, so nothing waits for the meta group but
 //! changes of the cluster itself. Where the replicas of a shard are is not in here: that is
 //! committed by each shard, and told by its leader. Only the copies of eventual shards are
-//! (`copies.rs`).
+//! (`replica_sets.rs`).
 //!
 //! ```text
 //! map      format u8 = 1 │ field …
@@ -17,13 +17,13 @@
 pub mod ca;
 pub mod change;
 mod codec;
-pub mod copies;
 pub(crate) mod definitions;
 pub mod elections;
 mod kind;
 pub(crate) mod known;
 pub mod layout;
 pub mod regions;
+pub mod replica_sets;
 mod restored;
 pub(crate) mod rollout;
 pub(crate) mod swaps;
@@ -34,13 +34,13 @@ pub use change::{Candidate, Change};
 
 use crate::config::{Durability, SizeLimit};
 use ca::CaState;
-use copies::Copies;
 pub use kind::SpaceKind;
 use quorate_base::hash::hash64;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId, SpaceId};
 use quorate_data::place::{Handover, SpaceMap};
 use quorate_log::ElectionRule;
+use replica_sets::Copies;
 pub use restored::MetaShard;
 use std::collections::BTreeMap;
 

@@ -2,14 +2,14 @@
 //!
 //! ```text
 //! driver.rs           at the client's node: a transaction's way through its shards
-//! copies.rs           commands that cannot be divided, on copies of their keys
-//! copies/answered.rs  what the shards answer when they are asked for copies
-//! apart.rs            keys that are too big to copy
-//! lines.rs            scripts on the same keys, called at once
+//! read_set.rs           commands that cannot be divided, on copies of their keys
+//! read_set/answered.rs  what the shards answer when they are asked for copies
+//! remote_key.rs            keys that are too big to copy
+//! script_batches.rs            scripts on the same keys, called at once
 //! one_by_one.rs       writes to eventual shards, which execute their parts independently
 //! order.rs            those of one client execute in the order of its pipeline
-//! parted.rs           commands for one shard whose keys a handover parts
-//! picking.rs          commands that take from the first key that has something
+//! resharded.rs           commands for one shard whose keys a handover parts
+//! multi_pop.rs          commands that take from the first key that has something
 //! waiting.rs          commands that wait for keys
 //! participant.rs      at the leaders: looking, preparing, deciding, settling
 //! locks.rs            at the leaders: who waits for a locked key
@@ -57,15 +57,15 @@
 //! the versions again. If none has changed, everything that was read was there at the moment
 //! between the two. If somebody writes all the time, the keys are locked as for a write.
 
-pub(crate) mod apart;
-pub(crate) mod copies;
 pub(crate) mod driver;
-pub(crate) mod lines;
 pub(crate) mod locks;
+pub(crate) mod multi_pop;
 mod one_by_one;
 mod order;
-mod parted;
 pub(crate) mod participant;
-pub(crate) mod picking;
+pub(crate) mod read_set;
 pub(crate) mod recovery;
+pub(crate) mod remote_key;
+mod resharded;
+pub(crate) mod script_batches;
 pub(crate) mod waiting;

@@ -12,7 +12,7 @@
 //!
 //! A copy is a replica whose log agrees with nobody (`quorate_log::LocalLog`), so requests, the journal and
 //! flushes go as in any other shard. How batches merge is in `quorate_data::eventual`, and which copies there
-//! are in `cluster/copies.rs`.
+//! are in `cluster/replica_sets.rs`.
 //!
 //! | part | the worker's side, in `worker/eventual/` | what it is about |
 //! |---|---|---|
@@ -22,24 +22,25 @@
 //! | `nearest.rs` | `nearest.rs` | which copy gets this node's requests, so that no client goes back in time |
 //! | | `sessions.rs` | which shards a connection has used |
 //! | `tokens.rs` | `tokens.rs` | the same from node to node: `QUORATE SEEN` and `AFTER` |
-//! | `courier.rs` | `handover.rs` | keys that go from shard to shard |
+//! | `delivery.rs` | `eventual/handler/migration.rs` | keys that go from shard to shard |
 //! | `scrub.rs` | `scrub.rs` | whether copies hold the same |
 //! | `cache.rs` | `cache.rs` | which replica evicts, and the reads of the others |
 //! | | `memory.rs` | how much a copy may keep for others |
-//! | | `refusals.rs` | commands that need agreement |
+//! | | `eventual/handler/refusals.rs` | commands that need agreement |
 //! | | `report.rs` | lag, conflicts, WAIT |
 
 pub(crate) mod cache;
-pub(crate) mod courier;
+pub(crate) mod delivery;
+pub(crate) mod handler;
 pub(crate) mod nearest;
 pub(crate) mod progress;
 pub(crate) mod scrub;
 pub(crate) mod streams;
 pub(crate) mod tokens;
 
-use crate::cluster::copies::Copies;
+use crate::cluster::replica_sets::Copies;
 use cache::CacheRole;
-use courier::Courier;
+use delivery::Courier;
 use nearest::Nearest;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis};

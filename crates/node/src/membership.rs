@@ -3,17 +3,14 @@
 //! ```text
 //! members.rs   the cluster map, and a node that becomes part of a cluster
 //! hosting.rs   which nodes have replicas of a shard     absent.rs   a shard that this node has none of
-//! placing.rs   replicas and leaderships move            recovery.rs a majority is gone for good
+//! scheduler.rs   replicas and leaderships move            recovery.rs a majority is gone for good
 //! founding.rs  new shards                               map_repair.rs  the meta group has lost the map
-//! sizing.rs    when shards are split and merged         halving.rs  where to cut one
+//! scheduler/sizing.rs    when shards are split and merged         scheduler/split_point.rs  where to cut one
 //! ```
 
 pub(crate) mod absent;
 pub(crate) mod founding;
-pub(crate) mod halving;
 pub(crate) mod hosting;
 pub(crate) mod map_repair;
 pub(crate) mod members;
-pub(crate) mod placing;
 pub(crate) mod recovery;
-pub(crate) mod sizing;

@@ -14,11 +14,11 @@
 //! ```
 
 pub(crate) mod event;
-pub(crate) mod exchange;
 pub(crate) mod ids;
+pub(crate) mod redis_sync;
 
+pub(crate) mod marker;
 pub(crate) mod message;
-pub(crate) mod moment;
 pub(crate) mod parts;
 pub mod peer;
 pub(crate) mod plan;

@@ -4,12 +4,10 @@
 //! held.rs       answers until they may leave, and read barriers
 //! replica.rs    the log's outputs, gaining and losing leadership, time
 //! snapshot.rs   the state for a replica that is too far behind
-//! slow_node.rs  a node that is slow hands over what it leads
-//! balance.rs    each node leads its share of the shards, where nodes are fixed
+//! scheduler/slow_node.rs  a node that is slow hands over what it leads
+//! scheduler/leader_balance.rs    each node leads its share of the shards, where nodes are fixed
 //! ```
 
-pub(crate) mod balance;
 pub(crate) mod held;
 pub(crate) mod replica;
-pub(crate) mod slow_node;
 pub(crate) mod snapshot;

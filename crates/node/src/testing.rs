@@ -20,9 +20,9 @@ use crate::config::{
     About, Cluster, Config, Durability, LOAD_WINDOW_MS, Proof, RETAINED_BYTES_MAX, Space,
 };
 use crate::protocol::event::{Control, Effect, Event, Frame, ReadAhead};
-use crate::protocol::exchange::{CutTable, Errand};
 use crate::protocol::ids::{ConnId, Time, WorkerId, home};
 use crate::protocol::message::Message;
+use crate::protocol::redis_sync::{CutTable, Errand};
 use crate::protocol::shard_event::ShardEvent;
 use crate::status::Outside;
 use crate::worker::{ShardStart, Worker};
@@ -629,11 +629,11 @@ mod clients;
 mod clock_steps;
 pub mod cluster;
 #[cfg(test)]
-mod corners;
-#[cfg(test)]
 mod damage;
 #[cfg(test)]
 mod databases;
+#[cfg(test)]
+mod disk_full;
 #[cfg(test)]
 mod distributed_txn;
 #[cfg(test)]
@@ -659,6 +659,8 @@ mod growth;
 #[cfg(test)]
 mod guards;
 #[cfg(test)]
+mod interleavings;
+#[cfg(test)]
 mod layout;
 #[cfg(test)]
 mod loading;
@@ -681,11 +683,11 @@ mod partial;
 #[cfg(test)]
 mod pipelines;
 #[cfg(test)]
+mod read_sets;
+#[cfg(test)]
 mod regions;
 #[cfg(test)]
 mod reserved_keys;
-#[cfg(test)]
-mod room;
 #[cfg(test)]
 mod rotate_ca;
 #[cfg(test)]
@@ -700,8 +702,6 @@ mod spellings;
 mod swaps;
 #[cfg(test)]
 mod swarm;
-#[cfg(test)]
-mod together;
 #[cfg(test)]
 mod tools;
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! Why a shard is where it is, what is wrong with that, and what happens next.
 
-use crate::hindrance::Hindrance;
 use crate::limits::Limits;
 use crate::moves::{Action, Move, Urgency};
+use crate::obstacle::Hindrance;
 use crate::planner::Planner;
 use crate::state::{Health, Invalid, LeaderPreference, Name, Role, Shard, State};
 use crate::text::{bytes, named, seconds};

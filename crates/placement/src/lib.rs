@@ -37,25 +37,25 @@
 //! spaces.
 
 mod balance;
-mod copies;
+mod choose_node;
+mod eventual;
 mod explain;
-mod hindrance;
 mod limits;
-mod mend;
 mod moves;
+mod obstacle;
 mod planner;
+mod repair;
 mod resize;
-mod seat;
 mod state;
 #[doc(hidden)]
 pub mod testing;
 mod text;
 
-pub use copies::{CopyPlan, CopySet, CopyStep, plan_copies};
+pub use eventual::{CopyPlan, CopySet, CopyStep, plan_copies};
 pub use explain::{Explanation, Next, Placed, Problem};
-pub use hindrance::{Hindrance, Refusal, ZoneRefusal};
 pub use limits::{Limits, MOVING_SHARDS_MIN};
 pub use moves::{Action, Cause, Move, Plan, Stuck, Urgency};
+pub use obstacle::{Hindrance, Refusal, ZoneRefusal};
 pub use state::{
     Health, Invalid, LeaderPreference, Name, Node, Replica, Role, Shard, Space, State,
 };

@@ -12,9 +12,9 @@
 mod bounds;
 mod index;
 
-use crate::hindrance::Hindrance;
 use crate::limits::Limits;
 use crate::moves::{Action, Move, Plan, Stuck, Urgency};
+use crate::obstacle::Hindrance;
 use crate::state::{Invalid, Name, Replica, Shard, Space, State};
 use quorate_base::ids::NodeId;
 use std::collections::{BTreeMap, BTreeSet};

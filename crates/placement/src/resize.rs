@@ -9,8 +9,8 @@
 //! A merge takes splits back: only shards are merged that are parts of one which the space began with,
 //! those with the fewest slots first. So its shards are as even in the end as they were.
 
-use crate::hindrance::Hindrance;
 use crate::moves::{Action, Urgency};
+use crate::obstacle::Hindrance;
 use crate::planner::Planner;
 use crate::state::Role;
 use crate::text::bytes;

@@ -10,7 +10,7 @@
 //! replicas.rs   which replica of an eventual shard is archived
 //! series.rs     continues the last series or starts a new one
 //! unshared.rs   asks the other copies of eventual shards
-//! vault.rs      where backups are kept, and how: see there for the layout
+//! repository.rs      where backups are kept, and how: see there for the layout
 //! ```
 
 mod archiving;
@@ -20,9 +20,9 @@ mod maintenance;
 mod nodes;
 mod pace;
 mod replicas;
+pub(crate) mod repository;
 mod series;
 mod unshared;
-pub(crate) mod vault;
 
 use crate::cli::{At, BackupArgs, BackupVerb, How, Place};
 use crate::look::Session;
@@ -34,11 +34,11 @@ use nodes::{Caller, PATIENCE, about, tell_nodes};
 pub(crate) use nodes::{Host, call};
 use quorate_base::Millis;
 use quorate_base::text::{printable_lines, shell_quote};
+use repository::{Key, Vault};
 use series::archive;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use vault::{Key, Vault};
 
 /// How often a cut is tried until a backup has its one, and how often one is made where changes follow.
 const CREATE_CUT_MS: Millis = 500;

@@ -8,7 +8,7 @@
 //! tidy      compacts them
 //! ahead     reads in them what workers are about to go through
 //! peers     links to the other nodes of the cluster (peers.rs)
-//! exchange  follows a Redis server, writes RDB files (exchange.rs)
+//! exchange  follows a Redis server, writes RDB files (redis_sync.rs)
 //! member    what the node belongs to, and how that changes (membership.rs)
 //! http      the last minutes of the node (watch.rs); metrics, health and the page (http.rs)
 //! history   stores the backup markers that the node has seen (backup_history.rs)
@@ -23,7 +23,6 @@ mod clock;
 mod damage;
 mod datadir;
 mod drill;
-mod exchange;
 mod first_password;
 mod found;
 mod gathered;
@@ -36,6 +35,7 @@ mod observed;
 mod peers;
 mod queue;
 mod redis_files;
+mod redis_sync;
 mod renewal;
 mod restored;
 mod shard_events;
@@ -498,7 +498,7 @@ impl Node {
             untidy: untidy_sender,
         };
         node.storing.push(spawn("store".into(), move || thread.run())?);
-        let thread = exchange::ExchangeThread {
+        let thread = redis_sync::ExchangeThread {
             inboxes: inboxes.clone(),
             observed: Arc::clone(&observed),
             dir: dir.path.clone(),
@@ -507,7 +507,7 @@ impl Node {
             port: config.listen.port(),
             sender: exchange_sender,
             requests: exchange_requests,
-            state: exchange::State::default(),
+            state: redis_sync::State::default(),
         };
         // It ends with the process: a file that is not complete has another name.
         spawn("exchange".into(), move || thread.run())?;

@@ -3,9 +3,9 @@
 //! Only the checker of `merges` knows which writes a lost disk may take along. The other loads lose no
 //! disk, so their checks have no exceptions.
 
-use crate::apart::SETUP_US;
 use crate::chance::{between, magnitude, one, part, ppm};
 use crate::fault::{Fault, Kind, Planned};
+use crate::long_partitions::SETUP_US;
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::{Options, Shape};
 use quorate_base::Prng;

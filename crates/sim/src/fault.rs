@@ -3,7 +3,7 @@
 use crate::chance::{between, magnitude, one, part, ppm};
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::shape::Shape;
-use crate::{apart, partial, targeted};
+use crate::{long_partitions, partial, targeted};
 use quorate_base::Prng;
 use std::fmt;
 use std::str::FromStr;
@@ -410,9 +410,9 @@ pub(crate) fn schedule(seed: u64, shape: &Shape, end: Micros) -> Vec<Planned> {
         planned.extend(partial::schedule(&mut part(seed, 60), shape, end));
     }
     if let Some(load) = shape.eventual_load() {
-        planned.retain(|planned| planned.at >= apart::SETUP_US);
+        planned.retain(|planned| planned.at >= long_partitions::SETUP_US);
         if others.contains(&Kind::Partition) {
-            planned.extend(apart::schedule(seed, shape, end));
+            planned.extend(long_partitions::schedule(seed, shape, end));
         }
         load.fit_faults(seed, shape, end, &mut planned);
         planned.iter_mut().for_each(|planned| planned.at += shape.warm_up_us());

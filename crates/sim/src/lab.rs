@@ -1,4 +1,4 @@
-//! The classic problems of distributed systems as experiments on a [stage](crate::stage).
+//! The classic problems of distributed systems as experiments on a [stage](crate::manual).
 //!
 //! An experiment breaks something and tells what the nodes did about it. Whatever it says of a run
 //! comes from that run: from the replies of its clients, the messages between its nodes, and the
@@ -7,7 +7,7 @@
 //! ```text
 //! lab/settings.rs  what can be changed     lab/bench.rs    a stage with clients and a record
 //! lab/report.rs    what comes out          lab/calls.rs    commands and how they ended
-//! lab/page.rs      … as a page             lab/record.rs   what happened, and what of it is drawn
+//! lab/html.rs      … as a page             lab/record.rs   what happened, and what of it is drawn
 //! lab/words.rs     numbers in sentences    lab/leaders.rs  changes of leader, in words
 //! ```
 //!
@@ -19,10 +19,10 @@ mod cap;
 mod crash;
 mod election;
 mod gray;
+mod html;
 mod leaders;
 mod lost_reply;
 mod merge;
-mod page;
 mod partial;
 mod record;
 mod report;
@@ -31,7 +31,7 @@ mod sharding;
 mod split_brain;
 mod words;
 
-pub use page::page;
+pub use html::page;
 pub use report::{Check, Report, Run, Step, Table};
 pub use settings::{Settings, Who};
 

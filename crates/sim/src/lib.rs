@@ -14,8 +14,8 @@
 //! net.rs      packets                     load.rs     what clients say and check
 //! agree.rs    what replicas agree on      html.rs     a run as a picture
 //! trace.rs    hash and story              targeted.rs faults at the protocols' weak moments
-//! stage.rs    a world without a plan      partial.rs  one node between all others
-//! lab.rs      experiments on a stage      apart.rs    long partitions of eventual spaces
+//! manual.rs    a world without a plan      partial.rs  one node between all others
+//! lab.rs      experiments on a stage      long_partitions.rs    long partitions of eventual spaces
 //! eventual.rs the load of an eventual space, and the faults that go with it
 //! ```
 //!
@@ -23,7 +23,6 @@
 //! seeds side by side.
 
 mod agree;
-mod apart;
 mod chance;
 pub mod check;
 mod client;
@@ -34,13 +33,14 @@ mod html;
 mod journal;
 pub mod lab;
 pub mod load;
+mod long_partitions;
 mod machine;
+pub mod manual;
 mod net;
 mod partial;
 mod queue;
 mod run;
 mod shape;
-pub mod stage;
 mod store;
 mod table;
 mod targeted;

@@ -13,7 +13,7 @@ use quorate_data::table::Mark;
 use quorate_drivers::membership::MembershipDriver;
 use quorate_drivers::start::{Start, StartError};
 use quorate_node::cluster::{Change, ClusterMap};
-use quorate_node::starts::Starts;
+use quorate_node::process_identity::Starts;
 use quorate_node::status::Outside;
 use quorate_node::{Config, ConnId, JobId, Message, WasRead, Worker, WorkerId};
 use quorate_storage::journal::memory::Fate;

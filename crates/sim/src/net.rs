@@ -14,8 +14,8 @@ use crate::queue::{MILLISECOND, Micros};
 use crate::shape::Shape;
 use crate::trace::{Told, Trace};
 use quorate_base::Prng;
-use quorate_node::link::Link;
-use quorate_node::starts::Greeting;
+use quorate_node::peer_session::Link;
+use quorate_node::process_identity::Greeting;
 use std::collections::VecDeque;
 
 /// What a lost packet is late by when it is sent again.

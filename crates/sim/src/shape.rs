@@ -1,8 +1,8 @@
 //! What a seed decides before anything happens: the cluster's shape and its knobs.
 
 use crate::chance::{between, magnitude, one, part, ppm};
+use crate::manual::Site;
 use crate::queue::{MILLISECOND, Micros, SECOND};
-use crate::stage::Site;
 use crate::{EventualLoad, Kind, Options};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, Prng};

@@ -10,7 +10,7 @@
 //! world/upgrade.rs nodes become another release, one after the other
 //! world/rotation.rs the certificate authority is rotated
 //! world/recovery.rs most replicas are gone for good, and what is left goes on
-//! world/copies.rs  copies of nodes start beside them
+//! world/cloned_nodes.rs  copies of nodes start beside them
 //! world/eventual.rs an eventual space is made and changed, and its copies come to rest
 //! world/witness.rs which of its writes a lost node had alone, and which were made anew
 //! world/promptness.rs its copies answer while they are cut off
@@ -23,7 +23,7 @@
 
 mod backup;
 mod cache;
-mod copies;
+mod cloned_nodes;
 mod end;
 mod eventual;
 mod faults;
@@ -48,10 +48,10 @@ use crate::fault::Planned;
 use crate::journal;
 use crate::load::Load;
 use crate::machine::{End, Input, Machine};
+use crate::manual::Cue;
 use crate::net::{Net, Packet};
 use crate::queue::{MILLISECOND, Micros, Queue};
 use crate::shape::Shape;
-use crate::stage::Cue;
 use crate::store;
 use crate::trace::{Told, Trace};
 use quorate_base::rare::Reached;
@@ -193,7 +193,7 @@ pub(crate) struct World {
     growth: Option<growth::Growth>,
     upgrade: upgrade::Upgrade,
     rotations: Option<rotation::Rotations>,
-    copies: Option<copies::Copies>,
+    copies: Option<cloned_nodes::Copies>,
     /// Where there is an eventual space.
     operator: Option<eventual::Operator>,
     witness: witness::Witness,
@@ -274,7 +274,7 @@ impl World {
             growth: None,
             rotations: None,
             upgrade: upgrade::Upgrade::new(seed, &shape),
-            copies: shape.copies.then(|| copies::Copies::new(seed)),
+            copies: shape.copies.then(|| cloned_nodes::Copies::new(seed)),
             operator: shape.eventual.as_ref().map(|_| eventual::Operator::new(seed, &shape)),
             witness: witness::Witness::default(),
             oversized: cache::Oversized::default(),
@@ -363,7 +363,7 @@ impl World {
         self.violation.get_or_insert(what);
     }
 
-    /// Whether this is the world of a [`Stage`](crate::stage::Stage).
+    /// Whether this is the world of a [`Stage`](crate::manual::Stage).
     pub(crate) fn is_staged(&self) -> bool {
         self.cues.is_some()
     }

@@ -5,14 +5,14 @@ use crate::clients::conn::Conn;
 use crate::clients::job::Work;
 use crate::cluster::SpaceKind;
 use crate::executor::Done;
+use crate::maintenance::read_ahead::Reader;
 use crate::protocol::ids::{WorkerId, home};
+use crate::protocol::marker::Moment;
 use crate::protocol::message::{Forwarded, Message};
-use crate::protocol::moment::Moment;
 use crate::protocol::peer::Address;
 use crate::protocol::peer::message::{Body, PeerMessage};
 use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin};
-use crate::upkeep::read_ahead::Reader;
 use crate::worker::Worker;
 use quorate_archive::{
     About, Entry, History, LogAnswer, Mark, SpaceAbout, TableAnswer, UnsharedAnswer,

@@ -1,12 +1,12 @@
 //! A client connection.
 
-use crate::clients::copies::Written;
 use crate::clients::databases::Selected;
 use crate::clients::memory::Charges;
 use crate::clients::output::Output;
 use crate::clients::timed::Timed;
-use crate::clients::tracking::ClientTracking;
 use crate::clients::unread::UNREAD_BYTES_MAX;
+use crate::clients::wait::Written;
+use crate::notify::tracking::ClientTracking;
 use crate::protocol::ids::{ConnId, JobId, Owner, WorkerId};
 use crate::protocol::plan::Division;
 use crate::protocol::request::Args;
@@ -87,7 +87,7 @@ pub(crate) struct Conn {
     pub(crate) last_sub: Option<(&'static str, &'static str)>,
     /// It sent something before keys went elsewhere, which may not be answered yet.
     pub(crate) unsettled: bool,
-    /// What it has sent last are scripts of this line (`distributed_txn/lines.rs`): more of them need
+    /// What it has sent last are scripts of this line (`distributed_txn/script_batches.rs`): more of them need
     /// not wait for their answers.
     pub(crate) line: Option<quorate_base::ShardId>,
     /// A transaction over several shards that waits for the commands before it, and its reply's slot.
@@ -123,7 +123,7 @@ pub(crate) struct Conn {
     pub(crate) tracking: Option<Box<ClientTracking>>,
 }
 
-/// Whether a client of a cluster is told that another node leads a key, see `worker/routes.rs`.
+/// Whether a client of a cluster is told that another node leads a key, see `worker/redirects.rs`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Redirects {
     /// Its commands are forwarded: it has not shown that it would understand.

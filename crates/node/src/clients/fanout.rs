@@ -3,6 +3,7 @@
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::scan;
 use crate::cluster::Change;
+use crate::eventual::handler::sessions;
 use crate::gateway::REQUEST_MS;
 use crate::protocol::ids::ConnId;
 use crate::protocol::parts::{bulks, members_of, number_of};
@@ -11,7 +12,6 @@ use crate::protocol::peer::message::Body;
 use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin};
 use crate::worker::Worker;
-use crate::worker::eventual::sessions;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId, SpaceId};
 use quorate_data::Spec;

@@ -6,12 +6,12 @@
 
 use crate::clients::conn::{Conn, Watched};
 use crate::clients::job::Work;
-use crate::clients::tracking::worker::changes_tracking;
 use crate::clients::{key_names, memory};
 use crate::cluster::ESCAPE_LEVEL;
 use crate::executor::Mode;
+use crate::notify::tracking::worker::changes_tracking;
 use crate::protocol::request::Args;
-use crate::session::{SessionSpec, command, is_in_slot};
+use crate::server_commands::{SessionSpec, command, is_in_slot};
 use crate::shards::lending::Release;
 use crate::users::rights::Access;
 use crate::worker::Worker;
@@ -144,7 +144,7 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         // The rules may be others since it was queued.
         let denied = |(command, args): &(Command, Args)| {
             if let Err(denied) = worker.check_access_inside(&conn.access, *command, args) {
-                return Some(crate::session::acl::refusal(&conn.user, &denied));
+                return Some(crate::server_commands::acl::refusal(&conn.user, &denied));
             }
             // A script says on whose behalf it executes, unless that one could do everything then.
             let is_free = command.is(flag::SCRIPT) && !command.is(flag::INTERNAL);

@@ -22,7 +22,7 @@ use crate::config::Config;
 use crate::protocol::event::Effect;
 use crate::protocol::ids::{ConnId, WorkerId};
 use crate::protocol::message::Message;
-use crate::session::info::CLIENTS_MAX;
+use crate::server_commands::info::CLIENTS_MAX;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_base::Millis;

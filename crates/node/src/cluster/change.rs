@@ -1,8 +1,8 @@
 //! What changes the cluster map, and what the leader of the meta group makes of it.
 
 use super::ca::{self, CaChange, ROTATION_LEVEL};
-use super::copies::CopyChange;
 use super::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
+use super::replica_sets::CopyChange;
 use super::{
     ClusterMap, DATABASES_LEVEL, DISCARD_LEVEL, ELECTIONS_LEVEL, EVENTUAL_LEVEL, Member,
     SIZES_LEVEL, SPLIT_TRANSACTIONS_LEVEL, TOGETHER_LEVEL, Token, elections,

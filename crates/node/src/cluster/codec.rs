@@ -1,7 +1,7 @@
 //! The cluster map as bytes. See the module above for the layout.
 
 use super::ca::CaState;
-use super::copies::Copies;
+use super::replica_sets::Copies;
 use super::{ClusterMap, Member, Space, SpaceKind, Token, elections};
 use crate::config::{Durability, SizeLimit};
 use quorate_base::codec::{Reader, put_bytes, put_varint};

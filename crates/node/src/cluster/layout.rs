@@ -16,7 +16,7 @@
 //!
 //! No shard takes part in two of these things at a time: what would need that is refused.
 
-use super::copies::Copies;
+use super::replica_sets::Copies;
 use super::{ClusterMap, Space, SpaceKind};
 use crate::config::{Durability, SizeLimit};
 use quorate_base::codec::{Reader, put_bytes, put_varint};

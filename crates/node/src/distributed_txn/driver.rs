@@ -3,11 +3,12 @@
 
 use crate::clients::conn::{Conn, Parked};
 use crate::cluster::DISTRIBUTED_TXN_LEVEL;
-use crate::distributed_txn::copies::{Beside, Outcome};
-use crate::distributed_txn::lines::Lines;
 use crate::distributed_txn::one_by_one::{self, OneByOne};
 use crate::distributed_txn::order::{Departed, take_in_order};
-use crate::distributed_txn::parted::Parted;
+use crate::distributed_txn::read_set::{Beside, Outcome};
+use crate::distributed_txn::resharded::Parted;
+use crate::distributed_txn::script_batches::Lines;
+use crate::eventual::handler::sessions;
 use crate::executor::keys_of;
 use crate::gateway::{REQUEST_MS, is_same_client};
 use crate::protocol::ids::{ConnId, WorkerId, home};
@@ -19,7 +20,6 @@ use crate::protocol::replies;
 use crate::protocol::request::{Args, InternalRequest, Origin};
 use crate::worker::Worker;
 use crate::worker::command::Command;
-use crate::worker::eventual::sessions;
 use crate::worker::routing::CROSS_SLOT;
 use crate::worker::routing::has_key_patterns;
 use quorate_base::codec::{Reader, put_varint};

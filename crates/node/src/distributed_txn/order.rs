@@ -3,7 +3,7 @@
 //! A transaction begins when the client's earlier commands are answered. Otherwise its parts, which take
 //! other ways between workers, could overtake them, or a read that has to be sent again.
 //!
-//! Then a client has one at a time, or several in one line (`lines.rs`). When keys move, those of a
+//! Then a client has one at a time, or several in one line (`script_batches.rs`). When keys move, those of a
 //! line are divided anew in any order, and their coordinators may be at home with different workers. So
 //! each waits for those whose replies come before its own; of one that has left a worker, the client's
 //! worker says when it is answered.

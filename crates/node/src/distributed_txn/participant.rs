@@ -1,6 +1,6 @@
 //! The parts of a transaction over several shards, at the leaders of these shards.
 
-use crate::distributed_txn::copies::ADOPT;
+use crate::distributed_txn::read_set::ADOPT;
 use crate::executor::Done;
 use crate::protocol::peer::answer::{BUSY, CHANGED, HELD, LOOKED, REFUSED};
 use crate::protocol::plan::{Part, Plan, Replies};

@@ -12,7 +12,7 @@
 //! It does not know what batches say, or how messages travel.
 
 use super::progress::Progress;
-use crate::protocol::peer::copies::{Batch, CopyMessage};
+use crate::protocol::peer::eventual::{Batch, CopyMessage};
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis};
 use quorate_data::eventual::{Context, CopyId, Dot};

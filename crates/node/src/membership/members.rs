@@ -3,7 +3,7 @@
 //! ```text
 //! members.rs   the map: changed by the meta group's leader, told to everybody
 //! hosting.rs   where replicas are, and how they begin and go
-//! placing.rs   what the meta group's leader has moved, and shards' leaders carry out
+//! scheduler.rs   what the meta group's leader has moved, and shards' leaders carry out
 //! ```
 
 use crate::clients::conn::{Conn, Parked};
@@ -16,7 +16,6 @@ use crate::config::Cluster;
 use crate::executor::Done;
 use crate::links::Links;
 use crate::membership::map_repair::MapRepair;
-use crate::membership::placing::Moving;
 use crate::protocol::event::Effect;
 use crate::protocol::ids::{JobId, WorkerId, home};
 use crate::protocol::message::Message;
@@ -27,8 +26,9 @@ use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin};
 use crate::protocol::request_ids::RequestIds;
 use crate::replication::replica::Replica;
+use crate::scheduler::Moving;
 use crate::script::functions;
-use crate::worker::replicas::ClusterParts;
+use crate::worker::log_outputs::ClusterParts;
 use crate::worker::{Pause, Worker};
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;

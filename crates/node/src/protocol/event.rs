@@ -2,9 +2,9 @@
 
 use crate::cluster::{Change, ClusterMap};
 use crate::config::Cluster;
-use crate::protocol::exchange::{CutTable, Errand, SaveFacts, SourceFacts};
 use crate::protocol::ids::JobId;
 use crate::protocol::message::Message;
+use crate::protocol::redis_sync::{CutTable, Errand, SaveFacts, SourceFacts};
 use crate::protocol::shard_event::ShardEvent;
 use crate::status::Outside;
 use crate::{ConnId, WorkerId};
@@ -134,7 +134,7 @@ pub enum Event<'a> {
         /// Which node.
         node: NodeId,
     },
-    /// A node refuses a link because it knows another process of this node, see [`crate::starts`].
+    /// A node refuses a link because it knows another process of this node, see [`crate::process_identity`].
     /// That holds until [`Event::PeerUp`]. Every worker is told.
     TurnedAway {
         /// Which node refuses.

@@ -2,12 +2,12 @@
 
 use crate::cluster::ClusterMap;
 use crate::cluster::definitions::{Known, Version};
-use crate::protocol::exchange::SourceFacts;
 use crate::protocol::ids::{ConnId, JobId, WorkerId};
-use crate::protocol::moment::Moment;
+use crate::protocol::marker::Moment;
 use crate::protocol::peer::message::Body;
 use crate::protocol::peer::placement::{Order, Report};
 use crate::protocol::plan::Division;
+use crate::protocol::redis_sync::SourceFacts;
 use crate::protocol::request::{Args, InternalRequest, Origin};
 use crate::shards::shard::Shard;
 use crate::stats::calls::{CallCounts, SlowCommand};
@@ -312,7 +312,7 @@ pub struct SwapReady {
     pub(crate) linked: Vec<NodeId>,
 }
 
-/// Keys that a script has read without naming them; see `clients/tracking.rs`.
+/// Keys that a script has read without naming them; see `notify/tracking.rs`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnnamedReads {
     pub(crate) keys: Vec<Vec<u8>>,

@@ -14,8 +14,8 @@
 //! and promises to keep their order as long as a link lasts.
 
 pub(crate) mod answer;
-pub(crate) mod copies;
 pub(crate) mod delivery;
+pub(crate) mod eventual;
 mod gist;
 pub(crate) mod message;
 pub(crate) mod placement;
@@ -140,7 +140,7 @@ pub const PARCEL_BYTES_MAX: usize = 3 << 30;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::moment::Moment;
+    use crate::protocol::marker::Moment;
 
     #[test]
     fn a_message_that_is_encoded_in_place_is_the_same_whatever_its_length() {

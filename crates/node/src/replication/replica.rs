@@ -92,12 +92,12 @@ pub(crate) struct Replica {
     pub(crate) whereabouts: Whereabouts,
     /// The journal is being told that it is gone.
     pub(crate) dropping: bool,
-    pub(crate) moves: crate::migration::giving::Moves,
+    pub(crate) moves: crate::migration::source::Moves,
     /// Since when its shard has nothing to do any more.
     pub(crate) over_since: Option<Millis>,
     /// What was last told to the leader of the meta group: to whom, when, and what.
     pub(crate) reported: Option<(NodeId, Millis, crate::protocol::peer::placement::Report)>,
-    pub(crate) meter: crate::membership::sizing::Meter,
+    pub(crate) meter: crate::scheduler::sizing::Meter,
     /// The last long entry that gateways heard of.
     pub(crate) long_entry: LongEntry,
     /// If the shard is an eventual one.
@@ -134,10 +134,10 @@ impl Replica {
             stop_at: 0,
             whereabouts: Whereabouts::default(),
             dropping: false,
-            moves: crate::migration::giving::Moves::default(),
+            moves: crate::migration::source::Moves::default(),
             over_since: None,
             reported: None,
-            meter: crate::membership::sizing::Meter::default(),
+            meter: crate::scheduler::sizing::Meter::default(),
             long_entry: LongEntry::default(),
             eventual: None,
         }

@@ -4,7 +4,7 @@ use super::functions;
 use super::libraries::{Change, Policy};
 use crate::clients::conn::Conn;
 use crate::protocol::message::Question;
-use crate::session::{SessionSpec, command, container, run_sub};
+use crate::server_commands::{SessionSpec, command, container, run_sub};
 use crate::worker::Worker;
 use quorate_data::command::{Family, Keys, flag};
 use quorate_data::parse::{glob, is_word};
@@ -165,7 +165,7 @@ fn debug(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 }
 
 fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
-    crate::session::help(
+    crate::server_commands::help(
         &mut conn.reply(),
         "SCRIPT",
         &[
@@ -318,13 +318,13 @@ fn restore(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
                 "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
             );
         }
-        _ => return conn.error(&crate::session::wrong_subcommand("FUNCTION", args[1])),
+        _ => return conn.error(&crate::server_commands::wrong_subcommand("FUNCTION", args[1])),
     };
     worker.restore_libraries(conn, args[2], policy);
 }
 
 fn help_functions(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
-    crate::session::help(
+    crate::server_commands::help(
         &mut conn.reply(),
         "FUNCTION",
         &[

@@ -4,7 +4,7 @@
 //!  client's worker     gateway                              the leader of the keys that it names
 //!     ├── the script ─────┼───────────────────────────────────▶│ executes until it needs a key of
 //!     │                   │◀── that it needs these as well ────┤ another shard; takes all back
-//!     │                   │ it executes on copies of all keys: `distributed_txn/copies.rs`
+//!     │                   │ it executes on copies of all keys: `distributed_txn/read_set.rs`
 //! ```
 //!
 //! Each worker remembers which ones are such, and has them execute on copies at once; unless a key

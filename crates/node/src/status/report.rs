@@ -6,7 +6,7 @@
 //! default for what an older node leaves out.
 
 use crate::cluster::SpaceKind;
-use crate::cluster::copies::CopyState;
+use crate::cluster::replica_sets::CopyState;
 use crate::histogram::Histogram;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId, SpaceId, Term};

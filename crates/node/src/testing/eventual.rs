@@ -3,7 +3,7 @@
 use super::Node;
 use super::cluster::Cluster;
 use super::layout::check;
-use crate::cluster::copies::CopyState;
+use crate::cluster::replica_sets::CopyState;
 use crate::cluster::{Change, ClusterMap, EVENTUAL_LEVEL, SpaceKind};
 use crate::config::{Config, Durability, Space};
 use crate::protocol::ids::ConnId;

@@ -5,7 +5,7 @@ use super::eventual::{
     SHARD, at_once, cluster_with, config, everywhere, map, settle, three, until,
 };
 use crate::cluster::Change;
-use crate::cluster::copies::CopyChange;
+use crate::cluster::replica_sets::CopyChange;
 use crate::eventual::tokens::Token;
 use crate::protocol::event::Event;
 use crate::protocol::ids::ConnId;

@@ -5,7 +5,7 @@ use super::cluster::Cluster;
 use super::eventual::{
     SHARD, ask, at_once, cluster_with, config, everywhere, has_told, places, settle, until,
 };
-use crate::cluster::copies::CopyState;
+use crate::cluster::replica_sets::CopyState;
 use crate::cluster::{Change, MERGE_RULES_LEVEL};
 use crate::config::Config;
 use crate::protocol::shard_event::ShardEventKind;

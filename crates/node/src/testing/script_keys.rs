@@ -2,7 +2,7 @@
 
 use super::distributed_txn::{SHARDS, cluster, is_at_rest, key_in, reached};
 use super::layout::cluster_of;
-use super::together::check_as_on_one_node;
+use super::read_sets::check_as_on_one_node;
 use crate::cluster::SCRIPT_KEYS_LEVEL;
 use crate::protocol::ids::ConnId;
 use crate::testing::Node;

@@ -3,7 +3,7 @@
 use super::cluster::Cluster;
 use super::layout::{check, cluster_of};
 use crate::protocol::event::Event;
-use crate::protocol::exchange::SourceFacts;
+use crate::protocol::redis_sync::SourceFacts;
 
 const REFUSED: &str = "-READONLY You can't write against a read only replica.|";
 

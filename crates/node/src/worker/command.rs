@@ -1,6 +1,6 @@
 //! Every command by its name, and what its [`Spec`] says, whoever executes it.
 
-use crate::session::{self, SessionSpec, other_half};
+use crate::server_commands::{self, SessionSpec, other_half};
 use quorate_data::Spec;
 use quorate_data::command::{Channels, Family, KeyPositions, KeyUse, Keys, Split, flag};
 use quorate_data::database;
@@ -195,7 +195,7 @@ impl Commands {
         for family in quorate_data::command::FAMILIES.iter().chain([&crate::script::FAMILY]) {
             it.add(family, Command::Data);
         }
-        for family in session::FAMILIES {
+        for family in server_commands::FAMILIES {
             it.add(family, Command::Session);
         }
         for commands in [

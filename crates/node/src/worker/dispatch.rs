@@ -7,7 +7,7 @@ use crate::clients::swap::{self, Admission};
 use crate::protocol::ids::WorkerId;
 use crate::protocol::message::{Forwarded, Message};
 use crate::protocol::request::Args;
-use crate::session::is_in_slot;
+use crate::server_commands::is_in_slot;
 use crate::users::rights::Access;
 use crate::worker::Worker;
 pub(crate) use crate::worker::command::Command;
@@ -122,7 +122,7 @@ impl Worker {
             access => self.check_access(access, command, args).err().map(|denied| {
                 let context = if conn.multi.is_some() { "multi" } else { "toplevel" };
                 self.log_denied(conn, context, &denied);
-                crate::session::acl::refusal(&conn.user, &denied)
+                crate::server_commands::acl::refusal(&conn.user, &denied)
             }),
         };
         if let Some(text) = refused {

@@ -9,7 +9,7 @@ use crate::executor::{
 };
 use crate::protocol::request::{Args, Origin};
 use crate::script::SINCE;
-use crate::session::SessionSpec;
+use crate::server_commands::SessionSpec;
 use crate::shards::Trace;
 use crate::stats::calls::{Called, Caller};
 use crate::worker::dispatch::{Command, ShardList};

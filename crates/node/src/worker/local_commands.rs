@@ -6,10 +6,10 @@
 //! their replies replace the `PONG`s.
 
 use crate::clients::conn::{Conn, Parked};
-use crate::clients::tracking::worker::{changes_tracking, invalidate_after_reply};
+use crate::notify::tracking::worker::{changes_tracking, invalidate_after_reply};
 use crate::protocol::ids::ConnId;
 use crate::protocol::request::Args;
-use crate::session::connection::{PING, SELECT};
+use crate::server_commands::connection::{PING, SELECT};
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_base::mutation::{self, Mutation};

@@ -1,9 +1,9 @@
 //! What nodes have, as it will be after what has begun; what is in flight; and whether more may be.
 
 use super::{HOLDS, Planner, add, leader_weights_of, weights_of};
-use crate::hindrance::Hindrance;
 use crate::limits::MOVING_SHARDS_MIN;
 use crate::moves::{Action, Urgency};
+use crate::obstacle::Hindrance;
 use crate::state::{Replica, Role, Shard};
 use quorate_base::ids::NodeId;
 

@@ -2,7 +2,7 @@
 
 use super::archiving::now;
 use super::keeping::HEARTBEAT;
-use super::vault::{Series, Vault, VaultError};
+use super::repository::{Series, Vault, VaultError};
 use quorate_base::Millis;
 use std::time::{Duration, Instant};
 

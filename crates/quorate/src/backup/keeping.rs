@@ -1,7 +1,7 @@
 //! Writes what an archiver gets, in threads of their own: the storage may be slow, or away for a while.
 
 use super::archiving::now;
-use super::vault::{TableCopy, VaultError, Writer};
+use super::repository::{TableCopy, VaultError, Writer};
 use quorate_archive::Record;
 use quorate_base::{Millis, ShardId};
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 //! thread of its own.
 
 use super::archiving::now;
-use super::vault::{Depth, Series, Vault, VaultError};
+use super::repository::{Depth, Series, Vault, VaultError};
 use crate::look::text::{age, bytes, count};
 use quorate_base::{Millis, ShardId};
 use std::sync::{Arc, Mutex};

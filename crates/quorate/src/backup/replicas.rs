@@ -1,9 +1,9 @@
 //! Which replica of each eventual shard is archived.
 //!
 //! A node answers from its own replica, so the archiver meets another one after a failover or when
-//! replicas move. Only that shard is then copied again, in a new generation (`vault/generation.rs`).
+//! replicas move. Only that shard is then copied again, in a new generation (`repository/generation.rs`).
 
-use super::vault::{Replica, Writer, generation};
+use super::repository::{Replica, Writer, generation};
 use quorate_archive::{About, Ask, LogAnswer, Record};
 use quorate_base::{Index, ShardId, Term};
 use quorate_node::cluster::ClusterMap;

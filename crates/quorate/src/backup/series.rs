@@ -4,8 +4,8 @@ use super::archiving::{Done, Ended, Plan, now, write_series};
 use super::beside;
 use super::maintenance::maintain;
 use super::nodes::{Caller, about};
+use super::repository::{Depth, Vault, VaultError, Writer};
 use super::unshared::unreachable_nodes;
-use super::vault::{Depth, Vault, VaultError, Writer};
 
 /// New series that one `backup create` may need.
 /// At the bound: it fails with the last reason.

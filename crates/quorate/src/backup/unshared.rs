@@ -8,7 +8,7 @@ use quorate_archive::{Cut, Record, UnsharedAnswer};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_data::eventual::Context;
-use quorate_node::cluster::copies::Copies;
+use quorate_node::cluster::replica_sets::Copies;
 use quorate_node::cluster::{ClusterMap, Member};
 use quorate_resp::{Value, write_request};
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 
 use quorate_base::ShardId;
 use quorate_node::cluster::Change;
-use quorate_sim::stage::{Distance, Setup, Site, Stage};
+use quorate_sim::manual::{Distance, Setup, Site, Stage};
 use quorate_sim::{MILLISECOND, Micros, SECOND};
 
 pub(super) const REGIONS: [&str; 3] = ["Frankfurt", "Virginia", "Tokyo"];

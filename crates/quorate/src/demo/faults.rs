@@ -3,7 +3,7 @@
 
 use super::cluster::{LINKS, NODES, REGIONS, SYNC_US, is_cut, nodes_in};
 use quorate_sim::MILLISECOND;
-use quorate_sim::stage::Stage;
+use quorate_sim::manual::Stage;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

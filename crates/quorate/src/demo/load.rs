@@ -8,7 +8,7 @@ use super::cluster::{NODES, REGIONS, Space, entrance, is_split};
 use super::ledger::{Fields, Ledger, Outcome};
 use quorate_base::Prng;
 use quorate_resp::{Value, write_request};
-use quorate_sim::stage::{Conn, Reply, Stage};
+use quorate_sim::manual::{Conn, Reply, Stage};
 use quorate_sim::{MILLISECOND, Micros};
 use std::collections::{BTreeSet, VecDeque};
 

@@ -6,7 +6,7 @@
 use super::cluster::{NODES, REGIONS, entrance};
 use super::pace::{Handle, Request};
 use super::show::Show;
-use quorate_sim::stage::{Conn, Stage};
+use quorate_sim::manual::{Conn, Stage};
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;

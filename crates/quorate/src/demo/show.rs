@@ -5,7 +5,7 @@ use super::cluster::{self, EVENTUAL, NODES, Ports, SPACES, STRONG, is_active, is
 use super::faults::Action;
 use super::load::{Load, READ_AT_US, ROUND_US};
 use crate::page::Level;
-use quorate_sim::stage::Stage;
+use quorate_sim::manual::Stage;
 use quorate_sim::{MILLISECOND, Micros};
 use serde::Serialize;
 use std::collections::VecDeque;

@@ -3,7 +3,7 @@
 use super::cluster::{NODES, is_active};
 use super::faults::Node;
 use crate::page::{Observer, Recorder, View};
-use quorate_sim::stage::Stage;
+use quorate_sim::manual::Stage;
 use quorate_sim::{Micros, SECOND};
 
 /// See the module.

@@ -10,7 +10,7 @@ use super::survey::{Survey, numbers};
 use super::text::count;
 use crate::cli::{At, RecoverArgs};
 use quorate_base::text::{printable, shell_quote};
-use quorate_node::cluster::copies::CopyState;
+use quorate_node::cluster::replica_sets::CopyState;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal as _, Write as _};

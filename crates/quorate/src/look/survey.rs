@@ -4,7 +4,7 @@ use super::client::{self, Silence};
 use super::eventual::Told;
 use crate::cli::At;
 use quorate_base::{ShardId, SpaceId};
-use quorate_node::cluster::copies::CopyState;
+use quorate_node::cluster::replica_sets::CopyState;
 use quorate_node::status::{
     ClusterStatus, MemberStatus, NodeStatus, PeerStatus, PlacementStatus, ReplicaState, Role,
     ShardStatus,

@@ -1,7 +1,7 @@
 //! Which backup is restored, and its records.
 
 use super::when;
-use crate::backup::vault::{Key, Place, Plan, Series, Vault, VaultError};
+use crate::backup::repository::{Key, Place, Plan, Series, Vault, VaultError};
 use crate::cli;
 use crate::look::text::{age, bytes};
 use quorate_archive::{Cut, Record};

@@ -3,7 +3,7 @@
 //!
 //! What is in memory is written whenever it becomes much, so a backup may be larger than that.
 
-use crate::backup::vault::generation;
+use crate::backup::repository::generation;
 use quorate_archive::{Cut, Entry, Record};
 use quorate_base::{Index, Millis, ShardId, Term};
 use quorate_data::Keyspace;

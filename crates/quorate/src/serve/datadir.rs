@@ -22,7 +22,7 @@ use quorate_base::hash::hash64;
 use quorate_base::ids::NodeId;
 use quorate_data::place::{SpaceMap, SpaceShards};
 use quorate_node::cluster::SpaceKind;
-use quorate_node::link::Incarnation;
+use quorate_node::peer_session::Incarnation;
 use serde::{Deserialize, Serialize};
 use std::fs::{File, TryLockError};
 use std::io::{Read, Write};

@@ -4,8 +4,8 @@
 //! default user who has none. Otherwise a restart with an old setting would undo a change of password.
 
 use super::ServeError;
-use super::exchange::trusted::Trusted;
 use super::inbox::Inboxes;
+use super::redis_sync::trusted::Trusted;
 use crate::config::Password;
 use quorate_resp::Value;
 use std::time::{Duration, Instant};

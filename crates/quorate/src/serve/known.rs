@@ -8,7 +8,7 @@
 //! (`damage.rs`), and its incarnation says so and since when.
 //!
 //! A directory may also be copied, so that two processes run with the same incarnation. Which of them
-//! is the node `quorate_node::starts` tells from what is kept here.
+//! is the node `quorate_node::process_identity` tells from what is kept here.
 //!
 //! ```text
 //! peers.json    the incarnation of each other node, as of the last link with it
@@ -21,8 +21,8 @@
 use crate::serve::ServeError;
 use crate::serve::datadir::{self, write_file};
 use quorate_base::ids::NodeId;
-use quorate_node::link::Incarnation;
-use quorate_node::starts::{Process, Starts};
+use quorate_node::peer_session::Incarnation;
+use quorate_node::process_identity::{Process, Starts};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::cell::{Ref, RefCell};

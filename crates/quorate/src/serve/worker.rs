@@ -9,11 +9,11 @@
 use crate::allocator::{self, REGION_BYTES};
 use crate::serve::backup_history::HistoryFile;
 use crate::serve::client_tls::{HANDSHAKE_PATIENCE, Next, Shown, Speech};
-use crate::serve::exchange::{self, Receiver};
 use crate::serve::gathered::Gathered;
 use crate::serve::inbox::{Inboxes, Input};
 use crate::serve::observed::Observed;
 use crate::serve::peers::Outboxes;
+use crate::serve::redis_sync::{self, Receiver};
 use crate::serve::shard_events::{self, ShardEvents};
 use crate::serve::unsent::Unsent;
 use crate::serve::{Clock, Fatal, WorkerId, journal, membership, queue, store};
@@ -68,7 +68,7 @@ pub(crate) struct Outlets {
     /// Who sees to what this node belongs to.
     pub(crate) membership: Sender<membership::Request>,
     /// Who exchanges whole data sets with Redis.
-    pub(crate) exchange: Sender<exchange::Request>,
+    pub(crate) exchange: Sender<redis_sync::Request>,
     /// What the threads outside the workers see.
     pub(crate) observed: Arc<Observed>,
     pub(crate) shard_events: Arc<ShardEvents>,
@@ -343,12 +343,12 @@ impl Shared {
             }
             Effect::Exchange { conn, slot, errand } => {
                 let client = membership::Client { worker: self.id, conn, slot };
-                self.ask_exchange(exchange::Request::Errand { client, errand });
+                self.ask_exchange(redis_sync::Request::Errand { client, errand });
             }
-            Effect::Cut(table) => self.ask_exchange(exchange::Request::Table(table)),
-            Effect::Unfollow => self.ask_exchange(exchange::Request::Unfollow),
-            Effect::NoCut(why) => self.ask_exchange(exchange::Request::NoCut(why)),
-            Effect::CutByBackup => self.ask_exchange(exchange::Request::CutByBackup),
+            Effect::Cut(table) => self.ask_exchange(redis_sync::Request::Table(table)),
+            Effect::Unfollow => self.ask_exchange(redis_sync::Request::Unfollow),
+            Effect::NoCut(why) => self.ask_exchange(redis_sync::Request::NoCut(why)),
+            Effect::CutByBackup => self.ask_exchange(redis_sync::Request::CutByBackup),
             Effect::Replicate { conn, names } => self.lend(conn, names),
             Effect::Observe { job } => {
                 let outside = Box::new(self.outlets.observed.facts());
@@ -370,7 +370,7 @@ impl Shared {
         }
     }
 
-    fn ask_exchange(&self, request: exchange::Request) {
+    fn ask_exchange(&self, request: redis_sync::Request) {
         if self.outlets.exchange.send(request).is_err() {
             self.outlets.fatal.stop("the thread that exchanges data with Redis has ended");
         }
@@ -388,7 +388,7 @@ impl Shared {
         client.lent.set(Some(ends));
         client.wake.notify_one();
         let receiver = Receiver { socket, speech, names, over };
-        self.ask_exchange(exchange::Request::Replicate(receiver));
+        self.ask_exchange(redis_sync::Request::Replicate(receiver));
     }
 
     fn tell_membership(&self, request: membership::Request) {

@@ -7,8 +7,8 @@ use super::settings::{Settings, within};
 use super::words::{count, span};
 use super::{Error, Experiment};
 use crate::chance::{between, part};
+use crate::manual::Setup;
 use crate::queue::{MILLISECOND, Micros, SECOND};
-use crate::stage::Setup;
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "crash",

@@ -2,8 +2,8 @@
 
 use super::words::{list, span};
 use super::{Error, Experiment};
+use crate::manual::{Setup, Site};
 use crate::queue::{MILLISECOND, Micros, SECOND};
-use crate::stage::{Setup, Site};
 use quorate_log::ElectionRule;
 use std::fmt;
 use std::ops::RangeInclusive;

@@ -11,8 +11,8 @@ use crate::trace::Told;
 use crate::{EventualLoad, Kind, Shape};
 use quorate_base::ids::NodeId;
 use quorate_base::{Prng, ShardId};
-use quorate_node::cluster::copies::CopyState;
 use quorate_node::cluster::layout::{AlteredSpace, NewSize, NewSpace};
+use quorate_node::cluster::replica_sets::CopyState;
 use quorate_node::cluster::{Change, ClusterMap, SPLIT_TRANSACTIONS_LEVEL, Space, SpaceKind};
 use quorate_node::status::CopyStatus;
 

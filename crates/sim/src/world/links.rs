@@ -2,14 +2,14 @@
 
 use super::{What, World};
 use crate::machine::Input;
+use crate::manual::Cue;
 use crate::net::{End, Packet, Payload};
 use crate::queue::Micros;
-use crate::stage::Cue;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
-use quorate_node::link::{Hello, LINK_VERSION, Link, LinkError, LinkEvent};
 use quorate_node::peer::split;
-use quorate_node::starts::{Greeted, Greeting, Process, Starts, TurnedAway};
+use quorate_node::peer_session::{Hello, LINK_VERSION, Link, LinkError, LinkEvent};
+use quorate_node::process_identity::{Greeted, Greeting, Process, Starts, TurnedAway};
 
 /// The id of every simulated cluster.
 const CLUSTER: u64 = 0x5155_4f52_4154_4531;

@@ -4,8 +4,8 @@
 
 use super::{What, World};
 use crate::machine::{End, Input};
+use crate::manual::Cue;
 use crate::queue::{Micros, SECOND};
-use crate::stage::Cue;
 use crate::trace::Told;
 use quorate_base::ids::NodeId;
 use quorate_drivers::membership::{Answer, Call, Here, MembershipDriver, Notice};

@@ -7,7 +7,7 @@ use crate::check::merged::Mishaps;
 use crate::load::eventual::writes_in;
 use quorate_base::ShardId;
 use quorate_log::Body;
-use quorate_node::cluster::copies::CopyState;
+use quorate_node::cluster::replica_sets::CopyState;
 use quorate_node::cluster::{ClusterMap, MERGE_RULES_LEVEL};
 use quorate_node::config::BACKLOG_BYTES;
 use quorate_node::{Effect, ShardEvent, ShardEventKind};

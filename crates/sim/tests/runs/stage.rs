@@ -1,7 +1,7 @@
 //! A stage does what its caller says, and the same each time.
 
 use quorate_resp::Value;
-use quorate_sim::stage::{Distance, Happened, Setup, Site, Stage};
+use quorate_sim::manual::{Distance, Happened, Setup, Site, Stage};
 use quorate_sim::{MILLISECOND, SECOND};
 
 /// Three nodes, of which the last is far away; and so many more that may join.

@@ -9,7 +9,7 @@ use crate::cluster::{Change, DATABASES_LEVEL, ESCAPE_LEVEL, SWAP_LEVEL};
 use crate::membership::members::NEVER;
 use crate::protocol::event::Effect;
 use crate::protocol::request::Args;
-use crate::session::connection::SELECT;
+use crate::server_commands::connection::SELECT;
 use crate::users::rights::{Access, Denied};
 use crate::worker::Worker;
 use crate::worker::command::Command;

@@ -4,11 +4,11 @@ use crate::clients::job::{Job, State, Work};
 use crate::distributed_txn::locks::{LOADING, LOADING_MS, Offer, Reach, Waiter};
 use crate::distributed_txn::waiting::awaits_element;
 use crate::executor::keys_of;
+use crate::maintenance::needs_values;
 use crate::protocol::peer::answer::{BUSY, OFFER_MS};
 use crate::protocol::peer::message::{Body, Cancel};
 use crate::protocol::replies;
 use crate::protocol::request::{Origin, PendingRequest, ReplyTo};
-use crate::upkeep::needs_values;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_base::mutation::Mutation;
@@ -268,7 +268,7 @@ impl Worker {
             match how {
                 Cancel::Gone => continue,
                 Cancel::TimeOut => Reply::new(&mut reply, proto).null_array(),
-                Cancel::Error => reply = replies::error(crate::session::UNBLOCKED),
+                Cancel::Error => reply = replies::error(crate::server_commands::UNBLOCKED),
             }
             self.answer_in_vain(asked, reply);
         }

@@ -2,6 +2,7 @@
 
 use super::{OneByOne, Target};
 use crate::distributed_txn::driver::{Next, Stage, Transaction};
+use crate::eventual::handler::{ACROSS_SHARDS, sessions, splits_transactions};
 use crate::executor::keys_of;
 use crate::protocol::message::Requested;
 use crate::protocol::peer::answer::MOVED;
@@ -11,7 +12,6 @@ use crate::protocol::replies;
 use crate::protocol::request::{InternalRequest, Origin};
 use crate::worker::Worker;
 use crate::worker::command::Command;
-use crate::worker::eventual::{ACROSS_SHARDS, sessions, splits_transactions};
 use quorate_base::ShardId;
 use quorate_data::command::Split;
 use quorate_data::place::HASH_BITS;

@@ -1,6 +1,6 @@
 //! The worker's side of `hosting.rs`.
 
-use crate::cluster::copies::CopyState;
+use crate::cluster::replica_sets::CopyState;
 use crate::config::Durability;
 use crate::membership::absent::NoLog;
 use crate::membership::hosting::names;

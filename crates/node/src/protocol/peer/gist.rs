@@ -1,6 +1,6 @@
 //! What a parcel says, in a word for each message: the labels of the simulator's diagrams.
 
-use super::copies::CopyMessage;
+use super::eventual::CopyMessage;
 use super::message::{Body, PeerMessage};
 use super::{Address, next};
 use quorate_base::codec::Reader;

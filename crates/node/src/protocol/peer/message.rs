@@ -21,22 +21,22 @@
 //! 20 CLAIM    count │ count × node: those that the sender reaches
 //! 21 PIECE    worker │ bytes left │ bytes of a longer message     22 TAKEN  shard + 1, or 0: such a piece
 //! 23 GOES-ON  a long entry is on its way into the shard's log     24 BUSY  the sender may be, soon
-//! 25 SUBSCRIBERS? ticket │ worker │ kind u8 │ exact u8 │ name …: see `clients/subscribers.rs`
+//! 25 SUBSCRIBERS? ticket │ worker │ kind u8 │ exact u8 │ name …: see `notify/subscribers.rs`
 //! 26 SUBSCRIBERS  ticket │ ( name │ number ) …
 //! 27 EVENTS    ( event │ key ) …: what happened to keys of the sender's shards
 //! 28 SIZES    worker │ ( space │ bytes ) …: what its shards of spaces with a size have
-//! 30 to 32 are not for workers: see `starts.rs`
+//! 30 to 32 are not for workers: see `process_identity.rs`
 //! 33 TRACK    ticket │ worker: tell it what changes, for its clients; ticket 0: not any more
 //! 34 TRACKED  ticket │ by │ of: a worker of so many does     35 CHANGED  all u8 │ key …
-//! 36 LISTENING  worker │ count │ reader … │ ( address │ subscription │ number ) …: see `clients/listeners.rs`
+//! 36 LISTENING  worker │ count │ reader … │ ( address │ subscription │ number ) …: see `notify/listeners.rs`
 //! 37 MOMENT   time │ backed up │ verified: for every worker, see `archive.rs`
 //! 38 OWN      ( client │ key ) …: CHANGED, for others than these clients of the receiver
-//! 39 SOURCE    up u8 │ syncing u8 │ offset │ heard │ left out │ id: see `exchange.rs`. From level 14 on
+//! 39 SOURCE    up u8 │ syncing u8 │ offset │ heard │ left out │ id: see `redis_sync.rs`. From level 14 on
 //!              optionally: │ incomplete │ count │ (address │ up u8 │ offset) …
-//! 40 COPIES    see `copies.rs`
-//! 41 and 42 are not for workers: see `status/parcel.rs`
+//! 40 COPIES    see `eventual.rs`
+//! 41 and 42 are not for workers: see `status/query.rs`
 //! 43 SWAP READY  through │ worker │ workers │ count │ node …: see `clients/swap.rs`
-//! 44 UNNAMED READS  may be stale u8 │ count │ key …: see `clients/tracking.rs`
+//! 44 UNNAMED READS  may be stale u8 │ count │ key …: see `notify/tracking.rs`
 //! 46 AWAIT VERSION  source u8 │ number │ worker     47 KNOWS VERSION  source u8 │ number │ by │ of:
 //!             see `cluster/rollout.rs`
 //! 60 is not for workers: see `proof.rs`
@@ -60,18 +60,18 @@
 
 use crate::cluster::Change;
 use crate::cluster::definitions::Version;
-use crate::protocol::exchange::{PrimaryFacts, SourceFacts};
 use crate::protocol::ids::{ConnId, WorkerId};
+use crate::protocol::marker::Moment;
 use crate::protocol::message::{
     AskedSubscribers, Kind, Listening, MigrationEpoch, ShardSizes, Sizes, SubscriberCounts,
     SwapReady, UnnamedReads,
 };
-use crate::protocol::moment::Moment;
-use crate::protocol::peer::copies::CopyMessage;
 use crate::protocol::peer::delivery::Delivery;
+use crate::protocol::peer::eventual::CopyMessage;
 use crate::protocol::peer::placement::{Order, Report};
 use crate::protocol::peer::{PARCEL_BYTES_MAX, placement};
 use crate::protocol::plan::{Part, Plan, Replies};
+use crate::protocol::redis_sync::{PrimaryFacts, SourceFacts};
 use crate::protocol::request::Args;
 use crate::status::PeerAbout;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
@@ -190,9 +190,9 @@ pub(crate) enum PeerMessage {
         ticket: u64,
         found: SubscriberCounts,
     },
-    /// What happened to keys, see `clients/events.rs`.
+    /// What happened to keys, see `notify/events.rs`.
     Events(Vec<(Vec<u8>, Vec<u8>)>),
-    /// For clients that keep values, see `clients/tracking.rs`.
+    /// For clients that keep values, see `notify/tracking.rs`.
     Track {
         ticket: u64,
         worker: WorkerId,

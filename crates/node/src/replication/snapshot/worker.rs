@@ -1,5 +1,6 @@
 //! The worker's side of `snapshot.rs`.
 
+use crate::maintenance::read_ahead::Reader;
 use crate::protocol::event::Effect;
 use crate::protocol::peer::Address;
 use crate::protocol::peer::message::{Chunk, PeerMessage};
@@ -9,7 +10,6 @@ use crate::replication::snapshot::{
     ASK_MS, Installing, KEPT_BYTES_MAX, Sending, Tail, WINDOW, keep_tails, note_network_progress,
 };
 use crate::shards::damage::Damage;
-use crate::upkeep::read_ahead::Reader;
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, NodeGuard};

@@ -3,7 +3,7 @@
 use super::network::{Lane, Network};
 use super::without;
 use crate::config::{Config, Durability};
-use crate::link::{Hello, LINK_VERSION, Link, LinkEvent};
+use crate::peer_session::{Hello, LINK_VERSION, Link, LinkEvent};
 use crate::protocol::peer::message::PeerMessage;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;

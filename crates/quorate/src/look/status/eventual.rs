@@ -6,7 +6,7 @@ use crate::look::text::{Cell, Line, Style, age, bytes, cell, duration, short, ta
 use crate::look::verdict::LAG_MS_MAX;
 use quorate_base::ids::NodeId;
 use quorate_base::{ShardId, SpaceId};
-use quorate_node::cluster::copies::CopyState;
+use quorate_node::cluster::replica_sets::CopyState;
 use quorate_node::status::{CopyStatus, EventualShardStatus, ListedCopyStatus};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -7,7 +7,7 @@ use crate::look::survey::Survey;
 use crate::look::text::{age, bytes, count};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
-use quorate_node::cluster::copies::CopyState;
+use quorate_node::cluster::replica_sets::CopyState;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A copy that lacks a change for longer is behind. Under load each always lacks some.

@@ -6,7 +6,7 @@ use crate::look::survey::Survey;
 use crate::look::text::{age, count};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
-use quorate_node::cluster::copies::CopyState;
+use quorate_node::cluster::replica_sets::CopyState;
 use quorate_node::status::{CertificateStatus, NodeStatus, PauseStatus, ReplicaState, ShardStatus};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -10,7 +10,7 @@ use std::path::Path;
 /// `worker.rs` beside a part. Commands about connection and server see all of it; the others are to
 /// become parts, and leave this list.
 const KNOW_THE_WORKER: &[&str] = &[
-    "session",
+    "server_commands",
     "script",
     "users::rights",
     "clients::acquire",
@@ -18,26 +18,25 @@ const KNOW_THE_WORKER: &[&str] = &[
     "clients::conn",
     "clients::fanout",
     "clients::job",
-    "clients::pubsub",
+    "notify::pubsub",
     "clients::scan",
     "clients::timed",
     "clients::transaction",
     "clients::unread",
-    "distributed_txn::apart",
-    "distributed_txn::copies",
+    "distributed_txn::remote_key",
+    "distributed_txn::read_set",
     "distributed_txn::driver",
-    "distributed_txn::lines",
+    "distributed_txn::script_batches",
     "distributed_txn::participant",
-    "distributed_txn::picking",
+    "distributed_txn::multi_pop",
     "distributed_txn::waiting",
     "membership::founding",
     "membership::members",
-    "membership::placing",
+    "scheduler",
     "membership::recovery",
-    "migration::taking",
-    "replication::balance",
-    "replication::slow_node",
-    "upkeep",
+    "migration::target",
+    "eventual::handler",
+    "maintenance",
 ];
 
 /// What `protocol` may import: values, and a shard on its way between workers.
@@ -138,10 +137,17 @@ fn imports(module: &str, tokens: &[Token], all: &BTreeSet<String>) -> BTreeSet<S
 
 #[test]
 fn parts_that_know_too_much_are_found() {
-    let all: BTreeSet<String> =
-        ["journal", "worker", "upkeep", "protocol::event", "turn", "gateway", "gateway::tests"]
-            .map(str::to_owned)
-            .into();
+    let all: BTreeSet<String> = [
+        "journal",
+        "worker",
+        "maintenance",
+        "protocol::event",
+        "turn",
+        "gateway",
+        "gateway::tests",
+    ]
+    .map(str::to_owned)
+    .into();
     let of = |module: &str, source: &str| {
         let found = imports(module, &super::tokens::tokens(source), &all);
         (module.to_owned(), found)
@@ -149,9 +155,9 @@ fn parts_that_know_too_much_are_found() {
     let modules: Imports = [
         of("journal", "use crate::{turn::Turn, protocol::event::{self, Effect}};"),
         of("turn", "fn f(worker: &crate::Worker) {}"),
-        of("gateway", "use super::upkeep::Upkeep;"),
+        of("gateway", "use super::maintenance::Maintenance;"),
         of("gateway::tests", "use super::Gateway;"),
-        of("upkeep", "use crate::worker::Worker;"),
+        of("maintenance", "use crate::worker::Worker;"),
         of("worker", "use crate::journal::Journal;"),
         of("protocol::event", "use crate::journal::Journal;"),
     ]
@@ -162,7 +168,7 @@ fn parts_that_know_too_much_are_found() {
     assert_eq!(
         wrong,
         [
-            "gateway imports upkeep, which knows the worker",
+            "gateway imports maintenance, which knows the worker",
             "protocol::event imports the part journal",
             "turn knows the worker",
         ]

@@ -5,7 +5,7 @@
 
 use super::Metrics;
 use quorate_base::ids::NodeId;
-use quorate_node::cluster::copies::CopyState;
+use quorate_node::cluster::replica_sets::CopyState;
 use quorate_node::status::{CopyStatus, NodeStatus, OtherCopyStatus};
 use std::collections::BTreeMap;
 use std::ops::Add;

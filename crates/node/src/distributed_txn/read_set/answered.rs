@@ -1,0 +1,101 @@
+//! What the shards answer when they are asked for copies of keys: at the client's node.
+
+use crate::distributed_txn::driver::{Stage, Transaction, replies_of};
+use crate::distributed_txn::read_set::{COPY, INVALID};
+use crate::distributed_txn::remote_key::Apart;
+use crate::protocol::plan::{Division, Whole};
+use crate::protocol::replies;
+use quorate_base::codec::Reader;
+use quorate_base::{Millis, ShardId};
+use quorate_data::apart::{APART, WHOLE};
+use quorate_data::copies::{COPIED_BYTES_MAX, TOO_MUCH};
+use std::collections::BTreeMap;
+
+/// What shards have copied.
+#[derive(Debug, Default)]
+pub(crate) struct Copied {
+    /// By shard: a time, and items.
+    pub(crate) items: BTreeMap<ShardId, Vec<u8>>,
+    /// Keys that were too big.
+    pub(crate) apart: BTreeMap<Vec<u8>, Apart>,
+}
+
+impl Copied {
+    /// Adds items of a shard where it was `time`.
+    fn add(&mut self, shard: ShardId, time: [u8; 8], items: &[u8]) {
+        let all = self.items.entry(shard).or_insert_with(|| time.to_vec());
+        if let Some(latest) = all.first_chunk_mut() {
+            *latest = Millis::from_le_bytes(*latest).max(Millis::from_le_bytes(time)).to_le_bytes();
+        }
+        all.extend_from_slice(items);
+    }
+}
+
+impl Transaction {
+    /// What the shards have copied, or an error that one of them has answered.
+    pub(crate) fn copied(&self) -> Result<Copied, Vec<u8>> {
+        let division = &self.what.division;
+        let (mut copied, mut bytes) = (Copied::default(), 0);
+        for (&shard, part) in &division.parts {
+            let replies = match &self.stage {
+                Stage::Looking { seen, .. } => replies_of(&seen[&shard], true),
+                Stage::Preparing(preparing) => preparing.replies[&shard].clone(),
+                _ => unreachable!("copies come with looks and locks"),
+            };
+            // A shard may have nothing but watched keys.
+            for (args, reply) in part.commands.iter().zip(replies) {
+                if reply.starts_with(b"-") {
+                    return Err(reply);
+                }
+                let line = reply.iter().position(|&byte| byte == b'\n').map_or(0, |at| at + 1);
+                let answer = reply.get(line..reply.len().saturating_sub(2)).unwrap_or_default();
+                bytes += answer.len();
+                let taken = if args.first() == COPY {
+                    let items = answer.split_first_chunk();
+                    items.map(|(time, items)| copied.add(shard, *time, items))
+                } else {
+                    copied.take(shard, &args.slices(), answer)
+                };
+                taken.ok_or_else(|| replies::error(INVALID))?;
+            }
+        }
+        let lacks = division.whole.as_ref().is_some_and(|whole| copied.lacks_bulky(whole));
+        if bytes > COPIED_BYTES_MAX || lacks {
+            return Err(replies::error(TOO_MUCH));
+        }
+        Ok(copied)
+    }
+}
+
+impl Copied {
+    /// Takes in what a shard has said to [`Whole::ask_for`]; `None` if it makes no sense.
+    fn take(&mut self, shard: ShardId, args: &[&[u8]], answer: &[u8]) -> Option<()> {
+        let (time, mut reader) = (answer.first_chunk::<8>()?, Reader::new(answer.get(8..)?));
+        match reader.u8()? {
+            WHOLE => self.add(shard, *time, reader.rest()),
+            APART => {
+                self.add(shard, *time, reader.bytes()?);
+                let effects = reader.bytes()?.to_vec();
+                let asked = args.get(5..).unwrap_or_default().iter().map(|c| c.to_vec()).collect();
+                let replies = std::iter::from_fn(|| reader.bytes().map(<[u8]>::to_vec)).collect();
+                let apart = Apart { asked, replies, effects, ..Apart::default() };
+                self.apart.insert(args.get(1)?.to_vec(), apart);
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    /// Whether a key is too big that had to be copied.
+    fn lacks_bulky(&self, whole: &Whole) -> bool {
+        whole.bulky.iter().any(|key| self.apart.contains_key(key))
+    }
+}
+
+impl Division {
+    /// What shards would copy that have none of the keys.
+    pub(crate) fn no_copies(&self) -> Copied {
+        let none = |shard: &ShardId| (*shard, Millis::MIN.to_le_bytes().to_vec());
+        Copied { items: self.parts.keys().map(none).collect(), ..Copied::default() }
+    }
+}

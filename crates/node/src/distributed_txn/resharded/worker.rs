@@ -1,0 +1,129 @@
+//! The worker's side of `resharded.rs`.
+
+use crate::gateway::REQUEST_MS;
+use crate::protocol::ids::ConnId;
+use crate::protocol::message::{Message, TransactionRequest};
+use crate::protocol::peer::message::Body;
+use crate::protocol::plan::{Division, Step};
+use crate::protocol::request::Origin;
+use crate::worker::Worker;
+use quorate_base::ShardId;
+use quorate_base::rare::RarePath;
+
+const OVERTAKEN: &str = "TRYAGAIN keys of this command went to another shard, and later commands of its \
+                         pipeline did not wait for it; it was not executed";
+
+impl Worker {
+    /// Whether a handover that this node knows of is about to part the keys of a request.
+    pub(crate) fn will_be_parted(&self, body: &Body) -> bool {
+        let map = self.shards.db.map();
+        if map.moving().is_empty() {
+            return false;
+        }
+        let (mut first, mut is_parted) = (None, false);
+        self.for_each_key(body, |key| {
+            let shard = map.destination(key);
+            is_parted |= *first.get_or_insert(shard) != shard;
+        });
+        is_parted
+    }
+
+    // --- at the gateway ----------------------------------------------------------------------
+
+    /// A request of one shard, whose keys are in several now; false if it is no client's.
+    pub(crate) fn divide_request(&mut self, shard: ShardId, ticket: u64) -> bool {
+        let gateway = self.shards.gateway(shard);
+        if !gateway.is_clients(ticket) {
+            return false;
+        }
+        let Some((origin, proto, body)) = gateway.take_back(self.turn.now.mono, ticket) else {
+            return false;
+        };
+        let mut division = Division::default();
+        match body {
+            Body::Command(args) => {
+                let source = division.add(shard, args);
+                division.plan.steps.push(Step::Whole(source));
+            }
+            Body::Exec { watched, commands } => {
+                division.plan.exec = true;
+                for args in commands {
+                    let source = division.add(shard, args);
+                    division.plan.steps.push(Step::Whole(source));
+                }
+                division.parts.entry(shard).or_default().watched = watched;
+            }
+            Body::Watch(keys) => {
+                let keys = keys.slices();
+                division.watching = vec![shard; keys.len()];
+                let watched = keys.iter().map(|key| (key.to_vec(), false, 0)).collect();
+                division.parts.entry(shard).or_default().watched = watched;
+            }
+            _ => unreachable!("the keys of other requests do not matter"),
+        }
+        self.turn.mark(RarePath::TransactionMoved);
+        let until = self.turn.now.mono + REQUEST_MS;
+        let worker = match origin {
+            Origin::Remote { worker, .. } => worker,
+            _ => self.id,
+        };
+        let origin = origin.seen_from(self.id, worker);
+        let what = TransactionRequest { origin, proto, division, until, in_vain: None };
+        if worker == self.id {
+            self.keep_parted(what);
+        } else {
+            self.tell(worker, Message::Parted(Box::new(what)));
+        }
+        true
+    }
+
+    // --- at the client's worker --------------------------------------------------------------
+
+    /// It goes on with the next map or look: by this map it might go back to the same shard.
+    pub(crate) fn keep_parted(&mut self, what: TransactionRequest) {
+        if let Origin::Slot { conn, slot } = what.origin {
+            self.cluster.transactions.parted.entry(conn).or_default().insert(slot, what);
+        }
+    }
+
+    /// A client has got a reply: what is kept of it may go on, and is not late.
+    pub(crate) fn resume_parted_after(&mut self, client: ConnId, slot: u64) {
+        let Some(kept) = self.cluster.transactions.parted.get_mut(&client) else { return };
+        let now = self.turn.now.mono;
+        for what in kept.values_mut().filter(|what| what.until > now) {
+            what.until = now + REQUEST_MS;
+        }
+        self.resume_parted_of(client);
+        self.cluster.transactions.note_end(Origin::Slot { conn: client, slot });
+    }
+
+    /// From time to time, and when there is a new map.
+    pub(crate) fn resume_parted(&mut self) {
+        let clients: Vec<ConnId> = self.cluster.transactions.parted.keys().copied().collect();
+        clients.into_iter().for_each(|client| self.resume_parted_of(client));
+    }
+
+    /// Refuses what was overtaken or is late. The first of the rest is to be divided anew, once nothing
+    /// else of its client is under way.
+    fn resume_parted_of(&mut self, client: ConnId) {
+        let transactions = &mut self.cluster.transactions;
+        let Some(mut kept) = transactions.parted.remove(&client) else { return };
+        let conn = self.clients.get_mut(&client).map(|client| &mut client.conn);
+        let answered = conn.as_ref().and_then(|conn| conn.output.last_filled());
+        let now = self.turn.now.mono;
+        let is_hopeless =
+            |slot: &u64, what: &mut TransactionRequest| Some(*slot) < answered || what.until <= now;
+        for (_, what) in kept.extract_if(.., is_hopeless) {
+            self.turn.replies.push((what.origin, what.in_vain(OVERTAKEN)));
+        }
+        if let Some(conn) = conn {
+            conn.wait_for_all();
+            if conn.output.owed() == kept.len() + usize::from(conn.deferred.is_some()) {
+                transactions.moved.extend(kept.pop_first().map(|(_, first)| first));
+            }
+        }
+        if !kept.is_empty() {
+            transactions.parted.insert(client, kept);
+        }
+    }
+}

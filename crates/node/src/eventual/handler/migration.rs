@@ -1,0 +1,191 @@
+//! Keys go from or to an eventual shard as between strong ones (`migration/source.rs`). The speaker stands for
+//! the leader, and what it logs counts as committed once *every* copy has it:
+//!
+//! - A seal is a batch like any other, and a copy that has merged it serves none of these keys. So once the
+//!   seal is stable, the speaker has all that any copy ever wrote to them, and their values are final.
+//! - The keys come to the other shard's copies as batches of its speaker, before the one that opens them.
+//!
+//! Nothing is sealed or taken while either shard has a retired copy: what that still brings would be about keys
+//! that are elsewhere, or would be older than what came since. Whenever the copies change, the attempt begins
+//! anew.
+//!
+//! If a copy is cut off just when keys are sealed, the speaker lifts the seal after [`SEAL_MS_MAX`]: it has sent
+//! nothing that opens them elsewhere. Only a copy that has the seal, and not its end, keeps these keys waiting
+//! until it hears from the others.
+
+use crate::cluster::replica_sets::Copies;
+use crate::eventual::delivery::Bringer;
+use crate::protocol::event::Effect;
+use crate::protocol::peer::delivery::{Delivery, Piece};
+use crate::protocol::peer::eventual::CopyMessage;
+use crate::protocol::replies;
+use crate::protocol::request::Origin;
+use crate::worker::Worker;
+use quorate_base::ids::NodeId;
+use quorate_base::mutation::{CopyBug, Mutation, active};
+use quorate_base::{Index, Millis, ShardId};
+use quorate_data::Keyspace;
+use quorate_data::migration::first_stream;
+use quorate_data::place::Handover;
+use quorate_data::slot_ownership::Role;
+
+/// How long keys stay sealed while some copy has not said that it has stopped serving them.
+/// At the bound: they are served again, and the handover begins anew.
+const SEAL_MS_MAX: Millis = 2_000;
+
+/// How often an operator is told of a handover that cannot go on.
+const TELL_MS: Millis = 60_000;
+
+const NOT_NOW: &str = "TRYAGAIN the copies of this shard cannot take keys now";
+
+impl Worker {
+    // --- who gives ---------------------------------------------------------------------------
+
+    /// Whether nothing can take back the entry at `index` any more.
+    pub(crate) fn is_agreed(&self, shard: ShardId, index: Index) -> bool {
+        let is_stable = || {
+            let merged = self.shards.db.get(shard).and_then(Keyspace::eventual);
+            merged.is_none_or(|merged| merged.is_stable(index))
+        };
+        index <= self.shards.commits[shard as usize]
+            && (is_stable() || active(Mutation::Copies(CopyBug::SealAlone)))
+    }
+
+    /// Whether nothing is known of the copies of two shards that would make a handover fail.
+    pub(crate) fn are_copies_ready(&self, handover: &Handover) -> bool {
+        let Some(map) = self.cluster_map() else { return true };
+        let is_here = |node| node == self.links.node || self.links.is_up(node);
+        let are_here = |copies: &Copies| {
+            !copies.all.is_empty()
+                && !copies.has_retired()
+                && copies.all.iter().all(|it| is_here(it.node))
+        };
+        [handover.from, handover.to].iter().filter_map(|shard| map.copies.get(shard)).all(are_here)
+            && (self.eventual(handover.from).is_none() || self.is_at_rest(handover.from))
+    }
+
+    /// Whether the speaker knows that its shard has no retired copy.
+    fn is_at_rest(&self, shard: ShardId) -> bool {
+        let epoch = self.merged(shard).roster().epoch();
+        self.eventual(shard).is_some_and(|it| it.copies.epoch == epoch && !it.copies.has_retired())
+    }
+
+    /// Lifts a seal that some copy has not confirmed in time.
+    pub(crate) fn lift_late_seal(&mut self, shard: ShardId, id: u64, since: Millis) {
+        if self.eventual(shard).is_some() && self.turn.now.mono >= since + SEAL_MS_MAX {
+            self.end_attempt(shard);
+            self.change_ownership(shard, |ownership| ownership.remove(id));
+            self.serve_parked(shard);
+        }
+    }
+
+    /// At another copy than the speaker: handovers stand otherwise.
+    pub(super) fn follow_ownership(&mut self, shard: ShardId) {
+        self.park_sealed_waiters(shard);
+        self.serve_parked(shard);
+    }
+
+    // --- who gets ----------------------------------------------------------------------------
+
+    /// A worker of this node has a piece for an eventual shard.
+    pub(crate) fn deliver_to_copies(
+        &mut self,
+        shard: ShardId,
+        origin: Origin,
+        delivery: Box<Delivery>,
+    ) {
+        let (now, eventual) = (self.turn.now.mono, self.eventual_mut(shard));
+        let Some(node) = eventual.copies.members().next().map(|speaker| speaker.node) else {
+            return self.answer_bringer(shard, Bringer::Here(origin), replies::error(NOT_NOW));
+        };
+        if let Some(link) = self.links.session(node) {
+            let ticket = self.eventual_mut(shard).courier.send(now, origin, node, link);
+            self.post_to_copy(node, shard, CopyMessage::Deliver { ticket, delivery });
+        } else {
+            self.take_as_speaker(shard, Bringer::Here(origin), &delivery);
+        }
+    }
+
+    pub(super) fn on_peer_delivery(
+        &mut self,
+        node: NodeId,
+        shard: ShardId,
+        ticket: u64,
+        delivery: &Delivery,
+    ) {
+        if let Some(link) = self.links.session(node) {
+            self.take_as_speaker(shard, Bringer::Peer { node, link, ticket }, delivery);
+        }
+    }
+
+    fn take_as_speaker(&mut self, shard: ShardId, bringer: Bringer, delivery: &Delivery) {
+        if !self.shards.speaks_for(shard) || self.stopping || !self.admits(shard, delivery) {
+            return self.answer_bringer(shard, bringer, replies::error(NOT_NOW));
+        }
+        self.bound_turn();
+        let reply = self.take_delivery(shard, delivery).reply;
+        if self.look_at_damage(shard) {
+            return self.answer_bringer(shard, bringer, replies::error(NOT_NOW));
+        }
+        self.make_batch(shard, Keyspace::ask_copies);
+        let (now, index) = (self.turn.now.mono, self.shards[shard].log.last_index());
+        self.eventual_mut(shard).courier.hold(now, index, bringer, reply);
+    }
+
+    /// Whether a piece may be taken. An attempt may always begin: that tells who gives whether its keys are served
+    /// here.
+    fn admits(&mut self, shard: ShardId, delivery: &Delivery) -> bool {
+        let attempt = (delivery.attempt, self.merged(shard).roster().epoch());
+        let (now, is_at_rest) = (self.turn.now.mono, self.is_at_rest(shard));
+        let share = self.shards.db.shard(shard).ownership().share(delivery.id);
+        let is_opened = share.is_some_and(|share| share.role == Role::Opened);
+        let courier = &mut self.eventual_mut(shard).courier;
+        let (Piece::Keys(items) | Piece::Open(items)) = &delivery.piece else {
+            courier.attempts.remove(&delivery.from);
+            courier.attempts.extend(is_at_rest.then_some((delivery.from, attempt)));
+            return true;
+        };
+        let Some(stream) = first_stream(items) else {
+            return courier.attempts.get(&delivery.from) == Some(&attempt) || is_opened;
+        };
+        if now >= courier.tells_at {
+            courier.tells_at = now + TELL_MS;
+            self.turn.effects.push(Effect::Notice(format!(
+                "keys cannot move to shard {shard}, which is of an eventual space: the key \"{}\" is a stream. \
+                 Delete or rename it",
+                stream[..stream.len().min(200)].escape_ascii()
+            )));
+        }
+        false
+    }
+
+    /// Answers for the pieces that all copies have.
+    pub(super) fn release_deliveries(&mut self, shard: ShardId) {
+        let mut courier = std::mem::take(&mut self.eventual_mut(shard).courier);
+        let free = courier.release(|index| self.is_agreed(shard, index));
+        self.eventual_mut(shard).courier = courier;
+        free.into_iter().for_each(|(bringer, reply)| self.answer_bringer(shard, bringer, reply));
+    }
+
+    pub(super) fn give_up_deliveries(&mut self, shard: ShardId) {
+        let eventual =
+            self.shards.replica(shard).eventual.as_mut().expect("the shard is an eventual one");
+        let lost = eventual.courier.give_up(self.turn.now.mono, |node| self.links.session(node));
+        lost.into_iter().for_each(|it| self.answer_bringer(shard, it, replies::error(NOT_NOW)));
+    }
+
+    pub(super) fn fail_held_deliveries(&mut self, shard: ShardId) {
+        let lost = self.eventual_mut(shard).courier.drop_held();
+        lost.into_iter().for_each(|it| self.answer_bringer(shard, it, replies::error(NOT_NOW)));
+    }
+
+    fn answer_bringer(&mut self, shard: ShardId, bringer: Bringer, reply: Vec<u8>) {
+        match bringer {
+            Bringer::Here(origin) => self.turn.replies.push((origin, reply)),
+            Bringer::Peer { node, link, ticket } if self.links.session(node) == Some(link) => {
+                self.post_to_copy(node, shard, CopyMessage::Delivered { ticket, reply });
+            }
+            Bringer::Peer { .. } => {}
+        }
+    }
+}

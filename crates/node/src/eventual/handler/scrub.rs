@@ -1,0 +1,70 @@
+//! Copies are compared (`crate::eventual::scrub`).
+
+use crate::cluster::replica_sets::{CopyChange, CopyState};
+use crate::eventual::scrub::CHECK_KEYS;
+use crate::protocol::peer::eventual::CopyMessage;
+use crate::protocol::shard_event::ShardEventKind;
+use crate::worker::Worker;
+use quorate_base::ShardId;
+use quorate_data::eventual::Comparison;
+
+impl Worker {
+    /// At the speaker: acts on the last check, and begins the next one.
+    pub(super) fn scrub(&mut self, shard: ShardId) {
+        let now = self.turn.now.mono;
+        let is_due =
+            |worker: &Self| worker.own_copy(shard).is_some_and(|own| own.scrub.is_due(now));
+        if !is_due(self) || !self.shards.speaks_for(shard) || !self.has_room_for_batches(shard) {
+            return;
+        }
+        let eventual = self.eventual_mut(shard);
+        let (copies, Some(own)) = (&eventual.copies, &mut eventual.own) else { return };
+        let serves = |id| copies.get(id).is_some_and(|it| it.state == CopyState::Serving);
+        let peers = own.streams.iter().filter(|(id, peer)| peer.is_in_touch() && serves(*id));
+        let (ids, nodes): (Vec<_>, Vec<_>) = peers.map(|(id, peer)| (id, peer.node)).unzip();
+        let wrong = own.scrub.conclude(now, own.id, copies.nodes(CopyState::Serving).count());
+        let (me, round, from) = (own.id, own.scrub.round, own.scrub.from);
+        if let Some(wrong) = wrong.and_then(|id| copies.get(id).copied())
+            && self.ask_meta_for(shard, CopyChange::Leave(wrong.name.id))
+        {
+            self.turn.tell(shard, ShardEventKind::CopyDiffers, Some(wrong.node));
+        }
+        if ids.is_empty() || !is_due(self) {
+            return;
+        }
+        self.propose_one(shard);
+        let Ok(digests) = self.shards.db.shard(shard).digests(round, from, CHECK_KEYS) else {
+            self.look_at_damage(shard);
+            return;
+        };
+        let Some(own) = self.own_copy_mut(shard) else { return };
+        let check = own.scrub.begin(now, &digests, &ids);
+        for node in nodes {
+            let digests = Box::new(digests.clone());
+            self.post_to_copy(node, shard, CopyMessage::Compare { copy: me, check, digests });
+        }
+    }
+
+    /// At another copy: answers the speaker's last digests, if it has applied as much.
+    pub(super) fn compare(&mut self, shard: ShardId) {
+        let asked = self.own_copy_mut(shard).and_then(|own| own.scrub.asked.take());
+        let Some((speaker, check, digests)) = asked.filter(|_| self.shards.is_serving(shard))
+        else {
+            return;
+        };
+        self.propose_one(shard);
+        let comparison = self.shards.db.shard(shard).compare(&digests);
+        self.look_at_damage(shard);
+        let Some(own) = self.own_copy_mut(shard) else { return };
+        let same = match comparison {
+            Ok(Comparison::Later) => return own.scrub.asked = Some((speaker, check, digests)),
+            Ok(Comparison::Missed) | Err(_) => return,
+            Ok(comparison) => comparison == Comparison::Same,
+        };
+        own.scrub.count(same);
+        if let (copy, Some(peer)) = (own.id, own.streams.get(speaker)) {
+            let node = peer.node;
+            self.post_to_copy(node, shard, CopyMessage::Compared { copy, check, same });
+        }
+    }
+}

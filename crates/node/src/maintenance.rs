@@ -1,0 +1,700 @@
+//! What a worker does without being asked: expire, flush, load, keep to its memory.
+
+pub(crate) mod eviction;
+pub(crate) mod read_ahead;
+
+use crate::clients::conn::Conn;
+use crate::config::Config;
+use crate::eventual::handler::is_evictor;
+use crate::executor::keys_of;
+use crate::maintenance::read_ahead::Reader;
+use crate::protocol::event::Effect;
+use crate::protocol::ids::{JobId, home};
+use crate::protocol::replies;
+use crate::worker::Worker;
+use crate::worker::command::Command;
+use crate::worker::dispatch::{RESERVE_COMMAND_BYTES_MAX, STOPPING};
+use quorate_base::limits::COMMAND_BYTES_MAX;
+use quorate_base::rare::RarePath;
+use quorate_base::{Millis, ShardId};
+use quorate_data::table::Mark;
+use quorate_data::{Keyspace, Spec};
+use std::collections::{BTreeSet, VecDeque};
+
+/// How often upkeep runs while there is something for it to do.
+const INTERVAL_MS: Millis = 100;
+
+/// Keys that one shard expires in one go.
+/// At the bound: clients first, then the rest.
+const EXPIRE_KEYS_MAX: usize = 400;
+
+/// Pairs of the tables of shards that are not in memory which are looked at for expired keys, one
+/// shard after the other each [`INTERVAL_MS`].
+/// At the bound: the next round goes on.
+pub(crate) const SWEEP_PAIRS_MAX: usize = 500;
+
+/// On a full disk a shard is flushed after so small a part of the usual changes.
+const FULL_FLUSH_PARTS: usize = 64;
+
+/// Flushes under way at once, so that their memory stays small beside the data's.
+/// At the bound: the others wait.
+const FLUSHES_MAX: usize = 2;
+
+/// How long a node that stops waits for others to agree on what its tables would contain. They may
+/// be stopping, too, and the journal has it.
+/// At the bound: the journal keeps what the tables lack.
+const STOP_PATIENCE: Millis = 5_000;
+
+/// How long a node that stops flushes its shards: there may be thousands. The journal has the rest.
+/// At the bound: the journal keeps what the tables lack.
+const FLUSH_PATIENCE: Millis = 10_000;
+
+/// Entries that the cuts under way write in one turn, besides as many as it had commands.
+/// At the bound: the next turn goes on.
+const CUT_ENTRIES_MIN: u64 = 500;
+
+/// Memory is checked before the interval is over once reads have loaded this part of the budget.
+const LOADED_PART: u64 = 20;
+
+/// The upkeep of a worker.
+#[derive(Debug, Default)]
+pub(crate) struct Upkeep {
+    /// When it runs next.
+    next: Millis,
+    /// There is more to do than fits one interval.
+    hurry: bool,
+    /// There was too much in memory when it last looked.
+    excess: bool,
+    /// What reads have brought into memory since then.
+    loaded_bytes: u64,
+    /// A full space has keys to evict that only a table has.
+    sweeps_on: bool,
+    /// The journal's last ticket then: without a further one memory has not grown.
+    looked: u64,
+    /// Which shard is loaded next, and which is looked at for expired keys.
+    loading: usize,
+    sweeping: usize,
+    /// When the last entries of a shard were last written to the journal again.
+    written_again: Option<Millis>,
+    /// Shards whose flush is being cut.
+    cutting: VecDeque<ShardId>,
+    /// Flushes begun and not yet in their tables.
+    flushes: usize,
+    /// Shards that the journal waits for.
+    wanted: BTreeSet<ShardId>,
+    /// The number of commands when cuts last went on.
+    commands: u64,
+    /// Jobs that wait for values which are loaded.
+    aside: Vec<JobId>,
+    /// Flushes that ended while their shard was lent.
+    flushed_late: Vec<(ShardId, Mark)>,
+    /// When the node was told to stop.
+    stopping_since: Option<Millis>,
+}
+
+/// Whether a command looks at more than which keys there are.
+pub(crate) fn needs_values(spec: &Spec) -> bool {
+    !spec.deletes_keys()
+}
+
+impl Upkeep {
+    /// There is something to do at once.
+    pub(crate) fn hurry(&mut self) {
+        self.hurry = true;
+    }
+
+    /// Settings have changed: everything is looked at anew.
+    pub(crate) fn begin_anew(&mut self) {
+        (self.next, self.hurry) = (0, true);
+    }
+
+    fn has_loaded_much(&self, config: &Config) -> bool {
+        self.loaded_bytes > config.worker_memory_bytes() / LOADED_PART
+    }
+
+    /// The jobs that wait for values, in the order in which they came.
+    pub(crate) fn aside(&self) -> &[JobId] {
+        &self.aside
+    }
+
+    /// A job waits for values.
+    pub(crate) fn set_aside(&mut self, job: JobId) {
+        self.aside.push(job);
+    }
+}
+
+impl Worker {
+    pub(crate) fn upkeep_deadline(&self) -> Option<Millis> {
+        if self.upkeep.hurry || !self.upkeep.cutting.is_empty() {
+            return Some(self.turn.now.mono);
+        }
+        if let Some(since) = self.upkeep.stopping_since {
+            let ends = [STOP_PATIENCE, FLUSH_PATIENCE].map(|patience| since + patience);
+            if let Some(end) = ends.into_iter().find(|&end| self.turn.now.mono < end) {
+                return Some(end);
+            }
+        }
+        let expires = |k: &Keyspace| k.keys_with_expiry() > 0 && self.shards.speaks_for(k.shard());
+        let wanted = self.upkeep.excess
+            || self.sizes.has_news()
+            || self.upkeep.looked != self.journal.last_ticket()
+            || !self.upkeep.aside.is_empty()
+            || self.shards.db.iter().any(|k| expires(k) || !k.resident());
+        wanted.then_some(self.upkeep.next)
+    }
+
+    pub(crate) fn on_tick(&mut self) {
+        self.time_out_jobs();
+        self.look_at_unread();
+        if self.in_cluster() {
+            self.tick_replicas();
+        }
+        if self.is_impatient() {
+            self.give_up_flushes();
+        }
+        if self.turn.now.mono < self.upkeep.next && !self.upkeep.hurry {
+            return;
+        }
+        let interval_over = self.turn.now.mono >= self.upkeep.next;
+        self.upkeep.hurry = false;
+        self.expire();
+        if interval_over {
+            self.upkeep.next = self.turn.now.mono + INTERVAL_MS;
+            self.sizes.try_again();
+            self.set_goals();
+        }
+        self.evict();
+        if interval_over || self.upkeep.sweeps_on {
+            self.sweep();
+        }
+        if interval_over || self.upkeep.has_loaded_much(&self.config) {
+            self.keep_to_memory();
+        }
+        if interval_over {
+            self.sample();
+            // What was read without a command.
+            for shard in self.shards.ids() {
+                self.look_at_damage(shard);
+                self.forget_archivers(shard);
+            }
+        }
+        if !self.load_wanted(interval_over) {
+            self.load();
+        }
+    }
+
+    /// Whether expired keys may be removed. On a full disk that makes room, as long as the reserve
+    /// lasts.
+    fn may_expire(&self) -> bool {
+        let has_room = !self.disk_full || !self.reserve_used && !self.journal.is_behind();
+        let is_own = self.exchange.source().is_none();
+        has_room && is_own && !self.throttled && self.pause.is_none() && !self.stopping
+    }
+
+    /// Removes keys that have expired.
+    fn expire(&mut self) {
+        if !self.may_expire() {
+            return;
+        }
+        for shard in self.shards.ids() {
+            self.bound_turn();
+            let now = self.turn.now.wall;
+            let due = self
+                .shards
+                .db
+                .get(shard)
+                .and_then(Keyspace::next_expiry)
+                .is_some_and(|at| at <= now);
+            if !due || !self.shards.is_free(shard) || !self.shards.speaks_for(shard) {
+                continue;
+            }
+            self.shards.touch(&mut self.turn, shard);
+            let before = self.shards.batch_bytes(shard);
+            let removed = self.shards.db.shard(shard).expire_due(EXPIRE_KEYS_MAX);
+            self.stats.expired += removed as u64;
+            self.upkeep.hurry |= removed >= EXPIRE_KEYS_MAX;
+            self.shards.trace(&mut self.turn, shard, before);
+            self.wake_waiters(shard);
+        }
+    }
+
+    /// Removes keys that have expired, or that a full space lets go, and lie only in their table.
+    fn sweep(&mut self) {
+        self.upkeep.sweeps_on = false;
+        if !self.may_expire() {
+            return;
+        }
+        let count = self.shards.len();
+        let shards = (0..count).map(|step| ((self.upkeep.sweeping + step) % count) as ShardId);
+        let is_next = |shard: &ShardId| {
+            let is_partial =
+                self.shards.db.get(*shard).is_some_and(|keyspace| !keyspace.resident());
+            is_partial
+                && self.shards.is_free(*shard)
+                && (self.shards.speaks_for(*shard) || is_evictor(self, *shard))
+        };
+        let Some(shard) = { shards }.find(is_next) else { return };
+        self.upkeep.sweeping = shard as usize;
+        let from = self.shards.db.shard(shard).sweeps_from().to_vec();
+        let Some(until) = self.read_until(shard, Reader::Sweep, &from) else { return };
+        self.upkeep.sweeping += 1;
+        self.bound_turn();
+        self.shards.touch(&mut self.turn, shard);
+        let before = self.shards.batch_bytes(shard);
+        let goal = self.sizes.goal_on_disk(shard);
+        // A table that cannot be read says so to the command that needs it.
+        let keyspace = self.shards.db.shard(shard);
+        let swept = keyspace.sweep(SWEEP_PAIRS_MAX, until.as_deref(), goal).unwrap_or_default();
+        self.stats.expired += swept.expired as u64;
+        self.stats.evicted += swept.evicted as u64;
+        self.upkeep.sweeps_on = swept.evicted > 0;
+        self.upkeep.hurry |= self.upkeep.sweeps_on;
+        self.shards.trace(&mut self.turn, shard, before);
+        self.wake_waiters(shard);
+    }
+
+    // --- flushing ----------------------------------------------------------------------------
+
+    /// Flushes a shard if enough of it has changed, or if this is the last opportunity.
+    #[inline]
+    pub(crate) fn flush_if_due(&mut self, shard: ShardId) {
+        if self.stopping {
+            return self.flush_rest(shard);
+        }
+        if self.shards.db.get(shard).is_some_and(|keyspace| self.sizes.is_full(keyspace)) {
+            self.upkeep.hurry();
+        }
+        let due = self.shards.db.get(shard).is_some_and(|k| {
+            // What is removed gives its room back once the table knows.
+            let parts = if self.disk_full { FULL_FLUSH_PARTS } else { 1 };
+            let is_dropped = || self.disk_full && (k.is_cleared() || k.is_emptied());
+            let is_wanted = || {
+                let slot = self.shards.get(shard);
+                slot.is_some_and(|it| it.unload || it.archived.wants_flush(k.durable().applied))
+            };
+            let is_due = k.dirty_bytes() >= self.config.flush_bytes / parts;
+            !k.is_flushing() && (is_due || is_dropped() || is_wanted())
+        });
+        if due {
+            self.flush(shard);
+        }
+    }
+
+    /// Begins a flush, unless one is running or the shard is not here in a state to be cut.
+    fn flush(&mut self, shard: ShardId) {
+        if home(shard, self.config.workers) != self.id || !self.shards.is_serving(shard) {
+            return;
+        }
+        let (is_impatient, may_flush) = (self.is_impatient(), self.may_flush());
+        let Some(slot) = self.shards.logs.get_mut(shard) else { return };
+        if is_impatient && slot.applied().0 > self.shards.commits[shard as usize] {
+            return;
+        }
+        let keyspace = self.shards.db.shard(shard);
+        if !keyspace.batch().is_empty() || keyspace.is_flushing() || !may_flush {
+            return;
+        }
+        self.upkeep.flushes += 1;
+        let (index, term) = slot.applied();
+        keyspace.begin_cut(index, term);
+        self.upkeep.cutting.push_back(shard);
+    }
+
+    /// Whether another flush may begin.
+    fn may_flush(&self) -> bool {
+        self.upkeep.flushes < FLUSHES_MAX && (!self.exchange.holds_flushes() || self.stopping)
+    }
+
+    /// Goes on with a flush that a job has begun.
+    pub(crate) fn go_on_with_cut(&mut self, shard: ShardId) {
+        self.upkeep.flushes += 1;
+        self.upkeep.cutting.push_back(shard);
+    }
+
+    /// The same for a shard that comes home from the worker whose job that was.
+    pub(crate) fn take_over_cut(&mut self, shard: ShardId) {
+        let is_cut = self.shards.get(shard).is_some_and(|slot| slot.is_cut);
+        if is_cut
+            && self.shards.db.shard(shard).is_cutting()
+            && !self.upkeep.cutting.contains(&shard)
+        {
+            self.go_on_with_cut(shard);
+        }
+    }
+
+    /// Goes on with the flushes under way: a little more than commands can add to them meanwhile.
+    pub(crate) fn cut(&mut self) {
+        let commands = std::mem::replace(&mut self.upkeep.commands, self.stats.commands);
+        let Some(&shard) = self.upkeep.cutting.front() else { return };
+        let limit = CUT_ENTRIES_MIN + self.stats.commands.saturating_sub(commands);
+        let Some(slot) = self.shards.logs.get_mut(shard) else {
+            // It is lent; the others go first.
+            return self.upkeep.cutting.rotate_left(1);
+        };
+        if let Some(flush) = self.shards.db.shard(shard).cut_some(limit as usize) {
+            slot.flush = Some(flush);
+            self.upkeep.cutting.pop_front();
+            self.release_flush(shard);
+        }
+    }
+
+    /// Hands on a flush whose last entry is committed: what a crash may take back must not be in
+    /// a table.
+    pub(crate) fn release_flush(&mut self, shard: ShardId) {
+        let slot = &mut self.shards.logs[shard];
+        let commit = self.shards.commits[shard as usize];
+        if let Some(flush) = slot.flush.take_if(|f| f.mark.applied <= commit) {
+            self.turn.effects.push(Effect::Flush(flush));
+        }
+    }
+
+    pub(crate) fn on_flushed(&mut self, shard: ShardId, mark: Mark) {
+        if self.on_chunk_written(shard) {
+            return;
+        }
+        let Some(slot) = self.shards.get_mut(shard) else {
+            self.upkeep.flushed_late.push((shard, mark));
+            return;
+        };
+        let (unload, is_cut) = (std::mem::take(&mut slot.unload), std::mem::take(&mut slot.is_cut));
+        self.shards.db.shard(shard).flushed(mark);
+        self.upkeep.flushes -= 1;
+        if is_cut {
+            self.hand_out_table(shard);
+        }
+        let keyspace = self.shards.db.shard(shard);
+        if unload {
+            keyspace.unload();
+        }
+        if !self.shards.is_serving(shard) {
+            self.go_on_after_flush(shard);
+        }
+        self.flush_more();
+    }
+
+    /// Whether a node that stops has waited long enough for others.
+    fn is_impatient(&self) -> bool {
+        self.in_cluster() && self.stops_for(STOP_PATIENCE)
+    }
+
+    fn stops_for(&self, time: Millis) -> bool {
+        self.upkeep.stopping_since.is_some_and(|since| self.turn.now.mono >= since + time)
+    }
+
+    /// Gives up flushes of what others have not committed, and lets others go first that can be
+    /// written.
+    fn give_up_flushes(&mut self) {
+        for shard in self.shards.ids() {
+            let commit = self.shards.commits[shard as usize];
+            let flush = self.shards.get(shard).and_then(|slot| slot.flush.as_ref());
+            if flush.is_some_and(|flush| flush.mark.applied > commit) {
+                self.drop_cut(shard);
+            }
+        }
+        self.flush_more();
+    }
+
+    /// Gives up the flush of a shard that was begun and has not left yet.
+    pub(crate) fn drop_cut(&mut self, shard: ShardId) {
+        let slot = &mut self.shards[shard];
+        let cut = slot.flush.take().is_some();
+        if cut || self.shards.db.shard(shard).is_cutting() {
+            self.upkeep.cutting.retain(|other| *other != shard);
+            self.upkeep.flushes -= 1;
+            self.shards.db.shard(shard).drop_cut();
+            if std::mem::take(&mut self.shards[shard].is_cut) {
+                // Whoever writes an RDB file waits for this table.
+                let why = format!("shard {shard} was given up while its table was written");
+                self.turn.effects.push(Effect::NoCut(why));
+            }
+        }
+    }
+
+    /// Begins the flushes that are due, as far as the bound on them allows.
+    pub(crate) fn flush_more(&mut self) {
+        while let Some(shard) = self.upkeep.wanted.pop_first() {
+            if !self.may_flush() {
+                self.upkeep.wanted.insert(shard);
+                return;
+            }
+            self.flush_rest(shard);
+        }
+        for shard in self.shards.ids() {
+            self.flush_if_due(shard);
+        }
+    }
+
+    /// Notes flushes that ended while their shards were away.
+    pub(crate) fn note_late_flushes(&mut self) {
+        for (shard, mark) in std::mem::take(&mut self.upkeep.flushed_late) {
+            self.on_flushed(shard, mark);
+        }
+    }
+
+    pub(crate) fn on_flush_wanted(&mut self, shard: ShardId) {
+        self.forget_archivers(shard);
+        if self.is_contained(shard) {
+            self.write_rest_again(shard);
+        }
+        self.upkeep.wanted.insert(shard);
+        self.flush_more();
+    }
+
+    /// The table of a shard has all that is committed, and still its log keeps old segments of the
+    /// journal: what is not committed goes to the newest.
+    fn write_rest_again(&mut self, shard: ShardId) {
+        let Some(durable) = self.shards.db.get(shard).map(|keyspace| keyspace.durable().applied)
+        else {
+            return;
+        };
+        // One at a time: all that a turn writes is one frame.
+        if let Some(slot) = self.shards.get_mut(shard)
+            && slot.persists == 0
+            && slot.log.last_index() > durable
+            && self.upkeep.written_again != Some(self.turn.now.mono)
+        {
+            self.upkeep.written_again = Some(self.turn.now.mono);
+            slot.log.write_again(durable);
+            self.turn.mark(RarePath::WrittenAgain);
+            if self.in_cluster() {
+                self.mark_ready(shard);
+            } else {
+                self.persist_alone(shard);
+                self.journal.submit(&mut self.turn);
+            }
+        }
+    }
+
+    pub(crate) fn on_shutdown(&mut self) {
+        if self.in_cluster() {
+            self.hand_over(RarePath::StopHandedOver);
+            for slot in self.shards.iter_mut() {
+                let commit = slot.log.commit();
+                if let Some(replica) = &mut slot.replica {
+                    replica.stop_at = commit;
+                }
+            }
+            let reply = replies::error(STOPPING);
+            self.end_transactions(|what| what.in_vain.is_some(), Some(&reply));
+        }
+        self.upkeep.stopping_since = Some(self.turn.now.mono);
+        self.stopping = true;
+        self.on_throttled(false);
+        self.flush_more();
+    }
+
+    // --- room --------------------------------------------------------------------------------
+
+    /// While the disk is full, what makes room may record little, and reads record nothing.
+    pub(crate) fn on_disk_full(&mut self, full: bool) {
+        self.disk_full = full;
+        // Only now: where all disks are full, leading would go round and round.
+        if full && self.in_cluster() {
+            self.lead_nothing();
+        }
+        self.settings.records_counts = !full;
+        self.settings.command_bytes_max =
+            if full { RESERVE_COMMAND_BYTES_MAX } else { COMMAND_BYTES_MAX };
+        // Writes that wait for the tables are refused now.
+        self.release_held();
+        self.flush_more();
+    }
+
+    /// Lets writes wait until the tables have caught up with the journal, or go on. Nothing that
+    /// a flush needs waits with them.
+    pub(crate) fn on_throttled(&mut self, on: bool) {
+        self.throttled = on && !self.stopping;
+        self.release_held();
+    }
+
+    /// Lets held clients look again whether they may go on.
+    pub(crate) fn release_held(&mut self) {
+        if let Some(pause) = self.pause {
+            self.end_pause();
+            self.pause = Some(pause);
+        } else {
+            self.end_pause();
+        }
+    }
+
+    /// Flushes a shard if its table lacks anything.
+    fn flush_rest(&mut self, shard: ShardId) {
+        if !self.is_contained(shard) {
+            self.flush(shard);
+        }
+    }
+
+    /// True if the table of `shard` contains everything.
+    fn is_contained(&self, shard: ShardId) -> bool {
+        match (self.shards.get(shard), self.shards.db.get(shard)) {
+            // Its table gets nothing more.
+            (Some(slot), _) if slot.damage.is_unserved() && !self.in_cluster() => true,
+            (Some(slot), Some(keyspace)) => {
+                if let Some(replica) = slot.replica.as_ref().filter(|_| self.stopping) {
+                    let waits_for_others = !self.shards.is_serving(shard)
+                        || slot.applied().0 > self.shards.commits[shard as usize];
+                    return keyspace.durable().applied >= replica.stop_at
+                        || self.is_impatient() && waits_for_others;
+                }
+                keyspace.batch().is_empty()
+                    && !keyspace.is_flushing()
+                    && keyspace.durable().applied == slot.applied().0
+            }
+            _ => self.in_cluster() || home(shard, self.config.workers) != self.id,
+        }
+    }
+
+    /// Whether the tables have everything, or have had the time for it.
+    pub(crate) fn is_flushed(&self) -> bool {
+        self.stops_for(FLUSH_PATIENCE) || self.shards.ids().all(|shard| self.is_contained(shard))
+    }
+
+    // --- memory ------------------------------------------------------------------------------
+
+    fn memory_bytes(&self) -> u64 {
+        self.shards.db.iter().map(|k| k.memory_bytes() as u64).sum()
+    }
+
+    /// Drops the coldest shards from memory while there is too much in it.
+    fn keep_to_memory(&mut self) {
+        let mut excess = self.memory_bytes().saturating_sub(self.config.worker_memory_bytes());
+        (self.upkeep.excess, self.upkeep.loaded_bytes) = (excess > 0, 0);
+        self.upkeep.looked = self.journal.last_ticket();
+        let mut by_use: Vec<(bool, u64, ShardId)> = Vec::new();
+        for slot in self.shards.logs.iter_mut() {
+            let keyspace = self.shards.db.shard(slot.id);
+            if keyspace.has_wanted() {
+                // Who waits for several values needs them at the same moment.
+                continue;
+            }
+            // One that hands keys over, or gets some, needs them again for the next piece.
+            let moves = keyspace.interest().trail().is_some() || !keyspace.ownership().is_plain();
+            by_use.push((moves, slot.uses, slot.id));
+            slot.uses /= 2;
+        }
+        by_use.sort_unstable();
+        for (.., shard) in by_use {
+            if excess == 0 {
+                return;
+            }
+            let bytes = self.shards.db.shard(shard).held_bytes();
+            // A node that stops gives up flushes, whose entries then look clean and are not.
+            if bytes == 0 || !self.shards.is_serving(shard) || self.stopping {
+                continue;
+            }
+            // Clean entries go at once; dirty ones after a flush, which may have to wait for its turn.
+            let keyspace = self.shards.db.shard(shard);
+            keyspace.unload();
+            if keyspace.held_bytes() > 0 {
+                self.shards[shard].unload = true;
+                self.flush(shard);
+            }
+            excess = excess.saturating_sub(bytes);
+        }
+    }
+
+    /// Whether a command finds its values in memory, or soon. What takes longer is loaded from now
+    /// on.
+    #[inline]
+    pub(crate) fn is_near(&mut self, shards: &[ShardId], spec: &Spec, args: &[&[u8]]) -> bool {
+        let is_resident =
+            |shard: &ShardId| self.shards.db.get(*shard).is_none_or(Keyspace::resident);
+        shards.iter().all(is_resident)
+            || !needs_values(spec)
+            || keys_of(spec, args).iter().fold(true, |is_near, key| {
+                let shard = self.shards.db.map().place(key).shard;
+                self.want_all(shard, std::slice::from_ref(key)) && is_near
+            })
+    }
+
+    /// The same for the commands that a client has queued.
+    pub(crate) fn is_exec_near(&mut self, conn: &Conn, shards: &[ShardId]) -> bool {
+        let queued = conn.multi.iter().flat_map(|multi| &multi.queued);
+        queued.fold(true, |is_near, (command, args)| match command {
+            Command::Data(spec) => self.is_near(shards, spec, &args.slices()) && is_near,
+            Command::Session(_) => is_near,
+        })
+    }
+
+    /// The same for keys of one shard.
+    pub(crate) fn want_all(&mut self, shard: ShardId, keys: &[Vec<u8>]) -> bool {
+        let (keyspace, load_pairs) = (self.shards.db.shard(shard), self.config.load_pairs);
+        let (mut is_near, before) = (true, keyspace.memory_bytes());
+        for key in keys {
+            // A table that cannot be read says so to the command that needs it.
+            is_near &= keyspace.want(key, load_pairs).unwrap_or(true);
+        }
+        self.upkeep.hurry |= !is_near;
+        self.upkeep.loaded_bytes += keyspace.memory_bytes().saturating_sub(before) as u64;
+        self.upkeep.hurry |= self.upkeep.has_loaded_much(&self.config);
+        is_near
+    }
+
+    /// Loads a little more of what somebody waits for; false if nobody does.
+    fn load_wanted(&mut self, interval_over: bool) -> bool {
+        // While another node is asked to lead, nothing goes on.
+        let is_here = |k: &&Keyspace| k.has_wanted() && self.shards.may_execute(k.shard());
+        let wanted: Vec<ShardId> =
+            self.shards.db.iter().filter(is_here).map(Keyspace::shard).collect();
+        let count = wanted.len();
+        let mut has_come = interval_over;
+        for shard in wanted {
+            self.upkeep.hurry = true;
+            let limit = (self.config.load_pairs / count).max(1);
+            let loaded = self.shards.db.shard(shard).load_wanted(limit);
+            has_come |= loaded != Ok(false);
+            if !self.in_cluster() || !self.shards.may_execute(shard) {
+                continue;
+            } else if loaded != Ok(false) {
+                self.admit_waiters(shard);
+                self.hurry(shard);
+            } else if interval_over {
+                self.refuse_late(shard);
+            }
+        }
+        if has_come {
+            // What another worker loads for them, they look for from time to time.
+            let jobs = std::mem::take(&mut self.upkeep.aside);
+            self.start_again(jobs);
+        }
+        count > 0
+    }
+
+    /// Finds out how much data there is where that is not known.
+    fn sample(&mut self) {
+        for shard in self.shards.ids() {
+            if self.shards.is_free(shard)
+                && self.shards.db.get(shard).is_some()
+                && let Some(from) = self.shards.db.shard(shard).samples_from()
+            {
+                self.read_until(shard, Reader::Sample, &from);
+                return;
+            }
+        }
+    }
+
+    /// Loads a little more of a shard that is only partly in memory, if there is room for all of
+    /// it: of one that has to leave again, only what is used is worth loading.
+    fn load(&mut self) {
+        let count = self.shards.len();
+        let room = (self.config.worker_memory_bytes() / 10 * 9).checked_sub(self.memory_bytes());
+        let Some(room) = room.filter(|_| !self.stopping) else { return };
+        for step in 0..count {
+            let shard = (self.upkeep.loading + step) % count;
+            if !self.shards.is_free(shard as ShardId) || !self.shards.is_serving(shard as ShardId) {
+                continue;
+            }
+            let keyspace = self.shards.db.shard(shard as ShardId);
+            let has_room = keyspace.missing_bytes().is_none_or(|bytes| bytes <= room);
+            let Some(from) = keyspace.loads_from().filter(|_| has_room) else { continue };
+            self.upkeep.loading = shard;
+            if self.read_until(shard as ShardId, Reader::Load, &from).is_some() {
+                // A table that cannot be read says so to the command that needs it.
+                let loaded =
+                    self.shards.db.shard(shard as ShardId).load_some(self.config.load_pairs);
+                self.upkeep.hurry |= loaded.is_ok();
+            }
+            return;
+        }
+    }
+}

@@ -1,0 +1,385 @@
+//! Spaces with a size: keys go once the space has more.
+//!
+//! The size is that of the whole space, wherever its shards are led. So workers tell each other what
+//! their shards of such spaces have, over all nodes, and each works out a *goal* for each of its own
+//! shards. While the space has room, that is the shard's equal part of it, and whoever has used that up
+//! looks again. Once the space is full, each shard gives up the same small part of what it has: its
+//! oldest keys, so that new ones stay, however few their shard has.
+//!
+//! An eviction cannot be undone, so where the size is uncertain it is underestimated:
+//!
+//! - Reports name shards. A shard that both its old and its new leader report counts once.
+//! - The source and the target of a split hold the same keys: only the larger one counts.
+//! - Keys that a target does not serve yet do not count: the source may have evicted them since.
+//! - A report from before a migration began or ended does not count with those from after it.
+//! - A shard neither counts nor evicts until it has deleted the keys that it migrated away.
+//! - The reports of a node are dropped when its link breaks, and sent again on a new link.
+
+use crate::cluster::SHARD_SIZES_LEVEL;
+use crate::cluster::known::KnownMap;
+use crate::eventual::handler::{is_evictor, reports_size};
+use crate::protocol::ids::WorkerId;
+use crate::protocol::message::{Message, ShardSizes, SizeReport, Sizes};
+use crate::protocol::peer::Address;
+use crate::protocol::peer::message::PeerMessage;
+use crate::worker::Worker;
+use quorate_base::ids::NodeId;
+use quorate_base::{Millis, ShardId, SpaceId};
+use quorate_data::Keyspace;
+use quorate_data::eviction::{Eviction, KEEP_ALL};
+use quorate_data::place::{Handover, SpaceShards};
+use quorate_data::slot_ownership::Role;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Keys that one shard evicts in one go.
+/// At the bound: clients first, then the rest.
+const EVICT_KEYS_MAX: usize = 400;
+
+/// Others hear of a worker's part of a space again when it has changed by such a part of the size.
+const TOLD_PART: u64 = 128;
+
+/// Such a part of its size a space has free after keys were evicted.
+/// More would be a waste, and with less a shard of few keys would lose one each time another grows.
+const FREED_PART: u64 = 64;
+
+/// A shard that is not all in memory may have so much more than its goal, a tenth, before keys go
+/// that are: those that only its table has are found more slowly, and are wanted less.
+const UNLOADED_PART: u64 = 10;
+
+/// How long the goal of an eventual shard in a full space is not lowered again. After a partition all shards
+/// have a large excess at once, and each would evict that of the others too until it hears their new sizes.
+const HOLD_GOAL_MS: Millis = 500;
+
+/// What a worker knows of spaces with a size.
+#[derive(Debug, Default)]
+pub(crate) struct SpaceSizes {
+    /// What the shards of other workers have, of this node (0) and of others.
+    others: BTreeMap<(NodeId, WorkerId), SizeReport>,
+    /// The last report of this worker; none if a node may have missed it.
+    reported: Option<ShardSizes>,
+    /// How much each shard may have, and what goes beyond it.
+    goals: BTreeMap<ShardId, (Eviction, u64)>,
+    /// Goals that are not lowered, and until when: see [`HOLD_GOAL_MS`].
+    held: BTreeMap<ShardId, (u64, Millis)>,
+    /// Shards of which nothing may go, as was just found out.
+    stuck: BTreeSet<ShardId>,
+    /// Others have told something since the goals were set.
+    news: bool,
+}
+
+impl SpaceSizes {
+    /// Something is known that the goals do not take into account.
+    pub(crate) fn has_news(&self) -> bool {
+        self.news || !self.held.is_empty()
+    }
+
+    /// What becomes of a shard's keys.
+    pub(crate) fn goal(&self, shard: ShardId) -> (Eviction, u64) {
+        let goal = self.goals.get(&shard).filter(|_| !self.stuck.contains(&shard));
+        goal.copied().unwrap_or(KEEP_ALL)
+    }
+
+    /// The goal for keys that only the table has. These can go even if none in memory can.
+    pub(crate) fn goal_on_disk(&self, shard: ShardId) -> (Eviction, u64) {
+        self.goals.get(&shard).copied().unwrap_or(KEEP_ALL)
+    }
+
+    /// Time has passed: what was stuck is tried again.
+    pub(crate) fn try_again(&mut self) {
+        self.stuck.clear();
+    }
+
+    /// Whether a shard has more than it may.
+    #[inline]
+    pub(crate) fn is_full(&self, keyspace: &Keyspace) -> bool {
+        !self.goals.is_empty() && keyspace.data_bytes() > Some(self.goal(keyspace.shard()).1)
+    }
+
+    /// Stores the report of a worker of this node (0) or another.
+    pub(crate) fn on_report(&mut self, node: NodeId, worker: WorkerId, report: SizeReport) {
+        // A worker sends both kinds while the cluster may have older nodes.
+        let known = self.others.get(&(node, worker));
+        if !matches!((known, &report), (Some(SizeReport::ByShard(_)), SizeReport::BySpace(_))) {
+            self.others.insert((node, worker), report);
+            self.news = true;
+        }
+    }
+
+    /// A replica here may have begun or ceased to evict.
+    pub(crate) fn on_role_change(&mut self) {
+        self.news = true;
+    }
+
+    /// A node has connected, and has none of this worker's reports.
+    pub(crate) fn on_peer_up(&mut self) {
+        (self.reported, self.news) = (None, true);
+    }
+
+    /// A node is unreachable: others may take over its shards.
+    pub(crate) fn on_peer_down(&mut self, node: NodeId) {
+        self.others.retain(|(of, _), _| *of != node);
+    }
+
+    /// A lower bound of the size of each space, given the sizes of this worker's shards.
+    fn totals(
+        &self,
+        own: &ShardSizes,
+        migrations: &[Handover],
+        space_of: impl Fn(ShardId) -> Option<SpaceId>,
+        is_reachable: impl Fn(NodeId) -> bool,
+    ) -> BTreeMap<SpaceId, u64> {
+        let mut by_space: Sizes = Vec::new();
+        let mut by_shard: BTreeMap<ShardId, u64> = BTreeMap::new();
+        for (_, report) in self.others.iter().filter(|((node, _), _)| is_reachable(*node)) {
+            match report {
+                SizeReport::BySpace(sizes) => by_space.extend(sizes),
+                SizeReport::ByShard(sizes) if sizes.epoch == own.epoch => {
+                    for &(shard, bytes) in &sizes.bytes {
+                        let least = by_shard.entry(shard).or_insert(bytes);
+                        *least = bytes.min(*least);
+                    }
+                }
+                SizeReport::ByShard(_) => {}
+            }
+        }
+        by_shard.extend(own.bytes.iter().copied());
+        for Handover { from, to, done, .. } in migrations {
+            if !done && space_of(*from) == space_of(*to) {
+                let source_bytes = by_shard.get(from).copied().unwrap_or(0);
+                by_shard.entry(*to).and_modify(|bytes| *bytes = bytes.saturating_sub(source_bytes));
+            }
+        }
+        let shards =
+            by_shard.into_iter().filter_map(|(shard, bytes)| Some((space_of(shard)?, bytes)));
+        sum_by_space(shards.chain(by_space))
+    }
+
+    /// Whether the last report is still close enough. `led` has the shards of `own`.
+    fn is_reported(&self, own: &ShardSizes, led: &[Led], limit: impl Fn(SpaceId) -> u64) -> bool {
+        let Some(last) = &self.reported else { return false };
+        let last_shards = last.bytes.iter().map(|(shard, _)| shard);
+        if last.epoch != own.epoch || !last_shards.eq(led.iter().map(|it| &it.shard)) {
+            return false;
+        }
+        let changes =
+            led.iter().zip(&last.bytes).map(|(it, (_, old))| (it.space, it.bytes.abs_diff(*old)));
+        sum_by_space(changes).into_iter().all(|(space, change)| change <= limit(space) / TOLD_PART)
+    }
+}
+
+/// A shard that this worker leads, and the space in whose size it counts.
+struct Led {
+    shard: ShardId,
+    space: SpaceId,
+    bytes: u64,
+    /// The size of the keys that a migration has brought, which `bytes` excludes.
+    incoming: u64,
+}
+
+impl Worker {
+    /// Passes the report of another node's worker on to all workers of this node.
+    pub(crate) fn on_sizes_of_node(&mut self, node: NodeId, worker: WorkerId, report: SizeReport) {
+        self.tell_all_others(&|| Message::Sizes { node, worker, report: report.clone() });
+        self.sizes.on_report(node, worker, report);
+    }
+
+    /// Sets anew how much each shard may have.
+    pub(crate) fn set_goals(&mut self) {
+        self.sizes.news = false;
+        let now = self.turn.now.mono;
+        self.sizes.held.retain(|_, (_, until)| now < *until);
+        let limits: Vec<_> = self.config.spaces.iter().map(|space| space.size).collect();
+        if !limits.iter().any(|limit| limit.applies()) && self.sizes.goals.is_empty() {
+            return;
+        }
+        let limit = |space: SpaceId| limits.get(usize::from(space)).copied().unwrap_or_default();
+        let mut led: Vec<Led> = Vec::new();
+        for shard in self.shards.ids() {
+            if !reports_size(self, shard) {
+                continue;
+            }
+            let space = self.config.map.space_of_shard(shard).map(|space| self.counted_with(space));
+            let Some((space, keyspace)) = space.zip(self.shards.db.get(shard)) else { continue };
+            let is_current = self.cluster_map().is_none_or(|map| agrees_with_map(keyspace, map));
+            let bytes = keyspace.data_bytes().filter(|_| is_current);
+            let incoming = bytes.map_or(0, |bytes| incoming_bytes(keyspace, bytes));
+            self.shards.db.shard(shard).count_uses(limit(space).eviction.counts_uses());
+            if let Some(bytes) = bytes.filter(|_| limit(space).applies()) {
+                led.push(Led { shard, space, bytes: bytes - incoming, incoming });
+            }
+        }
+        let own = ShardSizes {
+            epoch: self.cluster_map().map(KnownMap::migration_epoch).unwrap_or_default(),
+            bytes: led.iter().map(|it| (it.shard, it.bytes)).collect(),
+        };
+        let map = &self.config.map;
+        let space_of = |shard| map.space_of_shard(shard).map(|space| self.counted_with(space));
+        let is_reachable = |node: NodeId| node == 0 || self.links.is_up(node);
+        let totals = self.sizes.totals(&own, map.moving(), space_of, is_reachable);
+        self.sizes.goals.clear();
+        for &Led { shard, space, bytes, incoming } in &led {
+            if !is_evictor(self, shard) {
+                continue;
+            }
+            let (limit, all) = (limit(space), totals[&space]);
+            let spaces = self.config.map.spaces().iter().chain(self.config.map.databases());
+            let shards = spaces.filter(|other| self.counted_with(other) == space);
+            let shards: u32 = shards.map(SpaceShards::count).sum();
+            let mut goal = if all > limit.bytes {
+                let left = limit.bytes - limit.bytes / FREED_PART;
+                (u128::from(bytes) * u128::from(left) / u128::from(all)) as u64
+            } else {
+                bytes + (limit.bytes - all) / u64::from(shards.max(1))
+            };
+            if all > limit.bytes && self.is_eventual(shard) {
+                goal =
+                    goal.max(self.sizes.held.entry(shard).or_insert((goal, now + HOLD_GOAL_MS)).0);
+            }
+            self.sizes.goals.insert(shard, (limit.eviction, goal.saturating_add(incoming)));
+        }
+        if !self.sizes.is_reported(&own, &led, |space| limit(space).bytes) {
+            self.tell_sizes(own, &led);
+        }
+    }
+
+    /// The space whose size a space counts in: all databases are in that of the default space.
+    fn counted_with(&self, space: &SpaceShards) -> SpaceId {
+        if space.database() > 0 { self.default_space().id } else { space.id }
+    }
+
+    fn tell_sizes(&mut self, own: ShardSizes, led: &[Led]) {
+        let (worker, report) = (self.id, SizeReport::ByShard(own.clone()));
+        self.tell_all_others(&|| Message::Sizes { node: 0, worker, report: report.clone() });
+        let mut messages = vec![PeerMessage::ShardSizes { worker, sizes: own.clone() }];
+        if !self.all_know(SHARD_SIZES_LEVEL) {
+            let sizes = sum_by_space(led.iter().map(|it| (it.space, it.bytes)));
+            messages.push(PeerMessage::Sizes { worker, sizes: sizes.into_iter().collect() });
+        }
+        for node in Vec::from_iter(self.links.in_reach()) {
+            for message in &messages {
+                self.links.post(node, Address::Worker(0), message);
+            }
+        }
+        self.sizes.reported = Some(own);
+    }
+
+    /// Removes keys from shards that have more than they may.
+    pub(crate) fn evict(&mut self) {
+        let sizes = &self.sizes;
+        if !self.shards.db.iter().any(|keyspace| sizes.is_full(keyspace)) || !self.may_expire() {
+            return;
+        }
+        // There may be room that another shard has not used.
+        self.set_goals();
+        for shard in self.shards.ids() {
+            self.bound_turn();
+            let (policy, goal) = self.sizes.goal(shard);
+            let Some(keyspace) = self.shards.db.get(shard) else { continue };
+            let slack = if keyspace.resident() { 0 } else { goal / UNLOADED_PART };
+            let Some(bytes) = keyspace.data_bytes() else { continue };
+            // Of few keys none goes for the sake of a fraction of it.
+            let half_a_key = bytes / keyspace.keys().max(1) / 2;
+            if bytes <= goal.saturating_add(slack + half_a_key)
+                || !self.shards.is_free(shard)
+                || !is_evictor(self, shard)
+            {
+                continue;
+            }
+            self.shards.touch(&mut self.turn, shard);
+            let before = self.shards.batch_bytes(shard);
+            let keyspace = self.shards.db.shard(shard);
+            // A table that cannot be read says so to the command that needs it.
+            let evicted = keyspace
+                .evict(policy, goal + slack, EVICT_KEYS_MAX, &mut self.turn.prng)
+                .unwrap_or(0);
+            if evicted == 0 {
+                // Nothing here may go: it need not be looked for again with each write.
+                self.sizes.stuck.insert(shard);
+            }
+            self.stats.evicted += evicted as u64;
+            self.upkeep.hurry |= evicted >= EVICT_KEYS_MAX;
+            self.shards.trace(&mut self.turn, shard, before);
+            self.wake_waiters(shard);
+        }
+    }
+}
+
+/// Whether the map lists every migration of which the shard holds keys. If not, the shard holds keys that
+/// the map assigns to another one.
+fn agrees_with_map(keyspace: &Keyspace, map: &KnownMap) -> bool {
+    let ownership = keyspace.ownership();
+    map.version >= ownership.floor && ownership.shares.iter().all(|it| map.is_migrating(it.id))
+}
+
+/// Estimates how many of a shard's `bytes` belong to keys that their source still serves.
+fn incoming_bytes(keyspace: &Keyspace, bytes: u64) -> u64 {
+    let shares = keyspace.ownership().shares.iter();
+    let keys: u64 =
+        shares.filter(|it| matches!(it.role, Role::Incoming(_))).map(|it| it.keys).sum();
+    let all_keys = keyspace.keys() + keyspace.ownership().hidden_keys();
+    (u128::from(bytes) * u128::from(keys) / u128::from(all_keys.max(1))) as u64
+}
+
+fn sum_by_space(sizes: impl Iterator<Item = (SpaceId, u64)>) -> BTreeMap<SpaceId, u64> {
+    let mut sums: BTreeMap<SpaceId, u64> = BTreeMap::new();
+    for (space, bytes) in sizes {
+        let sum = sums.entry(space).or_default();
+        *sum = sum.saturating_add(bytes);
+    }
+    sums
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::message::MigrationEpoch;
+
+    fn measured(last: u64, bytes: &[(ShardId, u64)]) -> ShardSizes {
+        ShardSizes { epoch: MigrationEpoch { last, pending: 0 }, bytes: bytes.to_vec() }
+    }
+
+    fn report(sizes: &mut SpaceSizes, node: NodeId, last: u64, bytes: &[(ShardId, u64)]) {
+        sizes.on_report(node, 0, SizeReport::ByShard(measured(last, bytes)));
+    }
+
+    /// The size of the only space, at a worker whose shard 1 has 100 bytes.
+    fn total(sizes: &SpaceSizes, migrations: &[Handover]) -> u64 {
+        sizes.totals(&measured(7, &[(1, 100)]), migrations, |_| Some(0), |_| true)[&0]
+    }
+
+    #[test]
+    fn a_shard_that_two_leaders_report_counts_once() {
+        let mut sizes = SpaceSizes::default();
+        report(&mut sizes, 2, 7, &[(1, 500), (2, 30)]);
+        report(&mut sizes, 3, 7, &[(2, 20)]);
+        assert_eq!(total(&sizes, &[]), 120);
+    }
+
+    #[test]
+    fn keys_of_a_split_count_once() {
+        let mut sizes = SpaceSizes::default();
+        let split = [Handover { from: 1, to: 2, ..Handover::default() }];
+        report(&mut sizes, 2, 7, &[(2, 50)]);
+        assert_eq!(total(&sizes, &split), 100);
+        report(&mut sizes, 2, 7, &[(2, 150)]);
+        assert_eq!(total(&sizes, &split), 150);
+    }
+
+    #[test]
+    fn reports_of_another_epoch_or_an_earlier_link_do_not_count() {
+        let mut sizes = SpaceSizes::default();
+        report(&mut sizes, 2, 6, &[(2, 50)]);
+        report(&mut sizes, 3, 7, &[(3, 50)]);
+        sizes.on_peer_down(3);
+        assert_eq!(total(&sizes, &[]), 100);
+    }
+
+    #[test]
+    fn sizes_by_space_count_only_for_nodes_that_send_no_others() {
+        let mut sizes = SpaceSizes::default();
+        report(&mut sizes, 2, 7, &[(2, 20)]);
+        sizes.on_report(2, 0, SizeReport::BySpace(vec![(0, 1_000)]));
+        sizes.on_report(3, 0, SizeReport::BySpace(vec![(0, 3)]));
+        assert_eq!(total(&sizes, &[]), 123);
+    }
+}

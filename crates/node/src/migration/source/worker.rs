@@ -1,0 +1,510 @@
+//! The worker's side of `source.rs`.
+
+use super::{AGAIN, OPENED, Pace, ParkedRequest, READY, TAKEN};
+use crate::clients::job::Work;
+use crate::cluster::{Change, PIECES_LEVEL};
+use crate::maintenance::read_ahead::Reader;
+use crate::membership::members::LOOK_MS;
+use crate::migration::source::{DROP_KEYS_MAX, Giving, NOTICE_MS, REST_MS, ROUNDS_MAX, TELL_MS};
+use crate::protocol::ids::{WorkerId, home};
+use crate::protocol::message::{Message, Requested};
+use crate::protocol::peer::delivery::{Delivery, Piece};
+use crate::protocol::peer::message::Body;
+use crate::protocol::request::{InternalRequest, Origin};
+use crate::protocol::shard_event::ShardEventKind;
+use crate::worker::Worker;
+use quorate_base::ids::NodeId;
+use quorate_base::mutation::{Mutation, NodeGuard, active};
+use quorate_base::rare::RarePath;
+use quorate_base::{Index, ShardId};
+use quorate_data::migration::Limits;
+use quorate_data::place::Handover;
+use quorate_data::slot_ownership::{Role, Share, Standing};
+use quorate_resp::Proto;
+
+impl Worker {
+    /// Sends a request of this node's own.
+    pub(crate) fn send_internal_request(
+        &mut self,
+        shard: ShardId,
+        internal: InternalRequest,
+        body: Body,
+    ) {
+        let origin = Origin::InternalRequest { worker: self.id, internal };
+        self.request(shard, origin, Proto::Resp2, body);
+    }
+
+    /// Hands a request to the home of its shard at this node.
+    pub(crate) fn request(&mut self, shard: ShardId, origin: Origin, proto: Proto, body: Body) {
+        let worker: WorkerId = home(shard, self.config.workers);
+        if worker == self.id {
+            self.on_client_request(shard, origin, proto, body);
+        } else {
+            let requested = Requested { shard, origin, proto, body };
+            self.tell(worker, Message::Request(Box::new(requested)));
+        }
+    }
+
+    /// Tells the meta group something, if there is one.
+    pub(crate) fn tell_meta(&mut self, change: Change) {
+        if let Some(meta) = self.shards.db.map().meta() {
+            self.send_internal_request(
+                meta,
+                InternalRequest::Nothing,
+                Body::Change(Box::new(change)),
+            );
+        }
+    }
+
+    /// How the handovers of a shard stand, if this node leads it: for whoever looks for what is
+    /// wrong.
+    pub fn handovers(&self, shard: ShardId) -> Option<String> {
+        let slot = self.shards.get(shard)?;
+        let replica = slot.replica.as_ref().filter(|_| self.shards.speaks_for(shard))?;
+        let ownership = self.shards.db.get(shard)?.ownership();
+        let (members, followers) = (slot.log.members(), slot.log.followers());
+        let giving = &replica.moves.giving;
+        Some(format!("{giving:?}, {ownership:?}, {members:?}, {followers:?}"))
+    }
+
+    /// Forgets what only a leader knows.
+    pub(crate) fn stop_giving(&mut self, shard: ShardId) {
+        self.shards.replica(shard).moves.parked.clear();
+        self.end_attempt(shard);
+    }
+
+    /// Gives up the attempt under way; what it has sealed stays so.
+    pub(crate) fn end_attempt(&mut self, shard: ShardId) {
+        self.shards.replica(shard).moves.giving = None;
+        self.shards.db.shard(shard).interest().end_trail();
+    }
+
+    /// Goes on with what a shard has to hand over, if this node leads it.
+    pub(crate) fn tend_handovers(&mut self, shard: ShardId) {
+        if !self.shards.speaks_for(shard) || self.stopping {
+            return;
+        }
+        let map = self.cluster_map().map_or(0, |map| map.version);
+        let ownership = self.shards.db.shard(shard).ownership();
+        if map < ownership.floor {
+            // An old map lists handovers that have ended long ago.
+            return;
+        }
+        if !ownership.is_plain() {
+            self.conclude_handovers(shard);
+        }
+        let giving = self.shards.replica(shard).moves.giving.as_ref();
+        if let Some(id) = giving.filter(|g| g.sealed.is_none()).map(|g| g.handover.id)
+            && self.shards.db.map().moving().iter().all(|handover| handover.id != id)
+            && self.shards.db.shard(shard).ownership().share(id).is_none()
+        {
+            // Another shard is to get the keys: nobody has founded the first.
+            self.end_attempt(shard);
+        }
+        if self.shards.replica(shard).moves.giving.is_none() {
+            let Some(handover) = self.next_handover(shard) else { return };
+            let is_sealed = self.shards.db.shard(shard).ownership().is_sealed();
+            let rests = self.turn.now.mono < self.shards.replica(shard).moves.rests_until;
+            if rests || !is_sealed && !self.are_copies_ready(&handover) {
+                return;
+            }
+            let last = self.cluster_map().map_or(0, |map| map.last_handover);
+            let notice = &mut self.shards.replica(shard).moves.notice;
+            if handover.id > notice.0 {
+                *notice = (last, self.turn.now.mono + NOTICE_MS);
+            }
+            self.turn.mark(RarePath::HandoverBegun);
+            self.turn.tell(shard, ShardEventKind::MigrationBegun, None);
+            let attempt = self.turn.prng.next_u64() | 1;
+            let giving = Giving {
+                handover,
+                attempt,
+                begun: false,
+                from: None,
+                pace: Pace::new(),
+                least: usize::MAX,
+                rounds: 0,
+                waits: false,
+                asked: 0,
+                ready: false,
+                sealed: None,
+                sealed_at: 0,
+            };
+            self.shards.replica(shard).moves.giving = Some(Box::new(giving));
+        }
+        self.give(shard);
+    }
+
+    /// One that was sealed goes first: nobody serves its keys.
+    fn next_handover(&self, shard: ShardId) -> Option<Handover> {
+        let ownership = self.shards.db.get(shard)?.ownership();
+        let sealed = ownership.shares.iter().find(|share| matches!(share.role, Role::Sealed(_)));
+        if let Some(Share { id, other, part, .. }) = sealed {
+            let (id, to, part) = (*id, *other, part.clone());
+            return Some(Handover { id, from: shard, to, part, done: false });
+        }
+        let moving = self.shards.db.map().moving().iter();
+        let own = moving.filter(|h| h.from == shard && !h.done && ownership.share(h.id).is_none());
+        own.min_by_key(|handover| handover.id).cloned()
+    }
+
+    /// Sends the next piece, unless one is on its way.
+    fn give(&mut self, shard: ShardId) {
+        let (now, throttled) = (self.turn.now.mono, self.throttled);
+        let Some(giving) = &self.shards.replica(shard).moves.giving else { return };
+        let (id, sealed, since) = (giving.handover.id, giving.sealed, giving.sealed_at);
+        let is_pending = sealed.is_some_and(|index| !self.is_agreed(shard, index));
+        if is_pending && NodeGuard::SealCommitted.is_on() {
+            return self.lift_late_seal(shard, id, since);
+        }
+        let Some(giving) = &mut self.shards.replica(shard).moves.giving else { return };
+        if giving.waits {
+            return;
+        }
+        if throttled && giving.sealed.is_none() {
+            // The tables have enough to do.
+            return;
+        }
+        if !giving.begun {
+            return self.send_piece(shard, Piece::Begin);
+        }
+        if !giving.ready && giving.from == Some(giving.handover.part.places().start) {
+            // What was copied before there are replicas would go to each of them in a snapshot.
+            if now >= giving.asked + LOOK_MS {
+                giving.asked = now;
+                self.send_piece(shard, Piece::Keys(Vec::new()));
+            }
+            return;
+        }
+        if let Some(place) = giving.from.filter(|_| giving.sealed.is_none())
+            && self.shards.db.get(shard).is_some_and(|keyspace| !keyspace.resident())
+            && self.read_until(shard, Reader::Handover, &place.to_be_bytes()).is_none()
+        {
+            return;
+        }
+        self.shards.touch(&mut self.turn, shard);
+        match self.gather_piece(shard) {
+            Ok(Some(piece)) => self.send_piece(shard, piece),
+            Ok(None) => {}
+            Err(error) => {
+                self.stop_giving(shard);
+                self.abandon_table(shard, &error.to_string());
+            }
+        }
+    }
+
+    /// What changed since it was sent, and then more keys. Seals when little is left.
+    fn gather_piece(&mut self, shard: ShardId) -> Result<Option<Piece>, quorate_data::Error> {
+        let moves = &mut self.shards.replica(shard).moves;
+        let Some(mut giving) = moves.giving.take() else { return Ok(None) };
+        let is_ready = giving.ready && self.turn.now.mono >= moves.notice.1;
+        let trail = self.shards.db.shard(shard).interest().trail();
+        if trail.is_none_or(|trail| trail.cleared) {
+            // The copies are of what was dropped: it begins anew.
+            self.shards.db.shard(shard).interest().end_trail();
+            self.hurry(shard);
+            return Ok(None);
+        }
+        let part = &giving.handover.part;
+        let factor = giving.pace.next(self.turn.now.mono, giving.from, &part.places());
+        let limits =
+            Limits { bytes: factor * self.config.piece_bytes, loads: self.config.load_pairs };
+        let mut items = Vec::new();
+        let is_last =
+            self.shards.db.migrate_piece(shard, part, &mut giving.from, limits, &mut items)?;
+        if self.cluster_map().is_some_and(|map| map.discards(shard)) {
+            // Written by replicas that had not heard of the drop.
+            items.clear();
+        }
+        if items.is_empty() && !is_last && self.shards.db.shard(shard).has_wanted() {
+            // It goes on when what comes next was loaded.
+            self.upkeep.hurry();
+            self.shards.replica(shard).moves.giving = Some(giving);
+            return Ok(None);
+        }
+        let Some(trail) = self.shards.db.shard(shard).interest().trail() else { return Ok(None) };
+        let is_copied = giving.from.is_none() && !trail.is_copying();
+        let left = trail.left();
+        if trail.is_unfinished() {
+            self.turn.mark(RarePath::HandoverInPieces);
+        }
+        if !is_ready {
+            // There is time for whatever comes.
+            (giving.least, giving.rounds) = (usize::MAX, 0);
+        } else if is_copied && left < giving.least {
+            giving.least = left;
+        } else if is_copied {
+            giving.rounds += 1;
+        }
+        let enough = is_last || is_copied && giving.rounds > ROUNDS_MAX;
+        let places = giving.handover.part.places();
+        let locked = self.shards.db.shard(shard).is_locked_within(&(places.start..=places.end - 1));
+        // What is prepared here must be settled here.
+        let locked = locked && !active(Mutation::SealLocked);
+        let may_seal = is_ready && !locked && self.are_copies_ready(&giving.handover);
+        let (sealed, seals) = (giving.sealed.is_some(), enough && may_seal);
+        let (attempt, now) = (giving.attempt, self.turn.now.mono);
+        // While it may not seal yet, it asks for the replicas there from time to time.
+        let idle =
+            items.is_empty() && is_last && !sealed && (seals || now < giving.asked + LOOK_MS);
+        if !idle {
+            giving.asked = now;
+        }
+        self.shards.replica(shard).moves.giving = Some(giving);
+        if seals && !sealed {
+            self.seal(shard, attempt);
+        }
+        let opens = sealed && (is_last || !NodeGuard::OpenWithLastChanges.is_on());
+        Ok(match (opens, idle) {
+            (true, _) => Some(Piece::Open(items)),
+            (_, true) => None,
+            _ => Some(Piece::Keys(items)),
+        })
+    }
+
+    /// From here on this shard serves none of the keys that it hands over.
+    fn seal(&mut self, shard: ShardId, attempt: u64) {
+        self.turn.mark(RarePath::HandoverSealed);
+        let index = self.log_index(shard);
+        let Some(giving) = &mut self.shards.replica(shard).moves.giving else { return };
+        (giving.sealed, giving.sealed_at) = (Some(index), self.turn.now.mono);
+        let (id, other) = (giving.handover.id, giving.handover.to);
+        let part = giving.handover.part.clone();
+        if let Some(trail) = self.shards.db.shard(shard).interest().trail() {
+            trail.finish();
+        }
+        self.note_share(shard, Share { id, other, part, role: Role::Sealed(attempt), keys: 0 });
+        self.park_sealed_waiters(shard);
+    }
+
+    /// Whoever waits for a key that is sealed waits where it goes.
+    pub(crate) fn park_sealed_waiters(&mut self, shard: ShardId) {
+        for id in self.jobs_asked(shard, |_| true) {
+            let job = &self.jobs[&id];
+            let (Origin::PendingRequest(asked), Work::Command { args, .. }) =
+                (job.origin, &job.work)
+            else {
+                continue;
+            };
+            let ownership =
+                self.shards.db.get(shard).expect("log and data stay together").ownership();
+            let is_sealed = |key: &Vec<u8>| {
+                let map = self.shards.db.map();
+                let space = &map.space_of(key).prefix;
+                ownership.standing(space, map.place(key).hash, key) == Standing::Sealed
+            };
+            if job.keys.iter().any(is_sealed) {
+                // Nothing follows a command that blocks.
+                let (proto, body) = (job.proto, Body::Command(args.clone()));
+                let parked = ParkedRequest { asked, proto, body, has_other_keys: false };
+                self.cancel(id);
+                self.shards.replica(shard).moves.parked.push(parked);
+            }
+        }
+    }
+
+    /// The index that the entry of this turn gets.
+    fn log_index(&self, shard: ShardId) -> Index {
+        let slot = &self.shards[shard];
+        slot.log.next_index()
+    }
+
+    /// Notes in the shard's log how a handover stands.
+    pub(crate) fn note_share(&mut self, shard: ShardId, share: Share) {
+        self.change_ownership(shard, |ownership| ownership.put(share));
+    }
+
+    pub(crate) fn change_ownership(
+        &mut self,
+        shard: ShardId,
+        change: impl FnOnce(&mut quorate_data::slot_ownership::SlotOwnership),
+    ) {
+        self.shards.touch(&mut self.turn, shard);
+        let before = self.shards.batch_bytes(shard);
+        let keyspace = self.shards.db.shard(shard);
+        let mut ownership = keyspace.ownership().clone();
+        change(&mut ownership);
+        if ownership != *keyspace.ownership() {
+            keyspace.set_ownership(ownership);
+        }
+        self.shards.trace(&mut self.turn, shard, before);
+        self.mark_ready(shard);
+    }
+
+    /// On how many nodes the keys of a shard are, as far as that is of use: of an even number one
+    /// more survives nothing more, and a node that was forgotten has nothing.
+    fn safety(&self, shard: ShardId) -> u64 {
+        let map = self.cluster_map();
+        let is_known = |node: &&NodeId| map.is_none_or(|map| map.nodes.contains_key(*node));
+        let voters = self.keepers(shard).iter().filter(is_known).count() as u64;
+        let needs_majority = self.eventual(shard).is_none();
+        voters - u64::from(needs_majority && voters > 0 && voters.is_multiple_of(2))
+    }
+
+    fn send_piece(&mut self, shard: ShardId, piece: Piece) {
+        let voters = self.safety(shard);
+        let time = self.shards.db.shard(shard).now().max(self.turn.now.wall);
+        let Some(giving) = &mut self.shards.replica(shard).moves.giving else { return };
+        giving.waits = true;
+        let Handover { id, to, ref part, .. } = giving.handover;
+        let (attempt, part) = (giving.attempt, part.clone());
+        let delivery = Delivery { id, from: shard, part, attempt, time, voters, piece };
+        self.send_internal_request(
+            to,
+            InternalRequest::Deliver { from: shard, attempt },
+            Body::Deliver(Box::new(delivery)),
+        );
+    }
+
+    pub(crate) fn on_delivered(&mut self, shard: ShardId, attempt: u64, reply: &[u8]) {
+        let answer = std::str::from_utf8(reply).ok().and_then(|reply| reply.strip_prefix(':'));
+        let answer = answer.and_then(|number| number.trim_end().parse::<u64>().ok());
+        // While another node is asked to lead nothing can be noted, and this one may go on leading.
+        let answer = answer.filter(|_| self.shards.speaks_for(shard));
+        let Some(giving) = &mut self.shards.replica(shard).moves.giving else { return };
+        if giving.attempt != attempt && NodeGuard::AnswerOfAttempt.is_on() {
+            return;
+        }
+        giving.waits = false;
+        let (begun, handover) = (giving.begun, giving.handover.clone());
+        match answer.map(|answer| (answer % 4, answer / 4)) {
+            Some((AGAIN, _)) if !begun => return self.hurry(shard),
+            Some((OPENED, keys)) => return self.hand_on(shard, &handover, keys),
+            Some((taken @ (TAKEN | READY), _)) => giving.ready = taken == READY,
+            // Another attempt has begun, or nobody knows what became of this piece.
+            _ => {
+                self.turn.mark(RarePath::HandoverAgain);
+                if self.is_eventual(handover.to) {
+                    self.shards.replica(shard).moves.rests_until = self.turn.now.mono + REST_MS;
+                }
+                return self.end_attempt(shard);
+            }
+        }
+        if !begun {
+            let Some(giving) = &mut self.shards.replica(shard).moves.giving else { return };
+            giving.begun = true;
+            giving.from = Some(handover.part.places().start);
+            let all_know = self.cluster_map().is_some_and(|map| map.level >= PIECES_LEVEL);
+            // Copies of an eventual shard would each log a whole string for every piece of it.
+            let takes_pieces = all_know && !self.is_eventual(handover.to);
+            let piece_bytes = if takes_pieces { self.config.piece_bytes } else { usize::MAX };
+            self.shards.db.shard(shard).interest().begin_trail(piece_bytes);
+            if self.shards.db.shard(shard).ownership().share(handover.id).is_some() {
+                self.turn.mark(RarePath::SealLifted);
+                self.change_ownership(shard, |ownership| ownership.remove(handover.id));
+                self.serve_parked(shard);
+            }
+        }
+        self.hurry(shard);
+    }
+
+    /// The other shard serves the keys now.
+    fn hand_on(&mut self, shard: ShardId, handover: &Handover, keys: u64) {
+        self.turn.mark(RarePath::HandoverDone);
+        self.turn.tell(shard, ShardEventKind::MigrationDone, None);
+        let (id, other, part) = (handover.id, handover.to, handover.part.clone());
+        self.note_share(shard, Share { id, other, part, role: Role::Given, keys });
+        let moves = &mut self.shards.replica(shard).moves;
+        moves.giving = None;
+        let parked = std::mem::take(&mut moves.parked);
+        self.shards.db.shard(shard).interest().end_trail();
+        for ParkedRequest { asked, .. } in parked {
+            self.send_on(asked, handover.to);
+        }
+        self.hurry(shard);
+    }
+
+    /// After a handover: tells the meta group, and drops what is left here, little by little, once
+    /// the cluster map says that the keys are elsewhere.
+    fn conclude_handovers(&mut self, shard: ShardId) {
+        let Some(dynamic) = &self.cluster.dynamic else { return };
+        let map = std::sync::Arc::clone(&dynamic.map);
+        for share in self.shards.db.shard(shard).ownership().shares.clone() {
+            let known = map.is_handed_over(share.id);
+            match share.role {
+                // Shards that have prepared a transaction may ask this one for its fate.
+                Role::Given
+                    if !known
+                        && (!map.stays(shard) || share.id > map.last_handover)
+                        && self.has_decisions(shard) => {}
+                Role::Given if !known => {
+                    let (now, told) =
+                        (self.turn.now.mono, &mut self.shards.replica(shard).moves.told);
+                    if told.0 != share.id || now >= told.1 + TELL_MS {
+                        *told = (share.id, now);
+                        self.tell_meta(Change::HandedOver(share.id));
+                    }
+                }
+                Role::Given => self.change_ownership(shard, |ownership| {
+                    ownership.floor = ownership.floor.max(map.version);
+                    ownership.put(Share { role: Role::Left, ..share });
+                }),
+                Role::Opened if known => self.forget_share(shard, share.id, map.version),
+                // The replica that had heard of more is gone for good, and this one was told to go
+                // on.
+                Role::Incoming(_) if known && map.is_founded(shard) => {
+                    self.forget_share(shard, share.id, map.version);
+                }
+                Role::Left => return self.tidy(shard, share, !map.is_in_use(shard)),
+                Role::Opened | Role::Incoming(_) | Role::Sealed(_) => {}
+            }
+        }
+    }
+
+    /// Everybody knows that what came is served here.
+    fn forget_share(&mut self, shard: ShardId, id: u64, version: u64) {
+        self.change_ownership(shard, |ownership| {
+            ownership.floor = ownership.floor.max(version);
+            ownership.remove(id);
+        });
+    }
+
+    fn has_decisions(&self, shard: ShardId) -> bool {
+        self.shards.db.get(shard).is_some_and(|keyspace| keyspace.decisions().next().is_some())
+    }
+
+    fn tidy(&mut self, shard: ShardId, share: Share, over: bool) {
+        let (id, at) = self.shards.replica(shard).moves.tidying;
+        let from = if id == share.id { at } else { share.part.places().start };
+        self.shards.touch(&mut self.turn, shard);
+        let before = self.shards.batch_bytes(shard);
+        let dropped = if over {
+            self.shards.db.drop_all(shard);
+            Ok((0, None))
+        } else {
+            self.shards.db.drop_some(shard, &share.part, from, DROP_KEYS_MAX)
+        };
+        self.shards.trace(&mut self.turn, shard, before);
+        let (dropped, next) = match dropped {
+            Ok(dropped) => dropped,
+            Err(error) => return self.abandon_table(shard, &error.to_string()),
+        };
+        self.shards.replica(shard).moves.tidying = (share.id, next.unwrap_or(0));
+        match next {
+            Some(_) => {
+                let keys = share.keys.saturating_sub(dropped as u64);
+                if dropped > 0 {
+                    self.note_share(shard, Share { keys, ..share });
+                }
+            }
+            None => self.change_ownership(shard, |ownership| ownership.remove(share.id)),
+        }
+        self.hurry(shard);
+    }
+
+    /// After the log of a shard was looked at: a seal may be committed.
+    pub(crate) fn look_at_seal(&mut self, shard: ShardId) {
+        let giving = self.shards.replica(shard).moves.giving.as_ref();
+        let sealed = giving.filter(|giving| !giving.waits).and_then(|giving| giving.sealed);
+        if sealed.is_some_and(|index| self.is_agreed(shard, index)) {
+            self.hurry(shard);
+        }
+    }
+
+    /// Has this shard's handovers looked at again at once, in another turn.
+    pub(crate) fn hurry(&mut self, shard: ShardId) {
+        if let Some(dynamic) = &mut self.cluster.dynamic {
+            dynamic.hurried.insert(shard);
+        }
+    }
+}

@@ -1,0 +1,458 @@
+//! Publish and subscribe.
+//!
+//! Every worker knows how many subscribers each other worker has for each channel and pattern, so
+//! publishing counts its receivers without asking. A worker announces a subscription before it
+//! confirms it to the client, and is given its messages before what its clients say, so what is
+//! published after a confirmation was read reaches that subscriber.
+
+use crate::clients::conn::{Conn, Parked};
+use crate::clients::memory;
+use crate::config::Config;
+use crate::notify::subscribers::Shape;
+use crate::protocol::ids::{ConnId, WorkerId};
+use crate::protocol::message::{AskedSubscribers, Kind, Message, Registration};
+use crate::protocol::peer::Address;
+use crate::protocol::peer::message::PeerMessage;
+use crate::server_commands::{SessionSpec, command, container, run_sub};
+use crate::worker::Worker;
+use quorate_data::command::{Channels, KeyUse, Keys, Spec, flag};
+use quorate_data::parse::{glob, is_word};
+use quorate_resp::Reply;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Who is subscribed to what.
+#[derive(Debug, Default)]
+pub(crate) struct PubSub {
+    names: [BTreeMap<Vec<u8>, Subscribers>; 3],
+    /// For clients that are executing something: they get them after its reply.
+    held: Vec<(ConnId, Published)>,
+}
+
+/// A message on its way to a subscriber.
+#[derive(Debug)]
+struct Published {
+    sharded: bool,
+    /// What the subscriber asked for, unless it was the channel.
+    pattern: Option<Vec<u8>>,
+    channel: Vec<u8>,
+    payload: Vec<u8>,
+}
+
+#[derive(Debug, Default)]
+struct Subscribers {
+    here: Vec<ConnId>,
+    elsewhere: BTreeMap<WorkerId, u32>,
+}
+
+impl Subscribers {
+    fn count(&self) -> usize {
+        self.here.len() + self.elsewhere.values().map(|&n| n as usize).sum::<usize>()
+    }
+}
+
+impl PubSub {
+    /// Notes what another worker says of its subscribers.
+    pub(crate) fn register(&mut self, worker: WorkerId, registration: Registration) {
+        let Registration { kind, name, subscribers } = registration;
+        let names = &mut self.names[kind as usize];
+        let entry = names.entry(name.clone()).or_default();
+        if subscribers == 0 {
+            entry.elsewhere.remove(&worker);
+        } else {
+            entry.elsewhere.insert(worker, subscribers);
+        }
+        if entry.count() == 0 {
+            names.remove(&name);
+        }
+    }
+
+    fn change(&mut self, kind: Kind, name: &[u8], conn: ConnId, subscribe: bool) -> Registration {
+        let names = &mut self.names[kind as usize];
+        let entry = names.entry(name.to_vec()).or_default();
+        if subscribe {
+            entry.here.push(conn);
+        } else {
+            entry.here.retain(|&c| c != conn);
+        }
+        let subscribers = entry.here.len() as u32;
+        if entry.count() == 0 {
+            names.remove(name);
+        }
+        Registration { kind, name: name.to_vec(), subscribers }
+    }
+
+    /// The names of a kind with their numbers of subscribers.
+    pub(crate) fn all(&self, kind: Kind) -> impl Iterator<Item = (&[u8], usize)> {
+        self.names[kind as usize].iter().map(|(name, s)| (name.as_slice(), s.count()))
+    }
+
+    pub(crate) fn count(&self, kind: Kind, name: &[u8]) -> usize {
+        self.names[kind as usize].get(name).map_or(0, Subscribers::count)
+    }
+
+    /// Whether anybody listens to channels or patterns.
+    pub(crate) fn has_listeners(&self) -> bool {
+        self.names[Kind::Channel as usize].len() + self.names[Kind::Pattern as usize].len() > 0
+    }
+
+    /// How many channels and patterns have subscribers, for INFO.
+    pub(crate) fn sizes(&self) -> [usize; 3] {
+        [self.names[0].len(), self.names[1].len(), self.names[2].len()]
+    }
+
+    /// Every subscription that a message to `channel` concerns.
+    fn concerned(
+        &self,
+        sharded: bool,
+        channel: &[u8],
+    ) -> impl Iterator<Item = (Option<&[u8]>, &Subscribers)> {
+        let direct = if sharded { Kind::Sharded } else { Kind::Channel };
+        let by_name = self.names[direct as usize].get(channel).map(|s| (None, s));
+        let patterns = self.names[Kind::Pattern as usize]
+            .iter()
+            .filter(move |(pattern, _)| !sharded && glob(pattern, channel))
+            .map(|(pattern, s)| (Some(pattern.as_slice()), s));
+        by_name.into_iter().chain(patterns)
+    }
+
+    /// How many clients of this node would get a message.
+    pub(crate) fn receivers(&self, sharded: bool, channel: &[u8]) -> i64 {
+        self.concerned(sharded, channel).map(|(_, subscribers)| subscribers.count() as i64).sum()
+    }
+}
+
+const COMMON: u32 = flag::PUBSUB | flag::NOSCRIPT | flag::LOADING | flag::STALE;
+
+/// The commands of publish and subscribe.
+pub(crate) const COMMANDS: &[SessionSpec] = &[
+    command("subscribe", -2, COMMON | flag::FOR_SUBSCRIBERS, |worker, conn, args| {
+        worker.subscribe(conn, Kind::Channel, &args[1..]);
+    })
+    .channels(Channels::Subscribed)
+    .with(flag::NO_MULTI_IN_CLUSTER)
+    .doc("channel...", "Listens to channels."),
+    command("unsubscribe", -1, COMMON | flag::FOR_SUBSCRIBERS, |worker, conn, args| {
+        worker.unsubscribe(conn, Kind::Channel, &args[1..]);
+    })
+    .channels(Channels::Unsubscribed)
+    .with(flag::NO_MULTI_IN_CLUSTER)
+    .doc("[channel]...", "Stops to listen to channels."),
+    command("psubscribe", -2, COMMON | flag::FOR_SUBSCRIBERS, |worker, conn, args| {
+        worker.subscribe(conn, Kind::Pattern, &args[1..]);
+    })
+    .channels(Channels::SubscribedPatterns)
+    .with(flag::NO_MULTI_IN_CLUSTER)
+    .doc("pattern...", "Listens to the channels that match."),
+    command("punsubscribe", -1, COMMON | flag::FOR_SUBSCRIBERS, |worker, conn, args| {
+        worker.unsubscribe(conn, Kind::Pattern, &args[1..]);
+    })
+    .channels(Channels::Unsubscribed)
+    .with(flag::NO_MULTI_IN_CLUSTER)
+    .doc("[pattern]...", "Stops to listen to the channels that match."),
+    command("ssubscribe", -2, COMMON | flag::FOR_SUBSCRIBERS, |worker, conn, args| {
+        worker.subscribe(conn, Kind::Sharded, &args[1..]);
+    })
+    .keys(Keys::EVERY)
+    .uses(KeyUse::NOT_KEY)
+    .channels(Channels::Subscribed)
+    .with(flag::NO_MULTI_IN_CLUSTER)
+    .doc("shardchannel...", "Listens to sharded channels."),
+    command("sunsubscribe", -1, COMMON | flag::FOR_SUBSCRIBERS, |worker, conn, args| {
+        worker.unsubscribe(conn, Kind::Sharded, &args[1..]);
+    })
+    .keys(Keys::EVERY)
+    .uses(KeyUse::NOT_KEY)
+    .channels(Channels::Unsubscribed)
+    .with(flag::NO_MULTI_IN_CLUSTER)
+    .doc("[shardchannel]...", "Stops to listen to sharded channels."),
+    command(
+        "publish",
+        3,
+        flag::PUBSUB | flag::LOADING | flag::STALE | flag::FAST,
+        |worker, conn, args| worker.publish(conn, false, args[1], args[2]),
+    )
+    .channels(Channels::Published)
+    .with(flag::COUNTS_AS_WRITE)
+    .doc("channel message", "Sends a message to all who listen to a channel."),
+    command(
+        "spublish",
+        3,
+        flag::PUBSUB | flag::LOADING | flag::STALE | flag::FAST,
+        |worker, conn, args| worker.publish(conn, true, args[1], args[2]),
+    )
+    .keys(Keys::FIRST)
+    .uses(KeyUse::NOT_KEY)
+    .channels(Channels::Published)
+    .with(flag::COUNTS_AS_WRITE)
+    .doc("shardchannel message", "Sends a message to all who listen to a sharded channel."),
+    PUBSUB,
+];
+
+const PUBSUB: SessionSpec =
+    container("pubsub", SUBS, |worker, conn, args| run_sub(worker, conn, &PUBSUB, args))
+        .doc("", "Tells who listens to what.");
+
+const ASKING: u32 = flag::PUBSUB | flag::LOADING | flag::STALE;
+
+/// The subcommands of PUBSUB.
+const SUBS: &[SessionSpec] = &[
+    command("channels", -2, ASKING, pubsub)
+        .doc("[pattern]", "Names the channels that have subscribers."),
+    Spec::help(pubsub),
+    command("numpat", 2, ASKING, pubsub).doc("", "Counts the patterns that have subscribers."),
+    command("numsub", -2, ASKING, pubsub)
+        .doc("[channel...]", "Counts the subscribers of channels."),
+    command("shardchannels", -2, ASKING, pubsub)
+        .doc("[pattern]", "Names the sharded channels that have subscribers."),
+    command("shardnumsub", -2, ASKING, pubsub)
+        .doc("[channel...]", "Counts the subscribers of sharded channels."),
+];
+
+const SUBSCRIBED: [&[u8]; 3] = [b"subscribe", b"psubscribe", b"ssubscribe"];
+const UNSUBSCRIBED: [&[u8]; 3] = [b"unsubscribe", b"punsubscribe", b"sunsubscribe"];
+
+/// The connection and every worker keep the name of a subscription.
+fn cost(config: &Config, name: &[u8]) -> usize {
+    memory::cost(name, usize::from(config.workers) + 1)
+}
+
+impl Worker {
+    fn subscribe(&mut self, conn: &mut Conn, kind: Kind, names: &[&[u8]]) {
+        let new = names.iter().filter(|name| !conn.subscriptions[kind as usize].contains(**name));
+        let bytes = new.map(|name| cost(&self.config, name)).sum();
+        if let Err(text) = self.client_memory.admit(conn.charges(), bytes) {
+            return conn.error(text);
+        }
+        for &name in names {
+            if conn.subscriptions[kind as usize].insert(name.to_vec()) {
+                conn.memory.subscriptions += cost(&self.config, name);
+                let registration = self.pubsub.change(kind, name, conn.id, true);
+                self.announce(&registration);
+                self.note_listener(&conn.peer, kind, name, true);
+            }
+            confirm(conn, SUBSCRIBED[kind as usize], kind, Some(name));
+        }
+    }
+
+    fn unsubscribe(&mut self, conn: &mut Conn, kind: Kind, names: &[&[u8]]) {
+        let all: Vec<Vec<u8>>;
+        let mut slices: Vec<&[u8]> = names.to_vec();
+        if names.is_empty() {
+            all = conn.subscriptions[kind as usize].iter().cloned().collect();
+            slices = all.iter().map(Vec::as_slice).collect();
+            if slices.is_empty() {
+                confirm(conn, UNSUBSCRIBED[kind as usize], kind, None);
+            }
+        }
+        for name in slices {
+            if conn.subscriptions[kind as usize].remove(name) {
+                conn.memory.subscriptions -= cost(&self.config, name);
+                let registration = self.pubsub.change(kind, name, conn.id, false);
+                self.announce(&registration);
+                self.note_listener(&conn.peer, kind, name, false);
+            }
+            confirm(conn, UNSUBSCRIBED[kind as usize], kind, Some(name));
+        }
+    }
+
+    /// Ends all subscriptions of a client without telling it.
+    pub(crate) fn unsubscribe_all(&mut self, conn: &mut Conn) {
+        conn.memory.subscriptions = 0;
+        for kind in [Kind::Channel, Kind::Pattern, Kind::Sharded] {
+            for name in std::mem::take(&mut conn.subscriptions[kind as usize]) {
+                let registration = self.pubsub.change(kind, &name, conn.id, false);
+                self.announce(&registration);
+                self.note_listener(&conn.peer, kind, &name, false);
+            }
+        }
+    }
+
+    fn announce(&mut self, registration: &Registration) {
+        for worker in 0..self.config.workers {
+            if worker != self.id {
+                self.tell(worker, Message::Registered(registration.clone()));
+            }
+        }
+    }
+
+    fn publish(&mut self, conn: &mut Conn, sharded: bool, channel: &[u8], payload: &[u8]) {
+        let mut workers = BTreeMap::new();
+        for (_, subscribers) in self.pubsub.concerned(sharded, channel) {
+            workers.extend(subscribers.elsewhere.iter().map(|(&w, _)| (w, ())));
+        }
+        conn.reply().int(self.pubsub.receivers(sharded, channel));
+        self.publish_elsewhere(sharded, channel, payload);
+        self.deliver(sharded, channel, payload, false);
+        for worker in workers.into_keys() {
+            let (channel, payload, foreign) = (channel.to_vec(), payload.to_vec(), false);
+            self.tell(worker, Message::Publish { sharded, channel, payload, foreign });
+        }
+    }
+
+    /// Sends a message to the other nodes of the cluster, for their subscribers.
+    fn publish_elsewhere(&mut self, sharded: bool, channel: &[u8], payload: &[u8]) {
+        let this = self.links.node;
+        for node in self.links.nodes.clone().into_iter().filter(|node| *node != this) {
+            let (channel, payload) = (channel.to_vec(), payload.to_vec());
+            let message = PeerMessage::Publish { sharded, channel, payload };
+            self.links.post_in_order(node, Address::Worker(0), message);
+        }
+    }
+
+    /// Sends another node's message to the subscribers of this one. It is `foreign` if it tells of a
+    /// key of that node, which some hear there.
+    pub(crate) fn publish_here(
+        &mut self,
+        sharded: bool,
+        channel: &[u8],
+        payload: &[u8],
+        foreign: bool,
+    ) {
+        let concerned = self.pubsub.concerned(sharded, channel);
+        let workers: BTreeSet<WorkerId> =
+            concerned.flat_map(|(_, s)| s.elsewhere.keys().copied()).collect();
+        self.deliver(sharded, channel, payload, foreign);
+        for worker in workers {
+            let (channel, payload) = (channel.to_vec(), payload.to_vec());
+            self.tell(worker, Message::Publish { sharded, channel, payload, foreign });
+        }
+    }
+
+    /// Sends a message to the subscribers of this worker.
+    pub(crate) fn deliver(&mut self, sharded: bool, channel: &[u8], payload: &[u8], foreign: bool) {
+        let mut receivers = Vec::new();
+        for (pattern, subscribers) in self.pubsub.concerned(sharded, channel) {
+            let pattern = pattern.map(<[u8]>::to_vec);
+            receivers.extend(subscribers.here.iter().map(|&conn| (conn, pattern.clone())));
+        }
+        if foreign {
+            receivers.retain(|(id, pattern)| {
+                let (kind, name) = match pattern {
+                    Some(pattern) => (Kind::Pattern, pattern.as_slice()),
+                    None => (Kind::Channel, channel),
+                };
+                let client = self.clients.get(id);
+                !client.is_some_and(|client| self.hears_elsewhere(&client.conn.peer, kind, name))
+            });
+        }
+        for (id, pattern) in receivers {
+            let (channel, payload) = (channel.to_vec(), payload.to_vec());
+            let message = Published { sharded, pattern, channel, payload };
+            // A client is not in the map while it executes.
+            let Some(client) = self.clients.get_mut(&id) else {
+                self.pubsub.held.push((id, message));
+                continue;
+            };
+            let conn = &mut client.conn;
+            if conn.is_subscriber_full() {
+                self.cut_off(id, "that is more than a subscriber may");
+            } else {
+                push_message(conn, &message);
+                self.activate(id);
+            }
+        }
+    }
+
+    /// Gives a client what was published for it while it executed something, which is answered now.
+    #[inline]
+    pub(crate) fn hand_held(&mut self, conn: &mut Conn) {
+        if !self.pubsub.held.is_empty() {
+            let id = conn.id;
+            for (_, message) in self.pubsub.held.extract_if(.., |(to, _)| *to == id) {
+                push_message(conn, &message);
+            }
+        }
+    }
+}
+
+fn confirm(conn: &mut Conn, what: &[u8], kind: Kind, name: Option<&[u8]>) {
+    let count = match kind {
+        Kind::Sharded => conn.subscriptions[Kind::Sharded as usize].len(),
+        _ => conn.subscriptions[0].len() + conn.subscriptions[1].len(),
+    };
+    let mut reply = conn.reply();
+    reply.push(3);
+    reply.bulk(what);
+    match name {
+        Some(name) => reply.bulk(name),
+        None => reply.null(),
+    }
+    reply.int(count as i64);
+}
+
+fn push_message(conn: &mut Conn, message: &Published) {
+    let proto = conn.proto;
+    write_message_to(conn, |out| write_message(Reply::new(out, proto), message));
+}
+
+/// Messages pass a command that waits, as in Redis.
+pub(crate) fn write_message_to(conn: &mut Conn, write: impl FnOnce(&mut Vec<u8>)) {
+    match conn.parked {
+        Some(Parked::Slot(slot) | Parked::Soon(slot)) => conn.output.write_before(slot, write),
+        _ => write(conn.output.buffer()),
+    }
+}
+
+fn write_message(mut reply: Reply<'_>, message: &Published) {
+    match &message.pattern {
+        Some(pattern) => {
+            reply.push(4);
+            reply.bulk(b"pmessage");
+            reply.bulk(pattern);
+        }
+        None => {
+            reply.push(3);
+            reply.bulk(if message.sharded { b"smessage" } else { b"message" });
+        }
+    }
+    reply.bulk(&message.channel);
+    reply.bulk(&message.payload);
+}
+
+fn pubsub(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+    let (sub, rest) = (args[1], &args[2..]);
+    let asked = |kind, exact| {
+        let names = rest.iter().map(|name| name.to_vec()).collect();
+        AskedSubscribers { kind, exact, names }
+    };
+    let (asked, shape) = match sub {
+        s if is_word(s, "channels") && rest.len() <= 1 => {
+            (asked(Kind::Channel, false), Shape::Names)
+        }
+        s if is_word(s, "shardchannels") && rest.len() <= 1 => {
+            (asked(Kind::Sharded, false), Shape::Names)
+        }
+        s if is_word(s, "numsub") => (asked(Kind::Channel, true), Shape::Numbers),
+        s if is_word(s, "shardnumsub") => (asked(Kind::Sharded, true), Shape::Numbers),
+        s if is_word(s, "numpat") && rest.is_empty() => (asked(Kind::Pattern, false), Shape::Count),
+        s if is_word(s, "help") => return help(conn),
+        s => return conn.error(&crate::server_commands::wrong_subcommand("PUBSUB", s)),
+    };
+    worker.tell_subscribers(conn, asked, shape);
+}
+
+fn help(conn: &mut Conn) {
+    crate::server_commands::help(
+        &mut conn.reply(),
+        "PUBSUB",
+        &[
+            (
+                "CHANNELS [<pattern>]",
+                "Return the currently active channels matching a <pattern> (default: '*').",
+            ),
+            ("NUMPAT", "Return number of subscriptions to patterns."),
+            (
+                "NUMSUB [<channel> ...]",
+                "Return the number of subscribers for the specified channels, excluding pattern subscriptions(default: no channels).",
+            ),
+            (
+                "SHARDCHANNELS [<pattern>]",
+                "Return the currently active shard level channels matching a <pattern> (default: '*').",
+            ),
+            (
+                "SHARDNUMSUB [<shardchannel> ...]",
+                "Return the number of subscribers for the specified shard level channel(s)",
+            ),
+        ],
+    );
+}

@@ -1,0 +1,369 @@
+//! Following another server, and the cut that an RDB file shows.
+
+use crate::clients::job::{Job, Work};
+use crate::cluster::SOURCE_DETAILS_LEVEL;
+use crate::cluster::definitions::{Authority, Server};
+use crate::protocol::event::Effect;
+use crate::protocol::ids::ConnId;
+use crate::protocol::message::Message;
+use crate::protocol::peer::Address;
+use crate::protocol::peer::message::{Body, PeerMessage};
+use crate::protocol::redis_sync::{CutTable, SaveFacts, SourceFacts};
+use crate::protocol::request::{Args, Origin};
+use crate::redis_sync::Exchange;
+use crate::status::FollowingStatus;
+use crate::users::rights::Access;
+use crate::worker::Worker;
+use quorate_base::ShardId;
+use quorate_base::ids::NodeId;
+use quorate_data::Keyspace;
+use quorate_data::command::flag;
+use quorate_resp::Proto;
+
+impl Worker {
+    /// A client is the outside itself.
+    pub(crate) fn on_trusted(&mut self, id: ConnId) {
+        if let Some(client) = self.clients.get_mut(&id) {
+            (client.conn.is_trusted, client.conn.access) = (true, Access::Free);
+        }
+    }
+
+    /// The outside tells how it stands with the server that this node follows, or that it does not any
+    /// more.
+    pub(crate) fn on_following(&mut self, source: Option<Box<SourceFacts>>) {
+        self.exchange.is_followed_here = source.is_some();
+        if !self.in_cluster() {
+            return self.set_source(source);
+        }
+        // Whether the cluster follows is a setting.
+        self.on_source(self.links.node, &source.unwrap_or_default());
+        let linked: Vec<NodeId> = self.links.in_reach().collect();
+        linked.into_iter().for_each(|node| self.tell_source(node));
+    }
+
+    /// Tells a node that is linked how it stands with the server that the cluster follows by this one.
+    pub(crate) fn tell_source(&mut self, node: NodeId) {
+        let server = self.exchange.authority.server.as_ref();
+        let is_here = server.is_some_and(|server| server.node == self.links.node);
+        if let (0, true, Some(facts)) = (self.id, is_here, &self.exchange.source) {
+            let mut facts = facts.clone();
+            if !self.has_level(SOURCE_DETAILS_LEVEL) {
+                // The closest that the older message has: it also makes REPLICAOF NO ONE refuse.
+                facts.is_syncing |= !std::mem::take(&mut facts.incomplete).is_empty();
+                facts.primaries.clear();
+            }
+            self.links.post(node, Address::Worker(0), &PeerMessage::Source(facts));
+        }
+    }
+
+    /// Another node tells how it stands with the server that it follows.
+    pub(crate) fn on_source_of_node(&mut self, node: NodeId, facts: &SourceFacts) {
+        self.tell_all_others(&|| Message::Source(node, Box::new(facts.clone())));
+        self.on_source(node, facts);
+    }
+
+    /// How it stands with the server that the cluster follows, if that is by this node.
+    pub(crate) fn on_source(&mut self, node: NodeId, facts: &SourceFacts) {
+        let server = self.exchange.authority.server.as_ref();
+        if let Some(Server { host, port, .. }) = server.filter(|server| server.node == node) {
+            let (host, port) = (host.clone(), *port);
+            let mut facts = SourceFacts { host, port, ..facts.clone() };
+            // Missing data stays missing when that node is unreachable or has restarted.
+            let is_blank = facts.id.is_empty() && !facts.is_up && facts.missing().is_none();
+            if let Some(last) = self.exchange.source.take().filter(|_| is_blank) {
+                (facts.left_out, facts.incomplete) = (last.left_out, last.incomplete);
+            }
+            self.exchange.source = Some(Box::new(facts));
+        }
+    }
+
+    /// The cluster follows another server from now on, or none.
+    pub(crate) fn follow_authority(&mut self, authority: Authority) {
+        if authority.number <= self.exchange.authority.number {
+            return;
+        }
+        self.set_source(authority.server.as_ref().map(facts_of));
+        let is_here = |authority: &Authority| {
+            authority.server.as_ref().is_some_and(|server| server.node == self.links.node)
+        };
+        if self.id == 0 && is_here(&self.exchange.authority) && !is_here(&authority) {
+            self.turn.effects.push(Effect::Unfollow);
+        }
+        self.exchange.authority = authority;
+        if let (0, false, Some(server)) =
+            (self.id, self.exchange.is_followed_here, &self.exchange.authority.server)
+            && server.node == self.links.node
+        {
+            let why = "this node was started again, and no longer follows";
+            self.turn.effects.push(Effect::Notice(ended(why, server)));
+        }
+    }
+
+    /// There is no link with a node any more. The cluster may have followed a server by it.
+    pub(crate) fn on_follower_gone(&mut self, node: NodeId) {
+        let server = self.exchange.authority.server.as_ref();
+        if let (0, Some(server)) = (self.id, server.filter(|server| server.node == node)) {
+            let why = format!("node {node} is out of reach, by which the cluster followed");
+            self.turn.effects.push(Effect::Notice(ended(&why, server)));
+        }
+        self.on_source(node, &SourceFacts::default());
+    }
+
+    /// The server that is followed, as the status tells it.
+    pub(crate) fn following_status(&self) -> Option<FollowingStatus> {
+        let Exchange { source, authority, is_followed_here, .. } = &self.exchange;
+        let SourceFacts { host, port, .. } = &**source.as_ref()?;
+        let node = authority.server.as_ref().map_or(0, |server| server.node);
+        let ended = node != 0 && node == self.links.node && !is_followed_here;
+        Some(FollowingStatus { host: host.clone(), port: *port, node, ended })
+    }
+
+    /// That server decides when its keys are gone, not this node's clock. Clients that wait for keys would
+    /// take some of them.
+    fn set_source(&mut self, source: Option<Box<SourceFacts>>) {
+        let (follows, followed) = (source.is_some(), self.exchange.source.is_some());
+        self.exchange.source = source;
+        if follows != followed {
+            self.shards.db.keep_expired(follows);
+        }
+        if follows && !followed {
+            self.unblock_clients();
+        }
+    }
+
+    /// Whether a request may change what users have.
+    pub(crate) fn changes_data(&self, body: &Body) -> bool {
+        let commands = match body {
+            Body::Command(args) | Body::Part { args, .. } => std::slice::from_ref(args),
+            Body::Exec { commands, .. } => commands,
+            Body::Prepare { part, .. } | Body::Decide { part, .. } => &part.commands,
+            _ => return false,
+        };
+        let changes = |args: &Args| match self.commands.get(args.first()) {
+            Some(command) => command.flags() & flag::WRITES != 0,
+            None => false,
+        };
+        commands.iter().any(changes)
+    }
+
+    pub(crate) fn on_saving(&mut self, facts: SaveFacts) {
+        self.exchange.save = facts;
+    }
+
+    /// A cut is wanted, or over. The first worker makes it.
+    pub(crate) fn on_cut(&mut self, on: bool) {
+        self.exchange.cuts = on;
+        if !on {
+            self.flush_more();
+        } else if self.id == 0 && self.in_cluster() {
+            self.turn.effects.push(Effect::CutByBackup);
+        } else if self.id == 0 {
+            let shards: Vec<ShardId> = self.shards.db.map().user_shards().collect();
+            let job = self.new_job(Origin::Outside(0), Proto::Resp2, Work::Cut, &shards);
+            self.start(job);
+        }
+    }
+
+    /// Begins a flush of every shard in one turn, if none is under way. `job` holds them all.
+    pub(crate) fn cut_tables(&mut self, job: Job) {
+        if let Some(refusal) = self.refuse_unserved(&job.shards) {
+            let why = String::from_utf8_lossy(&refusal).trim().to_owned();
+            self.turn.effects.push(Effect::NoCut(why));
+            return self.release_shards_of(&job.shards, job.id);
+        }
+        // What was done before belongs to it, and nothing that comes later.
+        self.propose_changes();
+        self.turn.number += 1;
+        if job.shards.iter().any(|&s| self.shards.db.get(s).is_some_and(Keyspace::is_flushing)) {
+            self.release_shards_of(&job.shards, job.id);
+            return self.set_aside(job);
+        }
+        for &shard in &job.shards {
+            let slot = &mut self.shards.logs[shard];
+            let (index, term) = slot.applied();
+            let keyspace = self.shards.db.shard(shard);
+            if keyspace.durable().applied == index {
+                self.hand_out_table(shard);
+                continue;
+            }
+            slot.is_cut = true;
+            keyspace.begin_cut(index, term);
+            if self.shards.is_home(shard) {
+                self.go_on_with_cut(shard);
+            }
+        }
+        self.release_shards_of(&job.shards, job.id);
+    }
+
+    /// Hands out a table that contains the cut, and nothing behind it.
+    pub(crate) fn hand_out_table(&mut self, shard: ShardId) {
+        let inside = self.shards.db.map().database_of(shard);
+        let database = self.database_inside(inside).number;
+        let table = self.shards.db.shard(shard).table_snapshot();
+        self.turn.effects.push(Effect::Cut(CutTable { shard, database, inside, table }));
+    }
+}
+
+/// That nothing comes from a server, and what to do.
+fn ended(why: &str, Server { host, port, .. }: &Server) -> String {
+    format!(
+        "{why} {host}:{port}: clients cannot write; begin anew with REPLICAOF {host} {port} REPLACE, \
+         or end it with REPLICAOF NO ONE"
+    )
+}
+
+/// What is known of a server without a connection.
+fn facts_of(server: &Server) -> Box<SourceFacts> {
+    let Server { host, port, .. } = server;
+    Box::new(SourceFacts { host: host.clone(), port: *port, ..SourceFacts::default() })
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::protocol::event::Event;
+    use crate::protocol::redis_sync::{Errand, SourceFacts};
+    use crate::testing::{Node, SHARDS};
+    use quorate_base::Prng;
+    use quorate_data::entry::Entry;
+    use quorate_data::export::each_key;
+    use std::collections::BTreeMap;
+
+    fn cut(node: &mut Node, on: bool) {
+        for worker in 0..node.workers.len() as u16 {
+            node.turn(worker, vec![Event::Cut { on }]);
+        }
+    }
+
+    /// The keys of all tables that were handed out.
+    fn exported(node: &mut Node) -> BTreeMap<Vec<u8>, Vec<u8>> {
+        let mut keys = BTreeMap::new();
+        for cut in std::mem::take(&mut node.cuts) {
+            let mut note = |entry: &Entry| {
+                let value = entry.value().expect("a string");
+                keys.insert(entry.key().to_vec(), value.to_vec()).is_none()
+            };
+            each_key(&*cut.table, 0, &mut note).unwrap();
+        }
+        keys
+    }
+
+    #[test]
+    fn a_cut_shows_one_moment() {
+        for seed in 0..30 {
+            let mut node = Node::new(3);
+            node.shuffle = Some(Prng::new(seed));
+            let clients = [node.client(), node.client(), node.client()];
+            // Transactions over all shards, before and while the cut is made.
+            for n in 0..60 {
+                if n == 20 + seed % 7 {
+                    cut(&mut node, true);
+                }
+                let pairs = (0..20).map(|key| format!(" key{key} {n}")).collect::<String>();
+                node.feed(clients[n as usize % 3], format!("MSET{pairs}\r\n").as_bytes());
+                if n % 5 == seed % 5 {
+                    node.settle();
+                }
+            }
+            node.settle();
+            node.advance(1_000);
+            clients.iter().for_each(|client| drop(node.take(*client)));
+            assert_eq!(node.cuts.len(), SHARDS as usize, "seed {seed}");
+            let keys = exported(&mut node);
+            let first = keys.values().next().expect("there were some").clone();
+            assert_eq!(keys.len(), 20, "seed {seed}");
+            assert!(keys.values().all(|value| *value == first), "seed {seed}: {keys:?}");
+            cut(&mut node, false);
+            node.check(clients[0], "DBSIZE", ":20|");
+        }
+    }
+
+    #[test]
+    fn a_cut_waits_for_flushes_and_the_next_ones_for_it() {
+        let mut node = Node::new(2);
+        let client = node.client();
+        for n in 0..3_000 {
+            node.feed(client, format!("SET {n} {}\r\n", "x".repeat(1_000)).as_bytes());
+            if n % 20 == 0 {
+                node.settle();
+            }
+        }
+        cut(&mut node, true);
+        node.settle();
+        node.advance(1_000);
+        assert!((2_900..=3_000).contains(&exported(&mut node).len()));
+        cut(&mut node, false);
+        cut(&mut node, true);
+        node.settle();
+        node.advance(1_000);
+        assert_eq!(exported(&mut node).len(), 3_000);
+    }
+
+    fn follow(node: &mut Node, facts: Option<&SourceFacts>) {
+        for worker in 0..node.workers.len() as u16 {
+            node.turn(worker, vec![Event::Following(facts.cloned().map(Box::new))]);
+        }
+    }
+
+    #[test]
+    fn the_outside_keeps_its_rights_when_users_change() {
+        let mut node = Node::new(1);
+        let (client, outside) = (node.client(), node.client());
+        node.turn(0, vec![Event::Trusted { conn: outside }]);
+        node.check(client, "ACL SETUSER default resetpass >secret", "+OK|");
+        node.check(outside, "SET a 1", "+OK|");
+    }
+
+    #[test]
+    fn only_its_source_changes_what_a_follower_has() {
+        let mut node = Node::new(2);
+        let (client, source) = (node.client(), node.client());
+        node.turn(node.worker_of(source), vec![Event::Trusted { conn: source }]);
+        node.check(client, "MULTI", "+OK|");
+        node.check(client, "SET early 1", "+QUEUED|");
+        let facts = SourceFacts { host: "old".into(), port: 6379, offset: 7, ..Default::default() };
+        follow(&mut node, Some(&facts));
+        let refused = "READONLY You can't write against a read only replica.|";
+        node.check(
+            client,
+            "EXEC",
+            &format!("-EXECABORT Transaction discarded because of: {refused}"),
+        );
+        node.check(client, "SET a 1", &format!("-{refused}"));
+        node.check(client, "EVAL \"return 1\" 0", &format!("-{refused}"));
+        node.check(client, "EVAL_RO \"return 1\" 0", ":1|");
+        // What expires here does so when the source says it.
+        node.check(source, "SET a 1 PX 5", "+OK|");
+        node.advance(10_000);
+        node.check(source, "INCR a", ":2|");
+        node.check(client, "GET a", "$1|2|");
+        node.check(client, "ROLE", "*5|$5|slave|$3|old|:6379|$7|connect|:7|");
+        let text = node.run(client, "INFO replication");
+        for line in
+            ["role:slave", "master_host:old", "master_link_status:down", "slave_repl_offset:7"]
+        {
+            assert!(text.contains(&format!("|{line}|")), "{line}: {text}");
+        }
+        follow(&mut node, None);
+        node.check(client, "GET a", "$-1|");
+        node.check(client, "SET a 1", "+OK|");
+    }
+
+    #[test]
+    fn clients_ask_the_outside_to_follow_and_to_save() {
+        let mut node = Node::new(1);
+        let client = node.client();
+        node.check(client, "REPLICAOF NO ONE", "+OK|");
+        node.check(client, "REPLICAOF host x", "-ERR Invalid master port|");
+        node.check(client, "REPLICAOF host 1 now", "-ERR syntax error|");
+        node.check(client, "REPLICAOF host 1 REPLACE", "");
+        let Some((_, slot, Errand::Follow(source))) = node.errands.pop() else {
+            panic!("nobody was asked")
+        };
+        assert_eq!((source.host.as_str(), source.port, source.replaces), ("host", 1, true));
+        node.turn(0, vec![Event::Controlled { conn: client, slot, reply: b"+OK\r\n".to_vec() }]);
+        assert_eq!(node.text(client), "+OK|");
+        node.check(client, "BGSAVE now", "-ERR syntax error|");
+        node.check(client, "SAVE", "");
+        assert!(matches!(node.errands.pop(), Some((_, _, Errand::Save { waits: true }))));
+    }
+}

@@ -1,0 +1,837 @@
+//! Replicas and leaderships move: the leader of the meta group plans, the shards' leaders carry
+//! out.
+//!
+//! ```text
+//!  shard's leader                          meta group's leader
+//!   │ report: members, how far, size, load     │
+//!   ├─────────────────────────────────────────▶│ keeps the newest of each shard
+//!   │                                          │ plan (crates/placement), on news or
+//!   │                                          │ once a second
+//!   │◀──────── order: the epoch, one step ─────┤
+//!   │ its log agrees on other members, or      │
+//!   │ hands leadership over                    │
+//!   ├── report ───────────────────────────────▶│ …
+//! ```
+//!
+//! The epoch is the index of the entry that made the shard's members what they are. An order for
+//! another one is dropped, so that no step is done twice or out of turn. Nothing of this is
+//! durable: who takes over the meta group gets reports, and plans anew.
+
+mod eventual;
+pub(crate) mod leader_balance;
+pub(crate) mod sizing;
+pub(crate) mod slow_node;
+pub(crate) mod split_point;
+
+use crate::cluster::known::KnownMap;
+use crate::cluster::replica_sets::Listed;
+use crate::cluster::{CUT_LEVEL, Change, ClusterMap, META_VOTERS};
+use crate::executor::{Done, keys_of};
+use crate::protocol::event::Effect;
+use crate::protocol::message::Message;
+use crate::protocol::peer::Address;
+use crate::protocol::peer::message::PeerMessage;
+use crate::protocol::peer::placement::{Order, Report};
+use crate::scheduler::leader_balance::Wary;
+use crate::scheduler::sizing::{Calm, limits};
+use crate::status::{CopiesStatus, PlacementStatus, StuckCause, StuckStatus};
+use crate::worker::Worker;
+use quorate_base::ids::NodeId;
+use quorate_base::slot::slot_of;
+use quorate_base::{Index, Millis, ShardId, SpaceId};
+use quorate_data::Spec;
+use quorate_log::{Follower, Log, Members};
+use quorate_placement::{
+    Action, Cause, Explanation, Health, LeaderPreference, Node, Role, Space, State, Stuck, explain,
+    plan,
+};
+use quorate_resp::{Proto, Reply};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// How often moves are planned at least.
+const PLAN_MS: Millis = 1_000;
+
+/// When shards have other members, or more of them have caught up, the next steps are planned
+/// within this time, and a millisecond more for each [`SHARDS_A_MS`]: more shards take longer to
+/// plan.
+const SOON_MS: Millis = 25;
+const SHARDS_A_MS: u64 = 10;
+
+/// How long after an order its leader looks every [`SOON_MS`] for what there is to report of it.
+const ORDERED_MS: Millis = 1_000;
+
+/// A leader that came to the meta group waits so long for reports before it plans.
+const GATHER_MS: Millis = 3_000;
+
+/// A step that shows no effect for so long is given up.
+const STEP_MS: Millis = 5_000;
+
+/// A leader reports at least this often.
+const REPORT_MS: Millis = 10_000;
+
+/// A replica that lacks no more entries than this has caught up.
+const NEAR: Index = 256;
+
+/// The room on a disk that nobody told of. Writes are refused there when it is full.
+const UNTOLD_BYTES: u64 = u64::MAX >> 8;
+
+/// A size or load is reported again when it changed by more than an eighth.
+const CHANGE_SHARE: u64 = 8;
+
+/// What the leader of the meta group knows; empty at other nodes.
+#[derive(Debug, Default)]
+pub(crate) struct Moving {
+    reports: BTreeMap<ShardId, Report>,
+    /// Steps under way, and since when.
+    steps: BTreeMap<ShardId, (Order, Millis)>,
+    /// The voter whose seat a learner is to take.
+    seats: BTreeMap<(ShardId, NodeId), NodeId>,
+    /// Nodes that are out of reach, since when.
+    pub(crate) gone: BTreeMap<NodeId, Millis>,
+    /// Nodes that gave away what they led without being asked, or did not take what they were to
+    /// lead.
+    resigned: BTreeMap<NodeId, Wary>,
+    /// Since when this node leads the meta group, and when it plans next.
+    since: Option<Millis>,
+    next: Millis,
+    /// When it plans because there is news.
+    soon: Option<Millis>,
+    calm: Calm,
+    /// Why the last plan failed.
+    failure: Option<String>,
+    /// Replicas that the last plan wanted elsewhere, and for which there is no other place; and by
+    /// which version of the cluster map it was made.
+    stuck: Vec<Stuck>,
+    planned_by: Option<u64>,
+}
+
+impl Moving {
+    /// How many replicas a node is known to have.
+    pub(crate) fn replicas_on(&self, node: NodeId) -> usize {
+        let members = self.reports.values().map(|report| &report.members);
+        members.filter(|members| all(members).any(|member| member == node)).count()
+    }
+
+    /// How many shards nobody has reported to this leader of the meta group yet.
+    pub(crate) fn unknown_shards(&self, map: &ClusterMap) -> usize {
+        let shards = map.shards_in_use().into_iter().filter(|shard| *shard != map.meta);
+        shards.filter(|shard| !self.reports.contains_key(shard)).count()
+    }
+
+    /// Whether these nodes may be able to serve a strong shard without the others. A new shard has fewer
+    /// replicas than its space asks for, and a learner may have been promoted since the last report.
+    pub(crate) fn may_serve_alone(
+        &self,
+        map: &ClusterMap,
+        shard: ShardId,
+        nodes: &[NodeId],
+    ) -> bool {
+        let Some(Report { members, .. }) = self.reports.get(&shard) else {
+            return map.founders.get(&shard).is_none_or(|founder| nodes.contains(founder));
+        };
+        let among = nodes.iter().filter(|node| all(members).any(|member| member == **node)).count();
+        2 * among >= members.voters.len()
+    }
+
+    /// Whether clients wait for a new database, and no report is missing. If each new leader waited for
+    /// [`GATHER_MS`], a few drains in a row would outlast their timeout.
+    fn may_plan_early(&self, map: &ClusterMap) -> bool {
+        let is_known = |shard: ShardId| {
+            shard == map.meta
+                || map.founders.contains_key(&shard)
+                || self.reports.contains_key(&shard)
+        };
+        map.spaces.iter().any(|space| space.preparing)
+            && map.shards_in_use().into_iter().all(is_known)
+    }
+
+    /// What nodes said that are no more does not count, and what was said of shards that are no
+    /// more.
+    pub(crate) fn forget_all_but(&mut self, map: &KnownMap) {
+        self.reports.retain(|shard, report| {
+            map.nodes.contains_key(&report.leader) && map.is_in_use(*shard)
+        });
+        self.calm.forget_all_but(|shard| map.is_in_use(shard));
+    }
+
+    /// Whether there was news that is to be planned for now, which is told once.
+    pub(crate) fn has_news(&mut self, now: Millis) -> bool {
+        let is_due = self.soon.take_if(|at| *at <= now).is_some();
+        self.next = if is_due { 0 } else { self.next };
+        is_due
+    }
+
+    /// Forgets steps that are done, or show no effect for long.
+    fn give_up_steps(&mut self, map: &KnownMap, now: Millis) {
+        let Self { steps, resigned, seats, reports, .. } = self;
+        steps.retain(|_, (order, since)| {
+            let is_under_way = is_under_way(order, *since, now, map);
+            if let Action::Transfer { to, .. } = order.action
+                && !is_under_way
+            {
+                resigned.entry(to).or_default().begin(now);
+            }
+            is_under_way
+        });
+        seats.retain(|(shard, node), _| {
+            let learns = |report: &Report| report.members.learners.contains(node);
+            steps.contains_key(shard) || reports.get(shard).is_some_and(learns)
+        });
+    }
+
+    /// Without a leader, whoever reports has resigned from nothing.
+    fn on_report(&mut self, mut report: Report, has_leader: bool, now: Millis) {
+        let shard = report.shard;
+        let step = self.steps.get(&shard).map(|(order, _)| order);
+        if let Some(known) = self.reports.get(&shard) {
+            if known.term > report.term {
+                return;
+            }
+            let from = known.leader;
+            let was_asked = step.is_some_and(|order| order.asks_to_hand_over(from));
+            if has_leader && from != report.leader && !was_asked && !self.gone.contains_key(&from) {
+                self.resigned.entry(from).or_default().begin(now);
+            }
+            // What a new leader cannot tell is as before.
+            report.cut = report.cut.or(known.cut.filter(|_| report.load == 0));
+            for (new, old) in [(&mut report.bytes, known.bytes), (&mut report.load, known.load)] {
+                *new = if *new == 0 { old } else { *new };
+            }
+        }
+        if step.is_some_and(|order| is_done(order, &report)) {
+            self.steps.remove(&shard);
+        }
+        let standing = |report: &Report| (report.leader, report.epoch, report.near.clone());
+        let is_news = self.reports.get(&shard).map(standing) != Some(standing(&report));
+        if is_news {
+            self.soon.get_or_insert(now + SOON_MS + self.reports.len() as u64 / SHARDS_A_MS);
+        }
+        self.reports.insert(shard, report);
+    }
+}
+
+fn all(members: &Members) -> impl Iterator<Item = NodeId> + '_ {
+    let Members { voters, learners, outgoing } = members;
+    voters.iter().chain(learners).chain(outgoing).copied()
+}
+
+/// Whether a step has shown its effect.
+fn is_done(order: &Order, report: &Report) -> bool {
+    match order.action {
+        Action::Transfer { from, .. } => report.leader != from,
+        Action::Split { .. } | Action::Merge { .. } => false,
+        _ => report.epoch != order.epoch && report.members.outgoing.is_empty(),
+    }
+}
+
+/// Whether a step is still waited for. One that changes the cluster map is done when the map shows
+/// it: from then on the shard hands keys over, as the map says as well.
+fn is_under_way(order: &Order, since: Millis, now: Millis, map: &KnownMap) -> bool {
+    let is_done = match order.action {
+        Action::Split { at } => map.slots(order.shard).is_none_or(|(_, last)| last < at),
+        Action::Merge { with } => map.slots(with).is_none(),
+        _ => false,
+    };
+    !is_done && now < since + STEP_MS
+}
+
+impl Worker {
+    /// The members of a shard at home here, as far as known.
+    pub(crate) fn members_of(&self, shard: ShardId) -> Vec<NodeId> {
+        let slot = self.shards.get(shard);
+        let replica = slot.and_then(|slot| slot.replica.as_ref());
+        replica.map_or(Vec::new(), |replica| replica.whereabouts.all().collect())
+    }
+
+    // --- at a shard's leader -----------------------------------------------------------------
+
+    /// Looks now and then at what is asked of a shard.
+    #[inline]
+    pub(crate) fn look_at(&mut self, shard: ShardId, spec: &Spec, args: &[&[u8]]) {
+        let slot = &mut self.shards[shard];
+        if slot.commands.is_multiple_of(split_point::COMMANDS_PER_LOOK)
+            && let Some(replica) = &mut slot.replica
+            && let Some(key) = keys_of(spec, args).first()
+        {
+            replica.meter.look(slot_of(quorate_data::database::unescape(key)));
+        }
+    }
+
+    /// Where a shard had better be cut that has too much. Young tables do not tell where their data
+    /// lies; then it is taken to be where requests go.
+    fn best_cut(&self, shard: ShardId, bytes: u64, load: u64) -> Option<u16> {
+        let map = self.cluster_map().filter(|map| map.level >= CUT_LEVEL)?;
+        let limits = limits(map);
+        let (is_big, is_hot) = (bytes > limits.split_bytes, load > limits.split_load);
+        let by_bytes = || {
+            let ((first, last), keyspace) = (map.slots(shard)?, self.shards.db.get(shard)?);
+            split_point::cut_by_bytes(first, last, |slot| {
+                keyspace.table_bytes_below(slot, last + 1)
+            })
+        };
+        let by_requests = || self.shards.get(shard)?.replica.as_ref()?.meter.cut();
+        let by_bytes = is_big.then(by_bytes).flatten();
+        by_bytes.or_else(|| (is_big || is_hot).then(by_requests).flatten())
+    }
+
+    /// Tells the meta group's leader of a shard that this node leads, if there is something new.
+    pub(crate) fn report(&mut self, shard: ShardId) {
+        let now = self.turn.now.mono;
+        let Some((meta, meta_home)) = self.meta_home() else { return };
+        let Some(to) = self.cluster.dynamic.as_ref().and_then(|d| d.meta_leader) else { return };
+        let of_copies = self.copies_to_report(shard);
+        let Some(slot) = self.shards.logs.get_mut(shard).filter(|_| shard != meta) else {
+            return;
+        };
+        let commands = slot.commands;
+        let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
+        let reported = &mut replica.reported;
+        if !slot.log.is_leader() && of_copies.is_none() {
+            replica.meter.restart(commands, now);
+            return *reported = None;
+        }
+        let load = replica.meter.load(commands, now, self.config.load_window_ms);
+        let near = near(&*slot.log).into_iter().chain([self.links.node]).collect();
+        // Without what is on its way out.
+        let bytes = self.shards.db.get(shard).and_then(|keyspace| {
+            let (keys, held) = (keyspace.keys(), keyspace.keys_held().max(1));
+            let all = u128::from(keyspace.data_bytes()?);
+            Some((all * u128::from(keys) / u128::from(held)).max(1) as u64)
+        });
+        let bytes = bytes.unwrap_or(0);
+        let (term, epoch, members) = match of_copies {
+            Some((epoch, members)) => (epoch, epoch, members),
+            None => (slot.log.term(), slot.log.members_index(), slot.log.members()),
+        };
+        let mut report = Report {
+            shard,
+            leader: self.links.node,
+            term,
+            epoch,
+            members,
+            near,
+            bytes,
+            load,
+            cut: None,
+        };
+        let known = reported.as_ref().filter(|(known_to, at, known)| {
+            let close = |a: u64, b: u64| a.abs_diff(b) <= a.max(b) / CHANGE_SHARE;
+            let same = Report { bytes, load, cut: None, ..known.clone() } == report;
+            let like = close(known.bytes, bytes) && close(known.load, load);
+            *known_to == to && now < at + REPORT_MS && same && like
+        });
+        if known.is_some() {
+            return;
+        }
+        report.cut = self.best_cut(shard, bytes, load);
+        let slot = &mut self.shards[shard];
+        let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
+        replica.reported = Some((to, now, report.clone()));
+        if to != self.links.node {
+            self.links.post(to, Address::Shard(meta), &PeerMessage::Report(Box::new(report)));
+        } else if meta_home == self.id {
+            self.on_report(report);
+        } else {
+            self.tell(meta_home, Message::Report(Box::new(report)));
+        }
+    }
+
+    /// The epoch and the copies of an eventual shard, if the first one in reach is here: that one reports.
+    fn copies_to_report(&self, shard: ShardId) -> Option<(u64, Members)> {
+        let (copies, node) = (&self.eventual(shard)?.copies, self.links.node);
+        let in_reach = |other: &NodeId| *other == node || self.links.is_up(*other);
+        let (serving, joining): (Vec<_>, Vec<_>) =
+            copies.members().partition(|copy| copy.state.writes());
+        let nodes = |all: Vec<&Listed>| Vec::from_iter(all.iter().map(|copy| copy.node));
+        let (voters, learners) = (nodes(serving), nodes(joining));
+        let is_first = voters.iter().copied().find(in_reach) == Some(node) && self.hosts(shard);
+        is_first.then_some((copies.epoch, Members { voters, learners, outgoing: Vec::new() }))
+    }
+
+    /// Does a step, if nothing has changed since it was planned.
+    pub(crate) fn on_order(&mut self, order: Order) {
+        self.carry_out_order(order, self.turn.now.mono + ORDERED_MS);
+    }
+
+    /// The same; until that time what follows is looked at often.
+    fn carry_out_order(&mut self, order: Order, until: Millis) {
+        let Order { shard, epoch, action } = order;
+        self.propose_one(shard);
+        let Some(slot) = self.shards.get_mut(shard) else { return };
+        if !slot.log.is_leader() || slot.log.members_index() != epoch {
+            return;
+        }
+        let mut members = slot.log.members();
+        let Members { voters, learners, .. } = &mut members;
+        match action {
+            Action::AddReplica { node, .. } => learners.push(node),
+            Action::Promote { node } => {
+                learners.retain(|learner| *learner != node);
+                voters.push(node);
+            }
+            Action::Replace { old, new } => {
+                learners.retain(|learner| *learner != new);
+                voters.retain(|voter| *voter != old);
+                voters.push(new);
+            }
+            Action::Remove { node } => {
+                learners.retain(|learner| *learner != node);
+                voters.retain(|voter| *voter != node);
+            }
+            Action::Transfer { to, .. } => {
+                slot.log.transfer(to);
+                return self.drain(shard);
+            }
+            // The meta group's leader changes the cluster map for them.
+            Action::Split { .. } | Action::Merge { .. } => return,
+        }
+        if voters.is_empty() {
+            return;
+        }
+        // Refused while a leadership begins, or an earlier change has not ended: it is tried again.
+        let is_refused = !matches!(slot.log.reconfigure(&members), Ok(Some(_)));
+        self.drain(shard);
+        if let Some(dynamic) = &mut self.cluster.dynamic {
+            dynamic.ordered.insert(shard, (until, is_refused.then_some(order)));
+            dynamic.next_ordered = self.turn.now.mono + SOON_MS;
+        }
+    }
+
+    /// When shards whose members change are looked at, or the next steps planned, before the usual
+    /// look.
+    pub(crate) fn moving_deadline(&self) -> Option<Millis> {
+        let dynamic = self.cluster.dynamic.as_ref()?;
+        let ordered = (!dynamic.ordered.is_empty()).then_some(dynamic.next_ordered);
+        ordered.into_iter().chain(dynamic.moving.soon).min()
+    }
+
+    /// Looks at shards whose members change: each step waits for the report of the one before.
+    pub(crate) fn tend_ordered(&mut self) {
+        let now = self.turn.now.mono;
+        let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
+        if dynamic.ordered.is_empty() || now < dynamic.next_ordered {
+            return;
+        }
+        dynamic.next_ordered = now + SOON_MS;
+        dynamic.ordered.retain(|_, (until, _)| now < *until);
+        let ordered = dynamic.ordered.iter_mut();
+        let ordered: Vec<_> =
+            ordered.map(|(shard, (until, refused))| (*shard, *until, refused.take())).collect();
+        for (shard, until, refused) in ordered {
+            if let Some(order) = refused {
+                self.carry_out_order(order, until);
+            }
+            self.tend_hosting(shard);
+            self.report(shard);
+        }
+    }
+
+    // --- at the meta group's leader ----------------------------------------------------------
+
+    pub(crate) fn on_report(&mut self, report: Report) {
+        // Replicas of a shard that is over stay for a while, and keep no node from leaving.
+        if let Some(dynamic) = &mut self.cluster.dynamic
+            && dynamic.map.is_in_use(report.shard)
+        {
+            let has_leader = !dynamic.map.copies.contains_key(&report.shard);
+            dynamic.moving.on_report(report, has_leader, self.turn.now.mono);
+        }
+    }
+
+    /// Plans what to move, and has it done.
+    pub(crate) fn plan_moves(&mut self, meta: ShardId) {
+        let now = self.turn.now.mono;
+        let leads = self.shards.speaks_for(meta);
+        let linked: Vec<NodeId> = self.links.in_reach().collect();
+        let node = self.links.node;
+        let disks_free = self.links.disks_free(self.disk_free_bytes);
+        let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
+        let moving = &mut dynamic.moving;
+        if !leads {
+            if moving.since.is_some() {
+                *moving = Moving::default();
+            }
+            return;
+        }
+        let since = *moving.since.get_or_insert(now);
+        for &other in dynamic.map.nodes.keys().filter(|other| **other != node) {
+            if linked.contains(&other) {
+                moving.gone.remove(&other);
+            } else {
+                moving.gone.entry(other).or_insert(now);
+            }
+        }
+        let is_gathering = now < since + GATHER_MS && !moving.may_plan_early(&dynamic.map);
+        if dynamic.map.version == 0 || is_gathering || now < moving.next {
+            return;
+        }
+        (moving.next, moving.soon) = (now + PLAN_MS, None);
+        let map = Arc::clone(&dynamic.map);
+        moving.give_up_steps(&map, now);
+        for (&shard, report) in &moving.reports {
+            moving.calm.note(&map, shard, (report.bytes, report.load), now);
+        }
+        let window = self.config.load_window_ms;
+        let reports = &moving.reports;
+        let has = |shard| reports.get(&shard).map(|report| (report.bytes, report.load));
+        moving.calm.judge_splits(&map, has, now, window);
+        let state = moving.state(&map, &disks_free, now, window);
+        let moves = match plan(&state, &limits(&map)) {
+            Ok(plan) => {
+                moving.failure = None;
+                (moving.stuck, moving.planned_by) = (plan.stuck, Some(map.version));
+                plan.moves
+            }
+            Err(invalid) => {
+                moving.failure = Some(invalid.to_string());
+                return;
+            }
+        };
+        let changes = moving.plan_copies(&map, &state, &limits(&map));
+        if let Some(order) = moving.resize_copies(&map, &limits(&map), (now, window)) {
+            self.send_order(order, now);
+        }
+        changes.into_iter().for_each(|change| self.tell_meta(change));
+        for m in moves {
+            if matches!(m.action, Action::Split { .. } | Action::Merge { .. }) {
+                self.turn.effects.push(Effect::Notice(m.to_string()));
+            }
+            self.send_order(Order { shard: m.shard, epoch: m.epoch, action: m.action }, now);
+        }
+        self.plan_meta(meta, &map);
+        self.replace_founders();
+    }
+
+    fn send_order(&mut self, order: Order, now: Millis) {
+        let shard = order.shard;
+        let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
+        let moving = &mut dynamic.moving;
+        let Some(leader) = moving.reports.get(&shard).map(|report| report.leader) else { return };
+        if let Action::AddReplica { node, instead_of: Some(old) } = order.action {
+            moving.seats.insert((shard, node), old);
+        }
+        moving.steps.insert(shard, (order, now));
+        match order.action {
+            Action::Split { at } => {
+                moving.calm.on_split(shard, at, now);
+                return self.tell_meta(Change::Split { shard, at, founder: leader });
+            }
+            Action::Merge { with } => {
+                moving.calm.disturb(shard, now);
+                return self.tell_meta(Change::Merge { left: shard, right: with });
+            }
+            _ => {}
+        }
+        if leader != self.links.node {
+            return self.links.post(leader, Address::Shard(shard), &PeerMessage::Order(order));
+        }
+        let worker = crate::protocol::ids::home(shard, self.config.workers);
+        if worker == self.id {
+            self.on_order(order);
+        } else {
+            self.tell(worker, Message::Order(order));
+        }
+    }
+
+    /// The meta group's own replicas: on as many nodes as vote in it, at most [`META_VOTERS`], and
+    /// in as many zones as can be.
+    fn plan_meta(&mut self, meta: ShardId, map: &ClusterMap) {
+        // What follows may end the leadership under which this turn has changed the map.
+        self.propose_one(meta);
+        let slot = &self.shards[meta];
+        let members = slot.log.members();
+        if !members.outgoing.is_empty() {
+            return;
+        }
+        let near = near(&*slot.log);
+        let (epoch, now) = (slot.log.members_index(), self.turn.now.mono);
+        let Some(dynamic) = &self.cluster.dynamic else { return };
+        let gone = |node: NodeId, ms: Millis| {
+            dynamic.moving.gone.get(&node).is_some_and(|since| now >= since + ms)
+        };
+        let may = |node: NodeId| {
+            map.nodes.get(&node).is_some_and(|member| member.weight > 0 && !member.draining)
+        };
+        let stays = |node: NodeId| may(node) && !gone(node, map.repair_after_ms);
+        let wanted = wanted_voters(map.nodes.keys().filter(|node| stays(**node)).count());
+        // Not fewer because nodes are being emptied, unless data is content with fewer as well.
+        let asked = map.spaces.iter().map(|space| usize::from(space.replicas)).max().unwrap_or(1);
+        let wanted = wanted.max(members.voters.len().min(asked).min(3));
+        let mut nodes: Vec<NodeId> = map.nodes.keys().copied().filter(|node| may(*node)).collect();
+        let voting = members.voters.iter().copied().filter(|node| stays(*node));
+        let voting: Vec<NodeId> = voting.collect();
+        // How many vote that fail together with a node. What has no zone fails alone.
+        let crowd = |node: NodeId| {
+            let zone = |id: NodeId| {
+                let member = map.nodes.get(&id).filter(|member| !member.zone.is_empty());
+                member.map(|member| (&member.region, &member.zone)).ok_or(id)
+            };
+            voting.iter().filter(|voter| zone(**voter) == zone(node)).count()
+        };
+        nodes.sort_by_key(|node| crowd(*node));
+        // One of the fullest zone gives way to a node whose zone has two fewer.
+        let spare = nodes.iter().find(|node| !voting.contains(node) && !gone(**node, 0));
+        let fullest = voting.iter().max_by_key(|node| (crowd(**node), **node != self.links.node));
+        let yields = fullest.filter(|node| {
+            voting.len() >= wanted && spare.is_some_and(|spare| crowd(*spare) + 2 <= crowd(**node))
+        });
+        let standing = |node: NodeId| Standing {
+            stays: stays(node) && yields != Some(&node),
+            here: node == self.links.node || !gone(node, 0),
+            near: node == self.links.node || near.contains(&node),
+        };
+        let next = next_members(&members, wanted, standing, nodes.iter().copied());
+        let Some(next) = next else { return };
+        let slot = &mut self.shards[meta];
+        if !next.voters.contains(&self.links.node) {
+            // Somebody who stays goes on with it.
+            let heir = next.voters.iter().find(|voter| members.voters.contains(voter));
+            if let Some(heir) = heir {
+                slot.log.transfer(*heir);
+                return self.drain(meta);
+            }
+        }
+        if slot.log.members_index() == epoch {
+            let _ = slot.log.reconfigure(&next);
+            self.drain(meta);
+        }
+    }
+
+    /// Where replicas are and which cannot leave, if this worker decides on that and has planned.
+    pub(crate) fn placement_status(&self) -> Option<PlacementStatus> {
+        let dynamic = self.cluster.dynamic.as_ref()?;
+        let (map, moving) = (&dynamic.map, &dynamic.moving);
+        let version = moving.planned_by.filter(|_| moving.unknown_shards(map) == 0)?;
+        let mut copies: BTreeMap<NodeId, usize> = BTreeMap::new();
+        let members = moving.reports.values().flat_map(|report| all(&report.members));
+        members.chain(self.members_of(map.meta)).for_each(|n| *copies.entry(n).or_default() += 1);
+        let copies = copies.into_iter().map(|(node, copies)| CopiesStatus { node, copies });
+        let stuck = moving.stuck.iter().filter_map(|stuck| {
+            let space = map.spaces.iter().find(|space| space.id == stuck.space)?;
+            Some(StuckStatus {
+                node: stuck.node,
+                space: space.name.clone(),
+                regions: space.regions.clone(),
+                copies: stuck.replicas,
+                cause: match stuck.cause {
+                    Cause::Gone => StuckCause::Gone,
+                    Cause::Region => StuckCause::Region,
+                    Cause::Drain => StuckCause::Drain,
+                },
+                lacks_room: stuck.lacks_room,
+            })
+        });
+        Some(PlacementStatus { version, copies: copies.collect(), stuck: stuck.collect() })
+    }
+
+    /// Why a shard is where it is, as the planner sees it.
+    pub(crate) fn explain_shard(&self, shard: ShardId) -> Result<Option<Explanation>, String> {
+        let Some(dynamic) = &self.cluster.dynamic else { return Ok(None) };
+        let window = self.config.load_window_ms;
+        let disks_free = self.links.disks_free(self.disk_free_bytes);
+        let state = dynamic.moving.state(&dynamic.map, &disks_free, self.turn.now.mono, window);
+        explain(&state, &limits(&dynamic.map), shard).map_err(|invalid| invalid.to_string())
+    }
+
+    /// The same in words; none where the meta group is not led.
+    pub fn explanation(&self, shard: ShardId) -> Option<String> {
+        match self.explain_shard(shard) {
+            Ok(explanation) => explanation.map(|explanation| explanation.to_string()),
+            Err(invalid) => Some(invalid),
+        }
+    }
+
+    fn explain_copies(&self, shard: ShardId) -> String {
+        let mut text = format!(
+            "shard {shard} is eventual: each copy serves, and they are spread over regions and zones"
+        );
+        let Some(map) = self.cluster_map() else { return text };
+        for copy in map.copies.get(&shard).into_iter().flat_map(|copies| &copies.all) {
+            let name = map.nodes.get(&copy.node).map_or("?", |member| &member.name);
+            text += &format!("\n  copy {} on {name}: {}", copy.name.id, copy.state.name());
+        }
+        text
+    }
+
+    /// The same for a client, at the leader of the meta group.
+    pub(crate) fn explain(&mut self, meta: ShardId, shard: ShardId) -> Done {
+        self.shards.touch(&mut self.turn, meta);
+        let mut done = Done { reply: Vec::new(), changed: false, observed: 0 };
+        let mut reply = Reply::new(&mut done.reply, Proto::Resp2);
+        match self.explain_shard(shard) {
+            Ok(Some(explanation)) => reply.bulk(explanation.to_string().as_bytes()),
+            Ok(None) if self.is_eventual(shard) => reply.bulk(self.explain_copies(shard).as_bytes()),
+            Ok(None) if Some(shard) == self.shards.db.map().meta() => reply.error(
+                b"ERR The meta group is not placed like other shards: it has up to five voters, \
+                  on nodes that hold data, in as many zones as there are",
+            ),
+            Ok(None) => reply.error(
+                b"ERR No leader of this shard has reported yet, or there is no such shard; `quorate \
+                  status --shards` lists them",
+            ),
+            Err(error) => reply.error(format!("ERR {error}").as_bytes()),
+        }
+        done
+    }
+}
+
+/// The followers that have nearly all of a log, and can vote.
+pub(crate) fn near(log: &dyn Log) -> Vec<NodeId> {
+    let last = log.last_index();
+    let is_near = |f: &Follower| f.vouches && f.matched > 0 && f.matched + NEAR >= last;
+    log.followers().into_iter().filter(is_near).map(|follower| follower.node).collect()
+}
+
+/// So many voters of the meta group are wanted where so many nodes could.
+fn wanted_voters(nodes: usize) -> usize {
+    let odd = if nodes.is_multiple_of(2) { nodes.saturating_sub(1) } else { nodes };
+    odd.clamp(1, META_VOTERS)
+}
+
+/// What matters of a node to the meta group.
+struct Standing {
+    /// It may have a replica.
+    stays: bool,
+    /// It is in reach.
+    here: bool,
+    /// Its replica has nearly everything.
+    near: bool,
+}
+
+/// The next members on the way to `wanted` voters; `None` if nothing is to be changed now.
+fn next_members(
+    members: &Members,
+    wanted: usize,
+    standing: impl Fn(NodeId) -> Standing,
+    nodes: impl Iterator<Item = NodeId>,
+) -> Option<Members> {
+    let keep = |node: &NodeId| standing(*node).stays;
+    let mut voters: Vec<NodeId> = members.voters.iter().copied().filter(keep).collect();
+    let learners: Vec<NodeId> = members.learners.iter().copied().filter(keep).collect();
+    let ready = |node: &NodeId| {
+        let standing = standing(*node);
+        standing.near && standing.here
+    };
+    // As many learners as are needed first: then all of them vote at once, so that the number of
+    // voters is never even in between.
+    let missing = wanted.saturating_sub(voters.len());
+    let mut next = Members { learners: learners.clone(), ..Members::default() };
+    let here = |node: &NodeId| standing(*node).here;
+    let newcomers = nodes
+        .filter(|node| !voters.contains(node) && !learners.contains(node) && here(node))
+        .take(missing.saturating_sub(learners.len()));
+    next.learners.extend(newcomers);
+    let promoted: Vec<NodeId> = learners.iter().copied().filter(ready).take(missing).collect();
+    if promoted.len() == missing {
+        voters.truncate(wanted);
+        voters.extend(&promoted);
+        next.learners.retain(|node| !promoted.contains(node));
+        if missing == 0 || voters.len() == wanted {
+            next.learners.clear();
+        }
+        next.voters = voters;
+    } else {
+        next.voters.clone_from(&members.voters);
+    }
+    // What is left must be able to go on.
+    let alive = next.voters.iter().filter(|node| **node != 0 && ready(node)).count();
+    for list in [&mut next.voters, &mut next.learners] {
+        list.sort_unstable();
+    }
+    let changed = (&next.voters, &next.learners) != (&members.voters, &members.learners);
+    (changed && alive * 2 > next.voters.len()).then_some(next)
+}
+
+impl Moving {
+    /// What is observed, for the planner.
+    fn state(
+        &self,
+        map: &KnownMap,
+        disks_free: &BTreeMap<NodeId, u64>,
+        now: Millis,
+        load_window: Millis,
+    ) -> State {
+        let mut used: BTreeMap<NodeId, u64> = BTreeMap::new();
+        for report in self.reports.values() {
+            for node in all(&report.members) {
+                *used.entry(node).or_default() += report.bytes;
+            }
+        }
+        let nodes = map.nodes.iter().filter(|(_, member)| member.weight > 0);
+        let nodes = nodes.map(|(&id, member)| Node {
+            id,
+            name: member.name.as_str().into(),
+            region: member.region.as_str().into(),
+            zone: member.zone.as_str().into(),
+            health: self.gone.get(&id).map_or(Health::Alive, |&since| Health::Gone { since }),
+            draining: member.draining,
+            resigned: self.resigned.get(&id).is_some_and(|wary| !wary.is_over(now)),
+            weight: member.weight,
+            used_bytes: used.get(&id).copied().unwrap_or(0),
+            available_bytes: disks_free.get(&id).copied().unwrap_or(UNTOLD_BYTES),
+        });
+        let spaces = map.spaces.iter().map(|space| Space {
+            id: space.id,
+            name: space.name.as_str().into(),
+            replicas: space.replicas,
+            regions: space.regions.iter().map(|region| region.as_str().into()).collect(),
+            leader: LeaderPreference::Anywhere,
+            shards_min: space.shards,
+        });
+        let shards = self.reports.values();
+        let shards = shards.filter_map(|report| self.shard(map, report, now, load_window));
+        State { now, nodes: nodes.collect(), spaces: spaces.collect(), shards: shards.collect() }
+    }
+
+    fn shard(
+        &self,
+        map: &KnownMap,
+        report: &Report,
+        now: Millis,
+        load_window: Millis,
+    ) -> Option<quorate_placement::Shard> {
+        let shard = report.shard;
+        let space = map.space_of(shard)?;
+        let replica = |node: NodeId, role| quorate_placement::Replica {
+            node,
+            role,
+            caught_up: report.near.contains(&node),
+        };
+        let Members { voters, learners, .. } = &report.members;
+        let voters = voters.iter().map(|node| replica(*node, Role::Voter));
+        let learners = learners.iter().map(|node| {
+            let instead_of = self.seats.get(&(shard, *node)).copied();
+            let instead_of = instead_of.filter(|old| report.members.voters.contains(old));
+            replica(*node, Role::Learner { instead_of })
+        });
+        if map.copies.contains_key(&shard) {
+            // Its copies go by other rules.
+            return None;
+        } else if map.founders.contains_key(&shard) {
+            // Its members stay as they are until everybody knows that there is one.
+            return None;
+        }
+        let slots = map.slots(shard)?;
+        let leads = report.members.voters.contains(&report.leader);
+        Some(quorate_placement::Shard {
+            id: shard,
+            space: space.id as SpaceId,
+            first: slots.0,
+            last: slots.1,
+            epoch: report.epoch,
+            replicas: voters.chain(learners).collect(),
+            leader: (leads && !self.gone.contains_key(&report.leader)).then_some(report.leader),
+            bytes: report.bytes,
+            load: report.load,
+            origin: None,
+            cut: report.cut,
+            unsettled: map.is_moving(shard) || !self.calm.is_known(shard, now, load_window),
+            lumped: self.calm.is_lumped(map, shard, (report.bytes, report.load)),
+            may_merge: self.calm.may_merge(map, shard, now, load_window),
+            under_way: self.steps.get(&shard).map(|(order, _)| order.action),
+            handing_over: map.is_giving(shard),
+            awaited: space.preparing,
+        })
+    }
+}

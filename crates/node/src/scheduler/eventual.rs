@@ -1,0 +1,86 @@
+//! The same for eventual shards. The meta group's leader needs nobody to carry out what it plans for them: it
+//! changes the cluster map, and nodes follow that.
+
+use super::Moving;
+use crate::cluster::Change;
+use crate::cluster::known::KnownMap;
+use crate::cluster::replica_sets::{Copies, CopyChange, CopyState};
+use crate::protocol::peer::placement::Order;
+use quorate_base::{Millis, ShardId};
+use quorate_placement::{Action, CopySet, CopyStep, Limits, State, plan_copies};
+
+impl Moving {
+    /// How the copies of shards are to change now. Notes those that cannot go where they should.
+    pub(super) fn plan_copies(
+        &mut self,
+        map: &KnownMap,
+        state: &State,
+        limits: &Limits,
+    ) -> Vec<Change> {
+        let set = |(&shard, copies): (&ShardId, &Copies)| {
+            let space = map.space_of(shard).filter(|_| map.is_founded(shard))?;
+            let nodes = |state| copies.nodes(state);
+            Some(CopySet {
+                shard,
+                space: map.spaces.iter().position(|other| other.id == space.id)?,
+                bytes: self.reports.get(&shard).map_or(0, |report| report.bytes),
+                serving: nodes(CopyState::Serving).collect(),
+                joining: nodes(CopyState::Joining).collect(),
+                leaving: nodes(CopyState::Leaving).chain(nodes(CopyState::Retired)).collect(),
+                is_busy: map.is_moving(shard),
+            })
+        };
+        let plan = plan_copies(state, &Vec::from_iter(map.copies.iter().filter_map(set)), limits);
+        self.stuck.extend(plan.stuck);
+        let change = |(shard, step)| {
+            let copies = map.copies.get(&shard)?;
+            let change = match step {
+                CopyStep::Found(node) => CopyChange::Found(node),
+                CopyStep::Add(node) => CopyChange::Add(node),
+                CopyStep::Remove(node) => CopyChange::Leave(copies.at(node)?.name.id),
+            };
+            Some(Change::Copies { shard, epoch: copies.epoch, change })
+        };
+        plan.steps.into_iter().filter_map(change).collect()
+    }
+
+    /// An eventual shard that is to be split for its size, or merged with the next one. Load splits none: each
+    /// copy executes every write anyway.
+    pub(super) fn resize_copies(
+        &self,
+        map: &KnownMap,
+        limits: &Limits,
+        (now, window): (Millis, Millis),
+    ) -> Option<Order> {
+        let at_rest = |shard: ShardId| {
+            let (copies, report) = (map.copies.get(&shard)?, self.reports.get(&shard)?);
+            let is_well = copies
+                .all
+                .iter()
+                .all(|it| it.state == CopyState::Serving && !self.gone.contains_key(&it.node));
+            let is_calm =
+                !map.is_moving(shard) && !self.steps.contains_key(&shard) && map.stays(shard);
+            (is_well && is_calm && self.calm.is_known(shard, now, window)).then_some(report)
+        };
+        let has_room = (map.next_shard() as usize) < limits.shards_max;
+        map.copies.keys().find_map(|&shard| {
+            let (report, (first, last)) = (at_rest(shard)?, map.slots(shard)?);
+            let order = |action| Some(Order { shard, epoch: report.epoch, action });
+            if report.bytes > limits.split_bytes {
+                let helps =
+                    has_room && first < last && !self.calm.is_lumped(map, shard, (report.bytes, 0));
+                let at = report.cut.filter(|at| (first + 1..=last).contains(at));
+                return order(Action::Split {
+                    at: at.unwrap_or(first + (last - first).div_ceil(2)),
+                })
+                .filter(|_| helps);
+            }
+            let space = map.space_of(shard)?;
+            let places = space.places();
+            let with = places.ranges().find(|(slot, _)| *slot == last + 1)?.1;
+            let are_small = report.bytes + at_rest(with)?.bytes <= limits.merge_bytes
+                && [shard, with].iter().all(|it| self.calm.may_merge(map, *it, now, window));
+            order(Action::Merge { with }).filter(|_| are_small && places.count() > space.shards)
+        })
+    }
+}

@@ -1,0 +1,336 @@
+//! When shards are split and merged.
+//!
+//! A shard is split that has more than the cluster map allows, in bytes or in requests a second.
+//! Neighbours are merged that have at most an eighth of both, together. Nothing is split and merged
+//! in turn, because
+//!
+//! - load is a mean over whole windows ([`LOAD_WINDOW_MS`]), so that a short peak splits nothing;
+//! - what was merged must have eight times as much before it is split; and
+//! - what was split, or was anything but small, must have been small for [`CALM_WINDOWS`] of these
+//!   windows before it is merged, so that load which comes and goes leaves the shards as they are.
+//!
+//! A split that moved next to nothing away is not followed by another one: one key, or one slot,
+//! has most of what there is, and stays whole. Only when that has doubled is a split tried again.
+//!
+//! What is not known yet, after a start or a failover, is neither much nor little.
+
+use crate::cluster::known::KnownMap;
+use crate::cluster::{ClusterMap, SHARD_BYTES_MAX, SHARD_LOAD_MAX, Space};
+use crate::scheduler::split_point;
+use quorate_base::{Millis, ShardId};
+use quorate_placement::Limits;
+use std::collections::BTreeMap;
+
+/// For so many windows neighbours must have been small before they are merged.
+const CALM_WINDOWS: u64 = 30;
+
+/// Neighbours are merged that have no more than a part of what would be split, together.
+const MERGE_SHARE: u64 = 8;
+
+/// After so many shards have ended, neighbours must have been small for twice as long, and so on.
+const ENDED_PER_CALM: u32 = 256;
+
+/// With so many shards that are or were, none is split any more. No shard gets the id of one that
+/// has ended, and each worker has a place for every id, which it passes by in each turn: 32,768
+/// places take 2 MB and some microseconds. Because of [`ENDED_PER_CALM`] a shard that is split and
+/// merged as often as possible has used them up after twenty years.
+/// At the bound: none is split any more.
+const SHARDS_EVER_MAX: u32 = 1 << 15;
+
+/// The requests of a shard, as its leader counts them.
+#[derive(Debug, Default)]
+pub(crate) struct Meter {
+    /// How many there had been when the window under way began, and when that was.
+    from: (u64, Millis),
+    /// Requests a second of the last whole window.
+    load: u64,
+    /// Where half of them came, if there were enough.
+    cut: Option<u16>,
+    /// Those of the window under way.
+    requests: split_point::Requests,
+}
+
+impl Meter {
+    /// A replica that does not lead measures nothing.
+    pub(crate) fn restart(&mut self, commands: u64, now: Millis) {
+        *self = Self { from: (commands, now), ..Self::default() };
+    }
+
+    /// One of many commands was for this slot.
+    pub(crate) fn look(&mut self, slot: u16) {
+        self.requests.note(slot);
+    }
+
+    /// Where the shard had better be cut if there are too many requests.
+    pub(crate) fn cut(&self) -> Option<u16> {
+        self.cut
+    }
+
+    /// Requests a second, at least 1; 0 before a whole window has passed.
+    pub(crate) fn load(&mut self, commands: u64, now: Millis, window: Millis) -> u64 {
+        let passed = now.saturating_sub(self.from.1);
+        if passed >= window.max(1) {
+            self.load = ((commands - self.from.0) * 1_000 / passed).max(1);
+            self.from = (commands, now);
+            self.cut = std::mem::take(&mut self.requests).cut();
+        }
+        self.load
+    }
+}
+
+/// How long shards have been as they are, at the meta group's leader.
+#[derive(Debug, Default)]
+pub(crate) struct Calm {
+    /// Since when they are small.
+    small: BTreeMap<ShardId, Millis>,
+    /// When keys last left or came to them, or this leader first heard of them.
+    moved: BTreeMap<ShardId, Millis>,
+    /// Shards that were split, and from which slot on, until it is known what that has brought.
+    split: BTreeMap<ShardId, u16>,
+    /// What those had then that had kept nearly all of what was too much; 0 for what was not.
+    lumps: BTreeMap<ShardId, Size>,
+}
+
+/// What a shard has: bytes, and requests a second.
+type Size = (u64, u64);
+
+impl Calm {
+    /// Notes what a shard has, which is looked at from time to time.
+    pub(crate) fn note(&mut self, map: &KnownMap, shard: ShardId, has: Size, now: Millis) {
+        let limits = limits(map);
+        let (bytes, load) = has;
+        if map.is_moving(shard) {
+            self.disturb(shard, now);
+        }
+        self.moved.entry(shard).or_insert(now);
+        let is_small = (1..=limits.merge_bytes).contains(&bytes)
+            && (1..=limits.merge_load).contains(&load)
+            && !map.is_moving(shard);
+        if is_small {
+            self.small.entry(shard).or_insert(now);
+        } else {
+            self.small.remove(&shard);
+        }
+    }
+
+    /// Keys are about to leave or to come to a shard, or do so.
+    pub(crate) fn disturb(&mut self, shard: ShardId, now: Millis) {
+        self.moved.insert(shard, now);
+        self.lumps.remove(&shard);
+    }
+
+    /// A shard is about to be split at a slot.
+    pub(crate) fn on_split(&mut self, shard: ShardId, at: u16, now: Millis) {
+        self.disturb(shard, now);
+        self.split.insert(shard, at);
+    }
+
+    /// Looks at what splits have brought, once that is known.
+    pub(crate) fn judge_splits(
+        &mut self,
+        map: &KnownMap,
+        has: impl Fn(ShardId) -> Option<Size>,
+        now: Millis,
+        window: Millis,
+    ) {
+        let (mut split, limits) = (std::mem::take(&mut self.split), limits(map));
+        // It is still too much, and more than three quarters of what both halves have.
+        let lump = |has: u64, other: u64, max: u64| {
+            if has > max && other < has / 3 { has } else { 0 }
+        };
+        split.retain(|&shard, &mut at| {
+            let Some(space) = map.space_of(shard) else { return false };
+            let halves = [shard, space.places().shard_at(at)];
+            if !halves.into_iter().all(|half| self.is_known(half, now, window)) {
+                return true;
+            }
+            if halves[0] != halves[1]
+                && let [Some(left), Some(right)] = halves.map(&has)
+            {
+                for (half, has, other) in [(halves[0], left, right), (halves[1], right, left)] {
+                    // A shard tells of no bytes only while it does not know.
+                    let is_told = other.0 > 0;
+                    let bytes = if is_told { lump(has.0, other.0, limits.split_bytes) } else { 0 };
+                    let load = lump(has.1, other.1, limits.split_load);
+                    if (bytes, load) != (0, 0) {
+                        self.lumps.insert(half, (bytes, load));
+                    }
+                }
+            }
+            false
+        });
+        self.split = split;
+    }
+
+    /// Whether another split would not help a shard either.
+    pub(crate) fn is_lumped(&self, map: &ClusterMap, shard: ShardId, (bytes, load): Size) -> bool {
+        let Some(&(was_bytes, was_load)) = self.lumps.get(&shard) else { return false };
+        let limits = limits(map);
+        let may_help = |has: u64, was: u64, max: u64| has > max && has / 2 >= was;
+        !may_help(bytes, was_bytes, limits.split_bytes)
+            && !may_help(load, was_load, limits.split_load)
+    }
+
+    /// Whether a shard has been small for long enough.
+    pub(crate) fn may_merge(
+        &self,
+        map: &ClusterMap,
+        shard: ShardId,
+        now: Millis,
+        window: Millis,
+    ) -> bool {
+        let windows = CALM_WINDOWS * u64::from(1 + ended_shards(map) / ENDED_PER_CALM);
+        self.small.get(&shard).is_some_and(|since| now >= since + windows * window)
+    }
+
+    /// Shards that have ended do not count any more.
+    pub(crate) fn forget_all_but(&mut self, is_in_use: impl Fn(ShardId) -> bool) {
+        self.small.retain(|shard, _| is_in_use(*shard));
+        self.moved.retain(|shard, _| is_in_use(*shard));
+        self.lumps.retain(|shard, _| is_in_use(*shard));
+    }
+
+    /// Whether what is told of a shard can have been measured since keys moved: the window that was
+    /// under way then has passed, and another one.
+    pub(crate) fn is_known(&self, shard: ShardId, now: Millis, window: Millis) -> bool {
+        self.moved.get(&shard).is_some_and(|since| now >= since + 2 * window)
+    }
+}
+
+/// How many shards there were that are no more.
+fn ended_shards(map: &ClusterMap) -> u32 {
+    let shards = |space: &Space| match space.ranges.len() {
+        0 => space.shards,
+        cut => cut as u32,
+    };
+    let here: u32 = map.spaces.iter().map(shards).sum();
+    map.next_shard().saturating_sub(here + 1)
+}
+
+/// What the planner goes by. A bound that is off splits nothing, and counts for merges as usual; if
+/// both are off, nothing is merged either.
+pub(crate) fn limits(map: &ClusterMap) -> Limits {
+    let is_off = map.shard_bytes_max == 0 && map.shard_load_max == 0;
+    let bounds = |set: u64, usual: u64| match set {
+        0 if is_off => (u64::MAX, 0),
+        0 => (u64::MAX, usual / MERGE_SHARE),
+        set => (set, set / MERGE_SHARE),
+    };
+    let (split_bytes, merge_bytes) = bounds(map.shard_bytes_max, SHARD_BYTES_MAX);
+    let (split_load, merge_load) = bounds(map.shard_load_max, SHARD_LOAD_MAX);
+    Limits {
+        repair_after_ms: map.repair_after_ms,
+        split_bytes,
+        split_load,
+        merge_bytes,
+        merge_load,
+        shards_max: SHARDS_EVER_MAX.saturating_sub(ended_shards(map)) as usize,
+        ..Limits::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::Space;
+    use quorate_data::place::Handover;
+    use std::sync::Arc;
+
+    /// The smallest cluster map that there is.
+    fn a_map() -> ClusterMap {
+        let space = Space { shards: 1, ..Space::default() };
+        ClusterMap { meta: 1, spaces: vec![space], ..ClusterMap::default() }
+    }
+
+    #[test]
+    fn a_short_peak_is_not_load() {
+        let mut meter = Meter::default();
+        meter.restart(500, 1_000);
+        assert_eq!(meter.load(900_000, 1_100, 10_000), 0, "nothing is known yet");
+        assert_eq!(meter.load(100_500, 11_000, 10_000), 10_000);
+        assert_eq!(meter.load(300_500, 11_100, 10_000), 10_000, "the window is not over");
+        assert_eq!(meter.load(300_500, 31_000, 10_000), 10_000);
+        assert_eq!(meter.load(300_500, 41_000, 10_000), 1);
+    }
+
+    #[test]
+    fn only_what_was_small_for_long_is_merged() {
+        let map = ClusterMap { shard_bytes_max: 8_000, shard_load_max: 800, ..a_map() };
+        let map = KnownMap::new(Arc::new(map));
+        let mut calm = Calm::default();
+        let may = |calm: &Calm, now| calm.may_merge(&map, 3, now, 10);
+        calm.note(&map, 3, (1_000, 0), 0);
+        calm.note(&map, 3, (0, 100), 0);
+        assert!(!may(&calm, 10_000), "it is not known what it has");
+        calm.note(&map, 3, (1_000, 100), 50);
+        calm.note(&map, 3, (1, 1), 200);
+        assert!(!may(&calm, 349) && may(&calm, 350));
+        calm.note(&map, 3, (1_000, 101), 400);
+        calm.note(&map, 3, (1_000, 100), 410);
+        assert!(!may(&calm, 709) && may(&calm, 710));
+        let old = ClusterMap { last_shard: 2 * ENDED_PER_CALM + 1, ..map.clone() };
+        assert!(!calm.may_merge(&old, 3, 1_309, 10) && calm.may_merge(&old, 3, 1_310, 10));
+    }
+
+    #[test]
+    fn what_was_measured_before_keys_moved_does_not_count() {
+        let handover = Handover { from: 3, to: 4, ..Handover::default() };
+        let [rests, moves] = [vec![], vec![handover]]
+            .map(|moving| KnownMap::new(Arc::new(ClusterMap { moving, ..a_map() })));
+        let mut calm = Calm::default();
+        calm.note(&rests, 3, (1, 1), 100);
+        assert!(!calm.is_known(3, 119, 10) && calm.is_known(3, 120, 10));
+        calm.note(&moves, 3, (1, 1), 200);
+        calm.note(&moves, 4, (1, 1), 200);
+        calm.note(&rests, 3, (1, 1), 210);
+        assert!(!calm.is_known(3, 219, 10) && calm.is_known(3, 220, 10));
+        assert!(!calm.is_known(4, 219, 10) && calm.is_known(4, 220, 10));
+    }
+
+    #[test]
+    fn what_a_split_did_not_make_smaller_is_not_split_again_until_it_has_doubled() {
+        let [whole, halved] = [vec![(0, 0)], vec![(0, 0), (8_192, 2)]].map(|ranges| {
+            let mut map = ClusterMap { shard_load_max: 1_000, ..a_map() };
+            map.spaces[0].ranges = ranges;
+            KnownMap::new(Arc::new(map))
+        });
+        for (halves, lumps) in [
+            ([20_000, 10_000], [false, false]),
+            ([700, 100], [false, false]),
+            ([8_000, 900], [true, false]),
+            ([0, 8_000], [false, true]),
+        ] {
+            let mut calm = Calm::default();
+            calm.note(&whole, 0, (50, 9_000), 0);
+            calm.on_split(0, 8_192, 90);
+            let has = |shard: ShardId| Some((25, halves[shard as usize / 2]));
+            for now in [100, 119, 120] {
+                calm.note(&halved, 0, (25, halves[0]), now);
+                calm.note(&halved, 2, (25, halves[1]), now);
+                calm.judge_splits(&halved, has, now, 10);
+                let is_lumped = |shard| calm.is_lumped(&halved, shard, has(shard).unwrap());
+                let expected = if now < 120 { [false, false] } else { lumps };
+                assert_eq!([0, 2].map(is_lumped), expected, "{halves:?} at {now}");
+            }
+            for (shard, load) in [(0, halves[0]), (2, halves[1])] {
+                assert!(!calm.is_lumped(&halved, shard, (25, 2 * load.max(501))));
+                calm.disturb(shard, 200);
+                assert!(!calm.is_lumped(&halved, shard, (25, load)), "it has other keys than then");
+            }
+        }
+    }
+
+    #[test]
+    fn without_bounds_nothing_is_split_or_merged() {
+        let map = KnownMap::new(Arc::new(a_map()));
+        let mut calm = Calm::default();
+        calm.note(&map, 3, (1, 1), 0);
+        assert!(!calm.may_merge(&map, 3, 1_000_000, 1));
+        assert_eq!((limits(&map).split_bytes, limits(&map).split_load), (u64::MAX, u64::MAX));
+        assert!(limits(&map).shards_max > 30_000);
+        let old = ClusterMap { last_shard: SHARDS_EVER_MAX + 1, ..a_map() };
+        assert_eq!(limits(&old).shards_max, 0);
+        let by_load = ClusterMap { shard_load_max: 800, ..a_map() };
+        assert_eq!(limits(&by_load).merge_bytes, SHARD_BYTES_MAX / 8);
+    }
+}

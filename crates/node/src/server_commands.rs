@@ -1,0 +1,142 @@
+//! Commands about the connection and the server, which touch no key.
+
+pub(crate) mod ask;
+
+pub(crate) use catalog::{CATEGORIES, is_in_slot, with_categories};
+
+use crate::clients::conn::{Conn, ReplyMode};
+use crate::worker::Worker;
+use crate::worker::command::Command;
+use quorate_data::command::{Channels, Family, Keys, Spec};
+use quorate_resp::Reply;
+
+pub(crate) mod acl;
+mod admin;
+mod answers;
+mod archive;
+mod catalog;
+mod client;
+mod cluster;
+pub(crate) mod config;
+pub(crate) mod connection;
+mod docs;
+mod eventual;
+pub(crate) mod info;
+mod latency;
+mod membership;
+mod memory;
+pub(crate) mod monitor;
+mod quorate;
+mod redis_sync;
+mod rotate_ca;
+mod server;
+pub(crate) mod slowlog;
+mod spaces;
+mod tracking;
+
+/// The version of Redis whose commands and replies these are, for clients that look.
+pub(crate) const REDIS_VERSION: &str = "7.2.5";
+
+/// The error of a client whose wait another one ended.
+pub(crate) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
+
+/// Executes a session command: writes its reply to `conn`, or parks it.
+pub(crate) type Run = fn(&mut Worker, &mut Conn, &[&[u8]]);
+
+/// A command about the connection or the server.
+pub(crate) type SessionSpec = Spec<Run>;
+
+/// A command without keys, or a subcommand.
+pub(crate) const fn command(name: &'static str, arity: i32, flags: u32, run: Run) -> SessionSpec {
+    Spec::new(name, arity, flags, Keys::None, run)
+}
+
+/// A command whose first argument names one of `subs`; see [`run_sub`].
+pub(crate) const fn container(
+    name: &'static str,
+    subs: &'static [SessionSpec],
+    run: Run,
+) -> SessionSpec {
+    command(name, -2, 0, run).subs(subs)
+}
+
+/// Every family.
+pub(crate) const FAMILIES: &[Family<Run>] = &[
+    Family::new("connection", "connection", connection::COMMANDS),
+    Family::new("connection", "connection", client::COMMANDS),
+    Family::new("server", "", server::COMMANDS),
+    Family::new("server", "", connection::SERVER),
+    Family::new("server", "", config::COMMANDS),
+    Family::new("server", "", catalog::COMMANDS),
+    Family::new("server", "", admin::COMMANDS),
+    Family::new("server", "", redis_sync::COMMANDS),
+    Family::new("server", "", acl::COMMANDS),
+    Family::new("generic", "", server::GENERIC),
+    Family::new("cluster", "", cluster::COMMANDS),
+    Family::new("server", "", quorate::COMMANDS),
+    Family::new("transactions", "transaction", crate::clients::transaction::COMMANDS),
+    Family::new("pubsub", "pubsub", crate::notify::pubsub::COMMANDS),
+    Family::new("scripting", "scripting", crate::script::SESSION_COMMANDS),
+];
+
+/// The node executes some subcommands of a command of the data layer.
+pub(crate) fn other_half(spec: &Spec) -> Option<&'static SessionSpec> {
+    (spec.name == memory::COMMAND.name).then_some(&memory::COMMAND)
+}
+
+/// The reply of a HELP subcommand, laid out as Redis does.
+pub(crate) fn help(reply: &mut Reply<'_>, command: &str, lines: &[(&str, &str)]) {
+    reply.array(2 + lines.len() * 2 + 1);
+    reply.simple(&format!("{command} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"));
+    for (syntax, text) in lines {
+        reply.simple(syntax);
+        reply.simple(&format!("    {text}"));
+    }
+    reply.simple("HELP");
+    reply.simple("    Print this help.");
+}
+
+/// Redis' error for a subcommand that takes fewer arguments.
+pub(crate) fn wrong_subcommand(command: &str, sub: &[u8]) -> String {
+    let sub = String::from_utf8_lossy(&sub[..sub.len().min(128)]).into_owned();
+    format!("ERR unknown subcommand or wrong number of arguments for '{sub}'. Try {command} HELP.")
+}
+
+impl Worker {
+    /// Drops the reply of a command that is done if its client does not want it (`CLIENT REPLY`).
+    pub(crate) fn silence(&mut self, conn: &mut Conn) {
+        let next = match conn.reply_mode {
+            ReplyMode::SkipNext => ReplyMode::Skip,
+            ReplyMode::Skip => ReplyMode::On,
+            mode => mode,
+        };
+        if conn.output.is_muted() {
+            // Confirmations of subscriptions are messages, not replies.
+            let confirms = |command: Command| {
+                matches!(
+                    command.channels(),
+                    Channels::Subscribed | Channels::SubscribedPatterns | Channels::Unsubscribed
+                )
+            };
+            let confirmed = conn.last.is_some_and(confirms);
+            conn.output.unmute(confirmed || conn.reply_mode == ReplyMode::On);
+        }
+        conn.reply_mode = next;
+    }
+}
+
+/// Runs the subcommand of `command` that `args` name.
+pub(crate) fn run_sub(
+    worker: &mut Worker,
+    conn: &mut Conn,
+    command: &'static SessionSpec,
+    args: &[&[u8]],
+) {
+    match command.sub(args) {
+        Ok(sub) => {
+            conn.last_sub = Some((command.name, sub.name));
+            (sub.run)(worker, conn, args);
+        }
+        Err(error) => conn.error(&error.to_string()),
+    }
+}

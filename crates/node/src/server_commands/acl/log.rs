@@ -1,0 +1,164 @@
+//! ACL LOG: what was refused because of who asked.
+//!
+//! Each worker keeps what it refused to its clients; the same within a minute is one entry.
+
+use crate::clients::conn::Conn;
+use crate::protocol::message::{Denial, Question};
+use crate::server_commands::{SessionSpec, command, wrong_subcommand};
+use crate::users::rights::Denied;
+use crate::worker::Worker;
+use quorate_base::Millis;
+use quorate_data::parse::{integer, is_word};
+use std::collections::VecDeque;
+
+/// The greatest `acllog-max-len`.
+/// At the bound: `CONFIG SET` refuses more; the oldest entries go.
+pub(crate) const DENIALS_MAX: usize = 10_000;
+
+/// Bytes of a key, channel or user's name that are kept.
+/// At the bound: the rest is left out.
+const NAME_BYTES_MAX: usize = 1024;
+
+/// The same is one entry if no more time has passed, as in Redis.
+const SAME_MS: Millis = 60_000;
+
+/// What one worker has refused, the latest last.
+#[derive(Debug, Default)]
+pub(crate) struct DenialLog {
+    kept: VecDeque<Denial>,
+    count: u64,
+}
+
+pub(super) const LOG: SessionSpec = command("log", -2, super::ADMIN, log)
+    .doc("[count|RESET]", "Shows what was refused because of who asked, or forgets it.");
+
+/// Entries that are shown unless the client says how many.
+const SHOWN: usize = 10;
+
+fn log(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+    let count = match &args[2..] {
+        [] => SHOWN,
+        [word] if is_word(word, "reset") => return worker.ask(conn, &Question::ForgetDenials),
+        [count] => match integer(count) {
+            // Redis takes a negative number for none.
+            Some(count) => usize::try_from(count).unwrap_or(0),
+            None => return conn.error("ERR value is not an integer or out of range"),
+        },
+        _ => return conn.error(&wrong_subcommand("ACL", args[1])),
+    };
+    worker.ask(conn, &Question::Denials(count));
+}
+
+impl Denied {
+    fn reason(&self) -> (&'static str, &[u8]) {
+        match self {
+            Self::Command(name) => ("command", name.as_bytes()),
+            Self::Key(key) => ("key", key),
+            Self::Channel(channel) => ("channel", channel),
+        }
+    }
+}
+
+impl Worker {
+    /// Notes that a client must not do something.
+    pub(crate) fn log_denied(&mut self, conn: &Conn, context: &'static str, denied: &Denied) {
+        let (reason, object) = denied.reason();
+        self.keep_denial(conn, (reason, context), object, &conn.user);
+    }
+
+    /// Notes that somebody did not prove to be this user.
+    pub(crate) fn log_wrong_password(&mut self, conn: &Conn, command: &[u8], user: &[u8]) {
+        let context = if conn.in_exec { "multi" } else { "toplevel" };
+        self.keep_denial(conn, ("auth", context), command, user);
+    }
+
+    fn keep_denial(
+        &mut self,
+        conn: &Conn,
+        (reason, context): (&'static str, &'static str),
+        object: &[u8],
+        user: &[u8],
+    ) {
+        let now = self.turn.now.wall;
+        let short = |text: &[u8]| text[..text.len().min(NAME_BYTES_MAX)].to_vec();
+        let log = &mut self.denials;
+        let id = log.count * u64::from(self.config.workers) + u64::from(self.id);
+        let mut denial = Denial {
+            count: 1,
+            reason,
+            context,
+            object: short(object),
+            user: short(user),
+            client: String::new(),
+            id,
+            created: now,
+            updated: now,
+        };
+        let same = log.kept.iter().position(|old| denial.is_like(old));
+        match same.and_then(|at| log.kept.remove(at)) {
+            Some(old) => {
+                (denial.count, denial.id, denial.created) = (old.count + 1, old.id, old.created);
+            }
+            None => log.count += 1,
+        }
+        denial.client = self.client_line(conn);
+        let kept = &mut self.denials.kept;
+        kept.push_back(denial);
+        while kept.len() > self.settings.acllog_max_len {
+            kept.pop_front();
+        }
+    }
+}
+
+impl Denial {
+    fn is_like(&self, old: &Self) -> bool {
+        self.updated.saturating_sub(old.updated) <= SAME_MS
+            && (self.reason, self.context) == (old.reason, old.context)
+            && (&self.object, &self.user) == (&old.object, &old.user)
+    }
+}
+
+impl DenialLog {
+    pub(crate) fn newest(&self, count: usize) -> Vec<Denial> {
+        self.kept.iter().rev().take(count).cloned().collect()
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.kept.clear();
+    }
+}
+
+/// Replies with the latest entries of all workers.
+pub(crate) fn write(conn: &mut Conn, mut all: Vec<Denial>, count: usize, now: Millis) {
+    all.sort_unstable_by_key(|denial| std::cmp::Reverse((denial.updated, denial.id)));
+    all.truncate(count);
+    let mut reply = conn.reply();
+    reply.array(all.len());
+    for denial in all {
+        reply.map(10);
+        reply.bulk(b"count");
+        reply.int(denial.count as i64);
+        let texts: [(&str, &[u8]); 4] = [
+            ("reason", denial.reason.as_bytes()),
+            ("context", denial.context.as_bytes()),
+            ("object", &denial.object),
+            ("username", &denial.user),
+        ];
+        for (name, text) in texts {
+            reply.bulk(name.as_bytes());
+            reply.bulk(text);
+        }
+        reply.bulk(b"age-seconds");
+        reply.double(now.saturating_sub(denial.created) as f64 / 1_000.0);
+        reply.bulk(b"client-info");
+        reply.bulk(denial.client.as_bytes());
+        for (name, number) in [
+            ("entry-id", denial.id),
+            ("timestamp-created", denial.created),
+            ("timestamp-last-updated", denial.updated),
+        ] {
+            reply.bulk(name.as_bytes());
+            reply.int(number as i64);
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! `QUORATE ARCHIVE`: what `quorate backup` asks (`server_commands/archive.rs`).
+
+use crate::archive::number;
+use crate::clients::conn::Conn;
+use crate::cluster::ARCHIVE_LEVEL;
+use crate::cluster::change::NOT_YET;
+use crate::protocol::marker::Moment;
+use crate::worker::Worker;
+use quorate_base::{Millis, ShardId};
+use quorate_data::parse::is_word;
+
+/// A moment may lie so far ahead of this node's clock.
+const AHEAD_MS: Millis = 60_000;
+
+/// `QUORATE ARCHIVE verb …`.
+pub(super) fn archive(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+    if worker.in_cluster() && !worker.all_know(ARCHIVE_LEVEL) {
+        return conn.error(NOT_YET);
+    }
+    let (verb, rest) = (args[2], &args[3..]);
+    let numbers: Vec<u64> = rest.iter().map_while(|arg| number(arg)).collect();
+    let shard = numbers.first().copied();
+    let is_known = shard.is_some_and(|shard| shard < worker.shards.len() as u64);
+    let knows_copies = worker.has_eventual;
+    let mut ask = |verb: &[u8]| match shard.filter(|_| is_known) {
+        Some(shard) => {
+            let args = [&[verb], rest].concat();
+            worker.ask_for_archive(conn, shard as ShardId, &args);
+        }
+        None => conn.error("ERR There is no such shard"),
+    };
+    match (rest.len(), numbers.len()) {
+        (0, _) if is_word(verb, "about") => match worker.shards.db.map().meta() {
+            Some(meta) => {
+                let shard = meta.to_string();
+                worker.ask_for_archive(conn, meta, &[b"about", shard.as_bytes()]);
+            }
+            None => {
+                let about = worker.about_fixed().encode();
+                conn.reply().bulk(&about);
+            }
+        },
+        (0, _) if is_word(verb, "history") => conn.reply().bulk(&worker.backup_history.encode()),
+        (0, _) if is_word(verb, "databases") => {
+            conn.reply().bulk(worker.databases.numbers.show().as_bytes());
+        }
+        (1, 1) | (3, 3) if is_word(verb, "moment") => {
+            let (time, of) = (numbers[0], |at: usize| numbers.get(at).copied().unwrap_or(0));
+            if time > worker.turn.now.wall + AHEAD_MS {
+                return conn.error(
+                    "ERR This time lies more than a minute ahead of this node's clock: set the clocks",
+                );
+            }
+            let moment = worker.begin_moment(Moment { time, backed_up: of(1), verified: of(2) });
+            conn.reply().int(moment as i64);
+        }
+        (2, 2) | (4, 4) if is_word(verb, "log") => ask(b"log"),
+        (3, 3) | (4, 3..) if is_word(verb, "table") => ask(b"table"),
+        (2, 1..) if is_word(verb, "unshared") && knows_copies => ask(b"unshared"),
+        _ => conn.error(
+            "ERR QUORATE ARCHIVE has ABOUT, MOMENT time [backed-up verified], LOG shard archiver [after term], TABLE shard \
+             archiver since [from], UNSHARED shard context, HISTORY and DATABASES",
+        ),
+    }
+}

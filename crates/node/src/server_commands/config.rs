@@ -1,0 +1,598 @@
+//! CONFIG: settings that commands look at can be changed while the node runs; others have no
+//! meaning here and are accepted; the rest tells clients how the node is set, in Redis' words.
+
+use super::acl::log::DENIALS_MAX;
+use super::slowlog::SLOW_COMMANDS_MAX;
+use super::{SessionSpec, command, container, run_sub};
+use crate::clients::conn::{Conn, SUBSCRIBER_BYTES_MAX};
+use crate::cluster::definitions::{self, SharedSettings};
+use crate::cluster::layout::NewSize;
+use crate::cluster::{Change, EVENTS_LEVEL};
+use crate::config::{Config, Durability, SizeLimit};
+use crate::protocol::message::Question;
+use crate::users::DEFAULT;
+use crate::worker::Worker;
+use accepted::{ACCEPTED, Accepted};
+use quorate_base::limits::VALUE_BYTES_MAX;
+use quorate_data::command::{Spec, flag};
+use quorate_data::events::Classes;
+use quorate_data::eviction::Eviction;
+use quorate_data::parse::{glob, integer, is_word};
+use quorate_data::settings::Settings;
+use std::sync::Arc;
+
+pub(crate) mod accepted;
+
+/// The command of this file.
+pub(crate) const COMMANDS: &[SessionSpec] = &[CONFIG];
+
+const CONFIG: SessionSpec =
+    container("config", SUBS, |worker, conn, args| run_sub(worker, conn, &CONFIG, args))
+        .doc("", "Settings of the server.");
+
+const ADMIN: u32 = flag::ADMIN | flag::NOSCRIPT | flag::LOADING | flag::STALE;
+
+const SUBS: &[SessionSpec] = &[
+    GET,
+    Spec::help(help),
+    command("resetstat", 2, ADMIN, |worker, conn, _| worker.ask(conn, &Question::ResetStats))
+        .doc("", "Begins to count anew what INFO shows."),
+    REWRITE,
+    SET,
+];
+
+/// A setting that may change while the node runs.
+struct Setting {
+    name: &'static str,
+    /// What older versions of Redis call it.
+    alias: &'static str,
+    min: i64,
+    max: i64,
+    /// The value may have a unit.
+    bytes: bool,
+    get: fn(&Settings) -> i64,
+    set: fn(&mut Settings, i64),
+}
+
+macro_rules! setting {
+    ($name:literal, $alias:literal, $field:ident, $min:expr, $max:expr, $bytes:literal) => {
+        Setting {
+            name: $name,
+            alias: $alias,
+            min: $min,
+            max: $max,
+            bytes: $bytes,
+            get: |settings| settings.$field as i64,
+            set: |settings, value| settings.$field = value as _,
+        }
+    };
+}
+
+const MAX: i64 = i64::MAX;
+const SETTINGS: &[Setting] = &[
+    setting!("acllog-max-len", "", acllog_max_len, 0, DENIALS_MAX as i64, false),
+    setting!(
+        "hash-max-listpack-entries",
+        "hash-max-ziplist-entries",
+        hash_max_listpack_entries,
+        0,
+        MAX,
+        false
+    ),
+    setting!(
+        "hash-max-listpack-value",
+        "hash-max-ziplist-value",
+        hash_max_listpack_value,
+        0,
+        MAX,
+        true
+    ),
+    setting!("hll-sparse-max-bytes", "", hll_sparse_max_bytes, 0, MAX, true),
+    setting!("latency-monitor-threshold", "", latency_monitor_threshold, 0, MAX, false),
+    setting!(
+        "list-max-listpack-size",
+        "list-max-ziplist-size",
+        list_max_listpack_size,
+        i32::MIN as i64,
+        i32::MAX as i64,
+        false
+    ),
+    setting!("proto-max-bulk-len", "", proto_max_bulk_len, 1 << 20, VALUE_BYTES_MAX as i64, true),
+    setting!("set-max-intset-entries", "", set_max_intset_entries, 0, MAX, false),
+    setting!("set-max-listpack-entries", "", set_max_listpack_entries, 0, MAX, false),
+    setting!("set-max-listpack-value", "", set_max_listpack_value, 0, MAX, true),
+    setting!("slowlog-log-slower-than", "", slowlog_log_slower_than, -1, MAX, false),
+    setting!("slowlog-max-len", "", slowlog_max_len, 0, SLOW_COMMANDS_MAX as i64, false),
+    setting!("stream-node-max-bytes", "", stream_node_max_bytes, 0, MAX, true),
+    setting!("stream-node-max-entries", "", stream_node_max_entries, 0, MAX, false),
+    setting!("tracking-table-max-keys", "", tracking_table_max_keys, 0, MAX, false),
+    setting!(
+        "zset-max-listpack-entries",
+        "zset-max-ziplist-entries",
+        zset_max_listpack_entries,
+        0,
+        MAX,
+        false
+    ),
+    setting!(
+        "zset-max-listpack-value",
+        "zset-max-ziplist-value",
+        zset_max_listpack_value,
+        0,
+        MAX,
+        true
+    ),
+];
+
+impl Setting {
+    fn find(name: &str) -> Option<&'static Self> {
+        let named = |s: &&Self| s.name == name || !s.alias.is_empty() && s.alias == name;
+        SETTINGS.iter().find(named)
+    }
+
+    fn parse(&self, text: &[u8]) -> Result<i64, String> {
+        let value = if self.bytes {
+            memory(text).ok_or("argument must be a memory value")?
+        } else {
+            integer(text).ok_or("argument couldn't be parsed into an integer")?
+        };
+        if (self.min..=self.max).contains(&value) {
+            Ok(value)
+        } else {
+            Err(format!("argument must be between {} and {} inclusive", self.min, self.max))
+        }
+    }
+}
+
+/// The size in a `CONFIG SET`, which refuses fractions as Redis does.
+fn memory(text: &[u8]) -> Option<i64> {
+    size(text).filter(|_| !text.contains(&b'.'))
+}
+
+/// A size in bytes, within the range of a RESP integer.
+pub(super) fn size(text: &[u8]) -> Option<i64> {
+    quorate_base::units::size(std::str::from_utf8(text).ok()?)?.try_into().ok()
+}
+
+impl Worker {
+    /// Has a setting changed that all nodes have alike.
+    fn set_shared(&mut self, conn: &mut Conn, (name, value): (String, String)) {
+        if conn.in_exec {
+            return conn.error(&format!("ERR {name} cannot change in a transaction"));
+        }
+        if !self.has_level(EVENTS_LEVEL) {
+            return conn.error(&format!("ERR {name} cannot change before all nodes are upgraded"));
+        }
+        self.change_definitions(
+            conn,
+            &definitions::Change::Setting(name.into_bytes(), value.into_bytes()),
+        );
+    }
+
+    /// Goes on with the settings that all nodes have alike.
+    pub(crate) fn follow_settings(&mut self, settings: &SharedSettings) {
+        let letters = settings.get(NOTIFY.as_bytes()).map_or(&b""[..], Vec::as_slice);
+        // What a newer release knows besides is not told here.
+        self.set_events(Classes::parse(letters).unwrap_or_default());
+        self.listeners.by_address =
+            settings.get(BY_ADDRESS.as_bytes()).is_some_and(|it| it == b"yes");
+    }
+
+    /// How big the default space may become.
+    pub(super) fn default_size(&self) -> SizeLimit {
+        self.config.spaces[usize::from(self.default_space().id)].size
+    }
+
+    /// What tools take for the server's limit: without eviction that is the memory for data.
+    pub(super) fn maxmemory(&self) -> u64 {
+        match self.default_size().bytes {
+            0 => self.config.memory_bytes_max,
+            bytes => bytes,
+        }
+    }
+
+    /// Takes over values that [`valid`] accepted.
+    pub(super) fn apply_settings(&mut self, values: &[(String, String)]) {
+        for (name, value) in values {
+            if let Some(setting) = Setting::find(name) {
+                let value = setting.parse(value.as_bytes()).expect("it was found valid");
+                (setting.set)(&mut self.settings, value);
+            } else if let Some(setting) = Accepted::find(name) {
+                self.accepted_settings.insert(setting.name, value.clone());
+            } else if name == APPENDFSYNC {
+                self.accepted_settings.insert(APPENDFSYNC, value.clone());
+            }
+        }
+        let size = new_size(values);
+        if size != NewSize::default() {
+            let default = usize::from(self.default_space().id);
+            let limit = &mut Arc::make_mut(&mut self.config).spaces[default].size;
+            limit.bytes = size.bytes.unwrap_or(limit.bytes);
+            limit.eviction = size.eviction.unwrap_or(limit.eviction);
+            self.upkeep.begin_anew();
+        }
+    }
+}
+
+/// Where `BGSAVE` writes, in the data directory.
+const RDB_FILE: &str = "dump.rdb";
+
+const APPENDFSYNC: &str = "appendfsync";
+
+/// All nodes have it alike, and it is kept.
+const NOTIFY: &str = "notify-keyspace-events";
+
+/// Whether keyspace events follow the rule of `notify/listeners.rs`. It is shared and kept, too.
+const BY_ADDRESS: &str = "notify-dedupe-by-address";
+
+/// How big the default space may become, and what goes then.
+const MAXMEMORY: &str = "maxmemory";
+const MAXMEMORY_POLICY: &str = "maxmemory-policy";
+
+/// What valid values say of that.
+fn new_size(values: &[(String, String)]) -> NewSize {
+    let value = |name| values.iter().find(|(other, _)| other == name).map(|(_, value)| value);
+    NewSize {
+        bytes: value(MAXMEMORY).and_then(|text| text.parse().ok()),
+        eviction: value(MAXMEMORY_POLICY).and_then(|text| Eviction::named(text.as_bytes())),
+    }
+}
+
+/// The value of one of the two, checked.
+fn size_setting(name: &str, text: &[u8]) -> Result<String, String> {
+    if name == MAXMEMORY {
+        let bytes = memory(text).ok_or("argument must be a memory value")?;
+        return Ok(bytes.to_string());
+    }
+    let names: Vec<&str> = Eviction::names().collect();
+    let policy = Eviction::named(text)
+        .ok_or_else(|| format!("argument(s) must be one of the following: {}", names.join(", ")))?;
+    Ok(policy.name().into())
+}
+
+/// Why a setting cannot change, where Redis would change it.
+fn why_fixed(name: &str) -> &'static str {
+    match name {
+        APPENDFSYNC => "the default space is relaxed: its durability is set when the server starts",
+        "dir" | "dbfilename" => "RDB files are written to the data directory, as dump.rdb",
+        "client-output-buffer-limit"
+        | "client-query-buffer-limit"
+        | "maxclients"
+        | "maxmemory-clients" => "this limit cannot change while the server runs",
+        "min-replicas-to-write" | "min-slaves-to-write" => {
+            "the replicas of a space decide how many have a write before its reply"
+        }
+        _ => "can't set immutable config",
+    }
+}
+
+/// What cannot change while the node runs, with its value.
+fn fixed(worker: &Worker) -> Vec<(&'static str, String)> {
+    let config = &worker.config;
+    let sync = match worker.default_durability() {
+        Durability::Sync => "always",
+        Durability::Relaxed => "everysec",
+    };
+    let sync = worker.accepted_settings.get(APPENDFSYNC).map_or(sync, String::as_str);
+    let text = |text: &str| text.to_owned();
+    vec![
+        ("aclfile", String::new()),
+        (APPENDFSYNC, text(sync)),
+        ("bind", text("* -::*")),
+        ("client-output-buffer-limit", output_limits(config)),
+        ("client-query-buffer-limit", config.query_buffer_bytes_max.to_string()),
+        ("cluster-enabled", text(if worker.in_cluster() { "yes" } else { "no" })),
+        ("databases", text("16")),
+        ("dbfilename", text(RDB_FILE)),
+        ("dir", config.about.data_dir.clone()),
+        ("io-threads", config.workers.to_string()),
+        ("maxclients", super::info::CLIENTS_MAX.to_string()),
+        (MAXMEMORY, worker.maxmemory().to_string()),
+        ("maxmemory-clients", config.unread_bytes_total.to_string()),
+        (MAXMEMORY_POLICY, text(worker.default_size().eviction.name())),
+        ("min-replicas-to-write", text("0")),
+        ("min-slaves-to-write", text("0")),
+        (NOTIFY, worker.events.classes.letters()),
+        ("port", config.about.port.to_string()),
+        ("protected-mode", text("no")),
+        (
+            "replicaof",
+            worker.exchange.source().map_or(String::new(), |s| format!("{} {}", s.host, s.port)),
+        ),
+        ("requirepass", String::new()),
+        ("unixsocket", String::new()),
+        (BY_ADDRESS, text(if worker.listeners.by_address { "yes" } else { "no" })),
+    ]
+}
+
+/// How many bytes of replies a client may leave unread, in Redis' words.
+fn output_limits(config: &Config) -> String {
+    let (normal, pubsub) = (config.unread_bytes_max, SUBSCRIBER_BYTES_MAX);
+    format!("normal {normal} 0 0 slave 0 0 0 pubsub {pubsub} 0 0")
+}
+
+const GET: SessionSpec =
+    command("get", -3, ADMIN, get).doc("pattern...", "Shows the settings whose names match.");
+
+fn get(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+    let patterns: Vec<Vec<u8>> = args[2..].iter().map(|p| p.to_ascii_lowercase()).collect();
+    let wanted = |name: &str| patterns.iter().any(|p| glob(p, name.as_bytes()));
+    let mut found = fixed(worker);
+    for setting in SETTINGS {
+        let value = (setting.get)(&worker.settings).to_string();
+        found.push((setting.name, value.clone()));
+        if !setting.alias.is_empty() {
+            found.push((setting.alias, value));
+        }
+    }
+    for setting in ACCEPTED {
+        let value = worker.accepted_settings.get(setting.name).map_or(setting.default, |v| v);
+        found.push((setting.name, value.to_owned()));
+        if !setting.alias.is_empty() {
+            found.push((setting.alias, value.to_owned()));
+        }
+    }
+    found.retain(|(name, _)| wanted(name));
+    found.sort_unstable();
+    let mut reply = conn.reply();
+    reply.map(found.len());
+    for (name, value) in found {
+        // As in Redis, a name that is asked for comes back as it was written.
+        let asked = args[2..].iter().find(|asked| is_word(asked, name));
+        reply.bulk(asked.copied().unwrap_or(name.as_bytes()));
+        reply.bulk(value.as_bytes());
+    }
+}
+
+const SET: SessionSpec = command("set", -4, ADMIN, set)
+    .with(flag::HAS_SECRETS)
+    .doc("(setting value)...", "Changes settings until the next start.");
+
+/// Nothing changes unless every name and value is valid.
+fn set(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+    if let [_, _, name, password] = args
+        && is_word(name, "requirepass")
+    {
+        let rule =
+            if password.is_empty() { b"nopass".to_vec() } else { [b">", *password].concat() };
+        return worker.set_user(conn, DEFAULT, &[b"resetpass", &rule]);
+    }
+    if !args.len().is_multiple_of(2) {
+        return conn.error("ERR syntax error");
+    }
+    let pairs: Vec<(String, &[u8])> = args[2..]
+        .chunks_exact(2)
+        .map(|pair| (String::from_utf8_lossy(pair[0]).to_lowercase(), pair[1]))
+        .collect();
+    match valid(worker, &pairs) {
+        Ok(values) if values.is_empty() => conn.reply().ok(),
+        Ok(values) => change(worker, conn, values),
+        Err(text) => conn.error(&text),
+    }
+}
+
+/// Changes settings whose values are valid.
+fn change(worker: &mut Worker, conn: &mut Conn, mut values: Vec<(String, String)>) {
+    let size = new_size(&values);
+    // Without a size of its own the default space may have what the node has for data.
+    if size.eviction.is_some_and(|policy| policy != Eviction::Never)
+        && size.bytes.is_none()
+        && worker.default_size().bytes == 0
+    {
+        values.push((MAXMEMORY.into(), worker.config.memory_bytes_max.to_string()));
+    }
+    if size != NewSize::default() && worker.cluster_map().is_some() {
+        if values.iter().any(|(name, _)| ![MAXMEMORY, MAXMEMORY_POLICY].contains(&&**name)) {
+            return conn.error(
+                "ERR CONFIG SET failed - maxmemory and maxmemory-policy are settings of the whole \
+                 cluster: set them without others",
+            );
+        }
+        return worker.ask_meta(conn, Change::SizeDefault(new_size(&values)), true);
+    }
+    let is_shared = |(name, _): &(String, String)| [NOTIFY, BY_ADDRESS].contains(&&**name);
+    if values.iter().filter(|value| is_shared(value)).count() > 1 {
+        return conn.error(&format!(
+            "ERR CONFIG SET failed - set {NOTIFY} and {BY_ADDRESS} one at a time"
+        ));
+    }
+    match values.iter().position(is_shared) {
+        None => worker.ask(conn, &Question::ConfigSet(values)),
+        Some(at) => {
+            let shared = values.remove(at);
+            worker.apply_settings(&values);
+            worker.tell_others(&Question::ConfigSet(values));
+            worker.set_shared(conn, shared);
+        }
+    }
+}
+
+/// The settings that change with their new values as text, or Redis' error.
+fn valid(worker: &Worker, pairs: &[(String, &[u8])]) -> Result<Vec<(String, String)>, String> {
+    let failed = |name: &str, why: &str| {
+        format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}")
+    };
+    let fixed = fixed(worker);
+    let is_changeable =
+        |name: &str| Setting::find(name).is_some() || Accepted::find(name).is_some();
+    for (n, (name, _)) in pairs.iter().enumerate() {
+        if !is_changeable(name) && !fixed.iter().any(|(fixed, _)| fixed == name) {
+            return Err(format!(
+                "ERR Unknown option or number of arguments for CONFIG SET - '{name}'"
+            ));
+        }
+        if pairs[..n].iter().any(|(earlier, _)| earlier == name) {
+            return Err(failed(name, "duplicate parameter"));
+        }
+    }
+    let mut values = Vec::new();
+    for (name, text) in pairs {
+        let value = if let Some(setting) = Setting::find(name) {
+            setting.parse(text).map(|value| value.to_string())
+        } else if let Some(setting) = Accepted::find(name) {
+            setting.parse(text)
+        } else if name == APPENDFSYNC {
+            appendfsync(worker, text)
+        } else if name == NOTIFY {
+            notify(text)
+        } else if name == BY_ADDRESS {
+            accepted::one_of(&["yes", "no"], text).ok_or("argument must be 'yes' or 'no'".into())
+        } else if [MAXMEMORY, MAXMEMORY_POLICY].contains(&&**name) {
+            size_setting(name, text)
+        } else if fixed
+            .iter()
+            .any(|(n, now)| n == name && now.as_bytes().eq_ignore_ascii_case(text))
+        {
+            continue;
+        } else {
+            Err(why_fixed(name).into())
+        };
+        values.push((name.clone(), value.map_err(|why| failed(name, &why))?));
+    }
+    Ok(values)
+}
+
+fn notify(letters: &[u8]) -> Result<String, String> {
+    let classes = Classes::parse(letters);
+    classes
+        .map(Classes::all_letters)
+        .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".into())
+}
+
+/// The server may promise more than is asked for, not less.
+fn appendfsync(worker: &Worker, text: &[u8]) -> Result<String, String> {
+    let words = ["everysec", "always", "no"];
+    let word = accepted::one_of(&words, text)
+        .ok_or_else(|| format!("argument(s) must be one of the following: {}", words.join(", ")))?;
+    if word == "always" && worker.default_durability() == Durability::Relaxed {
+        return Err(why_fixed(APPENDFSYNC).into());
+    }
+    Ok(word)
+}
+
+const REWRITE: SessionSpec =
+    command("rewrite", 2, ADMIN, rewrite).doc("", "Writes the settings to the configuration file.");
+
+/// The configuration file is the operator's: what `CONFIG SET` changed lasts until a restart.
+fn rewrite(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+    if worker.config.about.config_file.is_empty() {
+        conn.error("ERR The server is running without a config file");
+    } else {
+        conn.error("ERR Rewriting config file: this server does not write its configuration file");
+    }
+}
+
+fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+    super::help(
+        &mut conn.reply(),
+        "CONFIG",
+        &[
+            ("GET <pattern>", "Show the settings whose names match, with their values."),
+            ("RESETSTAT", "Begin to count anew what INFO shows."),
+            ("REWRITE", "Write the settings to the configuration file."),
+            ("SET <setting> <value>", "Change a setting until the next start."),
+        ],
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::Durability;
+    use crate::testing::{Node, SHARDS};
+
+    #[test]
+    fn settings_change_on_all_workers_or_not_at_all() {
+        let mut node = Node::new(2);
+        let (a, b) = (node.client(), node.client());
+        node.check(a, "CONFIG SET hash-max-ziplist-entries 5 set-max-intset-entries 6", "+OK|");
+        let both = "*4|$25|hash-max-listpack-entries|$1|5|$24|hash-max-ziplist-entries|$1|5|";
+        node.check(b, "CONFIG GET HASH-max-*-entries", both);
+        let failed = "-ERR CONFIG SET failed (possibly related to argument";
+        for (line, error) in [
+            (
+                "set-max-intset-entries 7 foo 1",
+                "-ERR Unknown option or number of arguments for CONFIG SET - 'foo'",
+            ),
+            (
+                "set-max-intset-entries 7 set-max-intset-entries 8",
+                &format!("{failed} 'set-max-intset-entries') - duplicate parameter"),
+            ),
+            (
+                "set-max-intset-entries 7 databases 17",
+                &format!("{failed} 'databases') - can't set immutable config"),
+            ),
+            (
+                "set-max-intset-entries x",
+                &format!(
+                    "{failed} 'set-max-intset-entries') - argument couldn't be parsed into an integer"
+                ),
+            ),
+            (
+                "set-max-intset-entries -1",
+                &format!(
+                    "{failed} 'set-max-intset-entries') - argument must be between 0 and 9223372036854775807 inclusive"
+                ),
+            ),
+            (
+                "hll-sparse-max-bytes x",
+                &format!("{failed} 'hll-sparse-max-bytes') - argument must be a memory value"),
+            ),
+            ("a", "-ERR wrong number of arguments for 'config|set' command"),
+            ("a b c", "-ERR syntax error"),
+        ] {
+            node.check(a, &format!("CONFIG SET {line}"), &format!("{error}|"));
+        }
+        node.check(a, "CONFIG GET set-max-intset-entries", "*2|$22|set-max-intset-entries|$1|6|");
+        node.check(a, "CONFIG SET hll-sparse-max-bytes 2kb", "+OK|");
+        node.check(b, "CONFIG GET hll-sparse-max-bytes", "*2|$20|hll-sparse-max-bytes|$4|2048|");
+    }
+
+    #[test]
+    fn what_has_no_meaning_here_is_accepted_and_shown() {
+        let mut node = Node::new(2);
+        let (a, b) = (node.client(), node.client());
+        node.check(a, "CONFIG SET timeout 60 save \"900 1  300 10\" appendonly NO", "+OK|");
+        let set = "*6|$10|appendonly|$2|no|$4|save|$12|900 1 300 10|$7|timeout|$2|60|";
+        node.check(b, "CONFIG GET timeout save appendonly", set);
+        node.check(a, "CONFIG SET slave-priority 7", "+OK|");
+        node.check(b, "CONFIG GET replica-priority", "*2|$16|replica-priority|$1|7|");
+        let failed = "-ERR CONFIG SET failed (possibly related to argument";
+        for (name, value, why) in [
+            ("timeout", "x", "argument couldn't be parsed into an integer"),
+            ("timeout", "-1", "argument must be between 0 and 2147483647 inclusive"),
+            ("appendonly", "maybe", "argument must be 'yes' or 'no'"),
+            ("save", "900", "Invalid save parameters"),
+            ("appendfsync", "x", "argument(s) must be one of the following: everysec, always, no"),
+            ("maxmemory", "lots", "argument must be a memory value"),
+        ] {
+            let want = format!("{failed} '{name}') - {why}|");
+            node.check(a, &format!("CONFIG SET tcp-keepalive 1 {name} {value}"), &want);
+        }
+        node.check(a, "CONFIG GET tcp-keepalive", "*2|$13|tcp-keepalive|$3|300|");
+    }
+
+    #[test]
+    fn a_node_says_so_if_it_syncs_less_often() {
+        let mut node = Node::new(1);
+        let client = node.client();
+        node.check(client, "CONFIG SET appendfsync everysec", "+OK|");
+        node.check(client, "CONFIG GET appendfsync", "*2|$11|appendfsync|$8|everysec|");
+        let mut node = Node::with_durability(1, SHARDS, Durability::Relaxed);
+        let client = node.client();
+        node.check(client, "CONFIG SET appendfsync no", "+OK|");
+        let said = node.run(client, "CONFIG SET appendfsync always");
+        assert!(said.contains("the default space is relaxed"), "{said}");
+    }
+
+    #[test]
+    fn what_is_fixed_may_be_set_to_what_it_is() {
+        let mut node = Node::new(1);
+        let client = node.client();
+        node.check(client, "CONFIG SET databases 16 save \"\"", "+OK|");
+        node.check(client, "CONFIG GET save port save", "*4|$4|port|$4|6379|$4|save|$0||");
+        node.check(client, "CONFIG GET nothing", "*0|");
+        node.run(client, "HELLO 3");
+        node.check(client, "CONFIG GET appendfsync", "%1|$11|appendfsync|$6|always|");
+        node.check(client, "CONFIG FOO", "-ERR unknown subcommand 'FOO'. Try CONFIG HELP.|");
+    }
+}

@@ -1,0 +1,44 @@
+//! `QUORATE SEEN`, `AFTER` and `CONFLICTS`: the commands about eventual spaces.
+
+use crate::clients::conn::Conn;
+use crate::clients::fanout::{How, Scope};
+use crate::cluster::SpaceKind;
+use crate::eventual::handler::CONFLICTS;
+use crate::eventual::tokens::Token;
+use crate::gateway::REQUEST_MS;
+use crate::protocol::request::Args;
+use crate::worker::Worker;
+use quorate_base::{Millis, SpaceId, units};
+
+/// `QUORATE AFTER token [timeout]`; as for WAIT, a bare timeout is in milliseconds, and 0 is none.
+pub(super) fn after(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+    let Some(token) = Token::parse(args[2]) else {
+        return conn.error("ERR Invalid token: it is what QUORATE SEEN has answered, whole");
+    };
+    let timeout_ms = match args[3..] {
+        [] => Ok(REQUEST_MS),
+        [timeout] => units::duration_ms(&String::from_utf8_lossy(timeout), Some(1)),
+        _ => return conn.error("ERR syntax error"),
+    };
+    match timeout_ms {
+        Ok(0) => worker.wait_for_token(conn, token, Millis::MAX),
+        Ok(ms) => worker.wait_for_token(conn, token, ms),
+        Err(why) => conn
+            .error(&format!("ERR The timeout is a number of milliseconds, or 0 for none; {why}")),
+    }
+}
+
+/// `QUORATE CONFLICTS space`.
+pub(super) fn conflicts(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+    let mut spaces = (0..=SpaceId::MAX).zip(&worker.config.spaces);
+    match spaces.find(|(_, space)| !args[2].is_empty() && space.name.as_bytes() == args[2]) {
+        None => conn.error("ERR no such space; `quorate space list` shows all"),
+        Some((_, space)) if space.kind == SpaceKind::Strong => {
+            conn.error("ERR This space is strong: its writes have one order, and none loses");
+        }
+        Some((id, _)) if worker.in_cluster() => {
+            worker.begin_gather(conn, How::Join, Scope::Space(id), Args::new(&[CONFLICTS]), None);
+        }
+        Some(_) => conn.reply().array(0),
+    }
+}

@@ -1,0 +1,192 @@
+//! MONITOR: a client is shown the commands that the clients of this node send, and their scripts.
+//!
+//! Every worker knows who watches. The one that a command comes to writes the line, and sends it to
+//! the workers of those clients.
+
+use super::{SessionSpec, command};
+use crate::clients::conn::{Conn, SUBSCRIBER_BYTES_MAX};
+use crate::notify::pubsub::write_message_to;
+use crate::protocol::ids::{ConnId, WorkerId};
+use crate::protocol::message::{Message, Question};
+use crate::worker::Worker;
+use crate::worker::command::Command;
+use quorate_data::command::flag;
+use std::fmt::Write as _;
+use std::sync::Arc;
+
+/// Bytes of a line, about.
+/// At the bound: the line says how many arguments are left out.
+const LINE_BYTES_MAX: usize = 64 << 10;
+
+/// Bytes of an argument that are shown.
+/// At the bound: the line says how many more there are.
+const ARG_BYTES_MAX: usize = 16 << 10;
+
+pub(super) const MONITOR: SessionSpec =
+    command("monitor", 1, flag::ADMIN | flag::NOSCRIPT | flag::LOADING | flag::STALE, monitor)
+        .doc("", "Shows the commands that the clients of this node send.");
+
+fn monitor(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+    if conn.in_exec {
+        return conn.error("ERR MONITOR isn't allowed for DENY BLOCKING client");
+    }
+    worker.ask(conn, &Question::Monitor { worker: worker.id, conn: conn.id, on: true });
+}
+
+impl Worker {
+    /// Begins or ends to show commands to a client.
+    pub(super) fn set_monitor(&mut self, worker: WorkerId, conn: ConnId, on: bool) {
+        self.monitors.retain(|monitor| *monitor != (worker, conn));
+        if on {
+            self.monitors.push((worker, conn));
+        }
+    }
+
+    /// A client does not watch any more, if it did.
+    pub(crate) fn end_monitor(&mut self, conn: &mut Conn) {
+        if std::mem::take(&mut conn.is_monitor) {
+            self.set_monitor(self.id, conn.id, false);
+            self.tell_others(&Question::Monitor { worker: self.id, conn: conn.id, on: false });
+        }
+    }
+
+    /// Shows a command to those who watch, unless it is for operators only.
+    #[cold]
+    pub(crate) fn show_command(
+        &mut self,
+        database: u8,
+        from: &str,
+        command: Command,
+        args: &[&[u8]],
+    ) {
+        if command.with_args(args).is(flag::ADMIN) {
+            return;
+        }
+        let line = line(self.turn.now.wall_us, (database, from), args, command.secret_from(args));
+        let line: Arc<[u8]> = line.into_bytes().into();
+        for (worker, conn) in self.monitors.clone() {
+            if worker == self.id {
+                self.show_line(conn, &line);
+            } else {
+                self.tell(worker, Message::Monitored { conn, line: Arc::clone(&line) });
+            }
+        }
+    }
+
+    /// Sends a line to a client of this worker. It is not shown what it sends itself.
+    pub(crate) fn show_line(&mut self, id: ConnId, line: &[u8]) {
+        let Some(client) = self.clients.get_mut(&id) else { return };
+        let conn = &mut client.conn;
+        if !conn.is_monitor {
+            return;
+        }
+        if conn.unsent + conn.output.len() > SUBSCRIBER_BYTES_MAX {
+            return self.cut_off(id, "that is more than a client may that watches others");
+        }
+        write_message_to(conn, |out| out.extend_from_slice(line));
+        self.activate(id);
+    }
+}
+
+/// `+1339518083.107412 [0 127.0.0.1:60866] "keys" "*"`
+fn line(
+    now_us: u64,
+    (database, from): (u8, &str),
+    args: &[&[u8]],
+    secret_from: Option<usize>,
+) -> String {
+    let mut line = format!("+{}.{:06} [{database} {from}]", now_us / 1_000_000, now_us % 1_000_000);
+    for (at, arg) in args.iter().enumerate() {
+        if line.len() >= LINE_BYTES_MAX {
+            let _ = write!(line, " ... ({} more arguments)", args.len() - at);
+            break;
+        }
+        line.push(' ');
+        if secret_from.is_some_and(|from| at >= from) {
+            line.push_str("\"(redacted)\"");
+            continue;
+        }
+        quote(&mut line, &arg[..arg.len().min(ARG_BYTES_MAX)]);
+        if arg.len() > ARG_BYTES_MAX {
+            let _ = write!(line, "... ({} more bytes)", arg.len() - ARG_BYTES_MAX);
+        }
+    }
+    line.push_str("\r\n");
+    line
+}
+
+/// As Redis writes it: every byte that is no visible character of ASCII is escaped.
+fn quote(out: &mut String, text: &[u8]) {
+    out.push('"');
+    for &byte in text {
+        match byte {
+            b'\\' | b'"' => out.extend(['\\', char::from(byte)]),
+            b'\n' => out.push_str("\\n"),
+            b'\r' => out.push_str("\\r"),
+            b'\t' => out.push_str("\\t"),
+            7 => out.push_str("\\a"),
+            8 => out.push_str("\\b"),
+            b' '..=b'~' => out.push(char::from(byte)),
+            _ => drop(write!(out, "\\x{byte:02x}")),
+        }
+    }
+    out.push('"');
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Node;
+
+    #[test]
+    fn a_monitor_sees_the_commands_of_all_workers_and_no_secrets() {
+        let mut node = Node::new(2);
+        let (monitor, a, b) = (node.client(), node.client(), node.client());
+        node.check(monitor, "MONITOR", "+OK|");
+        node.check(a, "SET k \"a b\\x00\"", "+OK|");
+        let shown = "+1700000000.000000 [0 127.0.0.1:50002] \"SET\" \"k\" \"a b\\x00\"|";
+        assert_eq!(node.text(monitor), shown);
+        let script = "EVAL \"return redis.call('GET', KEYS[1])\" 1 nothing";
+        node.check(a, script, "$-1|");
+        let shown = node.text(monitor);
+        assert!(shown.contains("[0 lua] \"GET\" \"nothing\"|"), "{shown}");
+        node.run(b, "AUTH default secret");
+        node.run(b, "HELLO 3 AUTH default secret");
+        node.run(b, "CONFIG SET requirepass secret");
+        node.run(b, "ACL SETUSER x >secret");
+        let shown = node.text(monitor);
+        assert!(shown.contains("\"AUTH\" \"(redacted)\" \"(redacted)\"|"), "{shown}");
+        assert!(shown.contains("\"HELLO\" \"3\" \"(redacted)\""), "{shown}");
+        assert!(!shown.contains("secret") && !shown.contains("CONFIG"), "{shown}");
+        node.check(monitor, "RESET", "+RESET|");
+        node.run(a, "PING");
+        assert_eq!(node.text(monitor), "");
+        assert!(node.workers.iter().all(|worker| worker.monitors.is_empty()));
+    }
+
+    #[test]
+    fn a_monitor_that_leaves_is_forgotten_and_one_that_does_not_read_is_closed() {
+        let mut node = Node::new(2);
+        let (a, b, client) = (node.client(), node.client(), node.client());
+        node.check(a, "MONITOR", "+OK|");
+        node.check(b, "MONITOR", "+OK|");
+        node.disconnect(b);
+        node.settle();
+        assert!(node.workers.iter().all(|worker| worker.monitors == [(0, a)]));
+        let worker = node.worker_of(a);
+        let backlog =
+            crate::protocol::event::Event::Backlog { conn: a, bytes: SUBSCRIBER_BYTES_MAX + 1 };
+        node.turn(worker, vec![backlog]);
+        node.run(client, "PING");
+        assert!(node.is_closed(a));
+        assert!(node.workers.iter().all(|worker| worker.monitors.is_empty()));
+    }
+
+    #[test]
+    fn a_line_has_a_bound() {
+        let long = vec![b'x'; ARG_BYTES_MAX + 5];
+        let shown = line(0, (0, "lua"), &[&long[..]; 50], None);
+        assert!(shown.contains("... (5 more bytes)") && shown.len() < 2 * LINE_BYTES_MAX);
+        assert!(shown.ends_with(" more arguments)\r\n"));
+    }
+}

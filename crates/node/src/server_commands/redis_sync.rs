@@ -1,0 +1,172 @@
+//! The commands by which whole data sets come from Redis and go there: REPLICAOF, BGSAVE, SYNC and what
+//! belongs to them.
+
+use super::{SessionSpec, command};
+use crate::clients::conn::{Conn, Parked};
+use crate::cluster::definitions::{Change, Server};
+use crate::protocol::event::Effect;
+use crate::protocol::redis_sync::{Errand, Source};
+use crate::worker::Worker;
+use quorate_data::command::flag;
+use quorate_data::parse::{integer, is_word};
+use std::collections::BTreeSet;
+
+const ADMIN: u32 = flag::ADMIN | flag::NOSCRIPT;
+const REPLICATION: u32 = ADMIN | flag::STALE | flag::NO_ASYNC_LOADING | flag::NO_MULTI;
+const QUICK: u32 = flag::LOADING | flag::STALE | flag::FAST;
+
+/// The commands of this file.
+pub(crate) const COMMANDS: &[SessionSpec] = &[
+    command("replicaof", -3, REPLICATION, replicaof)
+        .doc("(host port [REPLACE]|NO ONE [FORCE])", "Follows a Redis server, or none any more."),
+    command("slaveof", -3, REPLICATION, replicaof)
+        .doc("(host port [REPLACE]|NO ONE [FORCE])", "Follows a Redis server, or none any more."),
+    ROLE,
+    LASTSAVE,
+    command("save", 1, ADMIN | flag::NO_ASYNC_LOADING | flag::NO_MULTI, |worker, conn, _| {
+        save(worker, conn, true);
+    })
+    .doc("", "Writes an RDB file, and answers when it is complete."),
+    command("bgsave", -1, ADMIN | flag::NO_ASYNC_LOADING | flag::NO_MULTI, bgsave)
+        .doc("[SCHEDULE]", "Writes an RDB file in the background."),
+    command("sync", 1, REPLICATION, |worker, conn, _| replicate(worker, conn, false))
+        .doc("", "Returns all data as an RDB file."),
+    command("psync", -3, REPLICATION, |worker, conn, _| replicate(worker, conn, true))
+        .doc("id offset", "Returns all data as an RDB file."),
+    command("replconf", -1, ADMIN | flag::LOADING | flag::STALE, replconf)
+        .doc("(option value)...", "Tells what follows SYNC or PSYNC."),
+];
+
+const SYNTAX: &str = "ERR syntax error";
+
+const FIXED: &str = "ERR A cluster of fixed nodes (--peers) cannot follow another server, but one that nodes \
+                     can join; or import an RDB file with `quorate import`";
+
+fn replicaof(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+    let ends = is_word(args[1], "no") && is_word(args[2], "one");
+    let (replaces, force) = match &args[3..] {
+        [] => (false, false),
+        [word] if is_word(word, "replace") => (true, false),
+        [word] if ends && is_word(word, "force") => (false, true),
+        _ => return conn.error(SYNTAX),
+    };
+    if ends {
+        return match worker.exchange.source() {
+            _ if conn.is_trusted => worker.set_authority(conn, None),
+            None => conn.reply().ok(),
+            Some(source) => {
+                let missing = source.missing();
+                ask_outside(worker, conn, Errand::Unfollow { force, missing });
+            }
+        };
+    }
+    let port = integer(args[2]).and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0);
+    let (Ok(host), Some(port)) = (std::str::from_utf8(args[1]), port) else {
+        return conn.error("ERR Invalid master port");
+    };
+    if conn.is_trusted {
+        let (node, host) = (worker.links.node, host.to_owned());
+        return worker.set_authority(conn, Some(Server { node, host, port }));
+    }
+    if worker.in_cluster() && !worker.is_dynamic() {
+        return conn.error(FIXED);
+    }
+    worker.log_request(conn, args);
+    let source = Source { host: host.to_owned(), port, replaces };
+    ask_outside(worker, conn, Errand::Follow(source));
+}
+
+const ROLE: SessionSpec = command("role", 1, QUICK | flag::NOSCRIPT, role)
+    .categories(&["admin", "dangerous"])
+    .doc("", "Tells the role in replication.");
+
+fn role(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+    let mut reply = conn.reply();
+    if let Some(source) = worker.exchange.source() {
+        reply.array(5);
+        reply.bulk(b"slave");
+        reply.bulk(source.host.as_bytes());
+        reply.int(source.port.into());
+        reply.bulk(source.state().as_bytes());
+        return reply.int(source.offset as i64);
+    }
+    reply.array(3);
+    reply.bulk(b"master");
+    reply.int(0);
+    reply.array(0);
+}
+
+// --- RDB files -------------------------------------------------------------------------------
+
+const LASTSAVE: SessionSpec = command("lastsave", 1, QUICK, lastsave)
+    .categories(&["admin", "dangerous"])
+    .nondeterministic()
+    .doc("", "Tells when the last RDB file was complete, or the server started.");
+
+fn lastsave(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+    let last = worker.last_save_s();
+    conn.reply().int(last as i64);
+}
+
+fn bgsave(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+    match &args[1..] {
+        [] => save(worker, conn, false),
+        [word] if is_word(word, "schedule") => save(worker, conn, false),
+        _ => conn.error(SYNTAX),
+    }
+}
+
+fn save(worker: &mut Worker, conn: &mut Conn, waits: bool) {
+    ask_outside(worker, conn, Errand::Save { waits });
+}
+
+/// From here on the connection is the outside's.
+fn replicate(worker: &mut Worker, conn: &mut Conn, names: bool) {
+    worker.turn.effects.push(Effect::Replicate { conn: conn.id, names });
+    conn.parked = Some(Parked::Closing);
+}
+
+/// Whoever follows gets everything, whatever it can do.
+fn replconf(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+    match args {
+        [_, word] if conn.is_trusted && is_word(word, "databases") => databases(worker, conn),
+        [_, word, ..] if is_word(word, "rdb-filter-only") => {
+            conn.error("ERR An RDB file has all data here");
+        }
+        _ if args.len().is_multiple_of(2) => conn.error(SYNTAX),
+        _ => conn.reply().ok(),
+    }
+}
+
+/// Lists the databases that have shards, for the runtime: probing with `SELECT` would create the others.
+fn databases(worker: &Worker, conn: &mut Conn) {
+    let map = worker.shards.db.map();
+    let number = |shard| worker.database_inside(map.database_of(shard)).number;
+    let numbers: BTreeSet<u8> = map.user_shards().map(number).collect();
+    let mut reply = conn.reply();
+    reply.array(numbers.len());
+    numbers.into_iter().for_each(|number| reply.int(number.into()));
+}
+
+/// The client waits for what the outside says.
+fn ask_outside(worker: &mut Worker, conn: &mut Conn, errand: Errand) {
+    let slot = conn.output.reserve(0);
+    conn.parked = Some(Parked::Slot(slot));
+    worker.turn.effects.push(Effect::Exchange { conn: conn.id, slot, errand });
+}
+
+impl Worker {
+    /// The outside itself says whom it follows. A node that stands alone need not remember that.
+    fn set_authority(&mut self, conn: &mut Conn, server: Option<Server>) {
+        if self.in_cluster() {
+            self.change_definitions(conn, &Change::Follow(server));
+        } else {
+            conn.reply().ok();
+        }
+    }
+
+    /// When the last RDB file was complete; before the first one, when the node started.
+    pub(super) fn last_save_s(&self) -> u64 {
+        self.exchange.save().last_s.unwrap_or(self.started.wall / 1_000)
+    }
+}

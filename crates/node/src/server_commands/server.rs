@@ -1,0 +1,233 @@
+//! INFO, TIME, LOLWUT, SHUTDOWN, and the commands by which Redis is asked how safe a write is.
+
+use super::{SessionSpec, command};
+use crate::clients::conn::{Conn, Parked};
+use crate::clients::wait::Answer;
+use crate::config::Durability;
+use crate::protocol::event::Effect;
+use crate::worker::Worker;
+use quorate_base::Prng;
+use quorate_data::command::flag;
+use quorate_data::parse::{integer, is_word};
+
+const ADMIN: u32 = flag::ADMIN | flag::NOSCRIPT;
+const QUICK: u32 = flag::LOADING | flag::STALE | flag::FAST;
+
+/// The commands of this file.
+pub(crate) const COMMANDS: &[SessionSpec] = &[
+    command("info", -1, flag::LOADING | flag::STALE, super::info::info_command)
+        .categories(&["dangerous"])
+        .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
+        .doc("[section]...", "Tells how the server is."),
+    TIME,
+    LOLWUT,
+    command("bgrewriteaof", 1, ADMIN | flag::NO_ASYNC_LOADING, |_, conn, _| {
+        conn.reply().simple("Background append only file rewriting started");
+    })
+    .doc("", "Does nothing: the journal is always compact."),
+    SHUTDOWN,
+    super::monitor::MONITOR,
+];
+
+/// WAIT and WAITAOF.
+pub(crate) const GENERIC: &[SessionSpec] = &[WAIT, WAITAOF];
+
+const NOT_INTEGER: &str = "ERR value is not an integer or out of range";
+const SYNTAX: &str = "ERR syntax error";
+
+const TIME: SessionSpec =
+    command("time", 1, QUICK, time).nondeterministic().doc("", "Tells the time of the server.");
+
+fn time(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+    let wall_us = worker.turn.tell_time_us() as i64;
+    let mut reply = conn.reply();
+    reply.array(2);
+    reply.bulk_int(wall_us / 1_000_000);
+    reply.bulk_int(wall_us % 1_000_000);
+}
+
+fn timeout_error(text: &[u8]) -> Option<&'static str> {
+    match integer(text) {
+        None => Some("ERR timeout is not an integer or out of range"),
+        Some(ms) if ms < 0 => Some("ERR timeout is negative"),
+        Some(_) => None,
+    }
+}
+
+const WAIT: SessionSpec = command("wait", 3, 0, wait)
+    .categories(&["connection"])
+    .tips(&["request_policy:all_shards", "response_policy:agg_min"])
+    .doc("numreplicas timeout", "Waits until replicas have the writes of this connection.");
+
+fn wait(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+    let Some(wanted) = integer(args[1]) else { return conn.error(NOT_INTEGER) };
+    if let Some(text) = timeout_error(args[2]) {
+        return conn.error(text);
+    }
+    wait_for_copies(worker, conn, args, wanted, Answer::Wait);
+}
+
+/// `args` ends with the timeout.
+fn wait_for_copies(
+    worker: &mut Worker,
+    conn: &mut Conn,
+    args: &[&[u8]],
+    wanted: i64,
+    answer: Answer,
+) {
+    // What it sent before must be in the logs.
+    if worker.in_cluster() && !conn.in_exec && worker.waits_for_answers(conn, args) {
+        return;
+    }
+    let timeout_ms = args.last().and_then(|ms| integer(ms)).unwrap_or(0) as u64;
+    worker.wait_for_copies(conn, wanted.max(0) as u64, timeout_ms, answer);
+}
+
+const WAITAOF: SessionSpec = command("waitaof", 4, flag::NOSCRIPT, waitaof)
+    .categories(&["connection"])
+    .tips(&["request_policy:all_shards", "response_policy:agg_min"])
+    .doc("numlocal numreplicas timeout", "Waits until the writes of this connection are on disk.");
+
+/// Replies stay in order and each waits for what its space promises, so when this one leaves, the
+/// client's earlier writes are on disk, if that is what all spaces promise.
+fn waitaof(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+    let refused = match (integer(args[1]), integer(args[2])) {
+        (None, _) => Some(NOT_INTEGER),
+        (Some(n), _) if !(0..=1).contains(&n) => {
+            Some("ERR value is out of range, value must between 0 and 1")
+        }
+        (_, None) => Some(NOT_INTEGER),
+        (_, Some(n)) if n < 0 => Some("ERR value is out of range, must be positive"),
+        _ => timeout_error(args[3]),
+    };
+    if let Some(text) = refused {
+        return conn.error(text);
+    }
+    let durable = worker.config.spaces.iter().all(|s| s.durability == Durability::Sync);
+    let wanted = integer(args[2]).expect("it was just looked at");
+    wait_for_copies(worker, conn, args, wanted, Answer::WaitAof(i64::from(durable)));
+}
+
+// --- stopping --------------------------------------------------------------------------------
+
+const SHUTDOWN: SessionSpec = command(
+    "shutdown",
+    -1,
+    ADMIN | flag::LOADING | flag::STALE | flag::NO_MULTI | flag::ALLOW_BUSY,
+    shutdown,
+)
+.doc("[NOSAVE|SAVE] [NOW] [FORCE] [ABORT]", "Stops the server.");
+
+/// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`. Stopping always saves, and waits for nothing
+/// else; the client is closed without a reply.
+fn shutdown(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+    let given = |word: &str| args[1..].iter().any(|arg| is_word(arg, word));
+    let known = ["nosave", "save", "now", "force", "abort"];
+    let all_known = args[1..].iter().all(|arg| known.iter().any(|word| is_word(arg, word)));
+    let others = known[..4].iter().any(|word| given(word));
+    if !all_known || given("nosave") && given("save") || given("abort") && others {
+        conn.error(SYNTAX);
+    } else if given("abort") {
+        conn.error("ERR No shutdown in progress.");
+    } else {
+        worker.turn.effects.push(Effect::Shutdown);
+        conn.parked = Some(Parked::Closing);
+    }
+}
+
+// --- LOLWUT ----------------------------------------------------------------------------------
+
+const HALL: (usize, usize) = (41, 13);
+
+const LOLWUT: SessionSpec = command("lolwut", -1, flag::READONLY | flag::FAST, lolwut)
+    .doc("[VERSION version]", "Holds a meeting.");
+
+/// `LOLWUT [VERSION v]`: a meeting, and whether it is quorate.
+fn lolwut(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+    let text = meeting(&mut worker.turn.prng, &worker.config.about.version);
+    conn.reply().verbatim("txt", &text);
+}
+
+/// Seats around a table: `●` is present, `○` is away.
+fn meeting(prng: &mut Prng, version: &str) -> String {
+    let (width, height) = HALL;
+    let mut hall = vec![vec![' '; width]; height];
+    let seats = 5 + 2 * prng.below(4) as usize;
+    let mut present = 0;
+    let turn = prng.unit_f64();
+    for seat in 0..seats {
+        let angle = (seat as f64 + turn) / seats as f64 * std::f64::consts::TAU;
+        let x = (width as f64 - 1.0) / 2.0 * (1.0 + angle.cos() * 0.95);
+        let y = (height as f64 - 1.0) / 2.0 * (1.0 + angle.sin() * 0.95);
+        let here = prng.below(3) > 0;
+        present += usize::from(here);
+        hall[y.round() as usize][x.round() as usize] = if here { '●' } else { '○' };
+    }
+    for (y, row) in hall.iter_mut().enumerate() {
+        for (x, cell) in row.iter_mut().enumerate() {
+            let dx = (x as f64 - 20.0) / 13.0;
+            let dy = (y as f64 - 6.0) / 4.0;
+            if *cell == ' ' && dx * dx + dy * dy <= 1.0 {
+                *cell = if dx * dx + dy * dy > 0.7 { '·' } else { ' ' };
+            }
+        }
+    }
+    let needed = seats / 2 + 1;
+    let verdict = if present >= needed { "the meeting is quorate" } else { "not yet a meeting" };
+    let rows: Vec<String> =
+        hall.into_iter().map(|row| row.into_iter().collect::<String>().trim_end().into()).collect();
+    format!(
+        "{}\n\n{present} of {seats} are here, {needed} are needed: {verdict}.\nQuorate ver. {version}\n",
+        rows.join("\n")
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::Node;
+
+    #[test]
+    fn replies_to_those_who_want_to_be_safe() {
+        let mut node = Node::new(2);
+        let client = node.client();
+        node.check(client, "ROLE", "*3|$6|master|:0|*0|");
+        node.check(client, "WAIT 1 100", ":0|");
+        node.check(client, "WAIT 1 -1", "-ERR timeout is negative|");
+        node.check(client, "WAITAOF 1 0 0", "*2|:1|:0|");
+        node.check(
+            client,
+            "WAITAOF 2 0 0",
+            "-ERR value is out of range, value must between 0 and 1|",
+        );
+        node.check(client, "TIME", "*2|$10|1700000000|$1|0|");
+        node.check(client, "LASTSAVE", ":1700000000|");
+        assert!(node.run(client, "LOLWUT").contains("Quorate ver. 0.1.0"));
+    }
+
+    #[test]
+    fn no_two_calls_get_the_same_time() {
+        let mut node = Node::new(1);
+        let client = node.client();
+        let reply = |us: u32| format!("*2|$10|1700000000|${}|{us}|", us.to_string().len());
+        let three = |first| reply(first) + &reply(first + 1) + &reply(first + 2);
+        let pipeline = b"TIME\r\nEVAL \"return redis.call('TIME')\" 0\r\nTIME\r\n";
+        node.feed(client, pipeline);
+        node.settle();
+        assert_eq!(node.text(client), three(0));
+        node.advance(1);
+        node.feed(client, pipeline);
+        node.settle();
+        assert_eq!(node.text(client), three(1_000));
+    }
+
+    #[test]
+    fn shutdown_is_an_effect() {
+        let mut node = Node::new(2);
+        let client = node.client();
+        node.check(client, "SHUTDOWN SAVE NOSAVE", "-ERR syntax error|");
+        node.check(client, "SHUTDOWN ABORT", "-ERR No shutdown in progress.|");
+        assert!(!node.shutdown_wanted);
+        node.check(client, "SHUTDOWN NOSAVE", "");
+        assert!(node.shutdown_wanted && node.is_closed(client));
+    }
+}

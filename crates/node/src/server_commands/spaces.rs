@@ -1,0 +1,304 @@
+//! `QUORATE SPACE`: which spaces there are, and what they promise.
+
+use crate::clients::conn::Conn;
+use crate::cluster::known::KnownMap;
+use crate::cluster::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
+use crate::cluster::{Change, DISCARD_LEVEL, SpaceKind, elections, regions};
+use crate::config::Durability;
+use crate::protocol::event::Effect;
+use crate::server_commands::config::size;
+use crate::worker::Worker;
+use quorate_base::SpaceId;
+use quorate_base::text::shell_quote;
+use quorate_data::database;
+use quorate_data::eviction::Eviction;
+use quorate_data::parse::{integer, is_word};
+use quorate_data::place::SpaceShards;
+use quorate_log::ElectionRule;
+
+/// With how many shards a space begins unless its user says otherwise.
+const SHARDS: u32 = 4;
+
+const USAGE: &str = "ERR QUORATE SPACE has LIST, SHOW name, CREATE name PREFIX prefix [REPLICAS n] \
+                     [CONSENSUS raft|paxos] [DURABILITY sync|relaxed] [REGIONS name,…] [SHARDS n] \
+                     [MAXSIZE size] [EVICTION policy] [CONSISTENCY strong|eventual] \
+                     [UNSAFE-COMMANDS allow|refuse] [SPLIT-TRANSACTIONS allow|refuse], \
+                     ALTER name [REPLICAS n] [CONSENSUS raft|paxos] [DURABILITY sync|relaxed] \
+                     [REGIONS name,…|ANY] [MAXSIZE size] [EVICTION policy] \
+                     [UNSAFE-COMMANDS allow|refuse] [SPLIT-TRANSACTIONS allow|refuse] \
+                     and DROP name [KEEP [strong|eventual]|DELETE]";
+
+/// `QUORATE SPACE verb …`.
+pub(super) fn space(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+    let verb = args[2];
+    if !is_word(verb, "list") && !is_word(verb, "show") {
+        worker.log_request(conn, args);
+    }
+    match &args[3..] {
+        [] if is_word(verb, "list") => list(worker, conn),
+        [name] if is_word(verb, "show") => show(worker, conn, name),
+        [name, options @ ..] if is_word(verb, "create") => match options_of(options) {
+            Ok(options) => create(worker, conn, name, options),
+            Err(text) => conn.error(&text),
+        },
+        [name, options @ ..] if is_word(verb, "alter") && !options.is_empty() => {
+            match options_of(options) {
+                Ok(options) => alter(worker, conn, name, options),
+                Err(text) => conn.error(&text),
+            }
+        }
+        [name, how @ ..] if is_word(verb, "drop") => drop_space(worker, conn, name, how),
+        _ => conn.error(USAGE),
+    }
+}
+
+/// What is said of a space, in any order.
+#[derive(Debug, Default)]
+struct Options {
+    prefix: Option<Vec<u8>>,
+    replicas: Option<u8>,
+    durability: Option<Durability>,
+    elections: Option<ElectionRule>,
+    regions: Option<Vec<String>>,
+    shards: Option<u32>,
+    size: NewSize,
+    consistency: NewConsistency,
+}
+
+fn options_of(words: &[&[u8]]) -> Result<Options, String> {
+    let mut options = Options::default();
+    for pair in words.chunks(2) {
+        let [word, value] = *pair else { return Err(USAGE.into()) };
+        if is_word(word, "prefix") {
+            options.prefix = Some(value.to_vec());
+        } else if is_word(word, "replicas") {
+            let replicas = integer(value).and_then(|n| u8::try_from(n).ok()).filter(|n| *n > 0);
+            options.replicas = Some(replicas.ok_or("ERR REPLICAS is a number from 1 to 9")?);
+        } else if is_word(word, "shards") {
+            let shards = integer(value).and_then(|n| u32::try_from(n).ok());
+            options.shards = Some(shards.ok_or("ERR SHARDS is a number")?);
+        } else if is_word(word, "durability") {
+            options.durability = Some(match value {
+                _ if is_word(value, "sync") => Durability::Sync,
+                _ if is_word(value, "relaxed") => Durability::Relaxed,
+                _ => return Err("ERR DURABILITY is sync or relaxed".into()),
+            });
+        } else if is_word(word, "consensus") {
+            options.elections =
+                Some(elections::named(value).ok_or("ERR CONSENSUS is raft or paxos")?);
+        } else if is_word(word, "consistency") {
+            let kind = SpaceKind::named(value).ok_or("ERR CONSISTENCY is strong or eventual")?;
+            options.consistency.kind = Some(kind);
+        } else if is_word(word, "unsafe-commands") {
+            options.consistency.allows_unsafe = Some(is_allowed("UNSAFE-COMMANDS", value)?);
+        } else if is_word(word, "split-transactions") {
+            options.consistency.splits_transactions =
+                Some(is_allowed("SPLIT-TRANSACTIONS", value)?);
+        } else if is_word(word, "maxsize") {
+            let bytes = if is_word(value, "off") { Some(0) } else { size(value) };
+            let bytes = bytes.and_then(|bytes| u64::try_from(bytes).ok());
+            options.size.bytes = Some(bytes.ok_or("ERR MAXSIZE is a size, such as 200mb, or OFF")?);
+        } else if is_word(word, "eviction") {
+            let names: Vec<&str> = Eviction::names().collect();
+            let policy = Eviction::named(value);
+            options.size.eviction =
+                Some(policy.ok_or_else(|| format!("ERR EVICTION is one of {}", names.join(", ")))?);
+        } else if is_word(word, "regions") {
+            let text = std::str::from_utf8(value).map_err(|_| "ERR REGIONS is a list of names")?;
+            let names =
+                regions::parse(text).map_err(|why| format!("ERR invalid REGIONS: {why}"))?;
+            options.regions = Some(names);
+        } else {
+            return Err(USAGE.into());
+        }
+    }
+    Ok(options)
+}
+
+fn is_allowed(option: &str, value: &[u8]) -> Result<bool, String> {
+    match value {
+        _ if is_word(value, "allow") => Ok(true),
+        _ if is_word(value, "refuse") => Ok(false),
+        _ => Err(format!("ERR {option} is allow or refuse")),
+    }
+}
+
+fn name_of(name: &[u8]) -> String {
+    String::from_utf8_lossy(name).into_owned()
+}
+
+fn create(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
+    let Some(prefix) = options.prefix else {
+        return conn.error("ERR A space needs a PREFIX: it has the keys that begin with it");
+    };
+    log_empty_regions(worker, options.regions.as_deref());
+    let new = NewSpace {
+        name: name_of(name),
+        prefix,
+        replicas: options.replicas,
+        durability: options.durability,
+        elections: options.elections,
+        size: options.size,
+        regions: options.regions.unwrap_or_default(),
+        shards: options.shards.unwrap_or(SHARDS),
+        consistency: options.consistency,
+    };
+    change(worker, conn, Change::CreateSpace(Box::new(new)));
+}
+
+fn alter(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
+    if options.prefix.is_some() || options.shards.is_some() {
+        return conn.error(
+            "ERR A space keeps its prefix, and its shards are split and merged by themselves",
+        );
+    }
+    log_empty_regions(worker, options.regions.as_deref());
+    let Options { replicas, durability, elections, regions, size, consistency, .. } = options;
+    let name = name_of(name);
+    let altered =
+        AlteredSpace { name, replicas, durability, elections, size, regions, consistency };
+    change(worker, conn, Change::AlterSpace(Box::new(altered)));
+}
+
+/// A region without nodes is allowed, since nodes may join later, but it may well be a typing error.
+fn log_empty_regions(worker: &mut Worker, regions: Option<&[String]>) {
+    for region in regions.unwrap_or_default() {
+        let named = std::slice::from_ref(region);
+        if worker.cluster_map().is_some_and(|map| map.nodes_in(named).next().is_none()) {
+            let text = format!("region '{region}' has no node that can hold data");
+            worker.turn.effects.push(Effect::Notice(text));
+        }
+    }
+}
+
+fn drop_space(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) {
+    let (keeps, deletes, said) = match how {
+        [] => (false, false, None),
+        [word] if is_word(word, "keep") => (true, false, None),
+        [word, kind] if is_word(word, "keep") && SpaceKind::named(kind).is_some() => {
+            (true, false, SpaceKind::named(kind))
+        }
+        [word] if is_word(word, "delete") => (false, true, None),
+        _ => return conn.error(USAGE),
+    };
+    let name = name_of(name);
+    // Keys get another promise only if their user has said which.
+    let kinds = worker.cluster_map().and_then(|map| map.kinds_at_drop(&name)).filter(|_| keeps);
+    if let Some((now, then)) = kinds.filter(|(now, then)| said.unwrap_or(*now) != *then) {
+        let (now, then, word) = (now.name(), then.name(), shell_quote(&name));
+        return conn.error(&format!(
+            "ERR The keys of space '{name}' are {now}, and would be {then} in the space around it. If that is \
+             meant, say so: `quorate space drop {word} --keep --as {then}`, or DROP {name} KEEP {then}"
+        ));
+    }
+    let found = worker.cluster_map().and_then(|map| {
+        let space = map.spaces.iter().find(|space| space.name == name)?;
+        let stays = space.prefix.is_empty() || database::of_prefix(&space.prefix).is_some();
+        Some((space.id, stays || space.leaving))
+    });
+    match found {
+        // The meta group says what is wrong.
+        Some((id, false)) if !keeps => {
+            let discards = deletes && worker.has_level(DISCARD_LEVEL);
+            let change =
+                if discards { Change::DiscardSpace(name) } else { Change::DropSpace(name) };
+            // A drop that the meta group is going to refuse must not delete the keys first.
+            let mut trial = worker.cluster_map().map(|map| (**map).clone());
+            match change.apply(&mut trial, worker.turn.now.wall) {
+                Err(text) if deletes => conn.error(&text),
+                _ => worker.change_without_keys(conn, id, deletes, change),
+            }
+        }
+        _ => change(worker, conn, Change::DropSpace(name)),
+    }
+}
+
+fn change(worker: &mut Worker, conn: &mut Conn, change: Change) {
+    if worker.in_cluster() {
+        return worker.ask_meta(conn, change, false);
+    }
+    conn.error(
+        "ERR This node stands alone, and its spaces are those it was first started with. `quorate \
+         cluster init` makes it the first node of a cluster, without a restart: there they can change",
+    );
+}
+
+/// The spaces, and in a cluster the databases beside 0, which have settings of their own there.
+fn shown(worker: &Worker) -> impl Iterator<Item = &SpaceShards> {
+    let databases = if worker.in_cluster() { worker.config.map.databases() } else { &[] };
+    worker.config.map.spaces().iter().chain(databases)
+}
+
+fn list(worker: &mut Worker, conn: &mut Conn) {
+    let mut ids: Vec<SpaceId> = shown(worker).map(|space| space.id).collect();
+    ids.sort_unstable();
+    conn.reply().array(ids.len());
+    for id in ids {
+        describe(worker, conn, id, false);
+    }
+}
+
+fn show(worker: &mut Worker, conn: &mut Conn, name: &[u8]) {
+    let spaces = shown(worker);
+    let named = |id: SpaceId| worker.config.spaces[usize::from(id)].name.as_bytes() == name;
+    match spaces.map(|space| space.id).find(|id| named(*id)) {
+        Some(id) => describe(worker, conn, id, true),
+        None => conn.error("ERR no such space; `quorate space list` shows all"),
+    }
+}
+
+/// What is known of a space: as pairs, with its shards if `whole`.
+fn describe(worker: &Worker, conn: &mut Conn, id: SpaceId, whole: bool) {
+    let places: Option<&SpaceShards> = shown(worker).find(|space| space.id == id);
+    let Some(places) = places else { return };
+    let settings = &worker.config.spaces[usize::from(id)];
+    let map = worker.cluster_map();
+    let space = map.and_then(|map| map.spaces.iter().find(|space| space.id == id));
+    let mut reply = conn.reply();
+    reply.map(13 + usize::from(whole));
+    let mut text = |name: &str, value: &[u8]| {
+        reply.bulk(name.as_bytes());
+        reply.bulk(value);
+    };
+    text("name", settings.name.as_bytes());
+    match places.database() {
+        0 => text("prefix", &places.prefix),
+        number => text("prefix", format!("(database {number})").as_bytes()),
+    }
+    text("durability", if settings.durability == Durability::Sync { b"sync" } else { b"relaxed" });
+    text("consensus", elections::name_of(settings.elections).as_bytes());
+    text("consistency", settings.kind.name().as_bytes());
+    let refuses = settings.kind == SpaceKind::Eventual && !settings.allows_unsafe;
+    text("unsafe-commands", if refuses { b"refuse" } else { b"allow" });
+    text("maxsize", settings.size.bytes.to_string().as_bytes());
+    text("eviction", settings.size.eviction.name().as_bytes());
+    text("regions", space.map_or(String::new(), |space| space.regions.join(",")).as_bytes());
+    text("state", state(map, places, space.is_some_and(|space| space.leaving)).as_bytes());
+    reply.bulk(b"replicas");
+    reply.int(space.map_or(1, |space| i64::from(space.replicas)));
+    reply.bulk(b"shards");
+    reply.int(i64::from(places.count()));
+    if whole {
+        reply.bulk(b"slots");
+        reply.array(places.count() as usize);
+        for shard in places.shards() {
+            let Some((first, last)) = worker.config.map.slots(shard) else { continue };
+            reply.array(3);
+            reply.int(i64::from(first));
+            reply.int(i64::from(last));
+            reply.int(i64::from(shard));
+        }
+    }
+    reply.bulk(b"split-transactions");
+    reply.bulk(if settings.splits_transactions { b"allow" } else { b"refuse" });
+}
+
+/// Whether its keys are where they are to be.
+fn state(map: Option<&KnownMap>, places: &SpaceShards, leaving: bool) -> &'static str {
+    let moving = map.is_some_and(|map| places.shards().any(|shard| map.is_moving(shard)));
+    match (leaving, moving) {
+        (true, _) => "leaving",
+        (false, true) => "moving",
+        (false, false) => "settled",
+    }
+}

@@ -1,0 +1,690 @@
+//! At the leader: requests execute at once, and are answered when what they did is committed.
+//!
+//! A request that changed something waits for the commit of its entry. One that changed nothing
+//! waits until this replica is known to still lead (a lease, or a round of messages), and for the
+//! commit of what it has read.
+
+use crate::archive::ARCHIVE;
+use crate::clients::conn::Conn;
+use crate::clients::job::{Job, Work};
+use crate::clients::key_names::RESERVED;
+use crate::clients::wait::COPIES;
+use crate::eventual::handler::CONFLICTS;
+use crate::eventual::tokens::SEEN;
+use crate::executor::{Done, Mode, TRANSACTION_BYTES_MAX, TRANSACTION_TOO_LARGE, keys_of, owned};
+use crate::protocol::ids::JobId;
+use crate::protocol::peer::answer::{BUSY, MOVED, TOKENS};
+use crate::protocol::peer::message::{Body, Cancel, PeerMessage, Refusal, Request};
+use crate::protocol::peer::{Address, PARCEL_BYTES_MAX};
+use crate::protocol::replies;
+use crate::protocol::request::{Args, Origin, PendingRequest, ReplyTo};
+use crate::script::functions;
+use crate::stats::calls::Caller;
+use crate::turn::Turn;
+use crate::worker::Worker;
+use crate::worker::command::{Command, Commands};
+use crate::worker::dispatch::READ_ONLY;
+use quorate_base::codec::put_varint;
+use quorate_base::ids::NodeId;
+use quorate_base::mutation::{Mutation, NodeGuard};
+use quorate_base::rare::RarePath;
+use quorate_base::{Index, ShardId, mutation};
+use quorate_data::command::{Channels, Keys, flag};
+use quorate_data::requests::{Outcome, RequestId, RequestState};
+use quorate_resp::{Proto, Reply};
+use std::collections::BTreeSet;
+
+/// What an answer to another node's gateway needs beside the reply, at most.
+const ANSWER_BYTES: usize = 64;
+
+impl Worker {
+    /// Another node's gateway asks for something.
+    pub(crate) fn on_request_of(&mut self, node: NodeId, shard: ShardId, request: Request) {
+        let Some(link) = self.links.session(node) else { return };
+        let Request { ticket, round, name, author, authority, swaps_known, proto, body } = request;
+        let replica = self.shards.replica(shard);
+        let entry = replica.rounds.entry(node).or_insert((link, round));
+        if entry.0 != link {
+            *entry = (link, round);
+        }
+        if round < entry.1 && NodeGuard::DropRefusedRound.is_on() {
+            self.turn.mark(RarePath::RoundDropped);
+            // If it was refused before it began, the gateway did not take that for this round.
+            let message = PeerMessage::Refused { round, ticket, why: Refusal::NotLeader };
+            return self.links.post_in_order(node, Address::Shard(shard), message);
+        }
+        entry.1 = round;
+        let reply_to = ReplyTo::Peer { node, link, ticket };
+        let author = author.map(|client| (node, client));
+        let asked = PendingRequest { shard, reply_to, name, author, authority, swaps_known };
+        let Err(why) = self.serve_sent(asked, proto, body) else { return };
+        self.shards.replica(shard).rounds.insert(node, (link, round + 1));
+        let message = PeerMessage::Refused { round, ticket, why };
+        self.links.post_in_order(node, Address::Shard(shard), message);
+    }
+
+    /// Serves what a gateway has just sent. If that was sent before, all that followed it comes again
+    /// as well: copies of these that still wait here would overtake it.
+    pub(crate) fn serve_sent(
+        &mut self,
+        asked: PendingRequest,
+        proto: Proto,
+        body: Body,
+    ) -> Result<(), Refusal> {
+        let comes_again = |other: &ReplyTo| other.is_at_or_after(asked.reply_to);
+        self.cancel_waiters(asked.shard, comes_again, Cancel::Gone);
+        self.serve(asked, proto, body)
+    }
+
+    /// Executes a request, or refuses it.
+    pub(crate) fn serve(
+        &mut self,
+        asked: PendingRequest,
+        proto: Proto,
+        body: Body,
+    ) -> Result<(), Refusal> {
+        let shard = asked.shard;
+        if let Some(refusal) = self.refuse_unserved(&[shard]) {
+            self.hold_answer(asked, 0, 0, refusal);
+            return Ok(());
+        }
+        let is_copy = self.eventual(shard).is_some();
+        let executes = if is_copy { self.is_open(shard) } else { self.shards.may_execute(shard) };
+        if !executes || self.stopping || self.lags_behind(&body) {
+            return Err(Refusal::NotLeader);
+        }
+        self.bound_turn();
+        if let Some((id, _)) = asked.name {
+            // It may wait here since it came the first time; it must not execute twice.
+            self.forget_waiting(shard, id);
+            if self.answer_repeated(asked, id, &body)? {
+                return Ok(());
+            }
+        }
+        if asked.authority != self.exchange.authority().number && self.changes_data(&body) {
+            if asked.authority > self.exchange.authority().number {
+                // This node will hear of it.
+                return Err(Refusal::NotLeader);
+            }
+            self.hold_answer(asked, 0, 0, replies::error(READ_ONLY));
+            return Ok(());
+        }
+        let map = self.shards.db.map();
+        let refusal = match map.meta() {
+            Some(meta) if meta == shard && !mutation::active(Mutation::SortReadsReserved) => {
+                Some(RESERVED)
+            }
+            _ => self.swapping.fence(map.database_of(shard), asked.swaps_known),
+        };
+        if let Some(text) = refusal.filter(|_| is_about_keys(&self.commands, &body)) {
+            self.hold_answer(asked, 0, 0, replies::error(text));
+            return Ok(());
+        }
+        if is_copy && let Some(refusal) = self.refusal_of_copy(shard, &body) {
+            self.hold_answer(asked, 0, 0, replies::error(refusal));
+            return Ok(());
+        }
+        if !self.is_ours(asked, proto, &body)? {
+            return Ok(());
+        }
+        // After the check of ownership: ranges that have migrated take writes at their new shard.
+        if is_copy
+            && self.cluster_map().is_some_and(|map| map.discards(shard))
+            && !matches!(body, Body::Part { .. })
+            && self.changes_data(&body)
+        {
+            self.hold_answer(asked, 0, 0, replies::error(replies::BEING_DELETED));
+            return Ok(());
+        }
+        if let Some(body) = self.pass_locks(asked, proto, body) {
+            self.carry_out_request(asked, proto, body);
+        }
+        Ok(())
+    }
+
+    /// Executes a request that nothing is in the way of.
+    pub(crate) fn carry_out_request(&mut self, asked: PendingRequest, proto: Proto, body: Body) {
+        let shard = asked.shard;
+        match self.is_ours(asked, proto, &body) {
+            Ok(true) => {}
+            // While it waited for a lock its keys went elsewhere.
+            Ok(false) => return,
+            Err(_) => return self.send_on(asked, shard),
+        }
+        let before = self.shards.db.change_for(asked.author);
+        self.serve_body(asked, proto, body);
+        self.shards.db.change_for(before);
+        if self.look_at_damage(shard) {
+            // Somebody else leads next, and executes it there.
+            return;
+        }
+        // Whom this woke goes first.
+        while let Some(job) = self.runnable.pop_front() {
+            self.advance(job);
+        }
+    }
+
+    fn serve_body(&mut self, asked: PendingRequest, proto: Proto, body: Body) {
+        let shard = asked.shard;
+        match body {
+            Body::Command(args) => self.serve_command(asked, proto, &args),
+            Body::Part { args, .. } => self.serve_command(asked, proto, &args),
+            Body::Exec { watched, commands } => match self.check_commands(&commands) {
+                Ok(()) => {
+                    self.expect_wanted(&asked, commands.iter().map(Args::first));
+                    let done = self.run_transaction(shard, proto, &watched, &commands);
+                    match self.scripts.take_wanted() {
+                        Some(wanted) => self.give_script_back(asked, &wanted),
+                        None => self.finish(asked, done),
+                    }
+                }
+                Err(why) => {
+                    let text = format!("EXECABORT Transaction discarded because of: {why}");
+                    self.hold_answer(asked, 0, 0, replies::error(&text));
+                }
+            },
+            Body::Watch(keys) => {
+                let done = self.read_tokens(shard, &keys);
+                self.finish(asked, done);
+            }
+            Body::Open(session) => {
+                self.shards.touch(&mut self.turn, shard);
+                self.shards.db.shard(shard).open_session(session);
+                let reply = b"+OK\r\n".to_vec();
+                self.finish(asked, Done { reply, changed: true, observed: 0 });
+            }
+            Body::Outcome(id) => {
+                let done = self.tell_outcome(shard, id);
+                self.finish(asked, done);
+            }
+            Body::Explain(of) => {
+                let done = self.explain(shard, of);
+                self.finish(asked, done);
+            }
+            Body::Change(change) => {
+                let done = self.change_map(shard, &change);
+                self.finish(asked, done);
+            }
+            Body::Deliver(delivery) => {
+                let done = self.take_delivery(shard, &delivery);
+                self.finish(asked, done);
+            }
+            Body::Look { keys, commands } => {
+                let done = self.look(shard, proto, &keys, &commands);
+                self.finish(asked, done);
+            }
+            Body::Prepare { id, exec, part, .. } => {
+                let done = self.prepare(shard, proto, id, exec, &part);
+                self.finish(asked, done);
+            }
+            Body::Decide { part, plan, replies, .. } => {
+                match self.decide(asked, proto, &part, &plan, replies) {
+                    Ok(done) => self.finish(asked, done),
+                    Err(why) => self.refuse_part(asked, why),
+                }
+            }
+            Body::Settle { id, committed } => self.settle(asked, id, committed),
+            Body::RequestState(id) => {
+                let done = self.tell_fate(shard, id);
+                self.finish(asked, done);
+            }
+        }
+    }
+
+    /// Ends what waits here under this name.
+    fn forget_waiting(&mut self, shard: ShardId, id: RequestId) {
+        let same = |asked: &PendingRequest| asked.name.is_some_and(|(name, _)| name == id);
+        self.jobs_asked(shard, same).into_iter().for_each(|job| self.cancel(job));
+        self.drop_waiters(shard, same);
+    }
+
+    /// Answers a request that was executed before, or can be no more. False if it is a new one.
+    fn answer_repeated(
+        &mut self,
+        asked: PendingRequest,
+        id: RequestId,
+        body: &Body,
+    ) -> Result<bool, Refusal> {
+        let transactions = matches!(body, Body::Decide { .. } | Body::Prepare { .. });
+        let (index, reply) = match self.shards.db.shard(asked.shard).fate(id) {
+            RequestState::New => return Ok(false),
+            RequestState::NoSession => return Err(Refusal::NoSession),
+            RequestState::Executed(index, Outcome::Reply(reply)) => (index, reply),
+            RequestState::Executed(index, Outcome::NotKept) => {
+                (index, lost_reply(&self.turn, asked.shard, id))
+            }
+            // Under another name it may be tried again.
+            RequestState::Executed(index, Outcome::Void) if transactions => (index, vec![BUSY]),
+            RequestState::Executed(_, Outcome::Void) => {
+                // Either nobody waits for it any more, or it needs another name.
+                self.turn.mark(RarePath::RequestVoid);
+                let reply = self.elsewhere(asked.shard, body);
+                self.hold_behind_all(asked, reply);
+                return Ok(true);
+            }
+            // So much was executed since it was named; its gateway knows whether it went out
+            // before.
+            RequestState::Forgotten if matches!(body, Body::Decide { .. }) => {
+                return Err(Refusal::NoSession);
+            }
+            RequestState::Forgotten => {
+                self.turn.mark(RarePath::RequestVoid);
+                let id = self.turn.request_ids.format(asked.shard, id);
+                let text = format!("UNKNOWN {id} the command was given up before");
+                (0, replies::error(&text))
+            }
+        };
+        self.turn.mark(RarePath::RequestRepeated);
+        let read = self.read_barrier(asked.shard);
+        self.hold_answer(asked, index, read, reply);
+        Ok(true)
+    }
+
+    fn serve_command(&mut self, asked: PendingRequest, proto: Proto, kept: &Args) {
+        let args = kept.slices();
+        if args[0] == COPIES {
+            return self.tell_copies(asked, &args);
+        } else if args[0] == SEEN {
+            return self.tell_applied(asked);
+        } else if args[0] == CONFLICTS {
+            return self.tell_conflicts(asked, proto);
+        }
+        if args[0] == ARCHIVE {
+            drop(args);
+            let done = self.answer_archiver(asked.shard, kept);
+            return self.finish(asked, done);
+        }
+        let Some(Command::Data(spec)) = self.commands.get(args[0]) else {
+            // Nodes of different versions know different commands.
+            let text = "ERR the leader of this shard does not know this command";
+            return self.hold_answer(asked, 0, 0, replies::error(text));
+        };
+        if spec.flags & flag::WRITE != 0
+            && let Err(text) =
+                self.check_writable(Command::Data(spec), args.iter().map(|arg| arg.len()).sum())
+        {
+            return self.hold_answer(asked, 0, 0, replies::error(&text));
+        }
+        let caller = self.caller_of(&asked);
+        if spec.flags & flag::SCRIPT != 0 {
+            self.expect_wanted(&asked, std::iter::once(args[0]));
+        }
+        let (done, block) =
+            self.execute_in(asked.shard, proto, spec, &args, Mode::default(), caller);
+        if let Some(wanted) = self.scripts.take_wanted() {
+            return self.give_script_back(asked, &wanted);
+        }
+        let Some(block) = block else { return self.finish(asked, done) };
+        if done.changed {
+            // Whoever waits for the same key saw it before this command does.
+            self.wake_waiters(asked.shard);
+        }
+        let keys = keys_of(spec, &args);
+        let work = Work::Command { command: Command::Data(spec), args: owned(&args, &block) };
+        let job = self.new_job(Origin::PendingRequest(asked), proto, work, &[asked.shard]);
+        self.block(job, keys, &block);
+    }
+
+    /// The client who asked, if it is one of this node.
+    fn caller_of(&mut self, asked: &PendingRequest) -> Option<Caller> {
+        let ReplyTo::Here(ticket) = asked.reply_to else { return None };
+        match self.shards.gateway(asked.shard).origin(ticket)? {
+            Origin::Slot { conn, .. } => Some(Caller::Client(self.id, conn)),
+            Origin::Remote { worker, conn, .. } => Some(Caller::Client(worker, conn)),
+            _ => None,
+        }
+    }
+
+    /// Tries a command again that waited for a key.
+    pub(crate) fn run_asked(&mut self, job: Job, asked: PendingRequest) {
+        let Some(mut job) = self.put_off(asked.shard, job) else { return };
+        let Work::Command { command: Command::Data(spec), args } = &job.work else {
+            unreachable!("only commands wait")
+        };
+        let (spec, args) = (*spec, args.clone());
+        let args = args.slices();
+        let mode = Mode { in_transaction: false, retried: true };
+        let caller = self.caller_of(&asked);
+        let before = self.shards.db.change_for(asked.author);
+        let (done, block) = self.execute_in(asked.shard, job.proto, spec, &args, mode, caller);
+        self.shards.db.change_for(before);
+        if let Some(block) = block {
+            if let Work::Command { args: kept, .. } = &mut job.work {
+                *kept = owned(&args, &block);
+            }
+            let (shards, id) = (job.shards.clone(), job.id);
+            self.block(job, keys_of(spec, &args), &block);
+            return self.release_shards_of(&shards, id);
+        }
+        self.offer(asked.shard, &job);
+        self.unregister(&mut job);
+        self.release_shards_of(&job.shards, job.id);
+        self.finish(asked, done);
+        self.look_at_damage(asked.shard);
+    }
+
+    /// Refuses a transaction that could not be made durable.
+    pub(crate) fn check_commands(&self, commands: &[Args]) -> Result<(), String> {
+        let known = |args: &Args| Some((self.commands.get(args.first())?, args.len_bytes()));
+        self.check_all_writable(commands.iter().filter_map(known))
+    }
+
+    fn run_transaction(
+        &mut self,
+        shard: ShardId,
+        proto: Proto,
+        watched: &[(Vec<u8>, bool, u64)],
+        commands: &[Args],
+    ) -> Done {
+        self.shards.touch(&mut self.turn, shard);
+        let changed = self.has_watched_changed(shard, watched);
+        let observed = self.shards.db.shard(shard).observed();
+        let mut reply = Vec::new();
+        if changed {
+            Reply::new(&mut reply, proto).null_array();
+            return Done { reply, changed: false, observed };
+        }
+        let may_be_taken_back = self.scripts.wanted.is_some();
+        let mut versions = Vec::new();
+        if may_be_taken_back {
+            let keyspace = self.shards.db.shard(shard);
+            let mut version = |key: &[u8]| keyspace.watch_token(key).unwrap_or_default().1;
+            let own = commands.iter().flat_map(|args| match self.commands.get(args.first()) {
+                Some(Command::Data(spec)) if spec.is(flag::WRITE) => keys_of(spec, &args.slices()),
+                _ => Vec::new(),
+            });
+            let keys: BTreeSet<Vec<u8>> =
+                watched.iter().map(|(key, ..)| key.clone()).chain(own).collect();
+            versions.extend(keys.into_iter().map(|key| {
+                let version = version(&key);
+                (key, version)
+            }));
+            keyspace.prepare_undo();
+            self.scripts.deferred_messages = Some(Vec::new());
+        }
+        let (replies, done) = self.run_commands(shard, proto, commands);
+        let messages = self.scripts.deferred_messages.take().unwrap_or_default();
+        if self.scripts.is_taken_back() {
+            // If that fails, another copy of the shard is to go on.
+            let keyspace = self.shards.db.shard(shard);
+            let is_undone = keyspace.undo().unwrap_or(false);
+            if is_undone && done.changed && !versions.is_empty() {
+                // Some clients watch these keys, and the transaction executes again.
+                keyspace.restore_versions(&versions);
+            }
+        } else if may_be_taken_back {
+            self.shards.db.shard(shard).keep();
+            self.run_commands(shard, proto, &messages);
+        }
+        Reply::new(&mut reply, proto).array(commands.len());
+        replies.iter().for_each(|answer| reply.extend_from_slice(answer));
+        let read = if NodeGuard::ExecAwaitsCommit.is_on() { done.observed } else { 0 };
+        Done { reply, observed: read.max(observed), ..done }
+    }
+
+    /// Whether a key has changed since WATCH. The answer depends on what was read.
+    pub(crate) fn has_watched_changed(
+        &mut self,
+        shard: ShardId,
+        watched: &[(Vec<u8>, bool, u64)],
+    ) -> bool {
+        watched.iter().any(|(key, live, token)| {
+            self.shards.db.shard(shard).token(key).unwrap_or_default() != (*live, *token)
+        })
+    }
+
+    /// Executes the commands of a transaction; their replies, and what they did together.
+    pub(crate) fn run_commands(
+        &mut self,
+        shard: ShardId,
+        proto: Proto,
+        commands: &[Args],
+    ) -> (Vec<Vec<u8>>, Done) {
+        let mut all = Done { reply: Vec::new(), changed: false, observed: 0 };
+        let mut replies = Vec::with_capacity(commands.len());
+        let start = self.turn.changed_bytes;
+        let mut conn = Conn::new(0, String::new(), String::new(), self.turn.now.mono);
+        (conn.proto, conn.in_exec) = (proto, true);
+        for args in commands {
+            let args = args.slices();
+            match self.commands.get(args[0]) {
+                Some(Command::Data(spec))
+                    if spec.flags & flag::WRITES == 0
+                        || self.turn.changed_bytes - start < TRANSACTION_BYTES_MAX =>
+                {
+                    let mode = Mode { in_transaction: true, retried: false };
+                    let (done, _) = self.execute_in(shard, proto, spec, &args, mode, None);
+                    replies.push(done.reply);
+                    all.changed |= done.changed;
+                    all.observed = all.observed.max(done.observed);
+                }
+                Some(Command::Session(spec)) => {
+                    match &mut self.scripts.deferred_messages {
+                        Some(deferred) if spec.channels == Channels::Published => {
+                            deferred.push(Args::new(&args));
+                            let sharded = matches!(spec.keys, Keys::Range { .. });
+                            conn.reply().int(self.pubsub.receivers(sharded, args[1]));
+                        }
+                        _ => self.run_session(&mut conn, spec, &args),
+                    }
+                    replies.push(conn.output.take(|_| Index::MAX));
+                }
+                _ => {
+                    let mut reply = Vec::new();
+                    Reply::new(&mut reply, proto).error(TRANSACTION_TOO_LARGE);
+                    replies.push(reply);
+                }
+            }
+        }
+        (replies, all)
+    }
+
+    pub(crate) fn read_tokens(&mut self, shard: ShardId, keys: &Args) -> Done {
+        self.shards.touch(&mut self.turn, shard);
+        let mut reply = vec![TOKENS];
+        for key in keys.slices() {
+            match self.shards.db.shard(shard).token(key) {
+                Ok((live, token)) => {
+                    reply.push(u8::from(live));
+                    put_varint(&mut reply, token);
+                }
+                Err(problem) => {
+                    reply = replies::error(&quorate_data::Error::from(problem).to_string());
+                    break;
+                }
+            }
+        }
+        Done { reply, changed: false, observed: self.shards.db.shard(shard).observed() }
+    }
+
+    /// Tells what became of a request. One that was not executed never will be from now on.
+    fn tell_outcome(&mut self, shard: ShardId, id: RequestId) -> Done {
+        self.forget_waiting(shard, id);
+        self.shards.touch(&mut self.turn, shard);
+        let keyspace = self.shards.db.shard(shard);
+        let mut done = Done { reply: Vec::new(), changed: false, observed: 0 };
+        done.reply = match keyspace.fate(id) {
+            RequestState::Executed(index, outcome) => {
+                done.observed = index;
+                self.turn.mark(RarePath::OutcomeExecuted);
+                match outcome {
+                    Outcome::Reply(answer) if answer.first() == Some(&functions::CHANGED) => {
+                        functions::outcome_of_change(&self.functions.known, &answer)
+                    }
+                    Outcome::Reply(answer) if answer == [MOVED] => replies::not_executed(),
+                    Outcome::Reply(reply) => replies::executed(&reply),
+                    Outcome::NotKept => replies::executed(&lost_reply(&self.turn, shard, id)),
+                    Outcome::Void => replies::not_executed(),
+                }
+            }
+            RequestState::New => {
+                keyspace.void_request(id);
+                done.changed = true;
+                self.turn.mark(RarePath::OutcomeVoid);
+                replies::not_executed()
+            }
+            RequestState::NoSession | RequestState::Forgotten => replies::forgotten(),
+        };
+        done
+    }
+
+    /// Notes what was executed, and holds its answer as long as it must.
+    pub(crate) fn finish(&mut self, asked: PendingRequest, done: Done) {
+        let shard = asked.shard;
+        let Done { reply, mut changed, observed } = done;
+        if let Some((id, floor)) = asked.name {
+            // One that changed nothing is recorded as well: executed again, behind later commands
+            // of its connection, it might.
+            self.shards.db.shard(shard).request_executed(id, floor, &reply);
+            changed = true;
+        }
+        if !changed {
+            let read = if NodeGuard::ReadBarrier.is_on() { self.read_barrier(shard) } else { 0 };
+            let is_hasty = mutation::active(Mutation::AnswerUncommitted);
+            let seen = if is_hasty { 0 } else { observed.min(self.shards.latest_index(shard)) };
+            return self.hold_answer(asked, seen, read, reply);
+        }
+        self.hold_changed(asked, reply);
+        self.wake_waiters(shard);
+    }
+
+    /// Holds an answer until the entry that is being made is committed. If nothing has changed
+    /// after all, there is none, and the answer is as good as what was read for it.
+    pub(crate) fn hold_changed(&mut self, asked: PendingRequest, reply: Vec<u8>) {
+        let shard = asked.shard;
+        let read = if self.shards.has_changes(shard) { 0 } else { self.read_barrier(shard) };
+        self.hold_answer(asked, self.shards.latest_index(shard), read, reply);
+    }
+
+    /// Answers at once if nothing is to be waited for.
+    pub(crate) fn hold_answer(
+        &mut self,
+        asked: PendingRequest,
+        index: Index,
+        read: u64,
+        reply: Vec<u8>,
+    ) {
+        let commit = self.shards.commits[asked.shard as usize];
+        let held = &mut self.shards.replica(asked.shard).held;
+        if let Some((to, reply)) = held.hold(commit, (read, index), (asked.reply_to, reply)) {
+            self.answer_gateway(asked.shard, to, reply);
+        }
+    }
+
+    /// Lets go of the answers that need not wait any more.
+    pub(crate) fn release_answers(&mut self, shard: ShardId) {
+        let commit = self.shards.commits[shard as usize];
+        for (to, reply) in self.shards.replica(shard).held.release(commit) {
+            self.answer_gateway(shard, to, reply);
+        }
+    }
+
+    fn answer_gateway(&mut self, shard: ShardId, reply_to: ReplyTo, reply: Vec<u8>) {
+        match reply_to {
+            ReplyTo::Here(ticket) => {
+                if let Some(eventual) = &mut self.shards.replica(shard).eventual {
+                    eventual.note_local_answer(self.links.node);
+                }
+                self.answered(shard, ticket, reply);
+            }
+            ReplyTo::Peer { node, link, ticket } => {
+                if self.links.session(node) == Some(link) {
+                    self.tell_seen(shard, node, link);
+                    let fits = reply.len() < PARCEL_BYTES_MAX - ANSWER_BYTES;
+                    let reply = if fits { reply } else { replies::error(replies::TOO_LONG) };
+                    let message = PeerMessage::Answer { ticket, reply };
+                    self.links.post_in_order(node, Address::Shard(shard), message);
+                }
+            }
+        }
+    }
+
+    /// Gives an answer behind all that wait for an entry.
+    pub(crate) fn hold_behind_all(&mut self, asked: PendingRequest, reply: Vec<u8>) {
+        self.hold_answer(asked, self.shards.latest_index(asked.shard), 0, reply);
+    }
+
+    /// Answers a request that waited in vain. That is committed as any reply is: its gateway may
+    /// have asked another leader by now, who must not take an element for it.
+    pub(crate) fn answer_in_vain(&mut self, asked: PendingRequest, reply: Vec<u8>) {
+        self.shards.touch(&mut self.turn, asked.shard);
+        self.finish(asked, Done { reply, changed: false, observed: 0 });
+    }
+
+    pub(crate) fn jobs_asked(
+        &self,
+        shard: ShardId,
+        which: impl Fn(&PendingRequest) -> bool,
+    ) -> Vec<JobId> {
+        let theirs = self.jobs.values().filter(|job| {
+            matches!(&job.origin, Origin::PendingRequest(asked) if asked.shard == shard && which(asked))
+        });
+        theirs.map(|job| job.id).collect()
+    }
+
+    /// Drops what waits for a node that cannot be answered.
+    pub(crate) fn stop_asked_by(&mut self, shard: ShardId, gone: NodeId) {
+        let by = |asked: &PendingRequest| matches!(asked.reply_to, ReplyTo::Peer { node, .. } if node == gone);
+        self.jobs_asked(shard, by).into_iter().for_each(|job| self.cancel(job));
+        self.drop_waiters(shard, by);
+    }
+
+    /// A gateway wants a request ended that waits here.
+    pub(crate) fn cancel_asked(&mut self, shard: ShardId, from: NodeId, of: u64, how: Cancel) {
+        let here = from == self.links.node;
+        let by = |reply_to: &ReplyTo| match *reply_to {
+            ReplyTo::Here(ticket) => here && ticket == of,
+            ReplyTo::Peer { node, ticket, .. } => node == from && ticket == of,
+        };
+        self.cancel_waiters(shard, by, how);
+        self.withdraw_offers(shard, by);
+        for job in self.jobs_asked(shard, |asked| by(&asked.reply_to)) {
+            match how {
+                Cancel::Gone => self.cancel(job),
+                Cancel::TimeOut => self.give_up(job, None),
+                Cancel::Error => self.give_up(job, Some(crate::server_commands::UNBLOCKED)),
+            }
+        }
+    }
+
+    /// Hands on what the turn has changed so far, so that its frame does not grow too long.
+    pub(crate) fn divide_turn(&mut self) {
+        let begun = std::mem::take(&mut self.turn.touched);
+        for &shard in &begun {
+            self.propose_one(shard);
+        }
+        for shard in begun {
+            self.drain(shard);
+        }
+        self.turn.changed_bytes = 0;
+        self.submit_replicas();
+    }
+}
+
+/// Whether a request reads or writes keys on behalf of a client.
+fn is_about_keys(commands: &Commands, body: &Body) -> bool {
+    match body {
+        Body::Command(args) | Body::Part { args, .. } => {
+            matches!(commands.get(args.first()), Some(Command::Data(_)))
+        }
+        Body::Exec { .. }
+        | Body::Watch(_)
+        | Body::Look { .. }
+        | Body::Prepare { .. }
+        | Body::Decide { .. } => true,
+        Body::Open(_)
+        | Body::Outcome(_)
+        | Body::Explain(_)
+        | Body::Change(_)
+        | Body::Deliver(_)
+        | Body::Settle { .. }
+        | Body::RequestState(_) => false,
+    }
+}
+
+fn lost_reply(turn: &Turn, shard: ShardId, id: RequestId) -> Vec<u8> {
+    let id = turn.request_ids.format(shard, id);
+    replies::error(&format!(
+        "UNKNOWN {id} the command was executed; its reply was too long to keep"
+    ))
+}

@@ -1,0 +1,534 @@
+//! The replicas of a cluster's shards: what their logs want done is carried out, before a turn ends.
+
+use crate::clients::wait::CopyWaits;
+use crate::cluster::LONG_LEVEL;
+use crate::cluster::rollout::{Rollouts, worker as rollout};
+use crate::distributed_txn::driver::Transactions;
+use crate::distributed_txn::locks::Waiting;
+use crate::distributed_txn::recovery::Duties;
+use crate::membership::members::Dynamic;
+use crate::notify::subscribers::Surveys;
+use crate::protocol::message::Requested;
+use crate::protocol::peer::Address;
+use crate::protocol::peer::message::{PeerMessage, Refusal};
+use crate::protocol::shard_event::ShardEventKind;
+use crate::replication::replica::{Phase, ReplicaView};
+use crate::server_commands::ask::EarlyQuestions;
+use crate::worker::Worker;
+use crate::{config, journal};
+use quorate_base::ids::NodeId;
+use quorate_base::mutation::Mutation;
+use quorate_base::rare::{RarePath, Reached};
+use quorate_base::{Index, Millis, ShardId, mutation};
+use quorate_data::Keyspace;
+use quorate_log::Outputs;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// What a worker has besides while its node is part of a cluster.
+#[derive(Debug, Default)]
+pub(crate) struct ClusterParts {
+    /// Replicas whose logs may want something.
+    pub(crate) ready: Vec<ShardId>,
+    deadlines: BTreeSet<(Millis, ShardId)>,
+    outputs: Outputs,
+    pub(crate) gathers: crate::clients::fanout::Gathers,
+    pub(crate) surveys: Surveys,
+    pub(crate) rollouts: Rollouts,
+    pub(crate) waits: CopyWaits,
+    pub(crate) tokens: crate::eventual::tokens::TokenWaits,
+    pub(crate) early_questions: EarlyQuestions,
+    pub(crate) transactions: Transactions,
+    /// What this worker is about to ask of shards.
+    pub(crate) internal_requests: VecDeque<Requested>,
+    pub(crate) slowness: crate::scheduler::slow_node::Slowness,
+    pub(crate) balance: crate::scheduler::leader_balance::Balance,
+    /// Where each shard is led, whichever worker it is at home with.
+    pub(crate) routes: BTreeMap<ShardId, crate::protocol::message::Route>,
+    /// In a cluster whose nodes come and go.
+    pub(crate) dynamic: Option<Box<crate::membership::members::Dynamic>>,
+}
+
+impl ClusterParts {
+    pub(crate) fn new(cluster: Option<&config::Cluster>) -> Self {
+        let map = cluster.and_then(|cluster| cluster.map.as_ref());
+        let dynamic = map.map(|map| Box::new(Dynamic::new((**map).clone())));
+        Self { dynamic, ..Self::default() }
+    }
+}
+
+impl Worker {
+    /// The rare paths that this worker and the logs of its shards came by.
+    pub fn reached(&self) -> Reached {
+        let mut all = self.turn.reached().clone();
+        self.shards.iter().for_each(|slot| all.add(slot.log.reached()));
+        all
+    }
+
+    /// How this worker's replicas stand; empty for a node that stands alone.
+    pub fn replicas(&self) -> Vec<ReplicaView> {
+        let view = |slot: &crate::shards::shard::Shard| {
+            let replica = slot.replica.as_ref().filter(|replica| replica.is_here())?;
+            Some(ReplicaView {
+                shard: slot.id,
+                leader: slot.log.leader(),
+                leads: slot.log.is_leader(),
+                term: slot.log.term(),
+                commit: slot.log.commit(),
+                memory: replica.memory,
+                lost: slot.log.is_lost(),
+                serving: matches!(replica.phase, Phase::Serving),
+                voters: slot.log.members().voters,
+                copy: slot.log.copy().map(|name| name.id),
+                migrating: self.shards.db.get(slot.id).is_some_and(|it| !it.ownership().is_plain()),
+            })
+        };
+        self.shards.iter().filter_map(view).collect()
+    }
+
+    /// True if every shard is replicated.
+    #[inline]
+    pub(crate) fn in_cluster(&self) -> bool {
+        self.links.node != 0
+    }
+
+    /// A flush has ended for which a rebuild, or the beginning of a snapshot, waits.
+    pub(crate) fn go_on_after_flush(&mut self, shard: ShardId) {
+        match self.shards.replica(shard).phase {
+            Phase::Rebuilding => self.rebuild(shard),
+            Phase::Installing(_) => self.install_more(shard),
+            Phase::Leaving => self.go_on_leaving(shard),
+            Phase::Serving
+            | Phase::Damaged { .. }
+            | Phase::Absent
+            | Phase::Opening { .. }
+            | Phase::Founding => {}
+        }
+    }
+
+    /// Has the shard's log looked at before the turn ends.
+    pub(crate) fn mark_ready(&mut self, shard: ShardId) {
+        self.cluster.ready.push(shard);
+    }
+
+    fn post_raft(&mut self, to: NodeId, shard: ShardId, bytes: Vec<u8>) {
+        self.links.post(to, Address::Shard(shard), &PeerMessage::Log(bytes));
+    }
+
+    // --- time --------------------------------------------------------------------------------
+
+    pub(crate) fn replica_deadline(&self) -> Option<Millis> {
+        let first = self.cluster.deadlines.first().map(|&(at, _)| at);
+        let (slowness, dynamic) = (self.slowness_deadline(), self.dynamic_deadline());
+        let waits = self.cluster.transactions.due.first().map(|&(at, _)| at);
+        let (surveys, copies) = (self.cluster.surveys.deadline(), self.cluster.waits.deadline());
+        let tracking = self.tracking.deadline();
+        let early = self.cluster.early_questions.deadline();
+        [
+            tracking,
+            self.swapping.deadline(),
+            early,
+            first,
+            slowness,
+            dynamic,
+            waits,
+            surveys,
+            self.cluster.rollouts.deadline(),
+            copies,
+            self.cluster.tokens.deadline(),
+            self.cluster.balance.next,
+        ]
+        .into_iter()
+        .flatten()
+        .min()
+    }
+
+    pub(crate) fn tick_replicas(&mut self) {
+        while let Some(&(at, shard)) = self.cluster.deadlines.first()
+            && at <= self.turn.now.mono
+        {
+            self.cluster.deadlines.pop_first();
+            self.shards.replica(shard).deadline = None;
+            self.propose_one(shard);
+            if self.hosts(shard) {
+                self.shards[shard].log.tick(self.turn.latest);
+            }
+            self.drain(shard);
+            self.time_out_requests(shard);
+            self.pump_requests(shard);
+            self.end_offers(shard);
+            self.mark_ready(shard);
+        }
+        self.time_out_transactions();
+        self.end_surveys();
+        rollout::release_replies(self);
+        self.tick_waits();
+        self.tick_tokens();
+        self.tick_tracking();
+        self.tick_swaps();
+        self.answer_early_questions();
+        self.tick_dynamic();
+        self.check_slowness();
+        self.look_at_balance();
+    }
+
+    // --- the log's outputs -------------------------------------------------------------------
+
+    /// Proposes what the commands of this turn changed in a shard, before anything else can change
+    /// the role of its replica.
+    pub(crate) fn propose_one(&mut self, shard: ShardId) {
+        let slot = &mut self.shards[shard];
+        // The next command begins another batch, also after one that only read: the log may append
+        // an entry of its own now.
+        slot.turn = 0;
+        self.hold_events(&[shard]);
+        if !self.shards.has_changes(shard) {
+            return;
+        }
+        self.forget_settled(shard);
+        let keyspace = self.shards.db.shard(shard);
+        let (payload, meant) = (keyspace.take_batch(), keyspace.batch_index());
+        let long_bytes = self.config.long_bytes;
+        // A cluster of fixed nodes has no level: there each node must have told its own.
+        let all_know_pieces = match self.cluster_map() {
+            Some(map) => map.level >= LONG_LEVEL,
+            None => self.links.all_know_pieces(),
+        };
+        let index = if payload.len() > long_bytes && all_know_pieces {
+            self.shards[shard].log.propose_in_pieces(payload, long_bytes)
+        } else {
+            self.shards[shard].log.propose(payload)
+        };
+        let index = index.expect("commands execute only where they lead");
+        assert!(index == meant, "shard {shard}: what was to be entry {meant} became {index}");
+        self.shards.replica(shard).memory = index;
+        self.mark_ready(shard);
+    }
+
+    /// Drops what the commands of this turn changed in a shard, before it is proposed: the shard's
+    /// memory goes as well, or is built anew. True if there was anything.
+    pub(crate) fn drop_changes(&mut self, shard: ShardId) -> bool {
+        self.shards[shard].turn = 0;
+        self.drop_events(shard);
+        !self.shards.db.shard(shard).take_batch().is_empty()
+    }
+
+    /// Does what the logs want until none wants anything: the last part of a turn.
+    pub(crate) fn settle_replicas(&mut self) {
+        loop {
+            for shard in std::mem::take(&mut self.turn.touched) {
+                self.look_at_damage(shard);
+                self.propose_one(shard);
+            }
+            self.turn.changed_bytes = 0;
+            let mut ready = std::mem::take(&mut self.cluster.ready);
+            ready.sort_unstable();
+            ready.dedup();
+            for shard in ready {
+                self.ask_for_reads(shard);
+                self.drain(shard);
+            }
+            self.run_jobs();
+            if self.turn.touched.is_empty() && self.cluster.ready.is_empty() {
+                self.tell_events();
+                return self.submit_replicas();
+            }
+        }
+    }
+
+    pub(crate) fn submit_replicas(&mut self) {
+        for (to, shard, bytes) in self.journal.submit(&mut self.turn) {
+            self.post_raft(to, shard, bytes);
+        }
+        self.links.flush(&mut self.turn);
+    }
+
+    /// A frame of the journal is durable.
+    pub(crate) fn replicas_persisted(&mut self, waiting: journal::Waiting) {
+        for (shard, seq) in waiting.logs {
+            self.propose_one(shard);
+            let slot = &mut self.shards[shard];
+            slot.persists -= 1;
+            slot.log.persisted(seq);
+            self.begin_founded(shard);
+            self.drop_table(shard);
+            self.go_on_leaving(shard);
+            self.drain(shard);
+            self.install_more(shard);
+        }
+        for (to, shard, bytes) in waiting.messages {
+            self.post_raft(to, shard, bytes);
+        }
+    }
+
+    pub(crate) fn set_deadline(&mut self, shard: ShardId) {
+        let slot = &self.shards[shard];
+        let replica = slot.replica.as_ref().expect("shards of a cluster have replicas");
+        let ask_at = match &replica.phase {
+            Phase::Damaged { ask_at, .. } => Some(*ask_at),
+            Phase::Installing(install) => Some(install.stalls_at()),
+            _ => None,
+        };
+        let log = if replica.is_here() { slot.log.next_deadline() } else { None };
+        let offer = replica.offers.front().map(|offer| offer.until);
+        let wanted = [log, replica.gateway.deadline(), ask_at, replica.duties.deadline(), offer];
+        let wanted = wanted.into_iter().flatten().min();
+        let old = replica.deadline;
+        if wanted == old {
+            return;
+        }
+        if let Some(at) = old {
+            self.cluster.deadlines.remove(&(at, shard));
+        }
+        if let Some(at) = wanted {
+            self.cluster.deadlines.insert((at, shard));
+        }
+        self.shards.replica(shard).deadline = wanted;
+    }
+
+    /// Takes what the log of `shard` has put out, and carries it out.
+    pub(crate) fn drain(&mut self, shard: ShardId) {
+        if !self.hosts(shard) {
+            self.go_on_switching(shard);
+            return self.set_deadline(shard);
+        }
+        let mut out = std::mem::take(&mut self.cluster.outputs);
+        loop {
+            let slot = &mut self.shards[shard];
+            out.clear();
+            slot.log.take(&mut out);
+            if !self.carry_out(shard, &mut out) {
+                break;
+            }
+        }
+        self.cluster.outputs = out;
+        self.tell_long_entry(shard);
+        self.release_answers(shard);
+        self.tend_transactions(shard);
+        self.release_flush(shard);
+        if self.eventual(shard).is_some() {
+            self.look_at_copy(shard);
+            self.look_at_seal(shard);
+        } else if self.is_dynamic() {
+            self.look_at_members(shard);
+            self.look_at_map(shard);
+            self.look_at_seal(shard);
+        }
+        self.look_at_functions(shard);
+        self.look_at_leader(shard);
+        self.tend_damage(shard);
+        // Also of a replica that only follows.
+        self.flush_if_due(shard);
+        self.set_deadline(shard);
+    }
+
+    /// True if the log must be looked at once more.
+    fn carry_out(&mut self, shard: ShardId, out: &mut Outputs) -> bool {
+        let mut again = self.persist(shard, out);
+        for (to, bytes) in out.send_now.drain(..) {
+            self.post_raft(to, shard, bytes);
+        }
+        let at_rest = self.shards.get(shard).is_some_and(|slot| slot.persists == 0);
+        for (to, bytes) in out.send_durable.drain(..) {
+            if at_rest {
+                self.post_raft(to, shard, bytes);
+            } else {
+                self.journal.send_after((to, shard, bytes));
+            }
+        }
+        self.shards.commits[shard as usize] = self.shards.commits[shard as usize].max(out.commit);
+        self.note_durable(shard);
+        if out.lost_leadership {
+            self.lose_leadership(shard);
+            again = true;
+        }
+        if let Some(leadership) = out.gained_leadership {
+            self.turn.mark(RarePath::LeadershipGained);
+            self.turn.tell(shard, ShardEventKind::LeadershipGained, None);
+            self.shards.replica(shard).opening = Some(leadership.start);
+            self.tell_all_changed(shard, leadership.start);
+        }
+        for entry in out.committed.drain(..) {
+            self.replay(shard, entry.index, &entry.payload);
+        }
+        if let Some(passed) = out.readable.iter().max() {
+            self.shards.replica(shard).held.pass(*passed);
+        }
+        for peer in out.need_snapshot.drain(..) {
+            self.begin_sending(shard, peer);
+        }
+        let commit = self.shards.commits[shard as usize];
+        let durable = self.shards.db.get(shard).map_or(0, |k| k.durable().applied);
+        let has_changes = self.shards.has_changes(shard);
+        let slot = &mut self.shards[shard];
+        let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
+        if !matches!(replica.phase, Phase::Serving) {
+            return again;
+        }
+        // The only voter of a shard led it before this replica knew of leaderships.
+        let has_all = match replica.opening {
+            Some(opening) => replica.memory + 1 >= opening,
+            None => slot.log.accepts(),
+        };
+        if has_all && !has_changes {
+            // What it has not proposed itself is the log's own, and changes nothing.
+            replica.memory = slot.log.last_index();
+        }
+        let told = replica.memory.min(commit);
+        if told > replica.told {
+            replica.told = told;
+            slot.log.applied(told);
+            again = true;
+        }
+        // What follows the snapshot of a copy is in its backlog.
+        if replica.sending.is_empty() || replica.eventual.is_some() {
+            slot.log.compact(durable.min(told));
+        } else {
+            self.compact_behind_snapshots(shard, durable.min(told));
+        }
+        again
+    }
+
+    fn persist(&mut self, shard: ShardId, out: &mut Outputs) -> bool {
+        if out.persist.is_empty() {
+            return false;
+        }
+        let slot = &mut self.shards[shard];
+        // Whatever the space promises: a replica that forgot in a crash what it acknowledged would
+        // vote as if it had not.
+        self.journal.write(&mut out.persist);
+        if mutation::active(Mutation::AckBeforeSync) && slot.persists == 0 {
+            slot.log.persisted(out.seq);
+            return true;
+        }
+        slot.persists += 1;
+        self.journal.notify(shard, out.seq);
+        false
+    }
+
+    fn replay(&mut self, shard: ShardId, index: Index, payload: &[u8]) {
+        if !matches!(self.shards.replica(shard).phase, Phase::Serving) {
+            // It comes once more when the replica is rebuilt.
+            return;
+        }
+        let memory = self.shards.replica(shard).memory;
+        assert!(index == memory + 1, "shard {shard}: entry {index} comes after {memory}");
+        match self.shards.db.shard(shard).replay(index, payload) {
+            Ok(()) => self.shards.replica(shard).memory = index,
+            // Whoever executed it has the state that it fits.
+            Err(error) => self.abandon_table(shard, &format!("entry {index}: {error}")),
+        }
+    }
+
+    // --- roles -------------------------------------------------------------------------------
+
+    pub(crate) fn look_at_leader(&mut self, shard: ShardId) {
+        self.note_meta_leader(shard);
+        self.note_route(shard);
+        let now = (self.leader_of(shard), self.shards.may_execute(shard));
+        let replica = self.shards.replica(shard);
+        if replica.seen != now {
+            replica.seen = now;
+            replica.gateway.forgive();
+            self.pump_requests(shard);
+        }
+    }
+
+    /// This replica does not lead any more. What it proposed up to the commit index was committed;
+    /// the fate of the rest is unknown.
+    fn lose_leadership(&mut self, shard: ShardId) {
+        self.turn.mark(RarePath::LeadershipLost);
+        self.turn.tell(shard, ShardEventKind::LeadershipLost, None);
+        let commit = self.shards.commits[shard as usize];
+        let ahead = self.drop_changes(shard);
+        self.release_answers(shard);
+        self.stop_serving(shard);
+        let is_cutting = self.shards.db.shard(shard).is_cutting();
+        let slot = &mut self.shards[shard];
+        // A flush may say that it has the opening entry. Another one may be committed in its place.
+        let is_cut = slot.flush.as_ref().is_some_and(|flush| flush.mark.applied > commit);
+        let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
+        replica.held.forget();
+        replica.sending.clear();
+        if replica.opening.take() == Some(replica.memory) {
+            // Nothing but the empty entry may be ahead of what is committed.
+            replica.memory = replica.memory.min(commit);
+        }
+        if ahead || replica.memory > commit || is_cutting || is_cut {
+            self.turn.mark(RarePath::Rebuilt);
+            self.turn.tell(shard, ShardEventKind::Rebuilt, None);
+            self.rebuild(shard);
+        } else {
+            replica.told = replica.memory;
+            let memory = replica.memory;
+            slot.log.replay_after(memory);
+        }
+        self.balance_after(crate::scheduler::leader_balance::WARY_MS);
+    }
+
+    /// Ends everything that gateways asked of this replica: they ask again, elsewhere.
+    pub(crate) fn stop_serving(&mut self, shard: ShardId) {
+        self.stop_giving(shard);
+        self.shards.db.shard(shard).forget_wanted();
+        for job in self.jobs_asked(shard, |_| true) {
+            self.turn.mark(RarePath::WaitersSent);
+            self.cancel(job);
+        }
+        let replica = self.shards.replica(shard);
+        (replica.waiting, replica.duties) = (Waiting::default(), Duties::default());
+        replica.offers.clear();
+        let rounds = std::mem::take(&mut replica.rounds);
+        for (node, (link, least)) in rounds {
+            if self.links.session(node) == Some(link) {
+                let (round, why) = (least, Refusal::NotLeader);
+                let message = PeerMessage::Refused { round, ticket: 0, why };
+                self.links.post_in_order(node, Address::Shard(shard), message);
+                self.shards.replica(shard).rounds.insert(node, (link, least + 1));
+            }
+        }
+        let now = self.turn.now.mono;
+        self.shards.gateway(shard).rewind(now);
+        self.pump_requests(shard);
+    }
+
+    /// Drops what is in memory and starts again from the table, now or when a flush has ended.
+    pub(crate) fn rebuild(&mut self, shard: ShardId) {
+        self.shards.replica(shard).phase = Phase::Rebuilding;
+        self.drop_cut(shard);
+        if self.shards.db.shard(shard).is_flushing() {
+            return self.turn.mark(RarePath::RebuildWaited);
+        }
+        let keyspace = self.shards.db.remove(shard).expect("log and data stay together");
+        let table = keyspace.into_table();
+        let mut keyspace = Box::new(Keyspace::new(shard, self.shards.db.map().seed(), table));
+        let loaded = keyspace.load_requests();
+        let memory = keyspace.durable().applied;
+        self.shards.db.insert(keyspace);
+        let slot = &mut self.shards[shard];
+        slot.log.replay_after(memory);
+        let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
+        (replica.memory, replica.told, replica.phase) = (memory, memory, Phase::Serving);
+        if let Err(error) = loaded {
+            self.abandon_table(shard, &error.0);
+        }
+        self.mark_ready(shard);
+    }
+
+    /// The barrier for which a read waits that executes now.
+    pub(crate) fn read_barrier(&mut self, shard: ShardId) -> u64 {
+        let (barrier, is_new) = self.shards.replica(shard).held.join_barrier();
+        if is_new {
+            self.mark_ready(shard);
+        }
+        barrier
+    }
+
+    /// Asks the log once for all reads of this turn, with the time at its end: a lease that holds
+    /// then held while they executed, however long that took.
+    fn ask_for_reads(&mut self, shard: ShardId) {
+        let slot = &mut self.shards[shard];
+        let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
+        if let Some(barrier) = replica.held.close_barrier() {
+            slot.log.read(self.turn.latest, self.config.reads, barrier);
+        }
+    }
+}

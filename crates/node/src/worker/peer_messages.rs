@@ -1,0 +1,315 @@
+//! What other nodes say, handed to the parts that it is for; and what it means for them that a link
+//! comes or goes.
+
+use crate::cluster::LEVEL;
+use crate::cluster::rollout::worker as rollout;
+use crate::links::VERY_LONG_BYTES;
+use crate::protocol::event::Effect;
+use crate::protocol::ids::WorkerId;
+use crate::protocol::message::Asker;
+use crate::protocol::message::SizeReport;
+use crate::protocol::peer::message::PeerMessage;
+use crate::protocol::peer::{self, Address, BUSY_MS};
+use crate::replication::replica::LongEntry;
+use crate::replication::snapshot::note_queue_progress;
+use crate::status::PeerAbout;
+use crate::worker::Worker;
+use quorate_base::ids::NodeId;
+use quorate_base::rare::RarePath;
+use quorate_base::{Millis, ShardId};
+use quorate_data::interest::Changes;
+
+/// How often gateways hear that a long entry comes along.
+const GOES_ON_MS: Millis = 500;
+
+impl Worker {
+    pub(crate) fn on_peer_up(&mut self, node: NodeId) {
+        if !self.links.on_up(node, self.turn.now.wall) {
+            return;
+        }
+        self.tell_moment(node);
+        self.introduce(node);
+        self.tell_map(node);
+        self.track_link(node, true);
+        self.tell_listeners_to(node);
+        self.tell_source(node);
+        self.sizes.on_peer_up();
+        self.balance_after(crate::scheduler::leader_balance::CALM_MS);
+        let (own, quorum) = (self.links.node, self.links.has_quorum() && !self.is_dynamic());
+        for shard in self.shards.ids() {
+            let Some(slot) = self.shards.get_mut(shard) else { continue };
+            slot.log.link_reset(node);
+            // One of the nodes takes the lead at once where there never was a leader.
+            let is_first = || {
+                crate::scheduler::leader_balance::heir(shard, &self.links.nodes, |_| true)
+                    == Some(own)
+            };
+            if quorum && slot.log.leader().is_none() && is_first() {
+                slot.log.tick(self.turn.latest);
+                slot.log.campaign();
+            }
+            self.look_at_reach(shard);
+            self.tell_who_leads(shard, node);
+            self.mark_ready(shard);
+            self.pump_requests(shard);
+        }
+    }
+
+    pub(crate) fn on_peer_down(&mut self, node: NodeId) {
+        if !self.links.on_down(node, self.turn.now.wall) {
+            return;
+        }
+        self.balance_after(crate::scheduler::leader_balance::CALM_MS);
+        for shard in self.shards.ids() {
+            if self.shards.get(shard).is_none() {
+                continue;
+            }
+            self.propose_one(shard);
+            let slot = &mut self.shards[shard];
+            slot.log.link_reset(node);
+            slot.log.peer_gone(self.turn.latest, node);
+            let replica = self.shards.replica(shard);
+            replica.break_off_transfer(node);
+            replica.rounds.remove(&node);
+            self.stop_asked_by(shard, node);
+            self.look_at_reach(shard);
+            self.mark_ready(shard);
+            self.pump_requests(shard);
+        }
+        self.links.forget_removed();
+        self.survey_without(node);
+        rollout::release_replies(self);
+        self.track_link(node, false);
+        self.forget_listeners(node);
+        self.sizes.on_peer_down(node);
+        self.on_follower_gone(node);
+    }
+
+    /// Handles this worker's part of another node's parcel.
+    pub(crate) fn on_peer(&mut self, from: NodeId, bytes: &[u8]) {
+        if self.links.session(from).is_none() {
+            return;
+        }
+        let mut reader = quorate_base::codec::Reader::new(bytes);
+        while let Some((address, body)) = peer::next(&mut reader) {
+            // What makes no sense was not sent by a node of ours; the link vouches for the rest.
+            let Some(message) = PeerMessage::decode(body) else { continue };
+            match address {
+                Address::Shard(shard) => self.on_shard_message(from, shard, message),
+                Address::Worker(_) => self.on_worker_message(from, message),
+            }
+        }
+    }
+
+    /// Tells a node that is linked what it may want to know of this one.
+    fn introduce(&mut self, node: NodeId) {
+        let about = &self.config.about;
+        let disk_free_bytes = self.disk_free_bytes;
+        if self.id == 0 {
+            let about = PeerAbout {
+                client_address: about.client_address.clone(),
+                version: about.version.clone(),
+                disk_free_bytes,
+                level: LEVEL,
+            };
+            self.links.post(node, Address::Worker(0), &PeerMessage::About(about));
+        }
+    }
+
+    /// The disk has so much room, which whoever places replicas must know.
+    pub(crate) fn on_disk_free(&mut self, bytes: u64) {
+        self.disk_free_bytes = Some(bytes);
+        let linked: Vec<NodeId> = self.links.in_reach().collect();
+        linked.into_iter().for_each(|node| self.introduce(node));
+    }
+
+    fn on_worker_message(&mut self, from: NodeId, message: PeerMessage) {
+        match message {
+            PeerMessage::Publish { sharded, channel, payload } => {
+                self.publish_here(sharded, &channel, &payload, false);
+            }
+            PeerMessage::Events(events) => self.show_events(&events, true),
+            PeerMessage::Listening { worker, listening } => {
+                self.on_listening(from, worker, listening);
+            }
+            PeerMessage::Track { ticket, worker } => self.on_track(from, worker, ticket),
+            PeerMessage::Tracked { ticket, by, of } => self.on_tracked(from, ticket, by, of),
+            PeerMessage::Changed { all, keys } => {
+                self.on_changes(Changes { keys, all, ..Changes::default() });
+            }
+            PeerMessage::UnnamedReads(reads) => self.on_unnamed_reads(reads),
+            PeerMessage::ChangedOwn(own) => {
+                let node = self.links.node;
+                let own = own.into_iter().map(|(client, key)| ((node, client), key)).collect();
+                self.on_changes(Changes { own, ..Changes::default() });
+            }
+            PeerMessage::Subscribers { ticket, worker, asked } => {
+                self.answer_survey(from, worker, ticket, &asked);
+            }
+            PeerMessage::Subscribed { ticket, found } => self.on_subscribed(from, ticket, found),
+            PeerMessage::AwaitVersion { worker, version } => {
+                rollout::on_asked(self, Asker { node: from, worker, version });
+            }
+            PeerMessage::KnowsVersion { version, by, of } => {
+                rollout::on_confirmed(self, from, version, (by, of));
+            }
+            PeerMessage::Moment(moment) => self.hear_moment(moment),
+            PeerMessage::About(about) => self.on_about(from, about),
+            PeerMessage::Source(facts) => self.on_source_of_node(from, &facts),
+            PeerMessage::Sizes { worker, sizes } => {
+                self.on_sizes_of_node(from, worker, SizeReport::BySpace(sizes));
+            }
+            PeerMessage::ShardSizes { worker, sizes } => {
+                self.on_sizes_of_node(from, worker, SizeReport::ByShard(sizes));
+            }
+            PeerMessage::Ping { stamp } => {
+                self.links.post(from, Address::Worker(0), &PeerMessage::Pong { stamp });
+            }
+            PeerMessage::Pong { stamp } => {
+                self.turn.effects.push(Effect::RoundTrip { node: from, stamp });
+            }
+            PeerMessage::Taken { shard } => {
+                self.note_going_on(from, shard);
+                note_queue_progress(&mut self.shards, &self.links, from, self.turn.now.mono);
+                let leaving_bytes = self.links.on_piece_taken(from);
+                self.warn_of_long_work(leaving_bytes);
+            }
+            PeerMessage::Piece { worker, left, bytes } => {
+                if let Some(message) = self.on_piece(from, None, (worker, left), &bytes) {
+                    self.on_worker_message(from, message);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn on_shard_message(&mut self, from: NodeId, shard: ShardId, message: PeerMessage) {
+        if self.shards.get(shard).is_none() {
+            return;
+        }
+        match message {
+            PeerMessage::Log(_) if !self.hosts(shard) => {}
+            PeerMessage::Log(bytes) => {
+                self.propose_one(shard);
+                self.shards[shard].log.step(self.turn.latest, from, &bytes);
+                self.drain(shard);
+            }
+            PeerMessage::Request(request) => self.on_request_of(from, shard, request),
+            PeerMessage::Answer { ticket, reply } => self.answered(shard, ticket, reply),
+            PeerMessage::Refused { round, ticket, why } => {
+                self.refused(shard, Some(from), round, ticket, why);
+            }
+            PeerMessage::Cancel { ticket, how } => self.cancel_asked(shard, from, ticket, how),
+            PeerMessage::Chunk(_) if !self.hosts(shard) => {}
+            PeerMessage::Chunk(chunk) => self.on_chunk(from, shard, chunk),
+            PeerMessage::Received { transfer, number } => {
+                self.on_chunk_received(from, shard, transfer, number);
+            }
+            PeerMessage::Want => self.on_want(shard, from),
+            PeerMessage::Leads { term, index, members } => {
+                self.on_leads(from, shard, (term, index), members);
+            }
+            PeerMessage::Host { index, members } => self.on_host(shard, index, members),
+            PeerMessage::Member { here } => self.on_member(from, shard, here),
+            PeerMessage::Removed { index } => self.on_removed(shard, index),
+            PeerMessage::Map(bytes) => self.on_map(from, &bytes),
+            PeerMessage::Report(report) => self.on_report(*report),
+            PeerMessage::SwapReady(ready) => self.swapping.on_ready(from, ready),
+            PeerMessage::Order(order) => self.on_order(order),
+            PeerMessage::Claim { reaches } => self.on_claim(from, shard, &reaches),
+            PeerMessage::Copies(message) => self.on_copy_message(from, shard, message),
+            PeerMessage::Busy if self.hosts(shard) => {
+                let now = self.turn.now.mono;
+                self.shards[shard].log.wait_for(from, now + BUSY_MS);
+            }
+            PeerMessage::GoesOn => {
+                let now = self.turn.now.mono;
+                self.shards.gateway(shard).goes_on(now);
+            }
+            PeerMessage::Piece { worker, left, bytes } => {
+                if let Some(message) = self.on_piece(from, Some(shard), (worker, left), &bytes) {
+                    self.on_shard_message(from, shard, message);
+                }
+            }
+            PeerMessage::Publish { .. }
+            | PeerMessage::Events(_)
+            | PeerMessage::Track { .. }
+            | PeerMessage::Tracked { .. }
+            | PeerMessage::Changed { .. }
+            | PeerMessage::ChangedOwn(_)
+            | PeerMessage::UnnamedReads(_)
+            | PeerMessage::Listening { .. }
+            | PeerMessage::Subscribers { .. }
+            | PeerMessage::Subscribed { .. }
+            | PeerMessage::AwaitVersion { .. }
+            | PeerMessage::KnowsVersion { .. }
+            | PeerMessage::Sizes { .. }
+            | PeerMessage::ShardSizes { .. }
+            | PeerMessage::Source(_)
+            | PeerMessage::Taken { .. }
+            | PeerMessage::Busy
+            | PeerMessage::Moment(_)
+            | PeerMessage::About(_)
+            | PeerMessage::Ping { .. }
+            | PeerMessage::Pong { .. } => {}
+        }
+    }
+
+    /// A piece of a long message has come. Returns the whole message if it was the last one.
+    fn on_piece(
+        &mut self,
+        from: NodeId,
+        shard: Option<ShardId>,
+        sender: (WorkerId, usize),
+        bytes: &[u8],
+    ) -> Option<PeerMessage> {
+        self.note_going_on(from, shard);
+        let (total_bytes, message) = self.links.on_piece(from, shard, sender, bytes)?;
+        self.warn_of_long_work(total_bytes);
+        let message = message?;
+        self.turn.mark(RarePath::LongMessage);
+        PeerMessage::decode_long(message)
+    }
+
+    /// Something long of this shard comes along, between this node and another one.
+    fn note_going_on(&mut self, with: NodeId, shard: Option<ShardId>) {
+        let now = self.turn.now.mono;
+        let slot = shard.and_then(|shard| self.shards.get_mut(shard));
+        if let Some(replica) = slot.and_then(|slot| slot.replica.as_mut()) {
+            replica.gateway.goes_on(now);
+            replica.note_transfer(with, now);
+        }
+    }
+
+    /// Tells those who wait for a shard when its long entry has come further.
+    pub(crate) fn tell_long_entry(&mut self, shard: ShardId) {
+        let log = &self.shards[shard].log;
+        let Some(index) = log.long_entry() else { return };
+        let (now, leads) = (self.turn.now.mono, log.is_leader());
+        let told = &mut self.shards.replica(shard).long_entry;
+        if index == told.index {
+            // It stands still, as behind a disk that hangs: no reason to be patient with this node.
+            return;
+        }
+        let is_due = now >= told.at + GOES_ON_MS;
+        if is_due {
+            *told = LongEntry { index, at: now };
+        }
+        self.warn_of_long_work(VERY_LONG_BYTES + 1);
+        if !is_due || !leads {
+            return;
+        }
+        let replica = self.shards.replica(shard);
+        replica.gateway.goes_on(now);
+        for &node in replica.rounds.keys() {
+            self.links.post(node, Address::Shard(shard), &PeerMessage::GoesOn);
+        }
+    }
+
+    /// Something with so many bytes is coming in.
+    pub(crate) fn warn_of_long_work(&mut self, bytes: usize) {
+        let led = self.shards.iter().filter(|slot| slot.log.is_leader());
+        let led = led.map(|slot| Address::Shard(slot.id));
+        self.links.warn_of_long_work(self.turn.now.mono, bytes, led);
+    }
+}

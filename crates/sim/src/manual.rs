@@ -1,0 +1,253 @@
+//! A stage: the simulated world, run by its caller instead of by a seed's plan.
+//!
+//! The nodes are the production code with production timing. Nothing goes wrong unless the caller
+//! says so, time passes only when it says so, and its clients say what it wants. The same [`Setup`]
+//! and the same calls give the same run. `quorate lab` plays its experiments on one, and
+//! `quorate demo` paces one by the real clock.
+//!
+//! ```text
+//! manual/setup.rs    what the cluster looks like
+//! manual/clients.rs  connections, requests and replies
+//! manual/faults.rs   what can be broken and mended
+//! manual/cluster.rs  joins, spaces, and who leads what
+//! manual/runtime.rs  what a node's other threads would see and answer
+//! ```
+//!
+//! Nodes are numbered from 0; a node's id is its number plus one. A stage keeps no history of what
+//! the nodes write, so it can run for days, and leaves it to its caller to judge their replies.
+
+mod clients;
+mod cluster;
+mod faults;
+mod runtime;
+mod setup;
+
+pub use clients::{Conn, OPERATOR, Reply};
+pub use faults::Condition;
+pub use setup::{Distance, Setup, Site};
+
+use crate::queue::{MILLISECOND, Micros};
+use crate::trace::{Story, Told, Trace};
+use crate::world::{What, World};
+use quorate_node::cluster::ClusterMap;
+use quorate_node::{Effect, ShardEvent, WorkerId};
+use quorate_resp::Value;
+use std::collections::VecDeque;
+
+/// Events that nobody has taken.
+/// At the bound: the oldest is forgotten.
+const EVENTS_MAX: usize = 1_024;
+
+/// See the module.
+pub struct Stage {
+    world: World,
+    clients: clients::Connections,
+    nodes: Vec<faults::Troubles>,
+    joining: cluster::Joining,
+    outside: runtime::Observer,
+    events: VecDeque<Event>,
+}
+
+/// Something that a node would write to its log.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Event {
+    /// When.
+    pub at: Micros,
+    /// Which node.
+    pub node: usize,
+    /// What.
+    pub what: Happened,
+}
+
+/// See [`Event`].
+#[derive(Clone, Debug, PartialEq)]
+pub enum Happened {
+    /// Something became of a shard.
+    Shard(ShardEvent),
+    /// In words.
+    Notice(String),
+    /// A link came up or broke.
+    Link {
+        /// The node at the other end.
+        peer: usize,
+        /// Whether there is one now.
+        up: bool,
+    },
+    /// The answer to [`Stage::change`].
+    Changed(Value),
+}
+
+/// What the world tells its stage.
+#[derive(Debug)]
+pub(crate) enum Cue {
+    Started { node: usize },
+    Linked { node: usize, peer: usize },
+    Unlinked { node: usize, peer: usize, by_peer: bool },
+    Effect { node: usize, worker: WorkerId, effect: Effect },
+    Changed { node: usize, ticket: u64, reply: Vec<u8> },
+    Token(bool),
+    Welcome { node: usize, map: Box<ClusterMap> },
+}
+
+impl Stage {
+    /// Starts the nodes, and returns when they have formed their cluster and placed its replicas.
+    pub fn new(setup: &Setup) -> Result<Self, String> {
+        let shape = setup.shape()?;
+        let nodes = shape.nodes;
+        let mut world =
+            World::unplanned(setup.seed, shape, Box::new(clients::NoLoad), Trace::default());
+        world.cues = Some(Vec::new());
+        world.net.drop_at_cuts();
+        world.machines[0].map = setup.first_map(&world.shape);
+        world.plan_start(0, 0);
+        let mut stage = Self {
+            world,
+            clients: clients::Connections::default(),
+            nodes: (0..nodes).map(|_| faults::Troubles::default()).collect(),
+            joining: cluster::Joining::default(),
+            outside: runtime::Observer::new(nodes),
+            events: VecDeque::new(),
+        };
+        stage.set_time(setup.time_us);
+        for _ in 1..nodes - setup.spare {
+            stage.join()?;
+        }
+        stage.settle()?;
+        stage.events.clear();
+        if setup.story {
+            stage.world.trace = Trace::with_story();
+        }
+        Ok(stage)
+    }
+
+    /// How many nodes there are, spare ones included.
+    pub fn nodes(&self) -> usize {
+        self.nodes.len()
+    }
+
+    /// Simulated time since the first node started.
+    pub fn now(&self) -> Micros {
+        self.world.now
+    }
+
+    /// When something happens next, unless the caller does something first.
+    pub fn next_at(&self) -> Micros {
+        let own = self.outside.next_at().min(self.joining.next_at());
+        self.world.queue.next_at().map_or(own, |at| at.min(own))
+    }
+
+    /// Lets so much time pass.
+    pub fn run_for(&mut self, us: Micros) {
+        self.run_until(self.now().saturating_add(us));
+    }
+
+    /// Lets time pass until `end`.
+    pub fn run_until(&mut self, end: Micros) {
+        while self.step(end) {}
+    }
+
+    /// Lets the next thing happen, if that is by `end`. Otherwise it is `end`, and this returns false.
+    pub fn step(&mut self, end: Micros) -> bool {
+        let at = self.next_at();
+        if at > end || self.failure().is_some() {
+            self.world.now = self.now().max(end);
+            return false;
+        }
+        self.world.now = self.now().max(at);
+        if at == self.outside.next_at() {
+            self.observe();
+        } else if at == self.joining.next_at() {
+            self.ask_to_join();
+        } else if let Some((_, what)) = self.world.queue.pop() {
+            match self.hold_if_frozen(what) {
+                Some(What::ToClient { conn, what, .. }) => self.on_arrival(conn, what),
+                Some(what) => {
+                    self.clients.note_delivery(&what);
+                    self.world.happen(what);
+                }
+                None => {}
+            }
+        }
+        self.take_cues();
+        true
+    }
+
+    /// Lets time pass until `is_done`, which is asked every millisecond; false if that takes too long.
+    pub fn wait_for(
+        &mut self,
+        patience_us: Micros,
+        mut is_done: impl FnMut(&mut Self) -> bool,
+    ) -> bool {
+        let end = self.now().saturating_add(patience_us);
+        while !is_done(self) {
+            if self.now() >= end || self.failure().is_some() {
+                return false;
+            }
+            self.run_until(end.min(self.now() + MILLISECOND));
+        }
+        true
+    }
+
+    /// What a node did that must not be. Nothing happens from then on.
+    pub fn failure(&self) -> Option<&str> {
+        self.world.violation.as_deref()
+    }
+
+    /// What the nodes have told since this was last called.
+    pub fn take_events(&mut self) -> Vec<Event> {
+        self.events.drain(..).collect()
+    }
+
+    /// Adds a note to the story, if one is kept.
+    pub fn tell(&mut self, what: Told) {
+        self.world.trace.tell(self.world.now, || what);
+    }
+
+    /// The story so far, if one is kept. Another one begins, and with it another hash.
+    pub fn take_story(&mut self) -> Option<Story> {
+        let story = self.world.trace.take_story()?;
+        self.world.trace = Trace::with_story();
+        Some(story)
+    }
+
+    /// A hash over everything that happened.
+    pub fn trace_hash(&self) -> u64 {
+        self.world.trace.hash()
+    }
+
+    fn take_cues(&mut self) {
+        // What is done about one may bring others.
+        while let Some(cues) = self.world.cues.as_mut().filter(|cues| !cues.is_empty()) {
+            for cue in std::mem::take(cues) {
+                self.on_cue(cue);
+            }
+        }
+    }
+
+    fn on_cue(&mut self, cue: Cue) {
+        match cue {
+            Cue::Started { node } => self.outside.on_started(node),
+            Cue::Linked { node, peer } => {
+                self.outside.on_linked(node, peer);
+                self.note(node, Happened::Link { peer, up: true });
+            }
+            // A process that ends tells nobody of its links.
+            Cue::Unlinked { node, .. } if self.world.machines[node].process.is_none() => {}
+            Cue::Unlinked { node, peer, by_peer } => {
+                self.outside.on_unlinked(node, peer, by_peer);
+                self.note(node, Happened::Link { peer, up: false });
+            }
+            Cue::Effect { node, worker, effect } => self.carry_out(node, worker, effect),
+            Cue::Changed { node, ticket, reply } => self.on_changed(node, ticket, &reply),
+            Cue::Token(done) => self.on_token(done),
+            Cue::Welcome { node, map } => self.on_welcome(node, *map),
+        }
+    }
+
+    fn note(&mut self, node: usize, what: Happened) {
+        if self.events.len() == EVENTS_MAX {
+            self.events.pop_front();
+        }
+        self.events.push_back(Event { at: self.now(), node, what });
+    }
+}

@@ -1,0 +1,230 @@
+//! What an operator does with the cluster on a stage, and what can be seen of it.
+
+use super::{Happened, Stage};
+use crate::machine::Input;
+use crate::queue::{MILLISECOND, Micros, SECOND};
+use quorate_base::{Millis, ShardId};
+use quorate_drivers::membership::Call;
+use quorate_node::cluster::replica_sets::CopyState;
+use quorate_node::cluster::{Change, ClusterMap, LEVEL, Member, SpaceKind};
+use quorate_node::{ReplicaView, home};
+use quorate_resp::Value;
+use std::ops::Range;
+
+/// The hash of what newcomers show.
+const TOKEN: &[u8] = b"token";
+
+/// A newcomer that has no answer within this time asks again.
+const JOIN_AGAIN: Micros = 2 * SECOND;
+
+/// The caller's changes are told from those of nodes by this ticket and those above.
+const FIRST_TICKET: u64 = 1 << 32;
+
+/// How long a cluster may take to come to rest, or to be ready for another space.
+/// At the bound: the caller is told what is still going on.
+const SETTLE_US_MAX: Micros = 120 * SECOND;
+
+/// How often that is looked at.
+const LOOK_US: Micros = 100 * MILLISECOND;
+
+/// A cluster is at rest when nothing has moved for longer than a round of placement takes.
+const QUIET_US: Micros = 1_200 * MILLISECOND;
+
+/// Nodes that are to join, one after the other.
+#[derive(Debug)]
+pub(super) struct Joining {
+    waiting: Range<usize>,
+    has_token: bool,
+    ask_at: Micros,
+    attempts: usize,
+    last_ticket: u64,
+}
+
+impl Default for Joining {
+    fn default() -> Self {
+        Self { waiting: 1..1, has_token: false, ask_at: 0, attempts: 0, last_ticket: FIRST_TICKET }
+    }
+}
+
+impl Joining {
+    pub(super) fn next_at(&self) -> Micros {
+        if self.waiting.is_empty() { Micros::MAX } else { self.ask_at }
+    }
+}
+
+impl Stage {
+    /// The next spare node asks to join; returns which. The rest happens as time passes.
+    pub fn join(&mut self) -> Result<usize, String> {
+        let node = self.joining.waiting.end;
+        if node == self.nodes() {
+            return Err("there is no spare node".into());
+        } else if self.joining.waiting.is_empty() {
+            self.joining.ask_at = self.now() + MILLISECOND;
+        }
+        self.joining.waiting.end += 1;
+        Ok(node)
+    }
+
+    /// Creates a space with these arguments of `QUORATE SPACE CREATE`, and settles.
+    pub fn create_space(&mut self, args: &[&str]) -> Result<(), String> {
+        let command = [&["QUORATE", "SPACE", "CREATE"], args].concat();
+        let end = self.now() + SETTLE_US_MAX;
+        loop {
+            let node = self.active().next().ok_or("no node runs")?;
+            match self.ask(node, &command) {
+                Some(Value::Error(why)) if why.starts_with("TRYAGAIN") && self.now() < end => {
+                    self.run_for(LOOK_US);
+                }
+                Some(Value::Error(why)) => return Err(why),
+                Some(_) => return self.settle(),
+                None => return Err(format!("{} does not answer", self.name(node))),
+            }
+        }
+    }
+
+    /// Has a node ask for a change of the cluster map; [`Happened::Changed`] has the answer.
+    pub fn change(&mut self, node: usize, change: Change) {
+        self.joining.last_ticket += 1;
+        let worker = home(self.world.shape.shards, self.world.shape.workers);
+        self.world.deliver(node, worker, Input::Change(self.joining.last_ticket, Box::new(change)));
+    }
+
+    /// Lets time pass until every shard has its replicas and a leader, and nothing moves.
+    pub fn settle(&mut self) -> Result<(), String> {
+        let end = self.now() + SETTLE_US_MAX;
+        let (mut seen, mut since) = (Vec::new(), self.now());
+        loop {
+            self.run_for(LOOK_US);
+            if let Some(failure) = self.failure() {
+                return Err(failure.into());
+            }
+            let roles = |node| self.replicas(node).into_iter().map(|it| (it.shard, it.leader));
+            let now: Vec<Vec<_>> = (0..self.nodes()).map(|node| roles(node).collect()).collect();
+            let unsettled = self.unsettled();
+            if now != seen || unsettled.is_some() {
+                (seen, since) = (now, self.now());
+            }
+            if self.now() >= since + QUIET_US {
+                return Ok(());
+            } else if self.now() >= end {
+                let why = unsettled.unwrap_or_else(|| "replicas or leaders keep moving".into());
+                return Err(format!("the cluster does not settle: {why}"));
+            }
+        }
+    }
+
+    /// What a node is called.
+    pub fn name(&self, node: usize) -> &str {
+        &self.world.shape.sites[node].name
+    }
+
+    /// The newest cluster map that any node has; `None` if there is one that stands alone.
+    pub fn map(&self) -> Option<&ClusterMap> {
+        self.world.newest_map()
+    }
+
+    /// The shard that a key belongs to.
+    pub fn shard_of(&self, key: &[u8]) -> ShardId {
+        let alone = || self.world.shape.config(1, None).map;
+        self.map().map_or_else(alone, ClusterMap::places).place(key).shard
+    }
+
+    /// How a node's replicas stand, that of the meta group included.
+    pub fn replicas(&self, node: usize) -> Vec<ReplicaView> {
+        let slots = self.world.machines[node].process.iter().flat_map(|process| &process.slots);
+        slots.flat_map(|slot| slot.worker.replicas()).collect()
+    }
+
+    /// The node that says it leads a strong shard; of several, the one with the highest term.
+    pub fn leader(&self, shard: ShardId) -> Option<usize> {
+        let term = |node| {
+            let leads = |it: &ReplicaView| it.shard == shard && it.leads && it.copy.is_none();
+            Some((self.replicas(node).into_iter().find(leads)?.term, node))
+        };
+        (0..self.nodes()).filter_map(term).max().map(|(_, node)| node)
+    }
+
+    /// The nodes that run and are not frozen.
+    pub(super) fn active(&self) -> impl Iterator<Item = usize> {
+        let runs = |node: &usize| self.world.machines[*node].process.is_some();
+        (0..self.nodes()).filter(runs).filter(|node| !self.condition(*node).frozen)
+    }
+
+    /// A member is asked for a token, or to let the next one in; each attempt goes to another.
+    pub(super) fn ask_to_join(&mut self) {
+        self.joining.ask_at = self.now() + JOIN_AGAIN;
+        let members: Vec<_> = self.active().collect();
+        let Some(nth) = self.joining.attempts.checked_rem(members.len()) else { return };
+        self.joining.attempts += 1;
+        let (newcomer, has_token) = (self.joining.waiting.start, self.joining.has_token);
+        let candidate = Box::new(self.world.shape.member(newcomer, LEVEL));
+        self.world.drive_membership(members[nth], |driver, now, notices| {
+            if has_token {
+                let call = Call::Join { hash: TOKEN.to_vec(), candidate, any_name: false };
+                driver.on_call(now, call, newcomer, notices);
+            } else {
+                driver.add_token(now, newcomer, (TOKEN.to_vec(), Millis::MAX / 2), notices);
+            }
+        });
+    }
+
+    pub(super) fn on_token(&mut self, done: bool) {
+        if done {
+            self.joining.has_token = true;
+            (self.joining.ask_at, self.joining.attempts) = (self.now(), 0);
+        }
+    }
+
+    pub(super) fn on_welcome(&mut self, node: usize, map: ClusterMap) {
+        // It may have asked twice.
+        if self.joining.waiting.start == node {
+            self.joining.waiting.start += 1;
+            (self.joining.ask_at, self.joining.attempts) = (self.now(), 0);
+            self.world.machines[node].map = Some(map);
+            self.world.plan_start(node, MILLISECOND);
+        }
+    }
+
+    pub(super) fn on_changed(&mut self, node: usize, ticket: u64, reply: &[u8]) {
+        if ticket > FIRST_TICKET {
+            self.note(node, Happened::Changed(Value::parse(reply).expect("a node speaks RESP")));
+        }
+    }
+
+    /// What is not yet as it should be.
+    fn unsettled(&self) -> Option<String> {
+        let map = self.map()?;
+        if let Some(node) = self.joining.waiting.clone().next() {
+            return Some(format!("{} has not joined", self.name(node)));
+        } else if !map.moving.is_empty() || !map.founders.is_empty() {
+            return Some("keys move between shards".into());
+        }
+        let views: Vec<_> = (0..self.nodes()).flat_map(|node| self.replicas(node)).collect();
+        map.shards_in_use().into_iter().find_map(|shard| {
+            let views: Vec<_> = views.iter().filter(|view| view.shard == shard).collect();
+            let is_whole = match map.copies.get(&shard) {
+                Some(copies) => {
+                    let serving = copies.nodes(CopyState::Serving).count();
+                    serving == copies.all.len() && serving == views.len()
+                }
+                None => {
+                    views.iter().all(|it| it.leader.is_some() && it.voters.len() == views.len())
+                }
+            };
+            let has_all = replicas_wanted(map, shard).is_none_or(|wanted| wanted == views.len());
+            let serve = views.iter().all(|view| view.serving && !view.lost);
+            (!is_whole || !has_all || !serve).then(|| format!("shard {shard} is {views:?}"))
+        })
+    }
+}
+
+/// How many replicas a shard can have of those that its space asks for; `None` for the meta group.
+fn replicas_wanted(map: &ClusterMap, shard: ShardId) -> Option<usize> {
+    let space = map.spaces.iter().find(|space| space.places().has(shard))?;
+    let may_hold = |member: &&Member| {
+        !member.draining && (space.regions.is_empty() || space.regions.contains(&member.region))
+    };
+    let most = map.nodes.values().filter(may_hold).count().min(space.replicas.into());
+    let needs_odd = space.kind == SpaceKind::Strong && most < space.replicas.into();
+    Some(most.saturating_sub(usize::from(needs_odd && most.is_multiple_of(2))))
+}

@@ -1,0 +1,144 @@
+//! What the threads around a node's workers would see and answer: links, the journal, and requests
+//! for files and other servers, which a simulated node does not have.
+
+use super::{Happened, Stage};
+use crate::machine::Input;
+use crate::queue::{Micros, SECOND};
+use quorate_base::ids::NodeId;
+use quorate_node::cluster::LEVEL;
+use quorate_node::peer::ping;
+use quorate_node::peer_session::{LinkError, SILENCE_MS};
+use quorate_node::status::{LinkFacts, NodeStatus, Outside};
+use quorate_node::{Effect, Histogram, WorkerId};
+
+/// How often round trips are measured.
+const PING_US: Micros = SECOND;
+
+/// What happened of late is what happened in the last one or two periods of this length.
+const RECENT_US: Micros = 5 * SECOND;
+
+const NOT_HERE: &[u8] = b"-ERR A simulated node has no files, and reaches no other machine\r\n";
+
+/// What was seen of all nodes.
+#[derive(Debug)]
+pub(super) struct Observer {
+    nodes: Vec<Seen>,
+    next_at: Micros,
+    /// How far all wall clocks were set forward.
+    pub(super) time_skipped_us: Micros,
+}
+
+/// What was seen of a node since it started.
+#[derive(Clone, Debug)]
+struct Seen {
+    /// By peer.
+    links: Vec<LinkFacts>,
+    /// Two earlier states of its journal's syncs.
+    older: Histogram,
+    newer: Histogram,
+}
+
+impl Seen {
+    fn new(nodes: usize) -> Self {
+        let links = vec![LinkFacts::default(); nodes];
+        Self { links, older: Histogram::default(), newer: Histogram::default() }
+    }
+}
+
+impl Observer {
+    pub(super) fn new(nodes: usize) -> Self {
+        Self { nodes: vec![Seen::new(nodes); nodes], next_at: PING_US, time_skipped_us: 0 }
+    }
+
+    pub(super) fn next_at(&self) -> Micros {
+        self.next_at
+    }
+
+    pub(super) fn on_started(&mut self, node: usize) {
+        self.nodes[node] = Seen::new(self.nodes.len());
+    }
+
+    pub(super) fn on_linked(&mut self, node: usize, peer: usize) {
+        let link = &mut self.nodes[node].links[peer];
+        link.links += 1;
+        (link.reason, link.round_trip_us) = (None, None);
+    }
+
+    pub(super) fn on_unlinked(&mut self, node: usize, peer: usize, by_peer: bool) {
+        let reason = if by_peer {
+            "the node there closed the connection".into()
+        } else {
+            LinkError::Silent { silent_ms: SILENCE_MS }.to_string()
+        };
+        self.nodes[node].links[peer].reason = Some(reason);
+    }
+}
+
+impl Stage {
+    /// What `QUORATE STATUS` would say, also of a node that is frozen; `None` if it does not run.
+    pub fn status(&self, node: usize) -> Option<NodeStatus> {
+        let machine = &self.world.machines[node];
+        let (process, time) = (machine.process.as_ref()?, machine.clock.read(self.now()));
+        let workers = process.slots.iter().map(|slot| slot.worker.status(time));
+        NodeStatus::new(&process.slots[0].worker.config(), workers, self.seen(node))
+    }
+
+    /// Once a second: nodes ask each other for a sign of life.
+    pub(super) fn observe(&mut self) {
+        let ages = self.outside.next_at.is_multiple_of(RECENT_US);
+        self.outside.next_at += PING_US;
+        for node in self.active().collect::<Vec<_>>() {
+            let stamp = self.world.machines[node].clock.read(self.now()).mono_us;
+            for peer in 0..self.nodes() {
+                if let Some(end) = self.world.net.end_of(node, peer).filter(|end| end.up) {
+                    self.world.send_parcel(node, peer, end.session, &ping(stamp));
+                }
+            }
+            if ages && let Some(outside) = self.seen(node) {
+                let seen = &mut self.outside.nodes[node];
+                seen.older = std::mem::replace(&mut seen.newer, outside.journal.sync_latency);
+            }
+        }
+    }
+
+    /// Does what a worker wants and the world does not do.
+    pub(super) fn carry_out(&mut self, node: usize, worker: WorkerId, effect: Effect) {
+        match effect {
+            Effect::Shard(event) => self.note(node, Happened::Shard(event)),
+            Effect::Notice(text) => self.note(node, Happened::Notice(text)),
+            Effect::Shutdown => self.kill(node),
+            Effect::Observe { job } => {
+                let outside = Box::new(self.seen(node).unwrap_or_default());
+                self.world.deliver(node, worker, Input::Observed(job, outside));
+            }
+            Effect::RoundTrip { node: peer, stamp } => {
+                let now_us = self.world.machines[node].clock.read(self.now()).mono_us;
+                let link = &mut self.outside.nodes[node].links[peer as usize - 1];
+                link.round_trip_us = Some(now_us.saturating_sub(stamp));
+            }
+            Effect::Control { conn, slot, .. } | Effect::Exchange { conn, slot, .. } => {
+                let reply = NOT_HERE.to_vec();
+                self.world.deliver(node, worker, Input::Controlled { conn, slot, reply });
+            }
+            Effect::Replicate { conn, .. } => {
+                self.world.end_turn(node, worker, vec![Effect::CutOff { conn }]);
+            }
+            other => unreachable!("the world carries out {other:?}"),
+        }
+    }
+
+    fn seen(&self, node: usize) -> Option<Outside> {
+        let (process, seen) =
+            (self.world.machines[node].process.as_ref()?, &self.outside.nodes[node]);
+        let link = |peer: usize| LinkFacts {
+            node: peer as NodeId + 1,
+            address: self.world.shape.member(peer, LEVEL).peer_address,
+            ..seen.links[peer].clone()
+        };
+        Some(Outside {
+            links: (0..self.nodes()).filter(|peer| *peer != node).map(link).collect(),
+            journal: process.journal.facts(&seen.older),
+            ..Outside::default()
+        })
+    }
+}
