@@ -363,7 +363,7 @@ impl Keyspace {
         };
         eventual.histories.len() > 0
             || eventual.backlog.changes() > 0
-            || self.is_speaker() && lacks_clocks()
+            || self.is_primary() && lacks_clocks()
     }
 
     /// Has the batch say that these are the copies from this epoch on, and these the retired ones.
@@ -372,9 +372,9 @@ impl Keyspace {
     }
 
     /// Whether this copy does what one does for all: it removes expired keys, hands keys over, and adopts
-    /// what former copies wrote. It has all that any speaker before it did; `roster.rs` says why.
-    pub fn is_speaker(&self) -> bool {
-        self.eventual().is_some_and(|eventual| eventual.roster.is_speaker(eventual.me))
+    /// what former copies wrote. It has all that any primary before it did; `roster.rs` says why.
+    pub fn is_primary(&self) -> bool {
+        self.eventual().is_some_and(|eventual| eventual.roster.is_primary(eventual.me))
     }
 
     /// Merges the batch in the log entry at `index`.

@@ -134,7 +134,7 @@ impl Worker {
                 return Some(end);
             }
         }
-        let expires = |k: &Keyspace| k.keys_with_expiry() > 0 && self.shards.speaks_for(k.shard());
+        let expires = |k: &Keyspace| k.keys_with_expiry() > 0 && self.shards.is_primary(k.shard());
         let wanted = self.upkeep.excess
             || self.sizes.has_news()
             || self.upkeep.looked != self.journal.last_ticket()
@@ -205,7 +205,7 @@ impl Worker {
                 .get(shard)
                 .and_then(Keyspace::next_expiry)
                 .is_some_and(|at| at <= now);
-            if !due || !self.shards.is_free(shard) || !self.shards.speaks_for(shard) {
+            if !due || !self.shards.is_free(shard) || !self.shards.is_primary(shard) {
                 continue;
             }
             self.shards.touch(&mut self.turn, shard);
@@ -231,7 +231,7 @@ impl Worker {
                 self.shards.db.get(*shard).is_some_and(|keyspace| !keyspace.resident());
             is_partial
                 && self.shards.is_free(*shard)
-                && (self.shards.speaks_for(*shard) || is_evictor(self, *shard))
+                && (self.shards.is_primary(*shard) || is_evictor(self, *shard))
         };
         let Some(shard) = { shards }.find(is_next) else { return };
         self.upkeep.sweeping = shard as usize;

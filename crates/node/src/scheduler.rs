@@ -442,7 +442,7 @@ impl Worker {
     /// Plans what to move, and has it done.
     pub(crate) fn plan_moves(&mut self, meta: ShardId) {
         let now = self.turn.now.mono;
-        let leads = self.shards.speaks_for(meta);
+        let leads = self.shards.is_primary(meta);
         let linked: Vec<NodeId> = self.links.in_reach().collect();
         let node = self.links.node;
         let disks_free = self.links.disks_free(self.disk_free_bytes);

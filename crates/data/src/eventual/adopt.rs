@@ -33,7 +33,7 @@ impl Keyspace {
         if eventual.seen.has(old.dot) || eventual.roster.has(old.dot.copy) {
             return Ok(None);
         }
-        // Its author may have spoken, and have adopted what another speaker has adopted since.
+        // Its author may have spoken, and have adopted what another primary has adopted since.
         let is_done = old.operations().any(|operation| match operation {
             Operation::Adopted(first) => {
                 eventual.seen.has(first) || eventual.roster.has(first.copy)

@@ -226,7 +226,7 @@ pub(super) enum Operation<'a> {
     Adopted(Dot),
     /// A value lost in that adoption.
     Conflict(Box<Conflict>),
-    /// How handovers stand, as an effect: the speaker says that for all.
+    /// How handovers stand, as an effect: the primary says that for all.
     Ownership(&'a [u8]),
     /// It is about the log of its author only.
     Local(&'a [u8]),

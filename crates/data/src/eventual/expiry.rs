@@ -17,7 +17,7 @@ impl Keyspace {
     pub(crate) fn agreed_time(&self) -> Millis {
         match self.eventual() {
             None => Millis::MAX,
-            Some(_) if !self.is_speaker() => 0,
+            Some(_) if !self.is_primary() => 0,
             Some(_) if active(Mutation::Copies(CopyBug::ExpireAlone)) => Millis::MAX,
             Some(eventual) => eventual.roster.clocks(eventual.me),
         }

@@ -14,8 +14,8 @@
 //!   one has merged what they said, it has all of them that any copy will ever have. Until then nothing
 //!   more is stable. What only the former copy has is written anew (`adopt.rs`).
 //!
-//! For the same reason the *speaker*, which is the copy with the lowest number once all have spoken in
-//! this epoch, has everything that earlier speakers did, as far as anybody will ever have it.
+//! For the same reason the *primary*, which is the copy with the lowest number once all have spoken in
+//! this epoch, has everything that earlier primaries did, as far as anybody will ever have it.
 //!
 //! ```text
 //! roster   epoch │ count │ count × ( copy │ epoch │ context │ time u64, ms )
@@ -137,7 +137,7 @@ impl Roster {
         self.others(me).map(|copy| copy.now).min().unwrap_or(Millis::MAX)
     }
 
-    pub(super) fn is_speaker(&self, me: Option<CopyId>) -> bool {
+    pub(super) fn is_primary(&self, me: Option<CopyId>) -> bool {
         self.copies.first().is_some_and(|first| Some(first.id) == me) && self.have_all_spoken(me)
     }
 

@@ -1,4 +1,4 @@
-//! Pieces of a handover on their way to the speaker of an eventual shard, and its answers.
+//! Pieces of a handover on their way to the primary of an eventual shard, and its answers.
 //!
 //! They do not go by the gateway, which sends everything to the nearest copy. Nothing is sent again: whoever
 //! gives begins another attempt after any error.
@@ -8,7 +8,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId};
 use std::collections::BTreeMap;
 
-/// How long the speaker waits for all copies to have a piece.
+/// How long the primary waits for all copies to have a piece.
 /// At the bound: the handover begins anew.
 const PIECE_MS_MAX: Millis = 30_000;
 

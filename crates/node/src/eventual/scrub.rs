@@ -1,7 +1,7 @@
-//! The comparison of a shard's copies, in the background: the speaker tells the others the digests of a few
+//! The comparison of a shard's copies, in the background: the primary tells the others the digests of a few
 //! keys after another (`quorate_data::eventual::Digests`), and they answer whether they hold the same.
 //!
-//! A copy that differs from the speaker leaves, and is replaced by a new one; the speaker itself if it differs
+//! A copy that differs from the primary leaves, and is replaced by a new one; the primary itself if it differs
 //! from two or more, and agrees with none. What only the leaving copy has written is passed on first, as
 //! always.
 
@@ -31,7 +31,7 @@ pub(crate) struct Scrub {
     check: u64,
     verdicts: BTreeMap<CopyId, Option<bool>>,
     next_at: Millis,
-    /// At another copy: the speaker's last digests, until it has applied as much.
+    /// At another copy: the primary's last digests, until it has applied as much.
     pub(crate) asked: Option<(CopyId, u64, Box<Digests>)>,
     /// Comparisons that this copy took part in, and those that found a difference.
     pub(crate) compared: u64,
@@ -44,7 +44,7 @@ impl Scrub {
         now >= self.next_at
     }
 
-    /// Ends the check under way at speaker `me`, of a shard with so many copies. Returns the copy that is to
+    /// Ends the check under way at primary `me`, of a shard with so many copies. Returns the copy that is to
     /// leave; then the same keys are compared again.
     pub(crate) fn conclude(&mut self, now: Millis, me: CopyId, copies: usize) -> Option<CopyId> {
         let verdicts = std::mem::take(&mut self.verdicts);

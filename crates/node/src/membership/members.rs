@@ -360,7 +360,7 @@ impl Worker {
 
     /// Gives the meta group a map if it has none: the first one, or the newest that a node knows.
     fn found_cluster(&mut self, meta: ShardId) {
-        let leads = self.shards.speaks_for(meta);
+        let leads = self.shards.is_primary(meta);
         let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
         if let Some(map) = dynamic.tick_repair(leads, &mut self.links) {
             return self.on_change(FOUNDING, Box::new(Change::Found(Box::new(map))));
@@ -400,7 +400,7 @@ impl Worker {
         if self.shards.db.map().meta() != Some(shard) {
             return;
         }
-        let leads = self.shards.speaks_for(shard);
+        let leads = self.shards.is_primary(shard);
         let slot = &self.shards[shard];
         let agreed = !self.shards.has_changes(shard)
             && slot

@@ -157,7 +157,7 @@ impl Worker {
         // Who only reaches this node would be without a leader.
         let all_reach_it =
             self.links.in_reach().all(|node| node == from || reaches.contains(&node));
-        if self.is_dynamic() || !self.shards.speaks_for(shard) || !all_reach_it {
+        if self.is_dynamic() || !self.shards.is_primary(shard) || !all_reach_it {
             return;
         }
         self.propose_one(shard);

@@ -121,7 +121,7 @@ impl Worker {
     pub(crate) fn hand_over(&mut self, why: RarePath) -> bool {
         let mut found = false;
         for shard in self.shards.ids() {
-            if !self.shards.speaks_for(shard) {
+            if !self.shards.is_primary(shard) {
                 continue;
             }
             self.propose_one(shard);

@@ -60,12 +60,12 @@ fn nothing_settles_while_batches_of_a_former_copy_may_be_on_their_way() {
     catch_up(&mut gone, &mut b);
     follow(&mut a, 2, &[0, 1]);
     a.keyspace().settle_copies(100);
-    assert!(a.eventual().unsettled_keys() == 1 && !a.keyspace().is_speaker());
+    assert!(a.eventual().unsettled_keys() == 1 && !a.keyspace().is_primary());
     catch_up(&mut a, &mut b);
     b.acknowledge();
     catch_up(&mut b, &mut a);
     a.harness.check("SMEMBERS k", "*1|$1|x|");
-    assert!(a.keyspace().is_speaker() && !b.keyspace().is_speaker());
+    assert!(a.keyspace().is_primary() && !b.keyspace().is_primary());
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn check_adoption_without_timestamps([mut a, mut b, mut gone]: [Copy; 3]) {
     catch_up(&mut a, &mut b);
     let own: Vec<Vec<u8>> = late.iter().filter_map(|batch| a.adopt(batch)).collect();
     assert!(own.len() == late.len() && late.iter().all(|batch| a.adopt(batch).is_none()));
-    // The speaker is retired before anybody hears of that. The next one gets both.
+    // The primary is retired before anybody hears of that. The next one gets both.
     follow(&mut b, 3, &[1]);
     late[..2].iter().chain(&own).chain(&late).for_each(|batch| drop(b.adopt(batch)));
     for copy in [&mut a, &mut b] {

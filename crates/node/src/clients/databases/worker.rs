@@ -144,7 +144,7 @@ impl Worker {
         let Some(space) = map.space_of(shard).filter(|space| space.preparing) else { return };
         let voters = self.shards[shard].log.members().voters.len();
         let is_safe = self.voters_wanted(shard).is_some_and(|wanted| voters > wanted / 2);
-        if is_safe && map.is_founded(shard) && self.shards.speaks_for(shard) {
+        if is_safe && map.is_founded(shard) && self.shards.is_primary(shard) {
             self.tell_meta(Change::DatabaseReady(space.database()));
         }
     }

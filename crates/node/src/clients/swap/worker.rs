@@ -139,7 +139,7 @@ fn end_if_decided(worker: &mut Worker) {
     let (Some(dynamic), Some((meta, home))) = (&worker.cluster.dynamic, worker.meta_home()) else {
         return;
     };
-    if home != worker.id || !worker.shards.speaks_for(meta) {
+    if home != worker.id || !worker.shards.is_primary(meta) {
         return;
     }
     let (swaps, now) = (&worker.swapping.swaps, worker.turn.now.mono);

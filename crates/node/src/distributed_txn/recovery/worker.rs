@@ -32,7 +32,7 @@ impl Worker {
 
     /// Does what is due.
     pub(crate) fn tend_transactions(&mut self, shard: ShardId) {
-        if !self.shards.speaks_for(shard) || self.stopping {
+        if !self.shards.is_primary(shard) || self.stopping {
             let duties = &mut self.shards.replica(shard).duties;
             if duties.taken_up {
                 *duties = Duties::default();

@@ -16,7 +16,7 @@ pub(crate) fn is_evictor(worker: &Worker, shard: ShardId) -> bool {
         Some(own) if worker.has_level(CACHE_REPORTS_LEVEL) => {
             own.cache.evicts && worker.is_open(shard) && worker.may_make_batches(shard)
         }
-        _ => worker.shards.speaks_for(shard),
+        _ => worker.shards.is_primary(shard),
     }
 }
 

@@ -6,7 +6,7 @@
 //! joining               gets the table of the nearest copy, and the batches since; then: ready
 //! serving               executes requests, makes batches
 //! leaving               serves for a moment longer; once another copy has all that it has: gone
-//! retired, or not       offers what only it has to the speaker, who writes it anew; then drops it
+//! retired, or not       offers what only it has to the primary, who writes it anew; then drops it
 //! ```
 //!
 //! A node looks at that from time to time and asks the meta group for what is due, until the map says it. So
@@ -34,7 +34,7 @@ use quorate_log::CopyName;
 /// How long a copy that is to leave goes on serving.
 const GRACE_MS: Millis = 2_000;
 
-/// What the meta group, or the speaker, has not answered is asked again after so long.
+/// What the meta group, or the primary, has not answered is asked again after so long.
 const AGAIN_MS: Millis = 2_000;
 
 impl Worker {
@@ -371,7 +371,7 @@ impl Worker {
 
     fn may_adopt(&self, shard: ShardId) -> bool {
         let is_sealed = self.shards.db.get(shard).is_some_and(|it| it.ownership().is_sealed());
-        self.shards.speaks_for(shard) && self.has_room_for_batches(shard) && !is_sealed
+        self.shards.is_primary(shard) && self.has_room_for_batches(shard) && !is_sealed
     }
 
     /// Answers the former copies whose batches are on disk.

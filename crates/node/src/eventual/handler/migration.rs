@@ -1,15 +1,15 @@
-//! Keys go from or to an eventual shard as between strong ones (`migration/source.rs`). The speaker stands for
+//! Keys go from or to an eventual shard as between strong ones (`migration/source.rs`). The primary stands for
 //! the leader, and what it logs counts as committed once *every* copy has it:
 //!
 //! - A seal is a batch like any other, and a copy that has merged it serves none of these keys. So once the
-//!   seal is stable, the speaker has all that any copy ever wrote to them, and their values are final.
-//! - The keys come to the other shard's copies as batches of its speaker, before the one that opens them.
+//!   seal is stable, the primary has all that any copy ever wrote to them, and their values are final.
+//! - The keys come to the other shard's copies as batches of its primary, before the one that opens them.
 //!
 //! Nothing is sealed or taken while either shard has a retired copy: what that still brings would be about keys
 //! that are elsewhere, or would be older than what came since. Whenever the copies change, the attempt begins
 //! anew.
 //!
-//! If a copy is cut off just when keys are sealed, the speaker lifts the seal after [`SEAL_MS_MAX`]: it has sent
+//! If a copy is cut off just when keys are sealed, the primary lifts the seal after [`SEAL_MS_MAX`]: it has sent
 //! nothing that opens them elsewhere. Only a copy that has the seal, and not its end, keeps these keys waiting
 //! until it hears from the others.
 
@@ -64,7 +64,7 @@ impl Worker {
             && (self.eventual(handover.from).is_none() || self.is_at_rest(handover.from))
     }
 
-    /// Whether the speaker knows that its shard has no retired copy.
+    /// Whether the primary knows that its shard has no retired copy.
     fn is_at_rest(&self, shard: ShardId) -> bool {
         let epoch = self.merged(shard).roster().epoch();
         self.eventual(shard).is_some_and(|it| it.copies.epoch == epoch && !it.copies.has_retired())
@@ -79,7 +79,7 @@ impl Worker {
         }
     }
 
-    /// At another copy than the speaker: handovers stand otherwise.
+    /// At another copy than the primary: handovers stand otherwise.
     pub(super) fn follow_ownership(&mut self, shard: ShardId) {
         self.park_sealed_waiters(shard);
         self.serve_parked(shard);
@@ -95,14 +95,14 @@ impl Worker {
         delivery: Box<Delivery>,
     ) {
         let (now, eventual) = (self.turn.now.mono, self.eventual_mut(shard));
-        let Some(node) = eventual.copies.members().next().map(|speaker| speaker.node) else {
+        let Some(node) = eventual.copies.members().next().map(|primary| primary.node) else {
             return self.answer_bringer(shard, Bringer::Here(origin), replies::error(NOT_NOW));
         };
         if let Some(link) = self.links.session(node) {
             let ticket = self.eventual_mut(shard).courier.send(now, origin, node, link);
             self.post_to_copy(node, shard, CopyMessage::Deliver { ticket, delivery });
         } else {
-            self.take_as_speaker(shard, Bringer::Here(origin), &delivery);
+            self.take_as_primary(shard, Bringer::Here(origin), &delivery);
         }
     }
 
@@ -114,12 +114,12 @@ impl Worker {
         delivery: &Delivery,
     ) {
         if let Some(link) = self.links.session(node) {
-            self.take_as_speaker(shard, Bringer::Peer { node, link, ticket }, delivery);
+            self.take_as_primary(shard, Bringer::Peer { node, link, ticket }, delivery);
         }
     }
 
-    fn take_as_speaker(&mut self, shard: ShardId, bringer: Bringer, delivery: &Delivery) {
-        if !self.shards.speaks_for(shard) || self.stopping || !self.admits(shard, delivery) {
+    fn take_as_primary(&mut self, shard: ShardId, bringer: Bringer, delivery: &Delivery) {
+        if !self.shards.is_primary(shard) || self.stopping || !self.admits(shard, delivery) {
             return self.answer_bringer(shard, bringer, replies::error(NOT_NOW));
         }
         self.bound_turn();

@@ -9,12 +9,12 @@ use quorate_base::ShardId;
 use quorate_data::eventual::Comparison;
 
 impl Worker {
-    /// At the speaker: acts on the last check, and begins the next one.
+    /// At the primary: acts on the last check, and begins the next one.
     pub(super) fn scrub(&mut self, shard: ShardId) {
         let now = self.turn.now.mono;
         let is_due =
             |worker: &Self| worker.own_copy(shard).is_some_and(|own| own.scrub.is_due(now));
-        if !is_due(self) || !self.shards.speaks_for(shard) || !self.has_room_for_batches(shard) {
+        if !is_due(self) || !self.shards.is_primary(shard) || !self.has_room_for_batches(shard) {
             return;
         }
         let eventual = self.eventual_mut(shard);
@@ -45,10 +45,10 @@ impl Worker {
         }
     }
 
-    /// At another copy: answers the speaker's last digests, if it has applied as much.
+    /// At another copy: answers the primary's last digests, if it has applied as much.
     pub(super) fn compare(&mut self, shard: ShardId) {
         let asked = self.own_copy_mut(shard).and_then(|own| own.scrub.asked.take());
-        let Some((speaker, check, digests)) = asked.filter(|_| self.shards.is_serving(shard))
+        let Some((primary, check, digests)) = asked.filter(|_| self.shards.is_serving(shard))
         else {
             return;
         };
@@ -57,12 +57,12 @@ impl Worker {
         self.look_at_damage(shard);
         let Some(own) = self.own_copy_mut(shard) else { return };
         let same = match comparison {
-            Ok(Comparison::Later) => return own.scrub.asked = Some((speaker, check, digests)),
+            Ok(Comparison::Later) => return own.scrub.asked = Some((primary, check, digests)),
             Ok(Comparison::Missed) | Err(_) => return,
             Ok(comparison) => comparison == Comparison::Same,
         };
         own.scrub.count(same);
-        if let (copy, Some(peer)) = (own.id, own.streams.get(speaker)) {
+        if let (copy, Some(peer)) = (own.id, own.streams.get(primary)) {
             let node = peer.node;
             self.post_to_copy(node, shard, CopyMessage::Compared { copy, check, same });
         }

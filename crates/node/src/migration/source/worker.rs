@@ -60,7 +60,7 @@ impl Worker {
     /// wrong.
     pub fn handovers(&self, shard: ShardId) -> Option<String> {
         let slot = self.shards.get(shard)?;
-        let replica = slot.replica.as_ref().filter(|_| self.shards.speaks_for(shard))?;
+        let replica = slot.replica.as_ref().filter(|_| self.shards.is_primary(shard))?;
         let ownership = self.shards.db.get(shard)?.ownership();
         let (members, followers) = (slot.log.members(), slot.log.followers());
         let giving = &replica.moves.giving;
@@ -81,7 +81,7 @@ impl Worker {
 
     /// Goes on with what a shard has to hand over, if this node leads it.
     pub(crate) fn tend_handovers(&mut self, shard: ShardId) {
-        if !self.shards.speaks_for(shard) || self.stopping {
+        if !self.shards.is_primary(shard) || self.stopping {
             return;
         }
         let map = self.cluster_map().map_or(0, |map| map.version);
@@ -360,7 +360,7 @@ impl Worker {
         let answer = std::str::from_utf8(reply).ok().and_then(|reply| reply.strip_prefix(':'));
         let answer = answer.and_then(|number| number.trim_end().parse::<u64>().ok());
         // While another node is asked to lead nothing can be noted, and this one may go on leading.
-        let answer = answer.filter(|_| self.shards.speaks_for(shard));
+        let answer = answer.filter(|_| self.shards.is_primary(shard));
         let Some(giving) = &mut self.shards.replica(shard).moves.giving else { return };
         if giving.attempt != attempt && NodeGuard::AnswerOfAttempt.is_on() {
             return;

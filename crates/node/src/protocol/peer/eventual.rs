@@ -61,7 +61,7 @@ pub(crate) enum CopyMessage {
     Await(Context),
     /// The answers that follow may show this much.
     Seen(Context),
-    /// A piece of a handover, for the speaker.
+    /// A piece of a handover, for the primary.
     Deliver {
         ticket: u64,
         delivery: Box<Delivery>,
