@@ -34,7 +34,7 @@ use nodes::{Caller, PATIENCE, about, tell_nodes};
 pub(crate) use nodes::{Host, call};
 use quorate_base::Millis;
 use quorate_base::text::{printable_lines, shell_quote};
-use repository::{Key, Vault};
+use repository::{Key, Repository};
 use series::archive;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -160,10 +160,11 @@ fn stop_on_signal(stop: Arc<AtomicBool>) -> std::io::Result<()> {
 /// Reads all of a backup, and says what it is good for; an error if anything is wrong with it.
 fn verify(at: &At, place: &Place, deep: bool) -> Result<String, String> {
     let key = Key::find(place.key_file.as_deref()).map_err(|error| error.to_string())?;
-    let vault = Vault::open(&place.url, key.as_ref()).map_err(|error| error.to_string())?;
+    let repository =
+        Repository::open(&place.url, key.as_ref()).map_err(|error| error.to_string())?;
     let (mut said, mut is_sound, mut clusters) = (String::new(), true, Vec::new());
-    for series in vault.series().map_err(|error| error.to_string())? {
-        let verified = vault.verify(&series).map_err(|error| error.to_string())?;
+    for series in repository.series().map_err(|error| error.to_string())? {
+        let verified = repository.verify(&series).map_err(|error| error.to_string())?;
         said += &format!("{}\n{}", series.name(), verified.report(now()));
         is_sound &= verified.problems.is_empty();
         clusters.push(series.cluster());

@@ -8,7 +8,7 @@ use super::maintenance::{DeepChecks, Maintained, maintain};
 use super::nodes::{Caller, Found, PATIENCE, send_marker, tell_nodes};
 use super::pace::Pace;
 use super::replicas::Replicas;
-use super::repository::{Depth, Key, Series, Vault, VaultError, Writer};
+use super::repository::{Depth, Key, Repository, RepositoryError, Series, Writer};
 use super::unshared::Collector;
 use crate::look::Session;
 use crate::look::text::{age, bytes, count};
@@ -114,8 +114,8 @@ impl From<String> for Ended {
     }
 }
 
-impl From<VaultError> for Ended {
-    fn from(error: VaultError) -> Self {
+impl From<RepositoryError> for Ended {
+    fn from(error: RepositoryError) -> Self {
         let why = error.to_string();
         if error.is_damage() { Self::Unusable(why) } else { Self::Failed(why) }
     }
@@ -139,7 +139,7 @@ struct Archiving<'a> {
     collector: Collector,
     keeping: Keeping,
     replicas: Replicas,
-    vault: &'a Vault,
+    repository: &'a Repository,
     writer: &'a Writer,
     /// The series before this archiver wrote to it.
     inherited: Series,
@@ -155,7 +155,7 @@ struct Archiving<'a> {
     shown: Option<Instant>,
     maintained_at: Option<Instant>,
     deep_checks: DeepChecks,
-    maintenance: Option<JoinHandle<Result<Maintained, VaultError>>>,
+    maintenance: Option<JoinHandle<Result<Maintained, RepositoryError>>>,
     /// The last error of the nodes or the storage.
     last_error: Option<String>,
     /// Those that were told, and when.
@@ -172,7 +172,11 @@ struct Archiving<'a> {
 }
 
 /// Adds to a series: one cut, or all changes until it is stopped.
-pub(super) fn write_series(plan: &Plan<'_>, vault: &Vault, writer: &Writer) -> Result<Done, Ended> {
+pub(super) fn write_series(
+    plan: &Plan<'_>,
+    repository: &Repository,
+    writer: &Writer,
+) -> Result<Done, Ended> {
     let (replicas, begun) = (Replicas(writer.clone()), Instant::now());
     let mut archiving = Archiving {
         plan,
@@ -181,7 +185,7 @@ pub(super) fn write_series(plan: &Plan<'_>, vault: &Vault, writer: &Writer) -> R
         collector: Collector::default(),
         keeping: Keeping::start(writer.clone(), plan.follows),
         replicas,
-        vault,
+        repository,
         writer,
         inherited: writer.listing()?,
         session: None,
@@ -219,7 +223,8 @@ impl Archiving<'_> {
         let inherited_cut = self.writer.last_cut();
         if !self.plan.follows {
             // Deleting first may be what makes room for the backup.
-            let maintained = maintain(self.vault, &self.inherited, Depth::Names, self.plan.keep_ms);
+            let maintained =
+                maintain(self.repository, &self.inherited, Depth::Names, self.plan.keep_ms);
             self.on_maintained(maintained)?;
         }
         loop {
@@ -428,12 +433,12 @@ impl Archiving<'_> {
         Err(format!("stopped {state}; {why}").into())
     }
 
-    fn check_at_stop(&mut self) -> Result<(), VaultError> {
+    fn check_at_stop(&mut self) -> Result<(), RepositoryError> {
         // Maintenance may be deleting objects. Damage that it has found is found again below.
         drop(self.maintenance.take().map(JoinHandle::join));
         let series = self.writer.listing()?;
-        self.deep_checks.check_if_due(self.vault, &series)?;
-        self.vault.check(&series, Depth::Names)
+        self.deep_checks.check_if_due(self.repository, &series)?;
+        self.repository.check(&series, Depth::Names)
     }
 
     /// Ends `create`, whose cut is stored.
@@ -443,11 +448,11 @@ impl Archiving<'_> {
         let Caller::Command(at) = self.plan.caller else { return Ok(cut) };
         self.keeping.finish();
         let series = self.writer.listing()?;
-        self.vault.check(&series, Depth::Reused(&self.inherited))?;
+        self.repository.check(&series, Depth::Reused(&self.inherited))?;
         if let Ok(mut session) = Session::open(at, PATIENCE) {
             tell_nodes(&mut session, cut, 0);
         }
-        let maintained = maintain(self.vault, &series, Depth::Names, self.plan.keep_ms)
+        let maintained = maintain(self.repository, &series, Depth::Names, self.plan.keep_ms)
             .map_err(|error| format!("the backup is complete, but --keep failed: {error}"))?;
         maintained.deleted.iter().for_each(|text| self.plan.say(text));
         Ok(cut)
@@ -511,18 +516,21 @@ impl Archiving<'_> {
         if self.maintenance.is_none() && self.maintained_at.is_none_or(is_due) {
             self.maintained_at = Some(Instant::now());
             let deep_checks = self.deep_checks.clone();
-            let (vault, writer) = (self.vault.clone(), self.writer.clone());
+            let (repository, writer) = (self.repository.clone(), self.writer.clone());
             let run = move || {
                 let series = writer.listing()?;
-                deep_checks.check_if_due(&vault, &series)?;
-                maintain(&vault, &series, Depth::Names, keep_ms)
+                deep_checks.check_if_due(&repository, &series)?;
+                maintain(&repository, &series, Depth::Names, keep_ms)
             };
             self.maintenance = Some(std::thread::spawn(run));
         }
         Ok(())
     }
 
-    fn on_maintained(&mut self, maintained: Result<Maintained, VaultError>) -> Result<(), Ended> {
+    fn on_maintained(
+        &mut self,
+        maintained: Result<Maintained, RepositoryError>,
+    ) -> Result<(), Ended> {
         match maintained {
             Ok(Maintained { deleted, stale }) => {
                 deleted.iter().for_each(|text| self.plan.say(text));

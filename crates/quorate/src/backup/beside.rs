@@ -2,7 +2,7 @@
 
 use super::archiving::now;
 use super::keeping::HEARTBEAT;
-use super::repository::{Series, Vault, VaultError};
+use super::repository::{Repository, RepositoryError, Series};
 use quorate_base::Millis;
 use std::time::{Duration, Instant};
 
@@ -22,17 +22,17 @@ const POLL: Duration = Duration::from_millis(500);
 
 /// Waits until a running archiver of this cluster has stored a cut from after now, and returns its
 /// series; `None` if no archiver is running.
-pub(super) fn next_cut(vault: &Vault, cluster: u64) -> Result<Option<Series>, String> {
-    let text = |error: VaultError| error.to_string();
+pub(super) fn next_cut(repository: &Repository, cluster: u64) -> Result<Option<Series>, String> {
+    let text = |error: RepositoryError| error.to_string();
     let last_cut = |series: &Series| series.restorable().map_or(0, |(_, last)| last);
     let (since, mut seen) = (now(), None);
     let (mut alive_at, mut grown_at) = (Instant::now(), Instant::now());
     loop {
-        let all = vault.series_of(cluster).map_err(text)?;
+        let all = repository.series_of(cluster).map_err(text)?;
         let Some(series) = all.into_iter().rfind(Series::has_writer) else { return Ok(None) };
         let (cut, bytes) = (last_cut(&series), series.bytes());
         // Archivers of release 8da1496 have no heartbeat: only their objects show that they run.
-        let sign = vault.state(&series).map_err(text)?.heartbeat.max(cut);
+        let sign = repository.state(&series).map_err(text)?.heartbeat.max(cut);
         match seen.replace((cut, bytes, sign)) {
             None if sign > 0 && sign.saturating_add(STALE_MS) < since => return Ok(None),
             None => eprintln!("quorate: waiting for the archiver that writes {}", series.name()),

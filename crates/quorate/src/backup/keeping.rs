@@ -1,7 +1,7 @@
 //! Writes what an archiver gets, in threads of their own: the storage may be slow, or away for a while.
 
 use super::archiving::now;
-use super::repository::{TableCopy, VaultError, Writer};
+use super::repository::{RepositoryError, TableCopy, Writer};
 use quorate_archive::Record;
 use quorate_base::{Millis, ShardId};
 use std::collections::BTreeMap;
@@ -221,7 +221,7 @@ fn write_piece(
     copy: TableCopy,
     pairs: Vec<(Vec<u8>, Vec<u8>)>,
     last: bool,
-) -> Result<Option<TableCopy>, VaultError> {
+) -> Result<Option<TableCopy>, RepositoryError> {
     let copy = copy.put(pairs)?;
     if last { copy.finish().map(|()| None) } else { Ok(Some(copy)) }
 }

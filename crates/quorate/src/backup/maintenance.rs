@@ -2,7 +2,7 @@
 //! thread of its own.
 
 use super::archiving::now;
-use super::repository::{Depth, Series, Vault, VaultError};
+use super::repository::{Depth, Repository, RepositoryError, Series};
 use crate::look::text::{age, bytes, count};
 use quorate_base::{Millis, ShardId};
 use std::sync::{Arc, Mutex};
@@ -24,11 +24,15 @@ pub(super) struct DeepChecks {
 }
 
 impl DeepChecks {
-    pub(super) fn check_if_due(&self, vault: &Vault, series: &Series) -> Result<(), VaultError> {
-        let newest = vault.series_of(series.cluster())?.pop().map(|series| series.name());
+    pub(super) fn check_if_due(
+        &self,
+        repository: &Repository,
+        series: &Series,
+    ) -> Result<(), RepositoryError> {
+        let newest = repository.series_of(series.cluster())?.pop().map(|series| series.name());
         let mut checked = self.newest_series.lock().expect("a check does not panic");
         if *checked != newest {
-            vault.check(series, Depth::All)?;
+            repository.check(series, Depth::All)?;
             *checked = newest;
         }
         Ok(())
@@ -37,16 +41,16 @@ impl DeepChecks {
 
 /// Deletes nothing unless the series passes the check.
 pub(super) fn maintain(
-    vault: &Vault,
+    repository: &Repository,
     series: &Series,
     depth: Depth<'_>,
     keep_ms: Option<Millis>,
-) -> Result<Maintained, VaultError> {
-    vault.check(series, depth)?;
+) -> Result<Maintained, RepositoryError> {
+    repository.check(series, depth)?;
     let Some(keep_ms) = keep_ms else { return Ok(Maintained::default()) };
     let since = now().saturating_sub(keep_ms);
-    let stale = vault.stale_shards(series, since)?;
-    let retired = vault.retire(series.cluster(), since, now())?;
+    let stale = repository.stale_shards(series, since)?;
+    let retired = repository.retire(series.cluster(), since, now())?;
     let deleted = (retired.objects > 0).then(|| {
         let (objects, size) = (count(retired.objects as usize, "object"), bytes(retired.bytes));
         let text =

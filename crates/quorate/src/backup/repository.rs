@@ -24,13 +24,13 @@
 //!   to the cut without a gap. `backup/repository/coverage.rs` decides that. The name has the times of the first and the
 //!   last one, in milliseconds since 1970.
 //! - `since-…`: cuts before that time cannot be restored any more, and log objects before that number
-//!   are not needed, since [`Vault::retire`] deletes what
+//!   are not needed, since [`Repository::retire`] deletes what
 //!   only they needed. The highest one counts.
 //! - `writer`: who may write. An archiver that goes on with a series takes it over, and the one before
 //!   notices it before its next object. Whoever is done deletes it.
 //! - `state`: the archiver's heartbeat, and what the next one needs to continue (`backup/repository/state.rs`).
 //!
-//! To restore a cut, take the tables of [`Vault::plan`], then go through its log objects in order and
+//! To restore a cut, take the tables of [`Repository::plan`], then go through its log objects in order and
 //! take each entry that is the next one of its shard, up to the cut's end. The others are older, come
 //! again, or are behind the cut.
 //!
@@ -73,7 +73,7 @@ use storage::Storage;
 
 /// Why a backup cannot be read or written.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum VaultError {
+pub(crate) enum RepositoryError {
     #[error(transparent)]
     Storage(#[from] StorageError),
     #[error("there is no backup at {0}")]
@@ -113,7 +113,7 @@ pub(crate) enum VaultError {
     CopyMissing(String, quorate_base::ShardId),
 }
 
-impl VaultError {
+impl RepositoryError {
     /// An object of the series is lost or damaged, so that only a full backup helps.
     pub(crate) fn is_damage(&self) -> bool {
         matches!(
@@ -128,11 +128,11 @@ impl VaultError {
     }
 }
 
-type Result<T> = std::result::Result<T, VaultError>;
+type Result<T> = std::result::Result<T, RepositoryError>;
 
 /// A place with backups.
 #[derive(Clone)]
-pub(crate) struct Vault(Arc<Store>);
+pub(crate) struct Repository(Arc<Store>);
 
 /// What is shared with those that write to it.
 struct Store {
@@ -148,7 +148,7 @@ pub(crate) struct Place {
     pub(crate) bytes: u64,
 }
 
-impl Vault {
+impl Repository {
     /// Opens the place at `url`, which has backups, to read or write them.
     pub(crate) fn open(url: &str, key: Option<&Key>) -> Result<Self> {
         Self::open_at(Storage::parse(url)?, key)
@@ -160,8 +160,9 @@ impl Vault {
     }
 
     fn open_at(storage: Storage, key: Option<&Key>) -> Result<Self> {
-        let head =
-            storage.get(head::NAME)?.ok_or_else(|| VaultError::Missing(storage.to_string()))?;
+        let head = storage
+            .get(head::NAME)?
+            .ok_or_else(|| RepositoryError::Missing(storage.to_string()))?;
         let seal = head::open(&storage.to_string(), &head, key)?;
         Ok(Self(Arc::new(Store { storage, seal })))
     }
@@ -228,7 +229,7 @@ impl Store {
     }
 
     fn records(&self, path: &str) -> Result<Vec<Record>> {
-        let damaged = |damage| VaultError::Damaged(path.to_owned(), damage);
+        let damaged = |damage| RepositoryError::Damaged(path.to_owned(), damage);
         let bytes = self.storage.get(path)?.ok_or_else(|| damaged(Damage::Gone))?;
         let plain = self.seal.open(path, &bytes).map_err(damaged)?;
         let (mut reader, mut records) = (Reader::new(&plain), Vec::new());

@@ -4,7 +4,7 @@ use super::archiving::{Done, Ended, Plan, now, write_series};
 use super::beside;
 use super::maintenance::maintain;
 use super::nodes::{Caller, about};
-use super::repository::{Depth, Vault, VaultError, Writer};
+use super::repository::{Depth, Repository, RepositoryError, Writer};
 use super::unshared::unreachable_nodes;
 
 /// New series that one `backup create` may need.
@@ -15,10 +15,11 @@ const RESTARTS_MAX: u32 = 3;
 pub(super) fn archive(plan: &Plan<'_>) -> Result<Done, String> {
     let mut cluster = about(&mut plan.caller.session()?)?.cluster;
     // Only now: where no node answers there is nothing to keep.
-    let vault = Vault::create(plan.url, plan.key.as_ref()).map_err(|error| error.to_string())?;
+    let repository =
+        Repository::create(plan.url, plan.key.as_ref()).map_err(|error| error.to_string())?;
     let (mut is_full, mut restarts) = (plan.is_full, 0);
     loop {
-        let why = match attempt(plan, &vault, cluster, is_full) {
+        let why = match attempt(plan, &repository, cluster, is_full) {
             Ok(done) => return Ok(done),
             Err(Ended::Failed(why)) => return Err(why),
             Err(Ended::Unusable(why)) => why,
@@ -42,12 +43,17 @@ pub(super) fn archive(plan: &Plan<'_>) -> Result<Done, String> {
     }
 }
 
-fn attempt(plan: &Plan<'_>, vault: &Vault, cluster: u64, is_full: bool) -> Result<Done, Ended> {
+fn attempt(
+    plan: &Plan<'_>,
+    repository: &Repository,
+    cluster: u64,
+    is_full: bool,
+) -> Result<Done, Ended> {
     if !is_full
         && !plan.follows
-        && let Some(series) = beside::next_cut(vault, cluster)?
+        && let Some(series) = beside::next_cut(repository, cluster)?
     {
-        let maintained = maintain(vault, &series, Depth::Reused(&series), plan.keep_ms)?;
+        let maintained = maintain(repository, &series, Depth::Reused(&series), plan.keep_ms)?;
         maintained.deleted.iter().for_each(|text| plan.say(text));
         let cut = series.restorable().map_or(0, |(_, last)| last);
         let unreached = match plan.caller {
@@ -56,9 +62,9 @@ fn attempt(plan: &Plan<'_>, vault: &Vault, cluster: u64, is_full: bool) -> Resul
         };
         return Ok(Done { series: series.name(), cut, progress: None, unreached });
     }
-    let resumed = if is_full { None } else { resume(vault, cluster)? };
-    let writer = resumed.map_or_else(|| vault.begin(cluster, now()), Ok)?;
-    let done = write_series(plan, vault, &writer);
+    let resumed = if is_full { None } else { resume(repository, cluster)? };
+    let writer = resumed.map_or_else(|| repository.begin(cluster, now()), Ok)?;
+    let done = write_series(plan, repository, &writer);
     // After a failure of `follow` the storage may be unreachable, and exiting matters more.
     if !(plan.follows && matches!(done, Err(Ended::Failed(_)))) {
         writer.release();
@@ -67,15 +73,15 @@ fn attempt(plan: &Plan<'_>, vault: &Vault, cluster: u64, is_full: bool) -> Resul
 }
 
 /// Takes over the newest series, unless nothing identifies its history.
-fn resume(vault: &Vault, cluster: u64) -> Result<Option<Writer>, VaultError> {
-    let Some(series) = vault.series_of(cluster)?.pop() else { return Ok(None) };
+fn resume(repository: &Repository, cluster: u64) -> Result<Option<Writer>, RepositoryError> {
+    let Some(series) = repository.series_of(cluster)?.pop() else { return Ok(None) };
     let last_cut = series.restorable().map_or(0, |(_, last)| last);
-    let marker = vault.state(&series)?.marker.max(last_cut);
+    let marker = repository.state(&series)?.marker.max(last_cut);
     if marker == 0 {
         return Ok(None);
     }
-    vault.check(&series, Depth::Names)?;
-    let writer = vault.resume(&series)?;
+    repository.check(&series, Depth::Names)?;
+    let writer = repository.resume(&series)?;
     writer.update(|state| state.marker = marker);
     Ok(Some(writer))
 }

@@ -1,7 +1,7 @@
 //! Which backup is restored, and its records.
 
 use super::when;
-use crate::backup::repository::{Key, Place, Plan, Series, Vault, VaultError};
+use crate::backup::repository::{Key, Place, Plan, Repository, RepositoryError, Series};
 use crate::cli;
 use crate::look::text::{age, bytes};
 use quorate_archive::{Cut, Record};
@@ -23,14 +23,14 @@ const SECOND: Millis = 1_000;
 
 /// A place with backups.
 pub(crate) struct Source {
-    vault: Vault,
+    repository: Repository,
     url: String,
     series: Vec<Series>,
 }
 
 /// A moment that can be restored.
 pub(crate) struct Moment {
-    vault: Vault,
+    repository: Repository,
     plan: Plan,
 }
 
@@ -47,16 +47,16 @@ impl Source {
         key: Option<&Key>,
         only: Option<&str>,
     ) -> Result<Self, String> {
-        let text = |error: VaultError| error.to_string();
-        let vault = Vault::open(url, key).map_err(text)?;
-        let mut series = vault.series().map_err(text)?;
+        let text = |error: RepositoryError| error.to_string();
+        let repository = Repository::open(url, key).map_err(text)?;
+        let mut series = repository.series().map_err(text)?;
         if let Some(name) = only {
             series.retain(|series| series.name() == name);
             if series.is_empty() {
                 return Err(format!("{url} has no series '{name}': --list shows all"));
             }
         }
-        Ok(Self { vault, url: url.to_owned(), series })
+        Ok(Self { repository, url: url.to_owned(), series })
     }
 
     /// What can be restored, for people.
@@ -89,7 +89,7 @@ impl Source {
     /// The series that have lost log objects, for people.
     pub(super) fn problems(&self) -> Vec<String> {
         let problem = |series: &Series| {
-            let lost = VaultError::LogMissing(series.name(), series.missing_log()?);
+            let lost = RepositoryError::LogMissing(series.name(), series.missing_log()?);
             Some(format!("PROBLEM: {lost}; `quorate backup verify` shows what can be restored"))
         };
         self.series.iter().filter_map(problem).collect()
@@ -103,7 +103,7 @@ impl Source {
 
     /// The last moment that is not after `time`, or the last one of all.
     pub(crate) fn at(self, time: Option<Millis>) -> Result<Moment, String> {
-        let Self { vault, url, series } = self;
+        let Self { repository, url, series } = self;
         let usable = || series.iter().filter_map(|series| Some((series.restorable()?, series)));
         let clusters: BTreeSet<u64> = usable().map(|(_, series)| series.cluster()).collect();
         if clusters.len() > 1 {
@@ -128,7 +128,7 @@ impl Source {
                 None => format!("{url} has nothing that can be restored yet"),
             });
         };
-        Moment::of(&vault, series, time).map_err(|error| {
+        Moment::of(&repository, series, time).map_err(|error| {
             if error.is_damage() && usable().count() > 1 {
                 format!("{error}; choose another series with --series: --list shows them")
             } else {
@@ -143,7 +143,7 @@ impl Source {
         // They are in order, and the last one of a cluster stays.
         let series: BTreeMap<u64, &Series> =
             usable.map(|series| (series.cluster(), series)).collect();
-        let moment = |series| Moment::of(&self.vault, series, None);
+        let moment = |series| Moment::of(&self.repository, series, None);
         series
             .into_values()
             .map(moment)
@@ -154,8 +154,12 @@ impl Source {
 
 impl Moment {
     /// The last one of a series that is not after `time`, or the last one of all.
-    fn of(vault: &Vault, series: &Series, time: Option<Millis>) -> Result<Self, VaultError> {
-        Ok(Self { vault: vault.clone(), plan: vault.plan(series, time)? })
+    fn of(
+        repository: &Repository,
+        series: &Series,
+        time: Option<Millis>,
+    ) -> Result<Self, RepositoryError> {
+        Ok(Self { repository: repository.clone(), plan: repository.plan(series, time)? })
     }
 
     pub(crate) fn cut(&self) -> &Cut {
@@ -174,7 +178,11 @@ impl Moment {
 
     /// The records in their order, and how many bytes had to be read for them.
     pub(super) fn records(&self) -> Records<'_> {
-        Records { vault: &self.vault, places: Box::new(self.places()), fetched: VecDeque::new() }
+        Records {
+            repository: &self.repository,
+            places: Box::new(self.places()),
+            fetched: VecDeque::new(),
+        }
     }
 }
 
@@ -202,7 +210,7 @@ type Part = Result<Vec<Record>, String>;
 
 /// See [`Moment::records`].
 pub(super) struct Records<'a> {
-    vault: &'a Vault,
+    repository: &'a Repository,
     places: Box<dyn Iterator<Item = &'a Place> + 'a>,
     /// On their way, the next one first.
     fetched: VecDeque<(u64, Receiver<Part>)>,
@@ -216,10 +224,10 @@ impl Iterator for Records<'_> {
             && let Some(place) = self.places.next()
         {
             let (sender, receiver) = channel();
-            let (vault, wanted) = (self.vault.clone(), place.clone());
+            let (repository, wanted) = (self.repository.clone(), place.clone());
             // Whoever gave up does not want it any more.
             std::thread::spawn(move || {
-                let _ = sender.send(vault.records(&wanted).map_err(|error| error.to_string()));
+                let _ = sender.send(repository.records(&wanted).map_err(|error| error.to_string()));
             });
             self.fetched.push_back((place.bytes, receiver));
         }

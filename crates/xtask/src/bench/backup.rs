@@ -140,8 +140,8 @@ fn run(program: &Path, port: u16, words: &[&str], home: &Path) -> Outcome<Child>
     let path = |name: &str| home.join(name).display().to_string();
     let mut words: Vec<String> = words.iter().map(|&word| word.to_owned()).collect();
     let more = match &*words[0] {
-        "restore" => [path("vault"), "--data".into(), path("restored")],
-        _ => [path("vault"), "--at".into(), format!("127.0.0.1:{port}")],
+        "restore" => [path("repository"), "--data".into(), path("restored")],
+        _ => [path("repository"), "--at".into(), format!("127.0.0.1:{port}")],
     };
     words.extend(more);
     launch(program, None, &words, home)

@@ -2,7 +2,7 @@
 //! the older objects that it builds on.
 
 use super::coverage::Coverage;
-use super::{Place, Result, Series, Vault, VaultError};
+use super::{Place, Repository, RepositoryError, Result, Series};
 use std::collections::BTreeSet;
 
 /// How much a check reads.
@@ -16,11 +16,11 @@ pub(crate) enum Depth<'a> {
     All,
 }
 
-impl Vault {
+impl Repository {
     /// See the module. A series without a cut passes.
     pub(crate) fn check(&self, series: &Series, depth: Depth<'_>) -> Result<()> {
         if let Some(number) = series.missing_log() {
-            return Err(VaultError::LogMissing(series.name(), number));
+            return Err(RepositoryError::LogMissing(series.name(), number));
         } else if series.restorable().is_none() {
             return Ok(());
         }
@@ -48,7 +48,7 @@ impl Vault {
         for log in &logs {
             self.records(log)?.iter().for_each(|record| coverage.add(record));
         }
-        coverage.check(&plan.cut).map_err(|gap| VaultError::Incomplete(series.name(), gap))
+        coverage.check(&plan.cut).map_err(|gap| RepositoryError::Incomplete(series.name(), gap))
     }
 }
 
@@ -60,9 +60,9 @@ mod tests {
     #[test]
     fn any_needed_object_that_is_lost_or_damaged_is_found() {
         let dir = tempfile::tempdir().unwrap();
-        let vault = Vault::create(url(dir.path()), None).unwrap();
+        let repository = Repository::create(url(dir.path()), None).unwrap();
         let mut cluster = Cluster::new(&[(0, 5)]);
-        let writer = vault.begin(9, cluster.now).unwrap();
+        let writer = repository.begin(9, cluster.now).unwrap();
         // The first copy is no substitute for the second: the log between them is missing.
         cluster.copy(&writer, 0);
         cluster.ends.insert(0, 50);
@@ -70,9 +70,9 @@ mod tests {
         cluster.step(&writer).unwrap();
         cluster.step(&writer).unwrap();
         let before = writer.listing().unwrap();
-        let plan = vault.plan(&before, None).unwrap();
+        let plan = repository.plan(&before, None).unwrap();
         for depth in [Depth::Reused(&before), Depth::All] {
-            let check = || vault.check(&writer.listing().unwrap(), depth);
+            let check = || repository.check(&writer.listing().unwrap(), depth);
             for place in [&plan.tables[&0].pieces[0], &plan.logs[0]] {
                 let path = dir.path().join(&place.path);
                 let bytes = std::fs::read(&path).unwrap();

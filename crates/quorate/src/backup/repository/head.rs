@@ -10,7 +10,7 @@
 //! Format 2 adds generations (`backup/repository/generation.rs`); format 1 is format 2 with generation 0 only. A
 //! repository is raised before its first object that needs it, so older releases read it until then.
 
-use super::VaultError;
+use super::RepositoryError;
 use super::key::{Key, hex};
 use super::sealed::{Seal, random};
 use super::storage::Storage;
@@ -38,10 +38,10 @@ pub(super) fn new(key: Option<&Key>) -> Vec<u8> {
 }
 
 /// Raises a repository to the current format.
-pub(super) fn raise(storage: &Storage) -> Result<(), VaultError> {
-    let text = storage.get(NAME)?.ok_or_else(|| VaultError::Gone(storage.to_string()))?;
+pub(super) fn raise(storage: &Storage) -> Result<(), RepositoryError> {
+    let text = storage.get(NAME)?.ok_or_else(|| RepositoryError::Gone(storage.to_string()))?;
     let head: Head = serde_json::from_slice(&text)
-        .map_err(|error| VaultError::Head(format!("{storage}/{NAME}"), error.to_string()))?;
+        .map_err(|error| RepositoryError::Head(format!("{storage}/{NAME}"), error.to_string()))?;
     if head.format < FORMAT {
         storage.put(NAME, &encode(&Head { format: FORMAT, ..head }))?;
     }
@@ -55,27 +55,28 @@ fn encode(head: &Head) -> Vec<u8> {
 }
 
 /// How objects are sealed in the backup at `place`, if the key is the right one.
-pub(super) fn open(place: &str, text: &[u8], key: Option<&Key>) -> Result<Seal, VaultError> {
+pub(super) fn open(place: &str, text: &[u8], key: Option<&Key>) -> Result<Seal, RepositoryError> {
     #[derive(Deserialize)]
     struct Format {
         format: u64,
     }
-    let damaged =
-        |error: serde_json::Error| VaultError::Head(format!("{place}/{NAME}"), error.to_string());
+    let damaged = |error: serde_json::Error| {
+        RepositoryError::Head(format!("{place}/{NAME}"), error.to_string())
+    };
     // The rest may look different in other formats.
     let Format { format } = serde_json::from_slice(text).map_err(damaged)?;
     if format > FORMAT {
-        return Err(VaultError::Later(place.to_owned(), format));
+        return Err(RepositoryError::Later(place.to_owned(), format));
     }
     let head: Head = serde_json::from_slice(text).map_err(damaged)?;
     match (key, &head.key_check) {
         (None, None) => Ok(Seal::plain()),
-        (None, Some(_)) => Err(VaultError::KeyMissing(place.to_owned())),
-        (Some(_), None) => Err(VaultError::KeyNeedless(place.to_owned())),
+        (None, Some(_)) => Err(RepositoryError::KeyMissing(place.to_owned())),
+        (Some(_), None) => Err(RepositoryError::KeyNeedless(place.to_owned())),
         (Some(key), Some(expected)) if check(key, &head.id) == *expected => {
             Ok(Seal::encrypted(&key.derive("objects", &head.id)))
         }
-        (Some(_), Some(_)) => Err(VaultError::KeyWrong(place.to_owned())),
+        (Some(_), Some(_)) => Err(RepositoryError::KeyWrong(place.to_owned())),
     }
 }
 

@@ -1,6 +1,6 @@
 //! The user's key of an encrypted backup: 32 bytes, written as 64 hexadecimal digits.
 
-use super::VaultError;
+use super::RepositoryError;
 use ring::hmac;
 use std::path::Path;
 
@@ -12,12 +12,13 @@ pub(crate) struct Key([u8; 32]);
 
 impl Key {
     /// From a file, or else from `QUORATE_BACKUP_KEY`; none if neither is given.
-    pub(crate) fn find(file: Option<&Path>) -> Result<Option<Self>, VaultError> {
+    pub(crate) fn find(file: Option<&Path>) -> Result<Option<Self>, RepositoryError> {
         if let Some(path) = file {
             let shown = path.display().to_string();
             // Whatever is no text is no key either.
-            let text = std::fs::read(path)
-                .map_err(|error| VaultError::Key(format!("{shown} cannot be read: {error}")))?;
+            let text = std::fs::read(path).map_err(|error| {
+                RepositoryError::Key(format!("{shown} cannot be read: {error}"))
+            })?;
             return Self::parse(&String::from_utf8_lossy(&text), &shown).map(Some);
         }
         let text = crate::config::environment::variable(VARIABLE);
@@ -28,7 +29,7 @@ impl Key {
     }
 
     /// `place` is where `text` comes from.
-    pub(crate) fn parse(text: &str, place: &str) -> Result<Self, VaultError> {
+    pub(crate) fn parse(text: &str, place: &str) -> Result<Self, RepositoryError> {
         // Editors begin files with a mark and end lines in their own way.
         let digits = text.trim_start_matches('\u{feff}').trim();
         let key = unhex(digits).and_then(|bytes| bytes.try_into().ok());
@@ -39,7 +40,7 @@ impl Key {
                 count if is_hex => format!("{count}"),
                 _ => "other characters".to_owned(),
             };
-            VaultError::Key(format!(
+            RepositoryError::Key(format!(
                 "{place} is no key: that would be 64 hexadecimal digits, as `openssl rand -hex 32` \
                  prints, and it has {found}"
             ))

@@ -1,7 +1,7 @@
 //! What to read to restore a cut.
 
 use super::series::{Log, Series, copy_for, first_log_with_batches};
-use super::{Place, Result, Store, VaultError};
+use super::{Place, RepositoryError, Result, Store};
 use quorate_archive::{Cut, Record};
 use quorate_base::{Index, Millis, ShardId};
 use quorate_node::cluster::ClusterMap;
@@ -34,17 +34,17 @@ pub(crate) struct TablePlan {
 /// For the last cut that is not after `time`, or the last one of all.
 pub(super) fn plan(store: &Store, series: &Series, time: Option<Millis>) -> Result<Plan> {
     let Some((since, until)) = series.restorable() else {
-        return Err(VaultError::Unfinished(series.name()));
+        return Err(RepositoryError::Unfinished(series.name()));
     };
     let time = time.unwrap_or(until);
     if time < since {
-        return Err(VaultError::TooEarly(series.name(), since));
+        return Err(RepositoryError::TooEarly(series.name(), since));
     }
     let (log, cut) = find_cut(store, series, time)?;
     let (copies, replicated) = (series.copies(), with_other_replicas(&cut));
     let table = |(shard, end): (&ShardId, &Index)| {
         let copy = copies.get(shard).and_then(|copies| copy_for(copies, log, *end));
-        let copy = copy.ok_or_else(|| VaultError::CopyMissing(series.name(), *shard))?;
+        let copy = copy.ok_or_else(|| RepositoryError::CopyMissing(series.name(), *shard))?;
         let pieces = copy.objects.iter().map(|object| series.place(object)).collect();
         let needs_log = copy.applied < *end || replicated.contains(shard);
         Ok((*shard, TablePlan { pieces, log: copy.log, applied: copy.applied, needs_log }))
@@ -65,13 +65,13 @@ pub(super) fn plan(store: &Store, series: &Series, time: Option<Millis>) -> Resu
     for found in series.logs().filter(|found| (first..=log).contains(&found.number)) {
         // Two of one number are there if an archiver was taken over while it wrote.
         if found.number > next {
-            return Err(VaultError::LogMissing(series.name(), next));
+            return Err(RepositoryError::LogMissing(series.name(), next));
         }
         next = found.number + 1;
         logs.push(series.place(&found.object));
     }
     if next <= log {
-        return Err(VaultError::LogMissing(series.name(), next));
+        return Err(RepositoryError::LogMissing(series.name(), next));
     }
     Ok(Plan { cut, tables, logs })
 }
@@ -97,5 +97,5 @@ pub(super) fn find_cut(store: &Store, series: &Series, time: Millis) -> Result<(
             return Ok((log.number, cut));
         }
     }
-    Err(VaultError::Unfinished(series.name()))
+    Err(RepositoryError::Unfinished(series.name()))
 }

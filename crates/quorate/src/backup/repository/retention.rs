@@ -6,7 +6,7 @@
 use super::names::{Name, SeriesName};
 use super::plan::{find_cut, with_other_replicas};
 use super::series::{Copy, Series, copy_for, first_log_with_batches};
-use super::{Result, Store, Vault};
+use super::{Repository, Result, Store};
 use quorate_archive::Cut;
 use quorate_base::{Millis, ShardId};
 use std::collections::BTreeSet;
@@ -28,7 +28,7 @@ pub(crate) struct Retired {
     pub(crate) bytes: u64,
 }
 
-impl Vault {
+impl Repository {
     /// Everything that can be restored for a time from `since` on stays so, and with it the last cut
     /// before that. So the last backup of a cluster stays, however old it is. Other clusters' series are
     /// not touched.
@@ -190,24 +190,28 @@ mod tests {
     use std::collections::BTreeMap;
 
     /// Every moment that can still be restored.
-    fn check(vault: &Vault, moments: &BTreeMap<Millis, BTreeMap<u32, u64>>, since: Millis) {
-        let all = vault.series().unwrap();
+    fn check(
+        repository: &Repository,
+        moments: &BTreeMap<Millis, BTreeMap<u32, u64>>,
+        since: Millis,
+    ) {
+        let all = repository.series().unwrap();
         for (time, ends) in moments.range(since..) {
             let has = |series: &&Series| {
                 series.restorable().is_some_and(|(first, last)| first <= *time && last >= *time)
             };
             let series = all.iter().find(has).unwrap_or_else(|| panic!("{time} is gone"));
-            let plan = vault.plan(series, Some(*time)).unwrap();
-            assert_eq!((plan.cut.time, restore(vault, &plan)), (*time, ends.clone()));
+            let plan = repository.plan(series, Some(*time)).unwrap();
+            assert_eq!((plan.cut.time, restore(repository, &plan)), (*time, ends.clone()));
         }
     }
 
     #[test]
     fn a_series_loses_what_newer_copies_replace() {
         let dir = tempfile::tempdir().unwrap();
-        let vault = Vault::create(url(dir.path()), None).unwrap();
+        let repository = Repository::create(url(dir.path()), None).unwrap();
         let mut cluster = Cluster::new(&[(0, 5), (7, 50)]);
-        let writer = vault.begin(9, cluster.now).unwrap();
+        let writer = repository.begin(9, cluster.now).unwrap();
         let mut moments = BTreeMap::new();
         for round in 0..12 {
             // One after the other, as an archiver would do it.
@@ -220,27 +224,27 @@ mod tests {
             cluster.step(&writer).unwrap();
             moments.insert(cluster.now, cluster.ends.clone());
             let since = cluster.now.saturating_sub(3 * SECOND);
-            vault.retire(9, since, cluster.now).unwrap();
-            check(&vault, &moments, since);
-            assert_eq!(vault.retire(9, since, cluster.now).unwrap(), Retired::default());
+            repository.retire(9, since, cluster.now).unwrap();
+            check(&repository, &moments, since);
+            assert_eq!(repository.retire(9, since, cluster.now).unwrap(), Retired::default());
         }
-        let series = &vault.series().unwrap()[0];
+        let series = &repository.series().unwrap()[0];
         let (first, _) = series.restorable().unwrap();
         assert!(first > *moments.keys().next().unwrap(), "cuts without their copies are listed");
         assert!(series.logs().count() < 10 && series.copies()[&0].len() <= 2);
         // An archiver that comes later goes on.
-        let writer = vault.resume(series).unwrap();
+        let writer = repository.resume(series).unwrap();
         assert_eq!(cluster.step(&writer).unwrap(), Some(cluster.now));
     }
 
     #[test]
     fn the_last_cut_before_the_time_stays() {
         let dir = tempfile::tempdir().unwrap();
-        let vault = Vault::create(url(dir.path()), None).unwrap();
+        let repository = Repository::create(url(dir.path()), None).unwrap();
         let mut cluster = Cluster::new(&[(0, 5)]);
         let mut moments = BTreeMap::new();
         for _ in 0..3 {
-            let writer = vault.begin(9, cluster.now).unwrap();
+            let writer = repository.begin(9, cluster.now).unwrap();
             cluster.copy(&writer, 0);
             for _ in 0..3 {
                 cluster.step(&writer).unwrap();
@@ -248,50 +252,50 @@ mod tests {
             }
         }
         // Of another cluster, and of an archiver that failed early.
-        let other = vault.begin(8, 0).unwrap();
+        let other = repository.begin(8, 0).unwrap();
         cluster.copy(&other, 0);
         cluster.step(&other).unwrap();
-        vault.begin(9, cluster.now - 9 * SECOND).unwrap();
-        let names = || vault.series().unwrap().iter().map(Series::name).collect::<Vec<_>>();
+        repository.begin(9, cluster.now - 9 * SECOND).unwrap();
+        let names = || repository.series().unwrap().iter().map(Series::name).collect::<Vec<_>>();
         let all = names();
         let times: Vec<_> = moments.keys().copied().collect();
         // Between the first and the second series.
-        assert_eq!(vault.retire(9, times[3] - 1, cluster.now).unwrap().series, [""; 0]);
-        check(&vault, &moments, times[2]);
-        let retired = vault.retire(9, times[3], cluster.now).unwrap();
+        assert_eq!(repository.retire(9, times[3] - 1, cluster.now).unwrap().series, [""; 0]);
+        check(&repository, &moments, times[2]);
+        let retired = repository.retire(9, times[3], cluster.now).unwrap();
         assert_eq!(retired.series.len(), 1);
-        check(&vault, &moments, times[3]);
+        check(&repository, &moments, times[3]);
         let later = cluster.now + 2 * UNFINISHED_KEPT;
-        assert_eq!(vault.retire(9, later, later).unwrap().series.len(), 2);
+        assert_eq!(repository.retire(9, later, later).unwrap().series.len(), 2);
         let left = names();
         assert_eq!(left.len(), 2, "the last one of each cluster: {left:?} of {all:?}");
-        check(&vault, &moments, cluster.now);
+        check(&repository, &moments, cluster.now);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 3);
     }
 
     #[test]
     fn a_series_deleted_in_part_is_not_listed_as_good() {
         let dir = tempfile::tempdir().unwrap();
-        let vault = Vault::create(url(dir.path()), None).unwrap();
+        let repository = Repository::create(url(dir.path()), None).unwrap();
         let mut cluster = Cluster::new(&[(0, 5)]);
-        let writer = vault.begin(9, cluster.now).unwrap();
+        let writer = repository.begin(9, cluster.now).unwrap();
         cluster.copy(&writer, 0);
         cluster.step(&writer).unwrap();
-        let series = &vault.series().unwrap()[0];
+        let series = &repository.series().unwrap()[0];
         // As after a crash.
-        remove(&vault.0, series, NEVER, &BTreeSet::new()).unwrap();
-        let series = &vault.series().unwrap()[0];
+        remove(&repository.0, series, NEVER, &BTreeSet::new()).unwrap();
+        let series = &repository.series().unwrap()[0];
         assert_eq!(series.restorable(), None);
-        assert_eq!(vault.retire(9, 0, cluster.now).unwrap().series, [series.name()]);
-        assert_eq!(vault.series().unwrap().len(), 0);
+        assert_eq!(repository.retire(9, 0, cluster.now).unwrap().series, [series.name()]);
+        assert_eq!(repository.series().unwrap().len(), 0);
     }
 
     #[test]
     fn idle_shards_do_not_pin_the_log_and_other_clusters_are_left_alone() {
         let dir = tempfile::tempdir().unwrap();
-        let vault = Vault::create(url(dir.path()), None).unwrap();
+        let repository = Repository::create(url(dir.path()), None).unwrap();
         let mut cluster = Cluster::new(&[(0, 5), (1, 5), (2, 5)]);
-        let writer = vault.begin(9, cluster.now).unwrap();
+        let writer = repository.begin(9, cluster.now).unwrap();
         (0..3).for_each(|shard| cluster.copy(&writer, shard));
         let write = |cluster: &mut Cluster, shard| {
             let after = cluster.ends[&shard];
@@ -302,16 +306,19 @@ mod tests {
         // Shard 1 changes once, shard 2 never.
         write(&mut cluster, 1);
         (0..10).for_each(|_| write(&mut cluster, 0));
-        assert_eq!(vault.stale_shards(&writer.listing().unwrap(), 0).unwrap(), [0; 0]);
-        assert_eq!(vault.stale_shards(&writer.listing().unwrap(), cluster.now).unwrap(), [0, 1]);
+        assert_eq!(repository.stale_shards(&writer.listing().unwrap(), 0).unwrap(), [0; 0]);
+        assert_eq!(
+            repository.stale_shards(&writer.listing().unwrap(), cluster.now).unwrap(),
+            [0, 1]
+        );
         (0..2).for_each(|shard| cluster.copy(&writer, shard));
         write(&mut cluster, 0);
-        assert_eq!(vault.plan(&writer.listing().unwrap(), None).unwrap().logs.len(), 1);
+        assert_eq!(repository.plan(&writer.listing().unwrap(), None).unwrap().logs.len(), 1);
 
-        assert_eq!(vault.retire(8, cluster.now, cluster.now).unwrap(), Retired::default());
-        vault.retire(9, cluster.now, cluster.now).unwrap();
+        assert_eq!(repository.retire(8, cluster.now, cluster.now).unwrap(), Retired::default());
+        repository.retire(9, cluster.now, cluster.now).unwrap();
         assert_eq!(writer.listing().unwrap().logs().count(), 2);
         write(&mut cluster, 2);
-        check(&vault, &[(cluster.now, cluster.ends.clone())].into(), 0);
+        check(&repository, &[(cluster.now, cluster.ends.clone())].into(), 0);
     }
 }

@@ -2,7 +2,7 @@
 //! copies more.
 
 use super::names::{Name, SeriesName};
-use super::{Result, Series, Store, Vault};
+use super::{Repository, Result, Series, Store};
 use quorate_base::{Millis, ShardId, Term};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -30,7 +30,7 @@ pub(crate) struct Replica {
     pub(crate) id: Term,
 }
 
-impl Vault {
+impl Repository {
     /// The state that the last archiver of a series wrote.
     pub(crate) fn state(&self, series: &Series) -> Result<ArchiverState> {
         ArchiverState::read(&self.0, series.name)

@@ -61,18 +61,18 @@ fn ends(writer: &Writer) -> BTreeMap<ShardId, Index> {
 }
 
 /// What a restore finds: for each shard the number of entries that it had.
-pub(super) fn restore(vault: &Vault, plan: &Plan) -> BTreeMap<ShardId, Index> {
+pub(super) fn restore(repository: &Repository, plan: &Plan) -> BTreeMap<ShardId, Index> {
     let mut found = BTreeMap::new();
     for (shard, table) in &plan.tables {
         for piece in &table.pieces {
-            for record in vault.records(piece).unwrap() {
+            for record in repository.records(piece).unwrap() {
                 let Record::Table { pairs, .. } = record else { panic!("{record:?}") };
                 let value = String::from_utf8(pairs[0].1.clone()).unwrap();
                 found.insert(*shard, value.parse().unwrap());
             }
         }
     }
-    for record in plan.logs.iter().flat_map(|log| vault.records(log).unwrap()) {
+    for record in plan.logs.iter().flat_map(|log| repository.records(log).unwrap()) {
         let Record::Log { shard, entries } = record else { continue };
         for entry in entries {
             let Some(at) = found.get_mut(&shard) else { continue };
@@ -92,30 +92,30 @@ pub(super) fn url(path: &Path) -> &str {
 /// Backs up a cluster for a while, and restores each moment.
 pub(super) fn check_every_moment(storage: &dyn Fn() -> Storage) {
     let key = Key::parse(&"ab".repeat(32), "x").unwrap();
-    let vault = Vault::create_at(storage(), Some(&key)).unwrap();
+    let repository = Repository::create_at(storage(), Some(&key)).unwrap();
     let mut cluster = Cluster::new(&[(0, 5), (7, 50)]);
-    let writer = vault.begin(9, cluster.now).unwrap();
+    let writer = repository.begin(9, cluster.now).unwrap();
     cluster.copy(&writer, 0);
     assert_eq!(cluster.step(&writer).unwrap(), None, "a shard has no copy yet");
-    assert!(vault.plan(&vault.series().unwrap()[0], None).is_err());
+    assert!(repository.plan(&repository.series().unwrap()[0], None).is_err());
     cluster.copy(&writer, 7);
     let mut moments = BTreeMap::new();
     for _ in 0..5 {
         assert_eq!(cluster.step(&writer).unwrap(), Some(cluster.now));
         moments.insert(cluster.now, cluster.ends.clone());
     }
-    let vault = Vault::open_at(storage(), Some(&key)).unwrap();
-    let series = &vault.series().unwrap()[0];
+    let repository = Repository::open_at(storage(), Some(&key)).unwrap();
+    let series = &repository.series().unwrap()[0];
     assert_eq!((series.cluster(), series.began()), (9, 100 * SECOND));
     let (first, last) = (*moments.keys().next().unwrap(), cluster.now);
     assert_eq!(series.restorable(), Some((first, last)));
     for (time, ends) in &moments {
-        let plan = vault.plan(series, Some(time + 1)).unwrap();
+        let plan = repository.plan(series, Some(time + 1)).unwrap();
         assert_eq!(plan.cut.time, *time);
-        assert_eq!(restore(&vault, &plan), *ends);
+        assert_eq!(restore(&repository, &plan), *ends);
     }
-    assert_eq!(vault.plan(series, None).unwrap().cut.time, last);
-    let early = vault.plan(series, Some(first - 1)).unwrap_err().to_string();
+    assert_eq!(repository.plan(series, None).unwrap().cut.time, last);
+    let early = repository.plan(series, Some(first - 1)).unwrap_err().to_string();
     assert!(early.ends_with("it begins at 1970-01-01 00:01:42 UTC"), "{early}");
 }
 
@@ -128,15 +128,15 @@ fn every_moment_comes_back_from_a_directory() {
 #[test]
 fn an_archiver_goes_on_where_another_one_was() {
     let dir = tempfile::tempdir().unwrap();
-    let vault = Vault::create(url(dir.path()), None).unwrap();
+    let repository = Repository::create(url(dir.path()), None).unwrap();
     let mut cluster = Cluster::new(&[(0, 5), (7, 50)]);
-    let old = vault.begin(9, cluster.now).unwrap();
+    let old = repository.begin(9, cluster.now).unwrap();
     cluster.copy(&old, 0);
     cluster.copy(&old, 7);
     for _ in 0..3 {
         cluster.step(&old).unwrap();
     }
-    let new = vault.resume(&vault.series().unwrap()[0]).unwrap();
+    let new = repository.resume(&repository.series().unwrap()[0]).unwrap();
     assert_eq!((ends(&new), new.last_cut()), (cluster.ends.clone(), Some(cluster.now)));
     assert!(new.positions().values().all(|(_, term)| *term > 0), "{:?}", new.positions());
     let error = cluster.step(&old).unwrap_err().to_string();
@@ -147,16 +147,16 @@ fn an_archiver_goes_on_where_another_one_was() {
     let missed: Vec<_> = ends(&new).iter().map(|(s, at)| cluster.log(*s, *at)).collect();
     new.put_log(&missed).unwrap();
     assert_eq!(cluster.step(&new).unwrap(), Some(cluster.now));
-    let plan = vault.plan(&vault.series().unwrap()[0], None).unwrap();
-    assert_eq!(restore(&vault, &plan), cluster.ends);
+    let plan = repository.plan(&repository.series().unwrap()[0], None).unwrap();
+    assert_eq!(restore(&repository, &plan), cluster.ends);
 }
 
 #[test]
 fn a_new_copy_bridges_a_gap_in_the_log() {
     let dir = tempfile::tempdir().unwrap();
-    let vault = Vault::create(url(dir.path()), None).unwrap();
+    let repository = Repository::create(url(dir.path()), None).unwrap();
     let mut cluster = Cluster::new(&[(0, 5), (7, 50)]);
-    let writer = vault.begin(9, cluster.now).unwrap();
+    let writer = repository.begin(9, cluster.now).unwrap();
     cluster.copy(&writer, 0);
     cluster.copy(&writer, 7);
     let before = cluster.step(&writer).unwrap();
@@ -164,18 +164,18 @@ fn a_new_copy_bridges_a_gap_in_the_log() {
     assert_eq!(cluster.step(&writer).unwrap(), before);
     cluster.copy(&writer, 7);
     assert_eq!(cluster.step(&writer).unwrap(), Some(cluster.now));
-    let series = &vault.series().unwrap()[0];
-    restore(&vault, &vault.plan(series, before).unwrap());
-    let plan = vault.plan(series, None).unwrap();
-    assert_eq!(restore(&vault, &plan), cluster.ends);
+    let series = &repository.series().unwrap()[0];
+    restore(&repository, &repository.plan(series, before).unwrap());
+    let plan = repository.plan(series, None).unwrap();
+    assert_eq!(restore(&repository, &plan), cluster.ends);
     assert_eq!(plan.logs.len(), 3, "the other shard needs them all");
 }
 
 #[test]
 fn big_tables_become_many_pieces() {
     let dir = tempfile::tempdir().unwrap();
-    let vault = Vault::create(url(dir.path()), None).unwrap();
-    let writer = vault.begin(9, 0).unwrap();
+    let repository = Repository::create(url(dir.path()), None).unwrap();
+    let writer = repository.begin(9, 0).unwrap();
     let mut copy = writer.copy(0, Mark { applied: 5, term: 1, keys: 20 });
     let value = vec![b'v'; 1 << 20];
     for key in 0..20 {
@@ -186,8 +186,8 @@ fn big_tables_become_many_pieces() {
     assert_eq!(ends(&writer), [(0, 5)].into());
     let cluster = Cluster::new(&[(0, 5)]);
     writer.put_log(&[cluster.cut()]).unwrap();
-    let plan = vault.plan(&vault.series().unwrap()[0], None).unwrap();
-    let pieces = plan.tables[&0].pieces.iter().map(|piece| vault.records(piece).unwrap());
+    let plan = repository.plan(&repository.series().unwrap()[0], None).unwrap();
+    let pieces = plan.tables[&0].pieces.iter().map(|piece| repository.records(piece).unwrap());
     let mut keys = Vec::new();
     for (at, records) in pieces.enumerate() {
         let [Record::Table { number, last, pairs, .. }] = &records[..] else { panic!() };
@@ -200,9 +200,9 @@ fn big_tables_become_many_pieces() {
 #[test]
 fn what_has_waited_for_long_becomes_several_objects() {
     let dir = tempfile::tempdir().unwrap();
-    let vault = Vault::create(url(dir.path()), None).unwrap();
+    let repository = Repository::create(url(dir.path()), None).unwrap();
     let mut cluster = Cluster::new(&[(0, 1000), (7, 1000)]);
-    let writer = vault.begin(9, cluster.now).unwrap();
+    let writer = repository.begin(9, cluster.now).unwrap();
     cluster.copy(&writer, 0);
     cluster.copy(&writer, 7);
     let mut records = Vec::new();
@@ -212,8 +212,8 @@ fn what_has_waited_for_long_becomes_several_objects() {
     }
     records.push(cluster.cut());
     assert_eq!(writer.put_log(&records).unwrap(), Some(cluster.now));
-    let plan = vault.plan(&vault.series().unwrap()[0], None).unwrap();
-    assert_eq!(restore(&vault, &plan), cluster.ends);
+    let plan = repository.plan(&repository.series().unwrap()[0], None).unwrap();
+    assert_eq!(restore(&repository, &plan), cluster.ends);
     assert_eq!(plan.logs.len(), 4, "1,000 entries of 4 bytes");
 }
 
@@ -223,9 +223,9 @@ fn check_history(seed: u64) {
     println!("seed {seed}");
     let mut random = Prng::new(seed);
     let dir = tempfile::tempdir().unwrap();
-    let vault = Vault::create(url(dir.path()), None).unwrap();
+    let repository = Repository::create(url(dir.path()), None).unwrap();
     let mut cluster = Cluster::new(&[(0, 5), (1, 50)]);
-    let mut writer = vault.begin(9, cluster.now).unwrap();
+    let mut writer = repository.begin(9, cluster.now).unwrap();
     let (mut sent, mut moments, mut since) = (BTreeMap::new(), BTreeMap::new(), 0);
     let mut gone = BTreeMap::new();
     for _ in 0..70 {
@@ -239,13 +239,13 @@ fn check_history(seed: u64) {
             }
             // The archiver starts again, or anew.
             2 => {
-                let series = vault.series().unwrap();
-                writer = vault.resume(series.last().unwrap()).unwrap();
+                let series = repository.series().unwrap();
+                writer = repository.resume(series.last().unwrap()).unwrap();
                 sent = ends(&writer);
                 sent.retain(|shard, _| cluster.ends.contains_key(shard));
             }
             3 if random.below(4) == 0 => {
-                writer = vault.begin(9, cluster.now).unwrap();
+                writer = repository.begin(9, cluster.now).unwrap();
                 sent.clear();
             }
             // It misses a part of a log.
@@ -253,7 +253,7 @@ fn check_history(seed: u64) {
             5 => drop(writer.copy(shard, Mark { applied: 1, term: 1, keys: 1 })),
             6 => {
                 since = since.max(cluster.now - random.below(30) * SECOND);
-                vault.retire(9, since, cluster.now).unwrap();
+                repository.retire(9, since, cluster.now).unwrap();
             }
             7..10 if cluster.ends.contains_key(&shard) => {
                 sent.entry(shard).or_insert(cluster.copy_late(&writer, shard, random.below(4)));
@@ -273,16 +273,20 @@ fn check_history(seed: u64) {
             }
         }
     }
-    let all = vault.series().unwrap();
+    let all = repository.series().unwrap();
     let first = moments.range(..=since).next_back().map_or(0, |(time, _)| *time);
     for (time, ends) in moments.range(first..) {
-        let plans: Vec<_> = all.iter().map(|series| vault.plan(series, Some(*time))).collect();
+        let plans: Vec<_> = all.iter().map(|series| repository.plan(series, Some(*time))).collect();
         let best = plans.iter().flatten().max_by_key(|plan| plan.cut.time);
         let plan = best.unwrap_or_else(|| panic!("seed {seed}, {time}: {plans:?}, {all:?}"));
-        assert_eq!((plan.cut.time, restore(&vault, plan)), (*time, ends.clone()), "seed {seed}");
+        assert_eq!(
+            (plan.cut.time, restore(&repository, plan)),
+            (*time, ends.clone()),
+            "seed {seed}"
+        );
     }
     for series in all.iter().filter(|series| series.restorable().is_some()) {
-        let verified = vault.verify(series).unwrap();
+        let verified = repository.verify(series).unwrap();
         assert_eq!(verified.problems, [""; 0], "seed {seed}");
         assert_eq!(verified.restorable, series.ranges(), "seed {seed}");
     }
@@ -307,16 +311,16 @@ fn a_copy_from_after_a_cut_lacks_the_log_before_it() {
 fn a_place_that_vanishes_is_not_filled_anew() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("disk");
-    let vault = Vault::create(url(&path), None).unwrap();
+    let repository = Repository::create(url(&path), None).unwrap();
     let mut cluster = Cluster::new(&[(0, 5)]);
-    let writer = vault.begin(9, cluster.now).unwrap();
+    let writer = repository.begin(9, cluster.now).unwrap();
     cluster.copy(&writer, 0);
     // As if it were not mounted any more.
     std::fs::remove_dir_all(&path).unwrap();
     std::fs::create_dir(&path).unwrap();
     let error = cluster.step(&writer).unwrap_err().to_string();
     assert!(error.contains("is gone: was it deleted, or is a disk not mounted"), "{error}");
-    let error = Vault::open(url(&path), None).map(|_| ()).unwrap_err().to_string();
+    let error = Repository::open(url(&path), None).map(|_| ()).unwrap_err().to_string();
     assert!(error.starts_with("there is no backup at"), "{error}");
 }
 
@@ -324,10 +328,10 @@ fn a_place_that_vanishes_is_not_filled_anew() {
 fn the_format_is_raised_before_the_first_new_generation() {
     let dir = tempfile::tempdir().unwrap();
     let key = Key::parse(&"ab".repeat(32), "x").unwrap();
-    let vault = Vault::create(url(dir.path()), Some(&key)).unwrap();
+    let repository = Repository::create(url(dir.path()), Some(&key)).unwrap();
     let head = || std::fs::read_to_string(dir.path().join(head::NAME)).unwrap();
     let mut cluster = Cluster::new(&[]);
-    let writer = vault.begin(9, cluster.now).unwrap();
+    let writer = repository.begin(9, cluster.now).unwrap();
     let mut moments = Vec::new();
     for (generation, index, format) in [(0, 50, 1), (1, 7, 2)] {
         writer.update(|state| state.replicas = [(0, Replica { generation, id: 1 })].into());
@@ -336,8 +340,11 @@ fn the_format_is_raised_before_the_first_new_generation() {
         moments.push((cluster.step(&writer).unwrap(), cluster.ends.clone()));
         assert!(head().contains(&format!("\"format\": {format}")), "{}", head());
     }
-    let vault = Vault::open(url(dir.path()), Some(&key)).unwrap();
+    let repository = Repository::open(url(dir.path()), Some(&key)).unwrap();
     for (time, ends) in moments {
-        assert_eq!(restore(&vault, &vault.plan(&writer.listing().unwrap(), time).unwrap()), ends);
+        assert_eq!(
+            restore(&repository, &repository.plan(&writer.listing().unwrap(), time).unwrap()),
+            ends
+        );
     }
 }

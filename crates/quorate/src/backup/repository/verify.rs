@@ -3,7 +3,7 @@
 use super::coverage::Coverage;
 use super::names::{Name, time_text};
 use super::series::{Copy, Series, follows};
-use super::{Result, Vault, VaultError};
+use super::{Repository, RepositoryError, Result};
 use crate::look::text;
 use quorate_archive::{Cut, Record};
 use quorate_base::{Millis, ShardId};
@@ -21,7 +21,7 @@ pub(crate) struct Verified {
     pub(crate) bytes: u64,
 }
 
-impl Vault {
+impl Repository {
     /// Reads all objects of a series. Errors are those of the storage, not of what it has.
     pub(crate) fn verify(&self, series: &Series) -> Result<Verified> {
         let mut verified = Verified::default();
@@ -38,7 +38,7 @@ impl Vault {
         if let Some(last) = self.state(series)?.last_log
             && self.0.series(series.name)?.logs().all(|log| log.number < last)
         {
-            verified.problems.push(VaultError::LogMissing(series.name(), last).to_string());
+            verified.problems.push(RepositoryError::LogMissing(series.name(), last).to_string());
         }
         if verified.restorable.is_empty() {
             verified.problems.push("nothing can be restored".into());
@@ -80,7 +80,7 @@ impl Vault {
         // Without its end, it may be on its way or have been given up.
         let has_end = copy.objects.last().is_some_and(|object| object.name.is_end());
         if has_end && !copy.is_complete {
-            let error = VaultError::PiecesMissing(shard, copy.number);
+            let error = RepositoryError::PiecesMissing(shard, copy.number);
             verified.problems.push(error.to_string());
         }
         Ok(is_good)
@@ -95,7 +95,7 @@ impl Vault {
         let ((since, mut next), mut last_gap) = (series.kept(), None);
         for log in series.logs() {
             if log.number > next {
-                let error = VaultError::LogMissing(series.name(), next);
+                let error = RepositoryError::LogMissing(series.name(), next);
                 verified.problems.push(error.to_string());
             }
             next = log.number + 1;
@@ -137,7 +137,7 @@ impl Vault {
         verified.bytes += bytes;
         match self.0.records(path) {
             Ok(records) => Ok(Some(records)),
-            Err(error @ VaultError::Damaged(..)) => {
+            Err(error @ RepositoryError::Damaged(..)) => {
                 verified.problems.push(error.to_string());
                 Ok(None)
             }
@@ -176,10 +176,10 @@ mod tests {
     use std::path::PathBuf;
 
     /// A series with cuts at 101 s to 106 s, and the paths of its objects.
-    fn series(dir: &tempfile::TempDir) -> (Vault, Vec<PathBuf>) {
-        let vault = Vault::create(url(dir.path()), None).unwrap();
+    fn series(dir: &tempfile::TempDir) -> (Repository, Vec<PathBuf>) {
+        let repository = Repository::create(url(dir.path()), None).unwrap();
         let mut cluster = Cluster::new(&[(0, 5), (7, 50)]);
-        let writer = vault.begin(9, cluster.now).unwrap();
+        let writer = repository.begin(9, cluster.now).unwrap();
         cluster.copy(&writer, 0);
         cluster.copy(&writer, 7);
         for _ in 0..6 {
@@ -189,18 +189,18 @@ mod tests {
         let mut paths: Vec<_> =
             std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
         paths.sort_unstable();
-        (vault, paths)
+        (repository, paths)
     }
 
-    fn verify(vault: &Vault) -> Verified {
-        vault.verify(&vault.series().unwrap()[0]).unwrap()
+    fn verify(repository: &Repository) -> Verified {
+        repository.verify(&repository.series().unwrap()[0]).unwrap()
     }
 
     #[test]
     fn a_good_series_says_since_when_and_until_when() {
         let dir = tempfile::tempdir().unwrap();
-        let (vault, _) = series(&dir);
-        let verified = verify(&vault);
+        let (repository, _) = series(&dir);
+        let verified = verify(&repository);
         assert_eq!(verified.restorable, [(101 * SECOND, 106 * SECOND)]);
         assert_eq!(verified.problems, [""; 0]);
         let report = verified.report(136 * SECOND);
@@ -220,7 +220,7 @@ mod tests {
             (7, "flip", vec![], "table-00007-0000-000000-50-0-end: it is damaged"),
         ] {
             let dir = tempfile::tempdir().unwrap();
-            let (vault, paths) = series(&dir);
+            let (repository, paths) = series(&dir);
             let mut bytes = std::fs::read(&paths[at]).unwrap();
             match how {
                 "flip" => bytes[40] ^= 1,
@@ -230,7 +230,7 @@ mod tests {
             if how != "delete" {
                 std::fs::write(&paths[at], bytes).unwrap();
             }
-            let verified = verify(&vault);
+            let verified = verify(&repository);
             let expected = restorable.iter().map(|(a, b)| (a * SECOND, b * SECOND));
             assert!(expected.eq(verified.restorable.iter().copied()), "{verified:?}");
             let text = verified.problems.join("\n");

@@ -5,7 +5,7 @@ use super::key::hex;
 use super::names::{Name, SeriesName};
 use super::sealed::random;
 use super::series::{Series, copy_for, follows};
-use super::{ArchiverState, Result, Store, VaultError, head};
+use super::{ArchiverState, RepositoryError, Result, Store, head};
 use quorate_archive::{Mark, Record};
 use quorate_base::{Index, Millis, ShardId, Term};
 use std::collections::{BTreeMap, VecDeque};
@@ -195,8 +195,8 @@ impl Inner {
     fn check_owner(&self) -> Result<()> {
         match self.store.storage.get(&self.series.path(&Name::Writer))? {
             Some(id) if id == self.id.as_bytes() => Ok(()),
-            Some(_) => Err(VaultError::TakenOver(self.series.to_string())),
-            None => Err(VaultError::Gone(self.series.to_string())),
+            Some(_) => Err(RepositoryError::TakenOver(self.series.to_string())),
+            None => Err(RepositoryError::Gone(self.series.to_string())),
         }
     }
 

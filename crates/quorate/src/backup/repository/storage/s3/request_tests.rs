@@ -72,7 +72,7 @@ fn a_conditional_write_falls_back_only_where_it_is_unknown() {
 fn an_expired_token_in_the_environment_is_a_permanent_error() {
     let server = Server::start(&[EXPIRED]);
     let error = server.bucket(&KEYS).put("log", b"1").unwrap_err();
-    assert!(crate::backup::repository::VaultError::from(error).is_permanent());
+    assert!(crate::backup::repository::RepositoryError::from(error).is_permanent());
 }
 
 #[test]
