@@ -21,7 +21,7 @@ use quorate_data::table::Mark;
 use quorate_data::{Keyspace, Spec};
 use std::collections::{BTreeSet, VecDeque};
 
-/// How often upkeep runs while there is something for it to do.
+/// How often maintenance runs while there is something for it to do.
 const INTERVAL_MS: Millis = 100;
 
 /// Keys that one shard expires in one go.
@@ -56,9 +56,9 @@ const CUT_ENTRIES_MIN: u64 = 500;
 /// Memory is checked before the interval is over once reads have loaded this part of the budget.
 const LOADED_PART: u64 = 20;
 
-/// The upkeep of a worker.
+/// The maintenance of a worker.
 #[derive(Debug, Default)]
-pub(crate) struct Upkeep {
+pub(crate) struct Maintenance {
     /// When it runs next.
     next: Millis,
     /// There is more to do than fits one interval.
@@ -97,7 +97,7 @@ pub(crate) fn needs_values(spec: &Spec) -> bool {
     !spec.deletes_keys()
 }
 
-impl Upkeep {
+impl Maintenance {
     /// There is something to do at once.
     pub(crate) fn hurry(&mut self) {
         self.hurry = true;
@@ -124,23 +124,23 @@ impl Upkeep {
 }
 
 impl Worker {
-    pub(crate) fn upkeep_deadline(&self) -> Option<Millis> {
-        if self.upkeep.hurry || !self.upkeep.cutting.is_empty() {
+    pub(crate) fn maintenance_deadline(&self) -> Option<Millis> {
+        if self.maintenance.hurry || !self.maintenance.cutting.is_empty() {
             return Some(self.turn.now.mono);
         }
-        if let Some(since) = self.upkeep.stopping_since {
+        if let Some(since) = self.maintenance.stopping_since {
             let ends = [STOP_PATIENCE, FLUSH_PATIENCE].map(|patience| since + patience);
             if let Some(end) = ends.into_iter().find(|&end| self.turn.now.mono < end) {
                 return Some(end);
             }
         }
         let expires = |k: &Keyspace| k.keys_with_expiry() > 0 && self.shards.is_primary(k.shard());
-        let wanted = self.upkeep.excess
+        let wanted = self.maintenance.excess
             || self.sizes.has_news()
-            || self.upkeep.looked != self.journal.last_ticket()
-            || !self.upkeep.aside.is_empty()
+            || self.maintenance.looked != self.journal.last_ticket()
+            || !self.maintenance.aside.is_empty()
             || self.shards.db.iter().any(|k| expires(k) || !k.resident());
-        wanted.then_some(self.upkeep.next)
+        wanted.then_some(self.maintenance.next)
     }
 
     pub(crate) fn on_tick(&mut self) {
@@ -152,22 +152,22 @@ impl Worker {
         if self.is_impatient() {
             self.give_up_flushes();
         }
-        if self.turn.now.mono < self.upkeep.next && !self.upkeep.hurry {
+        if self.turn.now.mono < self.maintenance.next && !self.maintenance.hurry {
             return;
         }
-        let interval_over = self.turn.now.mono >= self.upkeep.next;
-        self.upkeep.hurry = false;
+        let interval_over = self.turn.now.mono >= self.maintenance.next;
+        self.maintenance.hurry = false;
         self.expire();
         if interval_over {
-            self.upkeep.next = self.turn.now.mono + INTERVAL_MS;
+            self.maintenance.next = self.turn.now.mono + INTERVAL_MS;
             self.sizes.try_again();
             self.set_goals();
         }
         self.evict();
-        if interval_over || self.upkeep.sweeps_on {
+        if interval_over || self.maintenance.sweeps_on {
             self.sweep();
         }
-        if interval_over || self.upkeep.has_loaded_much(&self.config) {
+        if interval_over || self.maintenance.has_loaded_much(&self.config) {
             self.keep_to_memory();
         }
         if interval_over {
@@ -212,7 +212,7 @@ impl Worker {
             let before = self.shards.batch_bytes(shard);
             let removed = self.shards.db.shard(shard).expire_due(EXPIRE_KEYS_MAX);
             self.stats.expired += removed as u64;
-            self.upkeep.hurry |= removed >= EXPIRE_KEYS_MAX;
+            self.maintenance.hurry |= removed >= EXPIRE_KEYS_MAX;
             self.shards.trace(&mut self.turn, shard, before);
             self.wake_waiters(shard);
         }
@@ -220,12 +220,12 @@ impl Worker {
 
     /// Removes keys that have expired, or that a full space lets go, and lie only in their table.
     fn sweep(&mut self) {
-        self.upkeep.sweeps_on = false;
+        self.maintenance.sweeps_on = false;
         if !self.may_expire() {
             return;
         }
         let count = self.shards.len();
-        let shards = (0..count).map(|step| ((self.upkeep.sweeping + step) % count) as ShardId);
+        let shards = (0..count).map(|step| ((self.maintenance.sweeping + step) % count) as ShardId);
         let is_next = |shard: &ShardId| {
             let is_partial =
                 self.shards.db.get(*shard).is_some_and(|keyspace| !keyspace.resident());
@@ -234,10 +234,10 @@ impl Worker {
                 && (self.shards.is_primary(*shard) || is_evictor(self, *shard))
         };
         let Some(shard) = { shards }.find(is_next) else { return };
-        self.upkeep.sweeping = shard as usize;
+        self.maintenance.sweeping = shard as usize;
         let from = self.shards.db.shard(shard).sweeps_from().to_vec();
         let Some(until) = self.read_until(shard, Reader::Sweep, &from) else { return };
-        self.upkeep.sweeping += 1;
+        self.maintenance.sweeping += 1;
         self.bound_turn();
         self.shards.touch(&mut self.turn, shard);
         let before = self.shards.batch_bytes(shard);
@@ -247,8 +247,8 @@ impl Worker {
         let swept = keyspace.sweep(SWEEP_PAIRS_MAX, until.as_deref(), goal).unwrap_or_default();
         self.stats.expired += swept.expired as u64;
         self.stats.evicted += swept.evicted as u64;
-        self.upkeep.sweeps_on = swept.evicted > 0;
-        self.upkeep.hurry |= self.upkeep.sweeps_on;
+        self.maintenance.sweeps_on = swept.evicted > 0;
+        self.maintenance.hurry |= self.maintenance.sweeps_on;
         self.shards.trace(&mut self.turn, shard, before);
         self.wake_waiters(shard);
     }
@@ -262,7 +262,7 @@ impl Worker {
             return self.flush_rest(shard);
         }
         if self.shards.db.get(shard).is_some_and(|keyspace| self.sizes.is_full(keyspace)) {
-            self.upkeep.hurry();
+            self.maintenance.hurry();
         }
         let due = self.shards.db.get(shard).is_some_and(|k| {
             // What is removed gives its room back once the table knows.
@@ -294,21 +294,21 @@ impl Worker {
         if !keyspace.batch().is_empty() || keyspace.is_flushing() || !may_flush {
             return;
         }
-        self.upkeep.flushes += 1;
+        self.maintenance.flushes += 1;
         let (index, term) = slot.applied();
         keyspace.begin_cut(index, term);
-        self.upkeep.cutting.push_back(shard);
+        self.maintenance.cutting.push_back(shard);
     }
 
     /// Whether another flush may begin.
     fn may_flush(&self) -> bool {
-        self.upkeep.flushes < FLUSHES_MAX && (!self.exchange.holds_flushes() || self.stopping)
+        self.maintenance.flushes < FLUSHES_MAX && (!self.exchange.holds_flushes() || self.stopping)
     }
 
     /// Goes on with a flush that a job has begun.
     pub(crate) fn go_on_with_cut(&mut self, shard: ShardId) {
-        self.upkeep.flushes += 1;
-        self.upkeep.cutting.push_back(shard);
+        self.maintenance.flushes += 1;
+        self.maintenance.cutting.push_back(shard);
     }
 
     /// The same for a shard that comes home from the worker whose job that was.
@@ -316,7 +316,7 @@ impl Worker {
         let is_cut = self.shards.get(shard).is_some_and(|slot| slot.is_cut);
         if is_cut
             && self.shards.db.shard(shard).is_cutting()
-            && !self.upkeep.cutting.contains(&shard)
+            && !self.maintenance.cutting.contains(&shard)
         {
             self.go_on_with_cut(shard);
         }
@@ -324,16 +324,16 @@ impl Worker {
 
     /// Goes on with the flushes under way: a little more than commands can add to them meanwhile.
     pub(crate) fn cut(&mut self) {
-        let commands = std::mem::replace(&mut self.upkeep.commands, self.stats.commands);
-        let Some(&shard) = self.upkeep.cutting.front() else { return };
+        let commands = std::mem::replace(&mut self.maintenance.commands, self.stats.commands);
+        let Some(&shard) = self.maintenance.cutting.front() else { return };
         let limit = CUT_ENTRIES_MIN + self.stats.commands.saturating_sub(commands);
         let Some(slot) = self.shards.logs.get_mut(shard) else {
             // It is lent; the others go first.
-            return self.upkeep.cutting.rotate_left(1);
+            return self.maintenance.cutting.rotate_left(1);
         };
         if let Some(flush) = self.shards.db.shard(shard).cut_some(limit as usize) {
             slot.flush = Some(flush);
-            self.upkeep.cutting.pop_front();
+            self.maintenance.cutting.pop_front();
             self.release_flush(shard);
         }
     }
@@ -353,12 +353,12 @@ impl Worker {
             return;
         }
         let Some(slot) = self.shards.get_mut(shard) else {
-            self.upkeep.flushed_late.push((shard, mark));
+            self.maintenance.flushed_late.push((shard, mark));
             return;
         };
         let (unload, is_cut) = (std::mem::take(&mut slot.unload), std::mem::take(&mut slot.is_cut));
         self.shards.db.shard(shard).flushed(mark);
-        self.upkeep.flushes -= 1;
+        self.maintenance.flushes -= 1;
         if is_cut {
             self.hand_out_table(shard);
         }
@@ -378,7 +378,7 @@ impl Worker {
     }
 
     fn stops_for(&self, time: Millis) -> bool {
-        self.upkeep.stopping_since.is_some_and(|since| self.turn.now.mono >= since + time)
+        self.maintenance.stopping_since.is_some_and(|since| self.turn.now.mono >= since + time)
     }
 
     /// Gives up flushes of what others have not committed, and lets others go first that can be
@@ -399,8 +399,8 @@ impl Worker {
         let slot = &mut self.shards[shard];
         let cut = slot.flush.take().is_some();
         if cut || self.shards.db.shard(shard).is_cutting() {
-            self.upkeep.cutting.retain(|other| *other != shard);
-            self.upkeep.flushes -= 1;
+            self.maintenance.cutting.retain(|other| *other != shard);
+            self.maintenance.flushes -= 1;
             self.shards.db.shard(shard).drop_cut();
             if std::mem::take(&mut self.shards[shard].is_cut) {
                 // Whoever writes an RDB file waits for this table.
@@ -412,9 +412,9 @@ impl Worker {
 
     /// Begins the flushes that are due, as far as the bound on them allows.
     pub(crate) fn flush_more(&mut self) {
-        while let Some(shard) = self.upkeep.wanted.pop_first() {
+        while let Some(shard) = self.maintenance.wanted.pop_first() {
             if !self.may_flush() {
-                self.upkeep.wanted.insert(shard);
+                self.maintenance.wanted.insert(shard);
                 return;
             }
             self.flush_rest(shard);
@@ -426,7 +426,7 @@ impl Worker {
 
     /// Notes flushes that ended while their shards were away.
     pub(crate) fn note_late_flushes(&mut self) {
-        for (shard, mark) in std::mem::take(&mut self.upkeep.flushed_late) {
+        for (shard, mark) in std::mem::take(&mut self.maintenance.flushed_late) {
             self.on_flushed(shard, mark);
         }
     }
@@ -436,7 +436,7 @@ impl Worker {
         if self.is_contained(shard) {
             self.write_rest_again(shard);
         }
-        self.upkeep.wanted.insert(shard);
+        self.maintenance.wanted.insert(shard);
         self.flush_more();
     }
 
@@ -451,9 +451,9 @@ impl Worker {
         if let Some(slot) = self.shards.get_mut(shard)
             && slot.persists == 0
             && slot.log.last_index() > durable
-            && self.upkeep.written_again != Some(self.turn.now.mono)
+            && self.maintenance.written_again != Some(self.turn.now.mono)
         {
-            self.upkeep.written_again = Some(self.turn.now.mono);
+            self.maintenance.written_again = Some(self.turn.now.mono);
             slot.log.write_again(durable);
             self.turn.mark(RarePath::WrittenAgain);
             if self.in_cluster() {
@@ -477,7 +477,7 @@ impl Worker {
             let reply = replies::error(STOPPING);
             self.end_transactions(|what| what.in_vain.is_some(), Some(&reply));
         }
-        self.upkeep.stopping_since = Some(self.turn.now.mono);
+        self.maintenance.stopping_since = Some(self.turn.now.mono);
         self.stopping = true;
         self.on_throttled(false);
         self.flush_more();
@@ -558,8 +558,8 @@ impl Worker {
     /// Drops the coldest shards from memory while there is too much in it.
     fn keep_to_memory(&mut self) {
         let mut excess = self.memory_bytes().saturating_sub(self.config.worker_memory_bytes());
-        (self.upkeep.excess, self.upkeep.loaded_bytes) = (excess > 0, 0);
-        self.upkeep.looked = self.journal.last_ticket();
+        (self.maintenance.excess, self.maintenance.loaded_bytes) = (excess > 0, 0);
+        self.maintenance.looked = self.journal.last_ticket();
         let mut by_use: Vec<(bool, u64, ShardId)> = Vec::new();
         for slot in self.shards.logs.iter_mut() {
             let keyspace = self.shards.db.shard(slot.id);
@@ -624,9 +624,9 @@ impl Worker {
             // A table that cannot be read says so to the command that needs it.
             is_near &= keyspace.want(key, load_pairs).unwrap_or(true);
         }
-        self.upkeep.hurry |= !is_near;
-        self.upkeep.loaded_bytes += keyspace.memory_bytes().saturating_sub(before) as u64;
-        self.upkeep.hurry |= self.upkeep.has_loaded_much(&self.config);
+        self.maintenance.hurry |= !is_near;
+        self.maintenance.loaded_bytes += keyspace.memory_bytes().saturating_sub(before) as u64;
+        self.maintenance.hurry |= self.maintenance.has_loaded_much(&self.config);
         is_near
     }
 
@@ -639,7 +639,7 @@ impl Worker {
         let count = wanted.len();
         let mut has_come = interval_over;
         for shard in wanted {
-            self.upkeep.hurry = true;
+            self.maintenance.hurry = true;
             let limit = (self.config.load_pairs / count).max(1);
             let loaded = self.shards.db.shard(shard).load_wanted(limit);
             has_come |= loaded != Ok(false);
@@ -654,7 +654,7 @@ impl Worker {
         }
         if has_come {
             // What another worker loads for them, they look for from time to time.
-            let jobs = std::mem::take(&mut self.upkeep.aside);
+            let jobs = std::mem::take(&mut self.maintenance.aside);
             self.start_again(jobs);
         }
         count > 0
@@ -680,19 +680,19 @@ impl Worker {
         let room = (self.config.worker_memory_bytes() / 10 * 9).checked_sub(self.memory_bytes());
         let Some(room) = room.filter(|_| !self.stopping) else { return };
         for step in 0..count {
-            let shard = (self.upkeep.loading + step) % count;
+            let shard = (self.maintenance.loading + step) % count;
             if !self.shards.is_free(shard as ShardId) || !self.shards.is_serving(shard as ShardId) {
                 continue;
             }
             let keyspace = self.shards.db.shard(shard as ShardId);
             let has_room = keyspace.missing_bytes().is_none_or(|bytes| bytes <= room);
             let Some(from) = keyspace.loads_from().filter(|_| has_room) else { continue };
-            self.upkeep.loading = shard;
+            self.maintenance.loading = shard;
             if self.read_until(shard as ShardId, Reader::Load, &from).is_some() {
                 // A table that cannot be read says so to the command that needs it.
                 let loaded =
                     self.shards.db.shard(shard as ShardId).load_some(self.config.load_pairs);
-                self.upkeep.hurry |= loaded.is_ok();
+                self.maintenance.hurry |= loaded.is_ok();
             }
             return;
         }

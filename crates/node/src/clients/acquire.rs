@@ -267,7 +267,7 @@ impl Worker {
     /// order.
     fn waits_behind(&self, job: &Job) -> bool {
         let Origin::Remote { worker, conn, .. } = job.origin else { return false };
-        self.upkeep.aside().iter().filter_map(|id| self.jobs.get(id)).any(|earlier| {
+        self.maintenance.aside().iter().filter_map(|id| self.jobs.get(id)).any(|earlier| {
             matches!(earlier.origin, Origin::Remote { worker: w, conn: c, .. }
                 if (w, c) == (worker, conn))
         })
@@ -277,7 +277,7 @@ impl Worker {
     pub(crate) fn set_aside(&mut self, mut job: Job) {
         job.asides += 1;
         job.state = State::Loading;
-        self.upkeep.set_aside(job.id);
+        self.maintenance.set_aside(job.id);
         self.jobs.insert(job.id, job);
     }
 

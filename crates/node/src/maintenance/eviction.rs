@@ -297,7 +297,7 @@ impl Worker {
                 self.sizes.stuck.insert(shard);
             }
             self.stats.evicted += evicted as u64;
-            self.upkeep.hurry |= evicted >= EVICT_KEYS_MAX;
+            self.maintenance.hurry |= evicted >= EVICT_KEYS_MAX;
             self.shards.trace(&mut self.turn, shard, before);
             self.wake_waiters(shard);
         }

@@ -166,7 +166,7 @@ impl Worker {
                     self.shards.db.shard(shard).note_sample(&stretch);
                 }
             }
-            Reader::Load => self.upkeep.hurry(),
+            Reader::Load => self.maintenance.hurry(),
             // They come by again.
             Reader::Sweep | Reader::Archive(_) => {}
             Reader::Handover => self.hurry(shard),

@@ -523,7 +523,7 @@ impl Worker {
         (config.map, config.spaces) = (map.places(), map.space_settings());
         self.shards.db.set_map(config.map.clone());
         self.config = Arc::new(config);
-        self.upkeep.begin_anew();
+        self.maintenance.begin_anew();
         self.fill_absent(self.shards.len());
         self.follow_copies();
         let early = self.cluster.dynamic.as_mut().map(|dynamic| std::mem::take(&mut dynamic.early));

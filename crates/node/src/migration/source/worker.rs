@@ -218,7 +218,7 @@ impl Worker {
         }
         if items.is_empty() && !is_last && self.shards.db.shard(shard).has_wanted() {
             // It goes on when what comes next was loaded.
-            self.upkeep.hurry();
+            self.maintenance.hurry();
             self.shards.replica(shard).moves.giving = Some(giving);
             return Ok(None);
         }
