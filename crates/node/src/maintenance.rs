@@ -187,7 +187,7 @@ impl Worker {
     /// lasts.
     fn may_expire(&self) -> bool {
         let has_room = !self.disk_full || !self.reserve_used && !self.journal.is_behind();
-        let is_own = self.exchange.source().is_none();
+        let is_own = self.redis_sync.source().is_none();
         has_room && is_own && !self.throttled && self.pause.is_none() && !self.stopping
     }
 
@@ -302,7 +302,8 @@ impl Worker {
 
     /// Whether another flush may begin.
     fn may_flush(&self) -> bool {
-        self.maintenance.flushes < FLUSHES_MAX && (!self.exchange.holds_flushes() || self.stopping)
+        self.maintenance.flushes < FLUSHES_MAX
+            && (!self.redis_sync.holds_flushes() || self.stopping)
     }
 
     /// Goes on with a flush that a job has begun.

@@ -22,7 +22,7 @@ mod worker;
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct Exchange {
+pub(crate) struct RedisSync {
     source: Option<Box<SourceFacts>>,
     /// The outside of this node follows a server. In a cluster it does so first, and then the cluster
     /// comes to know; a process that has just begun does not.
@@ -34,7 +34,7 @@ pub(crate) struct Exchange {
     cuts: bool,
 }
 
-impl Exchange {
+impl RedisSync {
     /// The server that this node follows. Then only what comes from there may change data.
     #[inline]
     pub(crate) fn source(&self) -> Option<&SourceFacts> {

@@ -22,7 +22,7 @@ use crate::config::{
 use crate::protocol::event::{Control, Effect, Event, Frame, ReadAhead};
 use crate::protocol::ids::{ConnId, Time, WorkerId, home};
 use crate::protocol::message::Message;
-use crate::protocol::redis_sync::{CutTable, Errand};
+use crate::protocol::redis_sync::{CutTable, SyncTask};
 use crate::protocol::shard_event::ShardEvent;
 use crate::status::Outside;
 use crate::worker::{ShardStart, Worker};
@@ -82,7 +82,7 @@ pub struct Node {
     /// Tables that were handed out.
     pub cuts: Vec<CutTable>,
     /// What clients asked of the outside about whole data sets.
-    pub errands: Vec<(ConnId, u64, Errand)>,
+    pub tasks: Vec<(ConnId, u64, SyncTask)>,
     /// What clients asked of the outside.
     pub controls: Vec<(ConnId, u64, Control)>,
     config: Arc<Config>,
@@ -194,7 +194,7 @@ impl Node {
             quiet: 0,
             changed: BTreeMap::new(),
             cuts: Vec::new(),
-            errands: Vec::new(),
+            tasks: Vec::new(),
             controls: Vec::new(),
             config: Arc::new(config),
             disk: vec![Disk::default(); shards],
@@ -513,7 +513,7 @@ impl Node {
             Effect::Notice(text) => self.logged.push((2, text)),
             Effect::Shard(event) => self.shard_events.push(event),
             Effect::Damage(text) => self.logged.push((3, text)),
-            Effect::Exchange { conn, slot, errand } => self.errands.push((conn, slot, errand)),
+            Effect::RedisSync { conn, slot, task } => self.tasks.push((conn, slot, task)),
             Effect::Cut(cut) => self.cuts.push(cut),
             Effect::Unfollow => self.logged.push((0, "unfollow".into())),
             Effect::NoCut(why) => self.logged.push((3, why)),

@@ -400,7 +400,7 @@ impl Node {
         let (inboxes, receivers) = Inboxes::new(workers);
         let (observed, outboxes) = (Arc::<Observed>::default(), Arc::default());
         let (membership_sender, membership_requests) = channel();
-        let (exchange_sender, exchange_requests) = channel();
+        let (redis_sync_sender, redis_sync_requests) = channel();
         let (journal_sender, journal_requests) = queue::queue(journal::Request::is_awaited);
         let (store_sender, store_requests) = channel();
         let journal = Arc::new(journal::SharedJournal::new(found.journal));
@@ -428,7 +428,7 @@ impl Node {
             reader,
             peers: Arc::clone(&outboxes),
             membership: membership_sender.clone(),
-            exchange: exchange_sender.clone(),
+            redis_sync: redis_sync_sender.clone(),
             observed: Arc::clone(&observed),
             shard_events: Arc::default(),
             backup_history: backup_history::HistoryFile::open(&dir.path)?,
@@ -498,15 +498,15 @@ impl Node {
             untidy: untidy_sender,
         };
         node.storing.push(spawn("store".into(), move || thread.run())?);
-        let thread = redis_sync::ExchangeThread {
+        let thread = redis_sync::RedisSyncThread {
             inboxes: inboxes.clone(),
             observed: Arc::clone(&observed),
             dir: dir.path.clone(),
             shards: node_config.map.user_shards().count(),
             id: node_config.about.run_id.clone(),
             port: config.listen.port(),
-            sender: exchange_sender,
-            requests: exchange_requests,
+            sender: redis_sync_sender,
+            requests: redis_sync_requests,
             state: redis_sync::State::default(),
         };
         // It ends with the process: a file that is not complete has another name.

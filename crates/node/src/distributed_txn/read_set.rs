@@ -484,7 +484,7 @@ impl Worker {
         let (now, whole) = (chance.now, what.division.whole.as_ref()?);
         let mut copies = Db::of_copies(self.shards.db.map(), &copied.items, now)?;
         copies.want_events(self.shards.db.wanted_events());
-        copies.keep_expired(self.exchange.source().is_some());
+        copies.keep_expired(self.redis_sync.source().is_some());
         let keys = self.keys_of_whole(whole);
         let db = std::mem::replace(&mut self.shards.db, copies);
         self.cluster.transactions.beside = Some(Beside {

@@ -4,7 +4,7 @@ use crate::cluster::{Change, ClusterMap};
 use crate::config::Cluster;
 use crate::protocol::ids::JobId;
 use crate::protocol::message::Message;
-use crate::protocol::redis_sync::{CutTable, Errand, SaveFacts, SourceFacts};
+use crate::protocol::redis_sync::{CutTable, SaveFacts, SourceFacts, SyncTask};
 use crate::protocol::shard_event::ShardEvent;
 use crate::status::Outside;
 use crate::{ConnId, WorkerId};
@@ -309,13 +309,13 @@ pub enum Effect {
     },
     /// A client asks the outside for something that is about whole data sets; answered by
     /// [`Event::Controlled`].
-    Exchange {
+    RedisSync {
         /// Who asks.
         conn: ConnId,
         /// The place of the reply among the client's replies.
         slot: u64,
         /// What.
-        errand: Errand,
+        task: SyncTask,
     },
     /// The cluster does not follow another server any more, or by another node.
     Unfollow,

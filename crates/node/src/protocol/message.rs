@@ -352,7 +352,7 @@ pub struct Answered {
     pub(crate) reply: Vec<u8>,
 }
 
-/// An errand to a shard, whose answer nobody needs any more.
+/// A task to a shard, whose answer nobody needs any more.
 #[derive(Debug)]
 pub struct Unneeded {
     pub(crate) shard: ShardId,

@@ -5,7 +5,7 @@ use quorate_data::table::Table;
 
 /// What a client asks of the outside that is about whole data sets.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Errand {
+pub enum SyncTask {
     /// `REPLICAOF`: follow another server.
     Follow(Source),
     /// `REPLICAOF NO ONE`.

@@ -10,7 +10,7 @@ use crate::protocol::peer::Address;
 use crate::protocol::peer::message::{Body, PeerMessage};
 use crate::protocol::redis_sync::{CutTable, SaveFacts, SourceFacts};
 use crate::protocol::request::{Args, Origin};
-use crate::redis_sync::Exchange;
+use crate::redis_sync::RedisSync;
 use crate::status::FollowingStatus;
 use crate::users::rights::Access;
 use crate::worker::Worker;
@@ -31,7 +31,7 @@ impl Worker {
     /// The outside tells how it stands with the server that this node follows, or that it does not any
     /// more.
     pub(crate) fn on_following(&mut self, source: Option<Box<SourceFacts>>) {
-        self.exchange.is_followed_here = source.is_some();
+        self.redis_sync.is_followed_here = source.is_some();
         if !self.in_cluster() {
             return self.set_source(source);
         }
@@ -43,9 +43,9 @@ impl Worker {
 
     /// Tells a node that is linked how it stands with the server that the cluster follows by this one.
     pub(crate) fn tell_source(&mut self, node: NodeId) {
-        let server = self.exchange.authority.server.as_ref();
+        let server = self.redis_sync.authority.server.as_ref();
         let is_here = server.is_some_and(|server| server.node == self.links.node);
-        if let (0, true, Some(facts)) = (self.id, is_here, &self.exchange.source) {
+        if let (0, true, Some(facts)) = (self.id, is_here, &self.redis_sync.source) {
             let mut facts = facts.clone();
             if !self.has_level(SOURCE_DETAILS_LEVEL) {
                 // The closest that the older message has: it also makes REPLICAOF NO ONE refuse.
@@ -64,34 +64,34 @@ impl Worker {
 
     /// How it stands with the server that the cluster follows, if that is by this node.
     pub(crate) fn on_source(&mut self, node: NodeId, facts: &SourceFacts) {
-        let server = self.exchange.authority.server.as_ref();
+        let server = self.redis_sync.authority.server.as_ref();
         if let Some(Server { host, port, .. }) = server.filter(|server| server.node == node) {
             let (host, port) = (host.clone(), *port);
             let mut facts = SourceFacts { host, port, ..facts.clone() };
             // Missing data stays missing when that node is unreachable or has restarted.
             let is_blank = facts.id.is_empty() && !facts.is_up && facts.missing().is_none();
-            if let Some(last) = self.exchange.source.take().filter(|_| is_blank) {
+            if let Some(last) = self.redis_sync.source.take().filter(|_| is_blank) {
                 (facts.left_out, facts.incomplete) = (last.left_out, last.incomplete);
             }
-            self.exchange.source = Some(Box::new(facts));
+            self.redis_sync.source = Some(Box::new(facts));
         }
     }
 
     /// The cluster follows another server from now on, or none.
     pub(crate) fn follow_authority(&mut self, authority: Authority) {
-        if authority.number <= self.exchange.authority.number {
+        if authority.number <= self.redis_sync.authority.number {
             return;
         }
         self.set_source(authority.server.as_ref().map(facts_of));
         let is_here = |authority: &Authority| {
             authority.server.as_ref().is_some_and(|server| server.node == self.links.node)
         };
-        if self.id == 0 && is_here(&self.exchange.authority) && !is_here(&authority) {
+        if self.id == 0 && is_here(&self.redis_sync.authority) && !is_here(&authority) {
             self.turn.effects.push(Effect::Unfollow);
         }
-        self.exchange.authority = authority;
+        self.redis_sync.authority = authority;
         if let (0, false, Some(server)) =
-            (self.id, self.exchange.is_followed_here, &self.exchange.authority.server)
+            (self.id, self.redis_sync.is_followed_here, &self.redis_sync.authority.server)
             && server.node == self.links.node
         {
             let why = "this node was started again, and no longer follows";
@@ -101,7 +101,7 @@ impl Worker {
 
     /// There is no link with a node any more. The cluster may have followed a server by it.
     pub(crate) fn on_follower_gone(&mut self, node: NodeId) {
-        let server = self.exchange.authority.server.as_ref();
+        let server = self.redis_sync.authority.server.as_ref();
         if let (0, Some(server)) = (self.id, server.filter(|server| server.node == node)) {
             let why = format!("node {node} is out of reach, by which the cluster followed");
             self.turn.effects.push(Effect::Notice(ended(&why, server)));
@@ -111,7 +111,7 @@ impl Worker {
 
     /// The server that is followed, as the status tells it.
     pub(crate) fn following_status(&self) -> Option<FollowingStatus> {
-        let Exchange { source, authority, is_followed_here, .. } = &self.exchange;
+        let RedisSync { source, authority, is_followed_here, .. } = &self.redis_sync;
         let SourceFacts { host, port, .. } = &**source.as_ref()?;
         let node = authority.server.as_ref().map_or(0, |server| server.node);
         let ended = node != 0 && node == self.links.node && !is_followed_here;
@@ -121,8 +121,8 @@ impl Worker {
     /// That server decides when its keys are gone, not this node's clock. Clients that wait for keys would
     /// take some of them.
     fn set_source(&mut self, source: Option<Box<SourceFacts>>) {
-        let (follows, followed) = (source.is_some(), self.exchange.source.is_some());
-        self.exchange.source = source;
+        let (follows, followed) = (source.is_some(), self.redis_sync.source.is_some());
+        self.redis_sync.source = source;
         if follows != followed {
             self.shards.db.keep_expired(follows);
         }
@@ -147,12 +147,12 @@ impl Worker {
     }
 
     pub(crate) fn on_saving(&mut self, facts: SaveFacts) {
-        self.exchange.save = facts;
+        self.redis_sync.save = facts;
     }
 
     /// A cut is wanted, or over. The first worker makes it.
     pub(crate) fn on_cut(&mut self, on: bool) {
-        self.exchange.cuts = on;
+        self.redis_sync.cuts = on;
         if !on {
             self.flush_more();
         } else if self.id == 0 && self.in_cluster() {
@@ -221,7 +221,7 @@ fn facts_of(server: &Server) -> Box<SourceFacts> {
 #[cfg(test)]
 mod tests {
     use crate::protocol::event::Event;
-    use crate::protocol::redis_sync::{Errand, SourceFacts};
+    use crate::protocol::redis_sync::{SourceFacts, SyncTask};
     use crate::testing::{Node, SHARDS};
     use quorate_base::Prng;
     use quorate_data::entry::Entry;
@@ -356,7 +356,7 @@ mod tests {
         node.check(client, "REPLICAOF host x", "-ERR Invalid master port|");
         node.check(client, "REPLICAOF host 1 now", "-ERR syntax error|");
         node.check(client, "REPLICAOF host 1 REPLACE", "");
-        let Some((_, slot, Errand::Follow(source))) = node.errands.pop() else {
+        let Some((_, slot, SyncTask::Follow(source))) = node.tasks.pop() else {
             panic!("nobody was asked")
         };
         assert_eq!((source.host.as_str(), source.port, source.replaces), ("host", 1, true));
@@ -364,6 +364,6 @@ mod tests {
         assert_eq!(node.text(client), "+OK|");
         node.check(client, "BGSAVE now", "-ERR syntax error|");
         node.check(client, "SAVE", "");
-        assert!(matches!(node.errands.pop(), Some((_, _, Errand::Save { waits: true }))));
+        assert!(matches!(node.tasks.pop(), Some((_, _, SyncTask::Save { waits: true }))));
     }
 }

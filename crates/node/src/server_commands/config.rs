@@ -297,7 +297,7 @@ fn fixed(worker: &Worker) -> Vec<(&'static str, String)> {
         ("protected-mode", text("no")),
         (
             "replicaof",
-            worker.exchange.source().map_or(String::new(), |s| format!("{} {}", s.host, s.port)),
+            worker.redis_sync.source().map_or(String::new(), |s| format!("{} {}", s.host, s.port)),
         ),
         ("requirepass", String::new()),
         ("unixsocket", String::new()),

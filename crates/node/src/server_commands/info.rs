@@ -179,7 +179,7 @@ fn memory(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
 fn persistence(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
     let stats = facts.stats;
     let full = if worker.disk_full { "err" } else { "ok" };
-    let save = worker.exchange.save();
+    let save = worker.redis_sync.save();
     let seconds = |seconds: Option<u64>| seconds.map_or(-1, |seconds| seconds as i64);
     let now_s = worker.turn.now.wall / 1000;
     line(out, "loading", 0);
@@ -231,7 +231,7 @@ fn stats(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
 }
 
 fn replication(worker: &Worker, _: &Facts<'_>, out: &mut String) {
-    let source = worker.exchange.source();
+    let source = worker.redis_sync.source();
     line(out, "role", if source.is_some() { "slave" } else { "master" });
     if let Some(source) = source {
         let heard_s = (worker.turn.now.wall / 1000).saturating_sub(source.heard_s);
@@ -246,7 +246,7 @@ fn replication(worker: &Worker, _: &Facts<'_>, out: &mut String) {
         line(out, "slave_read_only", 1);
         line(out, "replica_announced", 1);
         line(out, "quorate_left_out", source.left_out);
-        if let Some(server) = &worker.exchange.authority().server {
+        if let Some(server) = &worker.redis_sync.authority().server {
             let member = worker.cluster_map().and_then(|map| map.nodes.get(&server.node));
             line(out, "quorate_followed_by", member.map_or("", |member| &member.name));
         }

@@ -196,7 +196,7 @@ fn readable(text: &[u8]) -> String {
 
 /// Whether the node follows another server by itself; says so.
 fn follows(worker: &Worker, conn: &mut Conn) -> bool {
-    let follows = worker.exchange.source().is_some() && !worker.in_cluster();
+    let follows = worker.redis_sync.source().is_some() && !worker.in_cluster();
     if follows {
         conn.error("ERR This node follows another server: end that first with REPLICAOF NO ONE");
     }

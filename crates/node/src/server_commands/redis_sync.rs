@@ -5,7 +5,7 @@ use super::{SessionSpec, command};
 use crate::clients::conn::{Conn, Parked};
 use crate::cluster::definitions::{Change, Server};
 use crate::protocol::event::Effect;
-use crate::protocol::redis_sync::{Errand, Source};
+use crate::protocol::redis_sync::{Source, SyncTask};
 use crate::worker::Worker;
 use quorate_data::command::flag;
 use quorate_data::parse::{integer, is_word};
@@ -51,12 +51,12 @@ fn replicaof(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         _ => return conn.error(SYNTAX),
     };
     if ends {
-        return match worker.exchange.source() {
+        return match worker.redis_sync.source() {
             _ if conn.is_trusted => worker.set_authority(conn, None),
             None => conn.reply().ok(),
             Some(source) => {
                 let missing = source.missing();
-                ask_outside(worker, conn, Errand::Unfollow { force, missing });
+                ask_outside(worker, conn, SyncTask::Unfollow { force, missing });
             }
         };
     }
@@ -73,7 +73,7 @@ fn replicaof(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
     worker.log_request(conn, args);
     let source = Source { host: host.to_owned(), port, replaces };
-    ask_outside(worker, conn, Errand::Follow(source));
+    ask_outside(worker, conn, SyncTask::Follow(source));
 }
 
 const ROLE: SessionSpec = command("role", 1, QUICK | flag::NOSCRIPT, role)
@@ -82,7 +82,7 @@ const ROLE: SessionSpec = command("role", 1, QUICK | flag::NOSCRIPT, role)
 
 fn role(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     let mut reply = conn.reply();
-    if let Some(source) = worker.exchange.source() {
+    if let Some(source) = worker.redis_sync.source() {
         reply.array(5);
         reply.bulk(b"slave");
         reply.bulk(source.host.as_bytes());
@@ -117,7 +117,7 @@ fn bgsave(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 fn save(worker: &mut Worker, conn: &mut Conn, waits: bool) {
-    ask_outside(worker, conn, Errand::Save { waits });
+    ask_outside(worker, conn, SyncTask::Save { waits });
 }
 
 /// From here on the connection is the outside's.
@@ -149,10 +149,10 @@ fn databases(worker: &Worker, conn: &mut Conn) {
 }
 
 /// The client waits for what the outside says.
-fn ask_outside(worker: &mut Worker, conn: &mut Conn, errand: Errand) {
+fn ask_outside(worker: &mut Worker, conn: &mut Conn, task: SyncTask) {
     let slot = conn.output.reserve(0);
     conn.parked = Some(Parked::Slot(slot));
-    worker.turn.effects.push(Effect::Exchange { conn: conn.id, slot, errand });
+    worker.turn.effects.push(Effect::RedisSync { conn: conn.id, slot, task });
 }
 
 impl Worker {
@@ -167,6 +167,6 @@ impl Worker {
 
     /// When the last RDB file was complete; before the first one, when the node started.
     pub(super) fn last_save_s(&self) -> u64 {
-        self.exchange.save().last_s.unwrap_or(self.started.wall / 1_000)
+        self.redis_sync.save().last_s.unwrap_or(self.started.wall / 1_000)
     }
 }

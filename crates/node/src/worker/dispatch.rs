@@ -288,7 +288,7 @@ impl Worker {
             && !self.lacks_room(self.config.query_buffer_bytes_max)
             && self.pause.is_none()
             && !self.swapping.holds_commands()
-            && self.exchange.source().is_none()
+            && self.redis_sync.source().is_none()
             && !self.unread.stops_all()
             && !conn.unsettled
             && !conn.one_slot
@@ -314,7 +314,7 @@ impl Worker {
         if conn.one_slot && !is_in_slot(&mut None, command, args) {
             return Err(CROSS_SLOT.into());
         }
-        if self.exchange.source().is_some() && !conn.is_trusted && writes(conn, command) {
+        if self.redis_sync.source().is_some() && !conn.is_trusted && writes(conn, command) {
             return Err(READ_ONLY.into());
         }
         if command.is(flag::WRITE) && !self.in_cluster() {

@@ -66,7 +66,7 @@ impl Worker {
         };
         let (flags, spec) = self.facts_of(&body);
         let (writes, blocks) = (flags & flag::WRITES != 0, flags & flag::BLOCKING != 0);
-        let authority = self.exchange.authority().number;
+        let authority = self.redis_sync.authority().number;
         let swaps_known = self.swapping.swaps_known();
         let space = origin.client().and_then(|_| self.shards.db.map().space_of_shard(shard));
         let space = space.map(|space| space.id);

@@ -101,8 +101,8 @@ impl Worker {
                 return Ok(());
             }
         }
-        if asked.authority != self.exchange.authority().number && self.changes_data(&body) {
-            if asked.authority > self.exchange.authority().number {
+        if asked.authority != self.redis_sync.authority().number && self.changes_data(&body) {
+            if asked.authority > self.redis_sync.authority().number {
                 // This node will hear of it.
                 return Err(Refusal::NotLeader);
             }

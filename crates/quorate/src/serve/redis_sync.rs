@@ -23,7 +23,7 @@ use crate::serve::observed::Observed;
 use crate::serve::spawn;
 use follow::Follower;
 use quorate_base::text::printable;
-use quorate_node::{CutTable, Errand, SaveFacts, Source, SourceFacts};
+use quorate_node::{CutTable, SaveFacts, Source, SourceFacts, SyncTask};
 use quorate_resp::Value;
 pub(crate) use send::Receiver;
 use std::path::PathBuf;
@@ -42,7 +42,7 @@ const SIGN: Duration = Duration::from_secs(5);
 /// What the thread is asked.
 pub(crate) enum Request {
     /// A client asks for something.
-    Errand { client: Client, errand: Errand },
+    SyncTask { client: Client, task: SyncTask },
     /// A table of the cut that was asked for.
     Table(CutTable),
     /// Why there is none.
@@ -75,7 +75,7 @@ struct Writing {
 }
 
 /// See the module.
-pub(crate) struct ExchangeThread {
+pub(crate) struct RedisSyncThread {
     pub(crate) inboxes: Inboxes,
     pub(crate) observed: Arc<Observed>,
     pub(crate) dir: PathBuf,
@@ -103,7 +103,7 @@ pub(crate) struct State {
     follower: Option<Follower>,
 }
 
-impl ExchangeThread {
+impl RedisSyncThread {
     /// Serves until the process ends.
     pub(crate) fn run(mut self) {
         save::remove_scratch(&self.dir);
@@ -127,15 +127,17 @@ impl ExchangeThread {
 
     fn take(&mut self, request: Request) {
         match request {
-            Request::Errand { client, errand: Errand::Follow(source) } => {
+            Request::SyncTask { client, task: SyncTask::Follow(source) } => {
                 let reply = self.follow(source);
                 self.reply(client, reply);
             }
-            Request::Errand { client, errand: Errand::Unfollow { force, missing } } => {
+            Request::SyncTask { client, task: SyncTask::Unfollow { force, missing } } => {
                 let reply = self.stop_following(force, missing);
                 self.reply(client, reply);
             }
-            Request::Errand { client, errand: Errand::Save { waits } } => self.save(client, waits),
+            Request::SyncTask { client, task: SyncTask::Save { waits } } => {
+                self.save(client, waits)
+            }
             Request::Table(table) => self.on_table(table),
             Request::NoCut(why) => {
                 self.end_cut();

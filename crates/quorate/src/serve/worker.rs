@@ -68,7 +68,7 @@ pub(crate) struct Outlets {
     /// Who sees to what this node belongs to.
     pub(crate) membership: Sender<membership::Request>,
     /// Who exchanges whole data sets with Redis.
-    pub(crate) exchange: Sender<redis_sync::Request>,
+    pub(crate) redis_sync: Sender<redis_sync::Request>,
     /// What the threads outside the workers see.
     pub(crate) observed: Arc<Observed>,
     pub(crate) shard_events: Arc<ShardEvents>,
@@ -341,14 +341,14 @@ impl Shared {
                 let client = membership::Client { worker: self.id, conn, slot };
                 self.tell_membership(membership::Request::Control { client, control });
             }
-            Effect::Exchange { conn, slot, errand } => {
+            Effect::RedisSync { conn, slot, task } => {
                 let client = membership::Client { worker: self.id, conn, slot };
-                self.ask_exchange(redis_sync::Request::Errand { client, errand });
+                self.ask_redis_sync(redis_sync::Request::SyncTask { client, task });
             }
-            Effect::Cut(table) => self.ask_exchange(redis_sync::Request::Table(table)),
-            Effect::Unfollow => self.ask_exchange(redis_sync::Request::Unfollow),
-            Effect::NoCut(why) => self.ask_exchange(redis_sync::Request::NoCut(why)),
-            Effect::CutByBackup => self.ask_exchange(redis_sync::Request::CutByBackup),
+            Effect::Cut(table) => self.ask_redis_sync(redis_sync::Request::Table(table)),
+            Effect::Unfollow => self.ask_redis_sync(redis_sync::Request::Unfollow),
+            Effect::NoCut(why) => self.ask_redis_sync(redis_sync::Request::NoCut(why)),
+            Effect::CutByBackup => self.ask_redis_sync(redis_sync::Request::CutByBackup),
             Effect::Replicate { conn, names } => self.lend(conn, names),
             Effect::Observe { job } => {
                 let outside = Box::new(self.outlets.observed.facts());
@@ -370,8 +370,8 @@ impl Shared {
         }
     }
 
-    fn ask_exchange(&self, request: redis_sync::Request) {
-        if self.outlets.exchange.send(request).is_err() {
+    fn ask_redis_sync(&self, request: redis_sync::Request) {
+        if self.outlets.redis_sync.send(request).is_err() {
             self.outlets.fatal.stop("the thread that exchanges data with Redis has ended");
         }
     }
@@ -388,7 +388,7 @@ impl Shared {
         client.lent.set(Some(ends));
         client.wake.notify_one();
         let receiver = Receiver { socket, speech, names, over };
-        self.ask_exchange(redis_sync::Request::Replicate(receiver));
+        self.ask_redis_sync(redis_sync::Request::Replicate(receiver));
     }
 
     fn tell_membership(&self, request: membership::Request) {

@@ -26,7 +26,7 @@ pub enum Register<V> {
     /// SETNX
     WriteIfAbsent(V),
     /// GETSET
-    Exchange(V),
+    RedisSync(V),
     /// WATCH, a read of the first value, MULTI, a write of the second, EXEC. It may abort whatever
     /// the value is: a write of the same value aborts it, and so may a failover.
     Swap(V, V),
@@ -64,7 +64,7 @@ impl<V: Clone + Eq + Hash + Debug> Model for Registers<V> {
                 let next = if absent { value } else { state };
                 agrees(result, &Seen::Done(absent)).then(|| next.clone())
             }
-            Register::Exchange(value) => {
+            Register::RedisSync(value) => {
                 agrees(result, &Seen::Value(state.clone())).then(|| value.clone())
             }
             Register::Swap(expected, value) => match result {

@@ -64,7 +64,7 @@ fn only(replies: &[Reply]) -> Result<&Reply, String> {
 fn written<V: Clone>(operation: &Operation<Register<V>, Seen<V>>) -> Option<V> {
     match &operation.op {
         Register::Read => None,
-        Register::Write(value) | Register::Exchange(value) => Some(value.clone()),
+        Register::Write(value) | Register::RedisSync(value) => Some(value.clone()),
         Register::WriteIfAbsent(value) | Register::Swap(_, value) => {
             let failed = matches!(operation.result, Some(Seen::Done(false)));
             (!failed).then(|| value.clone())
@@ -99,7 +99,7 @@ impl Kind for RegisterKind {
             40..60 => Draw::Alone(Register::Write(self.fresh())),
             60..65 => Draw::Transaction(Register::Write(self.fresh())),
             65..72 => Draw::Alone(Register::WriteIfAbsent(self.fresh())),
-            72..80 => Draw::Alone(Register::Exchange(self.fresh())),
+            72..80 => Draw::Alone(Register::RedisSync(self.fresh())),
             80..84 => Draw::Alone(Register::Write(None)),
             _ => Draw::Swap,
         }
@@ -112,7 +112,7 @@ impl Kind for RegisterKind {
             Register::Write(None) => command!["DEL", key],
             Register::Write(value) | Register::Swap(_, value) => command!["SET", key, text(value)],
             Register::WriteIfAbsent(value) => command!["SETNX", key, text(value)],
-            Register::Exchange(value) => command!["GETSET", key, text(value)],
+            Register::RedisSync(value) => command!["GETSET", key, text(value)],
         }]
     }
 
@@ -123,7 +123,7 @@ impl Kind for RegisterKind {
     ) -> Result<Seen<Option<u64>>, String> {
         let reply = only(replies)?;
         Ok(match op {
-            Register::Read | Register::Exchange(_) => Seen::Value(maybe_value(reply)?),
+            Register::Read | Register::RedisSync(_) => Seen::Value(maybe_value(reply)?),
             Register::Write(None) | Register::WriteIfAbsent(_) => Seen::Done(yes_or_no(reply)?),
             Register::Write(_) | Register::Swap(..) => Seen::Done(ok(reply)?),
         })

@@ -116,7 +116,7 @@ impl Stage {
                 let link = &mut self.outside.nodes[node].links[peer as usize - 1];
                 link.round_trip_us = Some(now_us.saturating_sub(stamp));
             }
-            Effect::Control { conn, slot, .. } | Effect::Exchange { conn, slot, .. } => {
+            Effect::Control { conn, slot, .. } | Effect::RedisSync { conn, slot, .. } => {
                 let reply = NOT_HERE.to_vec();
                 self.world.deliver(node, worker, Input::Controlled { conn, slot, reply });
             }

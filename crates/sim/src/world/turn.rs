@@ -191,7 +191,7 @@ impl World {
             | Effect::Observe { .. }
             | Effect::RoundTrip { .. }
             | Effect::Control { .. }
-            | Effect::Exchange { .. }
+            | Effect::RedisSync { .. }
             | Effect::Replicate { .. } => self.cue(Cue::Effect { node, worker, effect }),
             Effect::OpenTable { shard } => self.ask_store(node, store::Request::Open(shard)),
             Effect::DropTable { shard } => self.ask_store(node, store::Request::Drop(shard)),

@@ -132,7 +132,7 @@ impl Worker {
     /// Closes this worker's clients that have used a shard.
     pub(crate) fn end_sessions(&mut self, shard: ShardId) {
         // A replication stream must not continue on a replica that lacks its earlier writes.
-        let follows = self.exchange.source().is_some();
+        let follows = self.redis_sync.source().is_some();
         let has_used =
             |conn: &&Conn| conn.used_shards.all().contains(&shard) && (follows || !conn.is_trusted);
         let conns = self.clients.values().map(|client| &client.conn);

@@ -142,7 +142,7 @@ pub(crate) fn splits_transactions(worker: &Worker, keys: &[Vec<u8>]) -> bool {
 /// How a command merges. A followed server is the only writer, so its commands need no agreement.
 fn merging_of(worker: &Worker, spec: &Spec, args: &[&[u8]]) -> Option<Merging> {
     match spec.merging(args) {
-        Some(Merging::NeedsAgreement) if worker.exchange.source().is_some() => None,
+        Some(Merging::NeedsAgreement) if worker.redis_sync.source().is_some() => None,
         merging => merging,
     }
 }
