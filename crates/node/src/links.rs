@@ -1,7 +1,7 @@
 //! The ways from a worker to the other nodes: which of them are up, and what is to leave in this
 //! turn.
 //!
-//! All that a worker has to tell another node in one turn is one parcel, which leaves when the turn
+//! All that a worker has to tell another node in one turn is one message batch, which leaves when the turn
 //! ends. What is told while there is no link is dropped: whoever needs an answer asks again when the
 //! link is back. Long messages go in pieces (`pieces.rs`).
 //!
@@ -51,7 +51,7 @@ struct Link {
     /// Another number each time it comes up; 0 while it is down.
     session: u64,
     /// What leaves at the end of the turn.
-    parcel: Vec<u8>,
+    message_batch: Vec<u8>,
     long: LongMessages,
     /// When it came up or went down, by the wall clock; 0 if it never did.
     since: Millis,
@@ -209,12 +209,12 @@ impl Links {
 
     // --- messages leave ----------------------------------------------------------------------
 
-    /// Puts a message into this turn's parcel for `to`.
+    /// Puts a message into this turn's message batch for `to`.
     pub(crate) fn post(&mut self, to: NodeId, address: Address, message: &PeerMessage) {
         if let Some(link) = self.links.get_mut(&to)
             && link.session != 0
         {
-            peer::put_message(&mut link.parcel, address, message);
+            peer::put_message(&mut link.message_batch, address, message);
         }
     }
 
@@ -225,11 +225,11 @@ impl Links {
         }
     }
 
-    /// Has the parcels of this turn leave.
+    /// Has the message batches of this turn leave.
     pub(crate) fn flush(&mut self, turn: &mut Turn) {
         for (&to, link) in &mut self.links {
-            if !link.parcel.is_empty() {
-                let bytes = std::mem::take(&mut link.parcel);
+            if !link.message_batch.is_empty() {
+                let bytes = std::mem::take(&mut link.message_batch);
                 turn.effects.push(Effect::Peer { to, bytes });
             }
         }
@@ -253,7 +253,7 @@ impl Links {
         let to: Vec<Address> = std::iter::once(Address::Worker(0)).chain(led).collect();
         for link in self.links.values_mut().filter(|link| link.session != 0) {
             for &to in &to {
-                peer::put_message(&mut link.parcel, to, &PeerMessage::Busy);
+                peer::put_message(&mut link.message_batch, to, &PeerMessage::Busy);
             }
         }
     }
@@ -267,7 +267,7 @@ impl Links {
 impl Link {
     fn begin(&mut self, session: u64, now: Millis) {
         (self.session, self.since) = (session, now);
-        self.parcel.clear();
+        self.message_batch.clear();
         self.long = LongMessages::default();
     }
 

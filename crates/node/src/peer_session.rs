@@ -1,6 +1,6 @@
-//! One session of a link between two nodes, without the socket: bytes in, parcels out.
+//! One session of a link between two nodes, without the socket: bytes in, message batches out.
 //!
-//! Between [`LinkEvent::Up`] and an error, parcels arrive whole, undamaged, in order and once. A
+//! Between [`LinkEvent::Up`] and an error, message batches arrive whole, undamaged, in order and once. A
 //! stream keeps that promise by itself most of the time; what does not, a frame that was lost,
 //! doubled, moved or damaged, ends the session with an error that says so. A session that ended
 //! stays ended: the driver closes the connection, tells its workers, and begins another one.
@@ -11,7 +11,7 @@
 //! frame    magic u32 │ length u32 │ sequence u64 │ body check u64 │ head check u64 │ body
 //! hello    the first body of each side: version u32 │ cluster u64 │ node u64 │ nonce u64
 //!          │ incarnation: id u64 │ replaced at u64
-//! parcel   the body of every later frame; an empty one only shows that its sender is there
+//! message batch   the body of every later frame; an empty one only shows that its sender is there
 //! ```
 //!
 //! All numbers are little endian. Each side counts its frames from 0, the hello, without gaps.
@@ -32,7 +32,7 @@
 #[cfg(test)]
 mod tests;
 
-pub use crate::protocol::peer::PARCEL_BYTES_MAX;
+pub use crate::protocol::peer::MESSAGE_BATCH_BYTES_MAX;
 use quorate_base::Millis;
 use quorate_base::hash::hash64;
 use quorate_base::ids::NodeId;
@@ -91,10 +91,10 @@ impl Incarnation {
 /// What came over a link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LinkEvent {
-    /// The link is up, with this node at the other end. Once in a session, before any parcel.
+    /// The link is up, with this node at the other end. Once in a session, before any message batch.
     Up(NodeId),
     /// What the other end sealed.
-    Parcel(Vec<u8>),
+    MessageBatch(Vec<u8>),
 }
 
 /// Why a session ended. All but [`LinkError::Silent`] are the other end's doing, or the network's.
@@ -182,7 +182,10 @@ impl std::fmt::Display for LinkError {
             }
             Self::Silent { silent_ms } => write!(f, "nothing came for {silent_ms} ms"),
             Self::TooLong { bytes } => {
-                write!(f, "a frame of {bytes} bytes is more than the {PARCEL_BYTES_MAX} possible")
+                write!(
+                    f,
+                    "a frame of {bytes} bytes is more than the {MESSAGE_BATCH_BYTES_MAX} possible"
+                )
             }
         }
     }
@@ -293,21 +296,25 @@ impl Link {
         result.map_err(|error| self.fail(error))
     }
 
-    /// A frame with `parcel`, which holds at most [`PARCEL_BYTES_MAX`] bytes and at least one, to
+    /// A frame with `message_batch`, which holds at most [`MESSAGE_BATCH_BYTES_MAX`] bytes and at least one, to
     /// be sent behind everything before. Only while the link is up.
-    pub fn seal(&mut self, now: Millis, parcel: &[u8]) -> Vec<u8> {
-        let mut out = Vec::with_capacity(HEAD_BYTES + parcel.len());
-        self.seal_into(now, parcel, &mut out);
+    pub fn seal(&mut self, now: Millis, message_batch: &[u8]) -> Vec<u8> {
+        let mut out = Vec::with_capacity(HEAD_BYTES + message_batch.len());
+        self.seal_into(now, message_batch, &mut out);
         out
     }
 
     /// The same, appended to `out`.
-    pub fn seal_into(&mut self, now: Millis, parcel: &[u8], out: &mut Vec<u8>) {
-        assert!(self.is_up(), "parcels are sent over links that are up");
-        assert!(!parcel.is_empty(), "an empty parcel says nothing");
-        assert!(parcel.len() <= PARCEL_BYTES_MAX, "a parcel of {} bytes", parcel.len());
+    pub fn seal_into(&mut self, now: Millis, message_batch: &[u8], out: &mut Vec<u8>) {
+        assert!(self.is_up(), "message batches are sent over links that are up");
+        assert!(!message_batch.is_empty(), "an empty message batch says nothing");
+        assert!(
+            message_batch.len() <= MESSAGE_BATCH_BYTES_MAX,
+            "a message batch of {} bytes",
+            message_batch.len()
+        );
         let peer = self.peer.expect("a link that is up has a peer");
-        self.put_frame(peer.out_key, parcel, out);
+        self.put_frame(peer.out_key, message_batch, out);
         self.keepalive_at = Some(now + KEEPALIVE_MS);
     }
 
@@ -360,7 +367,7 @@ impl Link {
         self.peer.map(|peer| peer.incarnation)
     }
 
-    /// Whether parcels can be sealed.
+    /// Whether message batches can be sealed.
     pub fn is_up(&self) -> bool {
         self.up
     }
@@ -397,7 +404,7 @@ impl Link {
         }
         self.check(hash64(key, &bytes[..HEAD_BYTES - 8]), u64_at(bytes, 24))?;
         let body_bytes = u32_at(bytes, 4) as usize;
-        let bytes_max = if self.peer.is_some() { PARCEL_BYTES_MAX } else { HELLO_BYTES_MAX };
+        let bytes_max = if self.peer.is_some() { MESSAGE_BATCH_BYTES_MAX } else { HELLO_BYTES_MAX };
         if body_bytes > bytes_max {
             return Err(LinkError::TooLong { bytes: body_bytes as u64 });
         }
@@ -427,7 +434,7 @@ impl Link {
             out.push(LinkEvent::Up(peer.node));
         }
         if !body.is_empty() {
-            out.push(LinkEvent::Parcel(body));
+            out.push(LinkEvent::MessageBatch(body));
         }
         Ok(())
     }

@@ -18,7 +18,7 @@
 //! S                    anything else                       turned away: a copy of the directory as
 //!                                                          it was before S, or a lost one restored
 //!
-//! parcel        one message for worker 0, which a worker drops, as those of older releases do:
+//! message batch        one message for worker 0, which a worker drops, as those of older releases do:
 //! introduction  30 │ start u64 │ count │ [start u64: as whom it last met the other end]
 //! answer        31 │ does that start belong to this directory u8 │ node: another process of the
 //!               other end still answers there, or 0
@@ -188,13 +188,13 @@ impl Starts {
                 body.extend(process.directory.to_le_bytes());
                 body.extend(process.start.to_le_bytes());
             }
-            (*to, parcel(&body))
+            (*to, message_batch(&body))
         })
     }
 
-    /// Takes a parcel that tells of the company of a node; false if it is something else.
-    pub fn take_company(&mut self, from: NodeId, parcel: &[u8]) -> bool {
-        let Some((COMPANY, mut reader)) = read(parcel) else { return false };
+    /// Takes a message batch that tells of the company of a node; false if it is something else.
+    pub fn take_company(&mut self, from: NodeId, message_batch: &[u8]) -> bool {
+        let Some((COMPANY, mut reader)) = read(message_batch) else { return false };
         let company = (|| {
             let process = |reader: &mut Reader<'_>| {
                 Some(Process { directory: reader.u64()?, start: reader.u64()? })
@@ -239,12 +239,12 @@ pub enum Greeted {
     Answer(Vec<u8>),
     /// The link counts.
     Welcome(Process),
-    /// The same, with a node of an older release, whose first parcel this is.
+    /// The same, with a node of an older release, whose first message batch this is.
     Older,
 }
 
 impl Greeting {
-    /// Begins with `node`, which has this `directory`; the parcel to be sent.
+    /// Begins with `node`, which has this `directory`; the message batch to be sent.
     pub fn begin(starts: &Starts, me: NodeId, node: NodeId, directory: u64) -> (Self, Vec<u8>) {
         let start = starts.own.last().expect("a process that runs has a start");
         let met = starts.met.get(&node).filter(|process| process.directory == directory);
@@ -252,12 +252,12 @@ impl Greeting {
         body.extend(start.to_le_bytes());
         body.push(u8::from(met.is_some()));
         body.extend(met.iter().flat_map(|process| process.start.to_le_bytes()));
-        (Self { me, node, directory, theirs: None, found: None }, parcel(&body))
+        (Self { me, node, directory, theirs: None, found: None }, message_batch(&body))
     }
 
-    /// Takes a parcel; fails when the two are not to talk, which both ends know then.
-    pub fn take(&mut self, starts: &Starts, parcel: &[u8]) -> Result<Greeted, TurnedAway> {
-        match (read(parcel), self.theirs) {
+    /// Takes a message batch; fails when the two are not to talk, which both ends know then.
+    pub fn take(&mut self, starts: &Starts, message_batch: &[u8]) -> Result<Greeted, TurnedAway> {
+        match (read(message_batch), self.theirs) {
             (Some((INTRODUCTION, reader)), None) => Ok(Greeted::Answer(self.judge(starts, reader))),
             (Some((ANSWER, reader)), Some(theirs)) => self.agree(theirs, reader),
             // One that introduced itself here and still answers has not gone back.
@@ -283,7 +283,7 @@ impl Greeting {
         };
         let mut body = vec![ANSWER, u8::from(is_ours)];
         put_varint(&mut body, at.unwrap_or(0));
-        self::parcel(&body)
+        self::message_batch(&body)
     }
 
     fn agree(&self, theirs: Process, mut reader: Reader<'_>) -> Result<Greeted, TurnedAway> {
@@ -300,15 +300,15 @@ impl Greeting {
     }
 }
 
-fn parcel(body: &[u8]) -> Vec<u8> {
-    let mut parcel = Vec::new();
-    put(&mut parcel, Address::Worker(0), body);
-    parcel
+fn message_batch(body: &[u8]) -> Vec<u8> {
+    let mut message_batch = Vec::new();
+    put(&mut message_batch, Address::Worker(0), body);
+    message_batch
 }
 
-/// Which message of this module a parcel is, and what follows its number.
-fn read(parcel: &[u8]) -> Option<(u8, Reader<'_>)> {
-    let mut reader = Reader::new(parcel);
+/// Which message of this module a message batch is, and what follows its number.
+fn read(message_batch: &[u8]) -> Option<(u8, Reader<'_>)> {
+    let mut reader = Reader::new(message_batch);
     let (Address::Worker(0), body) = next(&mut reader)? else { return None };
     let mut body = Reader::new(body);
     let kind = body.u8().filter(|kind| (INTRODUCTION..=COMPANY).contains(kind))?;

@@ -64,7 +64,7 @@ pub struct Node {
     /// Delivers messages in an order drawn from this, each pair's own order kept.
     pub shuffle: Option<Prng>,
     /// What the workers sent to other nodes and nobody has taken yet.
-    pub parcels: VecDeque<(NodeId, Vec<u8>)>,
+    pub message_batches: VecDeque<(NodeId, Vec<u8>)>,
     /// What the outside knows of the node.
     pub outside: Outside,
     /// Round trips that the workers told of: the node and the stamp of the message.
@@ -185,7 +185,7 @@ impl Node {
             now: Time::from_us(1_700_000_000_000_000, 1_000_000),
             manual_sync: false,
             shuffle: None,
-            parcels: VecDeque::new(),
+            message_batches: VecDeque::new(),
             outside: Outside::default(),
             round_trips: Vec::new(),
             shutdown_wanted: false,
@@ -213,7 +213,7 @@ impl Node {
     /// All clients are gone.
     pub fn restart(&mut self) {
         self.frames.clear();
-        self.parcels.clear();
+        self.message_batches.clear();
         self.mail.clear();
         self.ahead.clear();
         self.clients.clear();
@@ -501,7 +501,7 @@ impl Node {
                 self.turn(worker, vec![Event::Observed { job, outside }]);
             }
             Effect::RoundTrip { node, stamp } => self.round_trips.push((node, stamp)),
-            Effect::Peer { to, bytes } => self.parcels.push_back((to, bytes)),
+            Effect::Peer { to, bytes } => self.message_batches.push_back((to, bytes)),
             Effect::OpenTable { shard } => self.open_table(shard),
             Effect::ReadAhead(ahead) => self.ahead.push_back((worker, ahead)),
             Effect::DropTable { shard } => self.tables[shard as usize] = MemoryTable::default(),

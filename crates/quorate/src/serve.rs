@@ -511,8 +511,8 @@ impl Node {
         };
         // It ends with the process: a file that is not complete has another name.
         spawn("exchange".into(), move || thread.run())?;
-        let (status_parcels, parcels) = watch::parcels();
-        let around = peers::Around { clock, inboxes, outboxes, observed, status_parcels };
+        let (status_queries, message_batches) = watch::message_batches();
+        let around = peers::Around { clock, inboxes, outboxes, observed, status_queries };
         let watch = Arc::new(Watch::new(around.clone()));
         let (fixed, joined) = match membership {
             Membership::None => (None, None),
@@ -529,7 +529,7 @@ impl Node {
             joined,
         )?;
         let links = fixed.or(links);
-        // A lone worker runs the links itself, which spares both a thread's wake for each parcel.
+        // A lone worker runs the links itself, which spares both a thread's wake for each message batch.
         let (of_worker, of_thread) =
             if node_config.workers == 1 { (links, None) } else { (None, links) };
         node.start_workers(
@@ -556,7 +556,7 @@ impl Node {
             runtime.spawn(http::serve(listener, Arc::clone(&watch), shown));
         }
         // It ends with the process.
-        spawn("http".into(), move || runtime.block_on(watch.run(parcels)))?;
+        spawn("http".into(), move || runtime.block_on(watch.run(message_batches)))?;
         Ok(node)
     }
 

@@ -98,7 +98,7 @@ impl Failure {
     }
 }
 
-/// Frames without a parcel that arrived tell nothing.
+/// Frames without a message batch that arrived tell nothing.
 fn says(note: &Note) -> bool {
     let idle = |bytes: usize| bytes <= FRAME_HEAD_BYTES;
     !matches!(&note.what, Told::Packet { arrives: Some(_), bytes, damaged: false, .. } if idle(*bytes))

@@ -14,7 +14,7 @@ const NOTES_MAX: usize = 60_000;
 /// How many notes a story goes on for after the moment that somebody looks at.
 const NOTES_AFTER: usize = 10_000;
 
-/// The bytes of a link's frame before its parcel.
+/// The bytes of a link's frame before its message batch.
 pub(crate) const FRAME_HEAD_BYTES: usize = 32;
 
 /// See the module.
@@ -180,8 +180,8 @@ impl Trace {
 
     /// What a link's frame says, if a story is wanted.
     pub(crate) fn gists(&self, frame: &[u8]) -> Vec<Gist> {
-        let parcel = frame.get(FRAME_HEAD_BYTES..).filter(|_| self.story.is_some());
-        parcel.map(gists).unwrap_or_default()
+        let message_batch = frame.get(FRAME_HEAD_BYTES..).filter(|_| self.story.is_some());
+        message_batch.map(gists).unwrap_or_default()
     }
 
     /// The story so far, if one is kept.

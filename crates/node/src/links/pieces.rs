@@ -122,7 +122,7 @@ impl Link {
             self.long.waiting.push_back((address, message));
             self.send_pieces(worker, long_bytes);
         } else {
-            peer::put_message(&mut self.parcel, address, &message);
+            peer::put_message(&mut self.message_batch, address, &message);
         }
     }
 
@@ -136,14 +136,14 @@ impl Link {
                 if bytes.len() > piece_bytes {
                     long.leaving = Some(Leaving { to, bytes, sent: 0 });
                 } else {
-                    peer::put(&mut self.parcel, to, &bytes);
+                    peer::put(&mut self.message_batch, to, &bytes);
                 }
                 continue;
             };
             let rest = &leaving.bytes[leaving.sent..];
             let (bytes, rest) = rest.split_at(rest.len().min(piece_bytes));
             let piece = PeerMessage::Piece { worker, left: rest.len(), bytes: bytes.to_vec() };
-            peer::put_message(&mut self.parcel, leaving.to, &piece);
+            peer::put_message(&mut self.message_batch, leaving.to, &piece);
             leaving.sent += bytes.len();
             long.under_way += 1;
             if rest.is_empty() {

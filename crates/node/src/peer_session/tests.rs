@@ -38,13 +38,14 @@ fn linked(nonces: [u64; 2]) -> [Link; 2] {
     [a, b]
 }
 
-fn some_parcels(random: &mut Prng) -> Vec<Vec<u8>> {
-    let mut parcel = || (0..1 + random.below(200)).map(|_| random.below(256) as u8).collect();
-    (0..8).map(|_| parcel()).collect()
+fn some_message_batches(random: &mut Prng) -> Vec<Vec<u8>> {
+    let mut message_batch =
+        || (0..1 + random.below(200)).map(|_| random.below(256) as u8).collect();
+    (0..8).map(|_| message_batch()).collect()
 }
 
 #[test]
-fn parcels_arrive_whole_however_the_stream_is_cut() {
+fn message_batches_arrive_whole_however_the_stream_is_cut() {
     let mut random = Prng::new(1);
     for _ in 0..200 {
         let [mut a, mut b] = strangers([3, 4]);
@@ -58,9 +59,9 @@ fn parcels_arrive_whole_however_the_stream_is_cut() {
         };
         assert_eq!(take(&mut a, &confirmed).0, [LinkEvent::Up(2)]);
         stream.drain(..HEAD_BYTES + HELLO_BYTES);
-        let parcels = some_parcels(&mut random);
-        for parcel in &parcels {
-            a.seal_into(NOW, parcel, &mut stream);
+        let message_batches = some_message_batches(&mut random);
+        for message_batch in &message_batches {
+            a.seal_into(NOW, message_batch, &mut stream);
         }
         let mut events = Vec::new();
         let mut rest = &stream[..];
@@ -70,7 +71,7 @@ fn parcels_arrive_whole_however_the_stream_is_cut() {
             rest = more;
         }
         let mut expected = vec![LinkEvent::Up(1)];
-        expected.extend(parcels.into_iter().map(LinkEvent::Parcel));
+        expected.extend(message_batches.into_iter().map(LinkEvent::MessageBatch));
         assert_eq!(events, expected);
     }
 }
@@ -87,14 +88,15 @@ enum Harm {
 }
 
 #[test]
-fn no_harm_makes_a_wrong_parcel() {
+fn no_harm_makes_a_wrong_message_batch() {
     let mut random = Prng::new(2);
     let harms = [Harm::Flip, Harm::Truncate, Harm::Lose, Harm::Double, Harm::Swap, Harm::Replay];
     for round in 0..3_000 {
         let harm = harms[round % harms.len()];
         let [mut a, mut b] = linked([random.next_u64(), random.next_u64()]);
-        let parcels = some_parcels(&mut random);
-        let mut frames: Vec<_> = parcels.iter().map(|parcel| a.seal(NOW, parcel)).collect();
+        let message_batches = some_message_batches(&mut random);
+        let mut frames: Vec<_> =
+            message_batches.iter().map(|message_batch| a.seal(NOW, message_batch)).collect();
         let at = random.below(frames.len() as u64 - 1) as usize;
         match harm {
             Harm::Flip => {
@@ -108,17 +110,19 @@ fn no_harm_makes_a_wrong_parcel() {
             Harm::Lose => drop(frames.remove(at)),
             Harm::Double => frames.insert(at, frames[at].clone()),
             Harm::Swap => frames.swap(at, at + 1),
-            // The same parcels in another session.
+            // The same message batches in another session.
             Harm::Replay => {
                 let [mut earlier, _] = linked([random.next_u64(), random.next_u64()]);
-                frames[at] = parcels.iter().map(|p| earlier.seal(NOW, p)).nth(at).expect("as many");
+                frames[at] =
+                    message_batches.iter().map(|p| earlier.seal(NOW, p)).nth(at).expect("as many");
             }
         }
         // What follows shows at last that a frame was cut short.
         frames.extend((0..8).map(|_| a.seal(NOW, b"more")));
         let (events, result) = take(&mut b, &frames.concat());
         let intact = at + usize::from(matches!(harm, Harm::Double));
-        let expected: Vec<_> = parcels[..intact].iter().cloned().map(LinkEvent::Parcel).collect();
+        let expected: Vec<_> =
+            message_batches[..intact].iter().cloned().map(LinkEvent::MessageBatch).collect();
         assert_eq!(events, expected, "{harm:?} at {at}");
         let error = result.expect_err("the session breaks");
         assert!(!b.is_up());
@@ -193,14 +197,14 @@ fn a_claimed_length_allocates_nothing() {
     let [mut a, mut b] = linked([1, 2]);
     let key = a.peer.unwrap().out_key;
     let mut frame = a.seal(NOW, b"x");
-    for bytes in [PARCEL_BYTES_MAX as u32, PARCEL_BYTES_MAX as u32 + 1] {
+    for bytes in [MESSAGE_BATCH_BYTES_MAX as u32, MESSAGE_BATCH_BYTES_MAX as u32 + 1] {
         frame[4..8].copy_from_slice(&bytes.to_le_bytes());
         let check = hash64(key, &frame[..HEAD_BYTES - 8]).to_le_bytes();
         frame[HEAD_BYTES - 8..HEAD_BYTES].copy_from_slice(&check);
         let (events, result) = take(&mut b, &frame[..HEAD_BYTES]);
         assert!(events.is_empty());
         assert!(b.buffer.capacity() <= HEAD_BYTES);
-        if bytes as usize > PARCEL_BYTES_MAX {
+        if bytes as usize > MESSAGE_BATCH_BYTES_MAX {
             assert!(result.is_err());
         } else {
             assert_eq!(result, Ok(()));
@@ -226,9 +230,9 @@ fn an_idle_link_stays_up_by_empty_frames() {
         }
     }
     assert_eq!(frames, 2 * (3 * SILENCE_MS / KEEPALIVE_MS - 1));
-    // A parcel does as well as an empty frame.
+    // A message batch does as well as an empty frame.
     let now = NOW + 3 * SILENCE_MS;
-    a.seal(now, b"parcel");
+    a.seal(now, b"message batch");
     assert_eq!(a.next_deadline(), now + KEEPALIVE_MS);
 }
 

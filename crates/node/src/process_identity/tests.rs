@@ -57,8 +57,8 @@ fn link(a: &mut Directory, b: &mut Directory) -> Result<(), [TurnedAway; 2]> {
 /// Tells the nodes that `from` is linked with who else is.
 fn tell_company(from: &Directory, to: &mut Directory) {
     let mut company = from.starts.company();
-    let (_, parcel) = company.find(|(node, _)| *node == to.node).unwrap();
-    assert!(to.starts.take_company(from.node, &parcel));
+    let (_, message_batch) = company.find(|(node, _)| *node == to.node).unwrap();
+    assert!(to.starts.take_company(from.node, &message_batch));
 }
 
 /// Three nodes that are linked.

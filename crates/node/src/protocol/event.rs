@@ -140,7 +140,7 @@ pub enum Event<'a> {
         /// Which node refuses.
         by: NodeId,
     },
-    /// Another node says something to this worker: its part of a parcel, see
+    /// Another node says something to this worker: its part of a message batch, see
     /// [`crate::protocol::peer`].
     Peer {
         /// Which node.
@@ -266,7 +266,7 @@ pub enum Effect {
     Flush(Flush),
     /// A client asked the node to stop: every worker is to get [`Event::Shutdown`].
     Shutdown,
-    /// Send a parcel to another node: all that this worker has to tell it, in this order. It is
+    /// Send a message batch to another node: all that this worker has to tell it, in this order. It is
     /// dropped if there is no link.
     Peer {
         /// Which node.

@@ -1,16 +1,16 @@
 //! What the nodes of a cluster tell each other, as bytes.
 //!
-//! All that a worker has to tell another node in one turn is one *parcel*: messages, one after the
+//! All that a worker has to tell another node in one turn is one *message batch*: messages, one after the
 //! other, each with the address of its receiver there.
 //!
 //! ```text
-//! parcel   message …
+//! message batch   message …
 //! message  shard varint + 1, or 0 │ [worker varint, when 0] │ body: varint length, bytes
 //! ```
 //!
 //! Nodes may have different numbers of workers, so most messages name a shard, and the receiving
-//! node knows its home; answers name the worker that asked. [`split`] cuts a parcel into the
-//! parts of the workers; news of a moment (`archive.rs`) goes to all of them. The outside frames, checksums and carries parcels,
+//! node knows its home; answers name the worker that asked. [`split`] cuts a message batch into the
+//! parts of the workers; news of a moment (`archive.rs`) goes to all of them. The outside frames, checksums and carries message batches,
 //! and promises to keep their order as long as a link lasts.
 
 pub(crate) mod answer;
@@ -27,8 +27,8 @@ use crate::protocol::ids::{WorkerId, home};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::{Millis, ShardId};
 
-/// Room that a parcel begins with: that of a few short messages.
-const PARCEL_BYTES_USUAL: usize = 512;
+/// Room that a message batch begins with: that of a few short messages.
+const MESSAGE_BATCH_BYTES_USUAL: usize = 512;
 
 /// Who gets a message at the receiving node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,52 +39,56 @@ pub(crate) enum Address {
     Worker(WorkerId),
 }
 
-/// Appends a message to a parcel.
-pub(crate) fn put(parcel: &mut Vec<u8>, address: Address, body: &[u8]) {
-    put_address(parcel, address);
-    put_bytes(parcel, body);
+/// Appends a message to a message batch.
+pub(crate) fn put(message_batch: &mut Vec<u8>, address: Address, body: &[u8]) {
+    put_address(message_batch, address);
+    put_bytes(message_batch, body);
 }
 
 /// The same for a message that is not encoded yet.
-pub(crate) fn put_message(parcel: &mut Vec<u8>, address: Address, message: &message::PeerMessage) {
-    if parcel.is_empty() {
-        parcel.reserve(PARCEL_BYTES_USUAL);
+pub(crate) fn put_message(
+    message_batch: &mut Vec<u8>,
+    address: Address,
+    message: &message::PeerMessage,
+) {
+    if message_batch.is_empty() {
+        message_batch.reserve(MESSAGE_BATCH_BYTES_USUAL);
     }
-    put_address(parcel, address);
-    let start = parcel.len();
-    message.encode_into(parcel);
+    put_address(message_batch, address);
+    let start = message_batch.len();
+    message.encode_into(message_batch);
     // Its length is known only now, and belongs before it.
-    let end = parcel.len();
-    put_varint(parcel, (end - start) as u64);
-    let length_bytes = parcel.len() - end;
-    parcel[start..].rotate_right(length_bytes);
+    let end = message_batch.len();
+    put_varint(message_batch, (end - start) as u64);
+    let length_bytes = message_batch.len() - end;
+    message_batch[start..].rotate_right(length_bytes);
 }
 
-fn put_address(parcel: &mut Vec<u8>, address: Address) {
+fn put_address(message_batch: &mut Vec<u8>, address: Address) {
     match address {
-        Address::Shard(shard) => put_varint(parcel, u64::from(shard) + 1),
+        Address::Shard(shard) => put_varint(message_batch, u64::from(shard) + 1),
         Address::Worker(worker) => {
-            parcel.push(0);
-            put_varint(parcel, u64::from(worker));
+            message_batch.push(0);
+            put_varint(message_batch, u64::from(worker));
         }
     }
 }
 
-/// A parcel that asks for a sign of life: the workers answer with [`crate::Effect::RoundTrip`] at
+/// A message batch that asks for a sign of life: the workers answer with [`crate::Effect::RoundTrip`] at
 /// the node that sent it. A node of a release that does not know it says nothing.
 pub fn ping(stamp: u64) -> Vec<u8> {
-    let mut parcel = Vec::new();
-    put_message(&mut parcel, Address::Worker(0), &message::PeerMessage::Ping { stamp });
-    parcel
+    let mut message_batch = Vec::new();
+    put_message(&mut message_batch, Address::Worker(0), &message::PeerMessage::Ping { stamp });
+    message_batch
 }
 
-/// Whether the sender of a parcel says that it may be silent for [`BUSY_MS`].
-pub fn says_busy(parcel: &[u8]) -> bool {
-    let mut reader = Reader::new(parcel);
+/// Whether the sender of a message batch says that it may be silent for [`BUSY_MS`].
+pub fn says_busy(message_batch: &[u8]) -> bool {
+    let mut reader = Reader::new(message_batch);
     std::iter::from_fn(|| next(&mut reader)).any(|(_, body)| body == [message::BUSY])
 }
 
-/// The next message of a parcel; `None` if the rest makes no sense.
+/// The next message of a message batch; `None` if the rest makes no sense.
 pub(crate) fn next<'a>(reader: &mut Reader<'a>) -> Option<(Address, &'a [u8])> {
     let address = match reader.varint()? {
         0 => Address::Worker(WorkerId::try_from(reader.varint()?).ok()?),
@@ -93,12 +97,12 @@ pub(crate) fn next<'a>(reader: &mut Reader<'a>) -> Option<(Address, &'a [u8])> {
     Some((address, reader.bytes()?))
 }
 
-/// Cuts a parcel into the parts of the receiving node's workers, each in order; workers without a
-/// message are left out. `None` if the parcel makes no sense, which no node of ours sends.
-pub fn split(parcel: &[u8], workers: WorkerId) -> Option<Vec<(WorkerId, Vec<u8>)>> {
+/// Cuts a message batch into the parts of the receiving node's workers, each in order; workers without a
+/// message are left out. `None` if the message batch makes no sense, which no node of ours sends.
+pub fn split(message_batch: &[u8], workers: WorkerId) -> Option<Vec<(WorkerId, Vec<u8>)>> {
     let mut parts: Vec<(WorkerId, Vec<u8>)> = Vec::new();
-    let share = parcel.len() / usize::from(workers);
-    let mut reader = Reader::new(parcel);
+    let share = message_batch.len() / usize::from(workers);
+    let mut reader = Reader::new(message_batch);
     while !reader.is_empty() {
         let before = reader.rest();
         let (address, body) = next(&mut reader)?;
@@ -133,9 +137,9 @@ fn add(parts: &mut Vec<(WorkerId, Vec<u8>)>, worker: WorkerId, message: &[u8], s
 /// At the bound: it is taken for dead.
 pub const BUSY_MS: Millis = 2_000;
 
-/// The largest parcel: as much as one frame of the journal can hold, and what a worker tells a
+/// The largest message batch: as much as one frame of the journal can hold, and what a worker tells a
 /// peer in one turn is mostly that.
-pub const PARCEL_BYTES_MAX: usize = 3 << 30;
+pub const MESSAGE_BATCH_BYTES_MAX: usize = 3 << 30;
 
 #[cfg(test)]
 mod tests {
@@ -154,12 +158,12 @@ mod tests {
     }
 
     #[test]
-    fn a_parcel_is_cut_into_the_parts_of_the_workers_in_order() {
-        let mut parcel = Vec::new();
-        put(&mut parcel, Address::Shard(0), b"a");
-        put(&mut parcel, Address::Worker(1), b"b");
-        put(&mut parcel, Address::Shard(2), b"c");
-        let parts = split(&parcel, 2).unwrap();
+    fn a_message_batch_is_cut_into_the_parts_of_the_workers_in_order() {
+        let mut message_batch = Vec::new();
+        put(&mut message_batch, Address::Shard(0), b"a");
+        put(&mut message_batch, Address::Worker(1), b"b");
+        put(&mut message_batch, Address::Shard(2), b"c");
+        let parts = split(&message_batch, 2).unwrap();
         assert_eq!(parts.iter().map(|(worker, _)| *worker).collect::<Vec<_>>(), [0, 1]);
         let mut reader = Reader::new(&parts[0].1);
         assert_eq!(next(&mut reader), Some((Address::Shard(0), &b"a"[..])));
@@ -168,12 +172,12 @@ mod tests {
         let moment = message::PeerMessage::Moment(Moment { time: 7, ..Moment::default() }).encode();
         let mut news = Vec::new();
         put(&mut news, Address::Worker(0), &moment);
-        news.extend_from_slice(&parcel);
+        news.extend_from_slice(&message_batch);
         for (worker, part) in split(&news, 3).unwrap() {
             let first = next(&mut Reader::new(&part));
             assert_eq!(first, Some((Address::Worker(0), &moment[..])), "worker {worker}");
         }
-        assert_eq!(split(&parcel, 1), None, "worker 1 does not exist there");
-        assert_eq!(split(&parcel[..parcel.len() - 1], 2), None);
+        assert_eq!(split(&message_batch, 1), None, "worker 1 does not exist there");
+        assert_eq!(split(&message_batch[..message_batch.len() - 1], 2), None);
     }
 }

@@ -409,7 +409,7 @@ mod in_a_cluster {
         assert_eq!(cluster.wait(leader, client, &format!("{INCR} a"), 5_000), ":1|");
         // It is executed, but nobody else learns of it before the leader is cut off.
         cluster.nodes[leader].feed(client, format!("{INCR} a\r\n").as_bytes());
-        cluster.nodes[leader].parcels.clear();
+        cluster.nodes[leader].message_batches.clear();
         cluster.isolate(leader, true);
         cluster.advance(6_000);
         let text = cluster.nodes[leader].text(client);

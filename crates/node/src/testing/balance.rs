@@ -119,10 +119,10 @@ fn a_node_that_is_slow_whenever_it_leads_waits_longer_each_time() {
 
 /// The third node asks the first for its only shard.
 fn claim(cluster: &mut Cluster) {
-    let mut parcel = Vec::new();
+    let mut message_batch = Vec::new();
     let claim = PeerMessage::Claim { reaches: vec![1, 2] };
-    peer::put(&mut parcel, Address::Shard(0), &claim.encode());
-    cluster.nodes[2].parcels.push_back((1, parcel));
+    peer::put(&mut message_batch, Address::Shard(0), &claim.encode());
+    cluster.nodes[2].message_batches.push_back((1, message_batch));
     cluster.settle();
 }
 

@@ -1,6 +1,6 @@
 //! For tests: a whole cluster without any outside.
 //!
-//! Parcels between nodes arrive at once and in order, unless the test has cut the link. Like a
+//! Message batches between nodes arrive at once and in order, unless the test has cut the link. Like a
 //! [`Node`], it does nothing but what a call of the test makes happen.
 
 use crate::cluster::{Change, ClusterMap, LEVEL, Member, Space};
@@ -149,10 +149,10 @@ impl Cluster {
 
     /// Lets 10 ms pass, in which messages travel one hop. All nodes must be up.
     pub fn advance_one_hop(&mut self) {
-        let sent = self.nodes.iter_mut().map(|node| std::mem::take(&mut node.parcels));
-        for (from, parcels) in (1..).zip(Vec::from_iter(sent)) {
-            for (to, parcel) in parcels {
-                self.deliver(from, to, &parcel);
+        let sent = self.nodes.iter_mut().map(|node| std::mem::take(&mut node.message_batches));
+        for (from, message_batches) in (1..).zip(Vec::from_iter(sent)) {
+            for (to, message_batch) in message_batches {
+                self.deliver(from, to, &message_batch);
             }
         }
         for node in &mut self.nodes {
@@ -335,9 +335,9 @@ impl Cluster {
                     continue;
                 }
                 self.nodes[at].settle();
-                while let Some((to, parcel)) = self.nodes[at].parcels.pop_front() {
+                while let Some((to, message_batch)) = self.nodes[at].message_batches.pop_front() {
                     moved = true;
-                    self.deliver(at as NodeId + 1, to, &parcel);
+                    self.deliver(at as NodeId + 1, to, &message_batch);
                 }
             }
             if !moved {
@@ -347,13 +347,13 @@ impl Cluster {
         panic!("the nodes do not come to rest");
     }
 
-    /// Delivers one parcel; false if none is under way.
+    /// Delivers one message batch; false if none is under way.
     pub fn deliver_one(&mut self) -> bool {
         for at in 0..self.nodes.len() {
             if self.up[at] {
                 self.nodes[at].settle();
-                if let Some((to, parcel)) = self.nodes[at].parcels.pop_front() {
-                    self.deliver(at as NodeId + 1, to, &parcel);
+                if let Some((to, message_batch)) = self.nodes[at].message_batches.pop_front() {
+                    self.deliver(at as NodeId + 1, to, &message_batch);
                     return true;
                 }
             }
@@ -361,14 +361,14 @@ impl Cluster {
         false
     }
 
-    /// Delivers a parcel that the caller took from its sender.
-    pub fn deliver(&mut self, from: NodeId, to: NodeId, parcel: &[u8]) {
+    /// Delivers a message batch that the caller took from its sender.
+    pub fn deliver(&mut self, from: NodeId, to: NodeId, message_batch: &[u8]) {
         if !self.is_linked(from, to) {
             return;
         }
         let node = &mut self.nodes[to as usize - 1];
-        let parts = peer::split(parcel, node.workers.len() as WorkerId);
-        for (worker, bytes) in parts.expect("nodes send parcels that make sense") {
+        let parts = peer::split(message_batch, node.workers.len() as WorkerId);
+        for (worker, bytes) in parts.expect("nodes send message batches that make sense") {
             node.turn(worker, vec![Event::Peer { from, bytes: &bytes }]);
         }
     }
@@ -469,10 +469,11 @@ mod tests {
         let (follower, from) = ((leader + 1) % 3, leader as NodeId + 1);
         let client = cluster.nodes[leader].client();
         assert_eq!(cluster.nodes[leader].run(client, "SET k v"), "");
-        let mut parcels = cluster.nodes[leader].parcels.drain(..);
-        let (_, parcel) = parcels.find(|(to, _)| *to == follower as NodeId + 1).unwrap();
-        let parts = peer::split(&parcel, 1).unwrap();
-        drop(parcels);
+        let mut message_batches = cluster.nodes[leader].message_batches.drain(..);
+        let (_, message_batch) =
+            message_batches.find(|(to, _)| *to == follower as NodeId + 1).unwrap();
+        let parts = peer::split(&message_batch, 1).unwrap();
+        drop(message_batches);
         let node = &mut cluster.nodes[follower];
         let mut effects = Vec::new();
         node.workers[0].step(node.now, Event::Tick, &mut effects);
@@ -603,7 +604,7 @@ mod tests {
         assert_eq!(cluster.wait(leader, client, "INCR n", 1000), ":1|");
         // It is executed, but nobody else learns of it before the leader is cut off.
         cluster.nodes[leader].feed(client, b"INCR n\r\n");
-        cluster.nodes[leader].parcels.clear();
+        cluster.nodes[leader].message_batches.clear();
         cluster.isolate(leader, true);
         cluster.advance(6_000);
         let text = cluster.nodes[leader].text(client);
@@ -827,7 +828,7 @@ mod tests {
         let client = cluster.nodes[leader].client();
         assert_eq!(cluster.wait(leader, client, "SET k before", 1000), "+OK|");
         cluster.nodes[leader].feed(client, b"SET k never\r\nAPPEND k er\r\n");
-        cluster.nodes[leader].parcels.clear();
+        cluster.nodes[leader].message_batches.clear();
         cluster.isolate(leader, true);
         cluster.nodes[leader].disconnect(client);
         let there = cluster.nodes[other].client();

@@ -131,8 +131,8 @@ pub(super) fn cast(cluster: &Cluster) -> Option<(String, String, [usize; 3])> {
     None
 }
 
-/// Crashes one node after so many parcels of a transaction. True if the transaction had ended.
-fn crash_after(parcels: usize, victim: Victim, exec: bool) -> bool {
+/// Crashes one node after so many message batches of a transaction. True if the transaction had ended.
+fn crash_after(message_batches: usize, victim: Victim, exec: bool) -> bool {
     let (mut cluster, clients) = cluster(1);
     let (a, b, [gateway, other, coordinator]) = cast(&cluster).expect("leaders are spread");
     let client = clients[gateway];
@@ -145,7 +145,7 @@ fn crash_after(parcels: usize, victim: Victim, exec: bool) -> bool {
     };
     cluster.nodes[gateway].feed(client, request.as_bytes());
     let mut ended = false;
-    for _ in 0..parcels {
+    for _ in 0..message_batches {
         ended = !cluster.deliver_one();
     }
     let crashed = match victim {
@@ -156,7 +156,7 @@ fn crash_after(parcels: usize, victim: Victim, exec: bool) -> bool {
     cluster.crash(crashed);
     let at = (crashed + 1) % 3;
     let there = cluster.nodes[at].client();
-    let context = format!("{victim:?} crashes after {parcels}");
+    let context = format!("{victim:?} crashes after {message_batches}");
     let seen = cluster.wait(at, there, &format!("MGET {a} {b}"), 10_000);
     assert!(["*2|$1|1|$1|1|", "*2|$1|2|$1|2|"].contains(&&*seen), "{context}: {seen}");
     if victim != Victim::Gateway {
@@ -178,7 +178,8 @@ fn crash_after(parcels: usize, victim: Victim, exec: bool) -> bool {
 fn a_crash_at_any_step_leaves_all_or_nothing() {
     for victim in [Victim::Gateway, Victim::Other, Victim::Coordinator] {
         for exec in [false, true] {
-            let steps = (0..200).find(|&parcels| crash_after(parcels, victim, exec));
+            let steps =
+                (0..200).find(|&message_batches| crash_after(message_batches, victim, exec));
             assert!(steps.is_some_and(|steps| steps > 10), "{victim:?}: {steps:?}");
         }
     }

@@ -25,12 +25,13 @@ fn client(cluster: &mut Cluster) -> (usize, u64) {
     (at, cluster.nodes[at].client())
 }
 
-/// Delivers parcels one by one until the client has its answer. Returns it and the longest parcel.
+/// Delivers message batches one by one until the client has its answer. Returns it and the longest message batch.
 fn follow(cluster: &mut Cluster, at: usize, client: u64) -> (String, usize) {
     let mut longest = 0;
     for _ in 0..10_000 {
-        let parcels = cluster.nodes.iter().flat_map(|node| &node.parcels);
-        longest = parcels.map(|(_, parcel)| parcel.len()).fold(longest, usize::max);
+        let message_batches = cluster.nodes.iter().flat_map(|node| &node.message_batches);
+        longest =
+            message_batches.map(|(_, message_batch)| message_batch.len()).fold(longest, usize::max);
         let answer = cluster.nodes[at].text(client);
         if !answer.is_empty() {
             return (answer, longest);
@@ -51,7 +52,7 @@ fn a_big_value_goes_in_pieces_and_is_there_whoever_leads() {
     cluster.nodes[at].feed(client, line.as_bytes());
     let (answer, longest) = follow(&mut cluster, at, client);
     assert_eq!(answer, "+OK|");
-    assert!(longest < 20 * LONG_BYTES, "a parcel of {longest} bytes");
+    assert!(longest < 20 * LONG_BYTES, "a message batch of {longest} bytes");
     // The answer to a read is long, too.
     cluster.nodes[at].feed(client, b"GET k\r\n");
     let (answer, longest) = follow(&mut cluster, at, client);

@@ -320,7 +320,7 @@ fn a_read_whose_reply_is_lost_reports_its_miss_and_nothing_else() {
     cluster.run(leader, subscriber, "PSUBSCRIBE __keyevent*");
     cluster.nodes[at].feed(reader, format!("GET {key}\r\n").as_bytes());
     cluster.nodes[at].settle();
-    while let Some((to, batch)) = cluster.nodes[at].parcels.pop_front() {
+    while let Some((to, batch)) = cluster.nodes[at].message_batches.pop_front() {
         cluster.deliver(at as u64 + 1, to, &batch);
     }
     cluster.cut(at, leader, true);

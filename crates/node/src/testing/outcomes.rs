@@ -39,8 +39,8 @@ impl Client {
         let Self { cluster, leader, at, conn } = self;
         cluster.nodes[*at].feed(*conn, format!("{line}\r\n").as_bytes());
         cluster.nodes[*at].settle();
-        while let Some((to, parcel)) = cluster.nodes[*at].parcels.pop_front() {
-            cluster.deliver(*at as u64 + 1, to, &parcel);
+        while let Some((to, message_batch)) = cluster.nodes[*at].message_batches.pop_front() {
+            cluster.deliver(*at as u64 + 1, to, &message_batch);
         }
         cluster.cut(*at, *leader, true);
         if !keeps_other_links {
@@ -83,8 +83,8 @@ fn a_swap_that_began_and_was_aborted_was_not_executed() {
     assert_eq!(client.call_leader("GET k"), "$1|v|");
 }
 
-fn has_decision(parcel: &[u8]) -> bool {
-    let mut reader = Reader::new(parcel);
+fn has_decision(message_batch: &[u8]) -> bool {
+    let mut reader = Reader::new(message_batch);
     std::iter::from_fn(|| peer::next(&mut reader)).any(|(_, body)| {
         matches!(PeerMessage::decode(body), Some(PeerMessage::Request(request))
             if matches!(request.body, Body::Decide { .. }))
@@ -100,12 +100,15 @@ fn a_transaction_that_its_coordinator_refused_was_not_executed() {
     cluster.nodes[at].feed(clients[at], format!("MSET {a} 1 {b} 1\r\n").as_bytes());
     let is_deciding = (0..100).any(|_| {
         cluster.advance_one_hop();
-        cluster.nodes[at].parcels.iter().any(|(_, parcel)| has_decision(parcel))
+        cluster.nodes[at]
+            .message_batches
+            .iter()
+            .any(|(_, message_batch)| has_decision(message_batch))
     });
     assert!(is_deciding);
     cluster.nodes[leader].disk_full(true);
-    while let Some((to, parcel)) = cluster.nodes[at].parcels.pop_front() {
-        cluster.deliver(at as u64 + 1, to, &parcel);
+    while let Some((to, message_batch)) = cluster.nodes[at].message_batches.pop_front() {
+        cluster.deliver(at as u64 + 1, to, &message_batch);
     }
     cluster.nodes[leader].disk_full(false);
     cluster.cut(at, leader, true);

@@ -75,12 +75,12 @@ fn send_past_split(workers: u16, pipeline: impl Fn(&str, &str, &str) -> String) 
     let client = cluster.nodes[at].client();
     cluster.nodes[at].feed(client, pipeline(&script, &kept, &given).as_bytes());
     cluster.nodes[at].settle();
-    let delayed = std::mem::take(&mut cluster.nodes[at].parcels);
+    let delayed = std::mem::take(&mut cluster.nodes[at].message_batches);
     assert!(cluster.change(0, SPLIT).starts_with(':'));
     while !reached(&cluster, RarePath::HandoverDone) {
         cluster.advance(10);
     }
-    cluster.nodes[at].parcels.extend(delayed);
+    cluster.nodes[at].message_batches.extend(delayed);
     settle(&mut cluster);
     cluster.nodes[at].feed(client, format!("MGET {kept} {given}\r\n").as_bytes());
     cluster.advance(10_000);
@@ -148,10 +148,10 @@ fn a_pipeline_that_is_a_little_late_finds_its_keys_together() {
     let client = cluster.nodes[at].client();
     cluster.nodes[at].feed(client, format!("MSET {a} 5 {b} 5\r\nGET {b}\r\n").as_bytes());
     cluster.nodes[at].settle();
-    let delayed = std::mem::take(&mut cluster.nodes[at].parcels);
+    let delayed = std::mem::take(&mut cluster.nodes[at].message_batches);
     assert!(cluster.change(0, drop).starts_with(':'));
     cluster.advance(400);
-    cluster.nodes[at].parcels.extend(delayed);
+    cluster.nodes[at].message_batches.extend(delayed);
     settle(&mut cluster);
     assert_eq!(cluster.nodes[at].text(client), "+OK|$1|5|");
 }

@@ -201,8 +201,8 @@ fn many_clients_on_the_same_keys_get_through() {
     assert!(is_at_rest(&cluster));
 }
 
-/// Crashes one node after so many parcels of an LMOVE. True if that had ended.
-fn crash_after(parcels: usize, victim: usize) -> bool {
+/// Crashes one node after so many message batches of an LMOVE. True if that had ended.
+fn crash_after(message_batches: usize, victim: usize) -> bool {
     let (mut cluster, clients) = cluster(1);
     let (a, b, roles) = cast(&cluster).expect("leaders are spread");
     let (gateway, crashed) = (roles[0], roles[victim]);
@@ -213,13 +213,13 @@ fn crash_after(parcels: usize, victim: usize) -> bool {
     let request = format!("LMOVE {} {} LEFT RIGHT\r\n", lists[0], lists[1]);
     cluster.nodes[gateway].feed(client, request.as_bytes());
     let mut ended = false;
-    for _ in 0..parcels {
+    for _ in 0..message_batches {
         ended = !cluster.deliver_one();
     }
     cluster.crash(crashed);
     let at = (crashed + 1) % 3;
     let there = cluster.nodes[at].client();
-    let context = format!("{victim} crashes after {parcels}");
+    let context = format!("{victim} crashes after {message_batches}");
     assert_eq!(elements(&mut cluster, at, there, &lists), 3, "{context}");
     if crashed != gateway {
         cluster.advance(6_000);
@@ -237,7 +237,7 @@ fn crash_after(parcels: usize, victim: usize) -> bool {
 #[ignore = "long"]
 fn a_crash_at_any_step_leaves_all_or_nothing_and_the_reply_is_the_same() {
     for victim in 0..3 {
-        let steps = (0..200).find(|&parcels| crash_after(parcels, victim));
+        let steps = (0..200).find(|&message_batches| crash_after(message_batches, victim));
         assert!(steps.is_some_and(|steps| steps > 10), "{victim}: {steps:?}");
     }
 }

@@ -68,7 +68,7 @@ fn a_restricted_user_gets_only_the_outcomes_of_its_own_requests() {
     let shop = cluster.nodes[at].client();
     assert_eq!(cluster.wait(at, shop, "AUTH shop any", 1_000), "+OK|");
     cluster.nodes[at].feed(shop, b"INCR shop:{x}\r\n");
-    cluster.nodes[at].parcels.clear();
+    cluster.nodes[at].message_batches.clear();
     cluster.isolate(at, true);
     cluster.advance(8_000);
     let reply = cluster.nodes[at].text(shop);

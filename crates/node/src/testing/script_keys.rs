@@ -147,10 +147,10 @@ fn a_queue_that_makes_up_keys_loses_and_doubles_nothing() {
 }
 
 /// Others change what a script uses, faster than it can be tried. True if it had to lock that.
-fn gets_through(parcels: usize) -> bool {
+fn gets_through(message_batches: usize) -> bool {
     let (mut cluster, clients) = cluster(1);
     // Every other time too many jobs wait to copy them.
-    let waiting = if parcels.is_multiple_of(2) { 600 } else { 1 };
+    let waiting = if message_batches.is_multiple_of(2) { 600 } else { 1 };
     let old: Vec<String> = (0..waiting).map(|n| format!("old{n}")).collect();
     cluster.wait(0, clients[0], &format!("RPUSH wait {}", old.join(" ")), 3_000);
     cluster.nodes[0].feed(clients[0], format!("EVAL \"{ADD}\" 1 id x\r\n").as_bytes());
@@ -158,7 +158,7 @@ fn gets_through(parcels: usize) -> bool {
     for _ in 0..150 {
         others += 1;
         cluster.nodes[1].feed(clients[1], b"INCR id\r\n");
-        (0..parcels).for_each(|_| _ = cluster.deliver_one());
+        (0..message_batches).for_each(|_| _ = cluster.deliver_one());
         reply += &cluster.nodes[0].text(clients[0]);
     }
     cluster.advance(3_000);
@@ -175,23 +175,23 @@ fn gets_through(parcels: usize) -> bool {
 
 #[test]
 fn a_script_whose_keys_always_change_gets_through() {
-    let locked = (1..12).filter(|parcels| gets_through(*parcels)).count();
+    let locked = (1..12).filter(|message_batches| gets_through(*message_batches)).count();
     assert!(locked > 2, "{locked}");
 }
 
-/// Crashes one node after so many parcels of a script. True if that had ended.
-fn crash_after(parcels: usize, victim: usize) -> bool {
+/// Crashes one node after so many message batches of a script. True if that had ended.
+fn crash_after(message_batches: usize, victim: usize) -> bool {
     let (mut cluster, clients) = cluster(1);
     let client = clients[0];
     let first = format!("EVAL \"{ADD}\" 1 id first");
     assert_eq!(cluster.wait(0, client, &first, 3000), ":1|");
     cluster.advance(50);
     cluster.nodes[0].feed(client, format!("EVAL \"{ADD}\" 1 id second\r\n").as_bytes());
-    let ended = (0..parcels).fold(false, |_, _| !cluster.deliver_one());
+    let ended = (0..message_batches).fold(false, |_, _| !cluster.deliver_one());
     cluster.crash(victim);
     let at = (victim + 1) % 3;
     let there = cluster.nodes[at].client();
-    let context = format!("{victim} crashes after {parcels}");
+    let context = format!("{victim} crashes after {message_batches}");
     if victim != 0 {
         cluster.advance(6_000);
         assert_eq!(cluster.nodes[0].text(client), ":2|", "{context}");
@@ -215,7 +215,7 @@ fn crash_after(parcels: usize, victim: usize) -> bool {
 #[ignore = "long"]
 fn a_crash_at_any_step_leaves_all_of_a_script_or_nothing() {
     for victim in 0..3 {
-        let steps = (0..300).find(|&parcels| crash_after(parcels, victim));
+        let steps = (0..300).find(|&message_batches| crash_after(message_batches, victim));
         assert!(steps.is_some_and(|steps| steps > 10), "{victim}: {steps:?}");
     }
 }
@@ -549,7 +549,7 @@ fn call_before_introduction(mut cluster: Cluster) -> (String, String) {
     let at = (cluster.leader(0).unwrap() + 1) % 3;
     cluster.isolate(at, true);
     cluster.reconnect_without_delivering(at);
-    cluster.nodes[at].parcels.clear();
+    cluster.nodes[at].message_batches.clear();
     let client = cluster.nodes[at].client();
     let text = "redis.call('INCR', KEYS[1]) return redis.call('INCR', ARGV[1])";
     let reply = cluster.wait(at, client, &format!("EVAL \"{text}\" 1 {named} {unnamed}"), 6_000);

@@ -49,7 +49,7 @@ fn fall_behind(shards: ShardId, keys: usize, value_bytes: usize, long_bytes: usi
 #[derive(Default)]
 struct SlowLinks {
     queues: [VecDeque<Vec<u8>>; 3],
-    /// Bytes of the first parcel of each queue that have crossed the link.
+    /// Bytes of the first message batch of each queue that have crossed the link.
     sent_bytes: [usize; 3],
 }
 
@@ -62,17 +62,19 @@ impl SlowLinks {
                 (at as NodeId + 1, &mut self.queues[at], &mut self.sent_bytes[at]);
             cluster.nodes[at].advance(STEP_MS);
             cluster.nodes[at].settle();
-            while let Some((to, parcel)) = cluster.nodes[at].parcels.pop_front() {
+            while let Some((to, message_batch)) = cluster.nodes[at].message_batches.pop_front() {
                 if to == behind {
-                    queue.push_back(parcel);
+                    queue.push_back(message_batch);
                 } else {
-                    cluster.deliver(from, to, &parcel);
+                    cluster.deliver(from, to, &message_batch);
                 }
             }
             *sent += STEP_BYTES;
-            while let Some(parcel) = queue.pop_front_if(|parcel| parcel.len() <= *sent) {
-                *sent -= parcel.len();
-                cluster.deliver(from, behind, &parcel);
+            while let Some(message_batch) =
+                queue.pop_front_if(|message_batch| message_batch.len() <= *sent)
+            {
+                *sent -= message_batch.len();
+                cluster.deliver(from, behind, &message_batch);
             }
             if queue.is_empty() {
                 *sent = 0;
@@ -147,7 +149,7 @@ fn a_follower_gets_entries_though_its_acknowledgement_of_a_snapshot_was_lost() {
             cluster.advance_one_hop();
         }
     }
-    cluster.nodes[BEHIND].parcels.clear();
+    cluster.nodes[BEHIND].message_batches.clear();
     cluster.isolate(BEHIND, true);
     cluster.isolate(BEHIND, false);
     cluster.advance(30_000);

@@ -15,7 +15,7 @@ use crate::executor::{Done, Mode, TRANSACTION_BYTES_MAX, TRANSACTION_TOO_LARGE, 
 use crate::protocol::ids::JobId;
 use crate::protocol::peer::answer::{BUSY, MOVED, TOKENS};
 use crate::protocol::peer::message::{Body, Cancel, PeerMessage, Refusal, Request};
-use crate::protocol::peer::{Address, PARCEL_BYTES_MAX};
+use crate::protocol::peer::{Address, MESSAGE_BATCH_BYTES_MAX};
 use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin, PendingRequest, ReplyTo};
 use crate::script::functions;
@@ -590,7 +590,7 @@ impl Worker {
             ReplyTo::Peer { node, link, ticket } => {
                 if self.links.session(node) == Some(link) {
                     self.tell_seen(shard, node, link);
-                    let fits = reply.len() < PARCEL_BYTES_MAX - ANSWER_BYTES;
+                    let fits = reply.len() < MESSAGE_BATCH_BYTES_MAX - ANSWER_BYTES;
                     let reply = if fits { reply } else { replies::error(replies::TOO_LONG) };
                     let message = PeerMessage::Answer { ticket, reply };
                     self.links.post_in_order(node, Address::Shard(shard), message);

@@ -85,7 +85,7 @@ impl Worker {
         self.on_follower_gone(node);
     }
 
-    /// Handles this worker's part of another node's parcel.
+    /// Handles this worker's part of another node's message batch.
     pub(crate) fn on_peer(&mut self, from: NodeId, bytes: &[u8]) {
         if self.links.session(from).is_none() {
             return;

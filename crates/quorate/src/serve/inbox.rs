@@ -50,7 +50,7 @@ pub(crate) enum Input {
     PeerDown(NodeId),
     /// That node refuses a link with this process.
     TurnedAway(NodeId),
-    /// A part of a parcel; [`Inboxes::took_peer_bytes`] when it has been dealt with.
+    /// A part of a message batch; [`Inboxes::took_peer_bytes`] when it has been dealt with.
     Peer {
         from: NodeId,
         bytes: Vec<u8>,
@@ -121,13 +121,13 @@ impl Inboxes {
         (0..self.len()).for_each(|worker| self.send(worker, input()));
     }
 
-    /// Hands a worker its part of a parcel.
+    /// Hands a worker its part of a message batch.
     pub(crate) fn send_peer(&self, worker: WorkerId, from: NodeId, bytes: Vec<u8>) {
         self.peer_bytes[usize::from(worker)].fetch_add(bytes.len(), Ordering::Relaxed);
         self.send(worker, Input::Peer { from, bytes });
     }
 
-    /// Tells that a worker has dealt with a part of a parcel.
+    /// Tells that a worker has dealt with a part of a message batch.
     pub(crate) fn took_peer_bytes(&self, worker: WorkerId, bytes: usize) {
         let before = self.peer_bytes[usize::from(worker)].fetch_sub(bytes, Ordering::Relaxed);
         if before > PEER_BYTES_MAX && before - bytes <= PEER_BYTES_MAX {

@@ -124,9 +124,9 @@ impl Known {
         self.starts.borrow_mut().on_down(node);
     }
 
-    /// Takes a parcel that tells with whom a node is linked; false if it is something else.
-    pub(crate) fn take_company(&self, from: NodeId, parcel: &[u8]) -> bool {
-        self.starts.borrow_mut().take_company(from, parcel)
+    /// Takes a message batch that tells with whom a node is linked; false if it is something else.
+    pub(crate) fn take_company(&self, from: NodeId, message_batch: &[u8]) -> bool {
+        self.starts.borrow_mut().take_company(from, message_batch)
     }
 
     /// Whether a node may come as this incarnation.

@@ -9,7 +9,7 @@
 //! node that is new in it is dialled, one that is not in it any more is let go after a while, in
 //! which it can be told.
 //!
-//! What workers send waits in an *outbox* for each peer. It takes a parcel only for the session
+//! What workers send waits in an *outbox* for each peer. It takes a message batch only for the session
 //! that the sending worker was told of, so that what was meant for one session never leaves in the
 //! next. An outbox that grows too long breaks its link: its node is slower than the others for
 //! long, and the logs know how to go on after a broken link.
@@ -22,12 +22,12 @@ use crate::serve::inbox::{Inboxes, Input};
 use crate::serve::known::Known;
 use crate::serve::observed::Observed;
 use crate::serve::tls::Tls;
-use crate::serve::watch::Parcels;
+use crate::serve::watch::MessageBatches;
 use crate::serve::wire::Wire;
 use crate::serve::{Clock, ServeError, datadir, membership};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, Prng};
-use quorate_node::peer_session::{Hello, Incarnation, LINK_VERSION, PARCEL_BYTES_MAX};
+use quorate_node::peer_session::{Hello, Incarnation, LINK_VERSION, MESSAGE_BATCH_BYTES_MAX};
 use quorate_node::process_identity::Process;
 use session::{Broken, Session};
 use std::cell::{Cell, RefCell};
@@ -41,7 +41,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
 
-/// Bytes that may wait for a peer besides the next parcel.
+/// Bytes that may wait for a peer besides the next message batch.
 const OUT_BYTES_MAX: usize = 64 << 20;
 
 /// How long a dialler waits after a failure, at first and at most; up to half of it is chance.
@@ -85,37 +85,37 @@ struct Outbox {
 
 #[derive(Default)]
 struct Outgoing {
-    /// Whose parcels these are; `None` while the link is down.
+    /// Whose message batches these are; `None` while the link is down.
     session: Option<u64>,
-    parcels: VecDeque<Vec<u8>>,
+    message_batches: VecDeque<Vec<u8>>,
     bytes: usize,
     /// The last session ended because too much waited.
     overflowed: bool,
 }
 
 impl Outboxes {
-    /// Sends a parcel in this session, or drops it if that has ended.
-    pub(crate) fn send(&self, to: NodeId, session: u64, parcel: Vec<u8>) {
+    /// Sends a message batch in this session, or drops it if that has ended.
+    pub(crate) fn send(&self, to: NodeId, session: u64, message_batch: Vec<u8>) {
         let Some(outbox) = self.known(to) else { return };
         let mut outgoing = outbox.outgoing();
-        if outgoing.session != Some(session) || parcel.is_empty() {
+        if outgoing.session != Some(session) || message_batch.is_empty() {
             return;
         }
-        let next = outgoing.parcels.front().map_or(0, Vec::len);
-        if outgoing.bytes - next > OUT_BYTES_MAX || parcel.len() > PARCEL_BYTES_MAX {
+        let next = outgoing.message_batches.front().map_or(0, Vec::len);
+        if outgoing.bytes - next > OUT_BYTES_MAX || message_batch.len() > MESSAGE_BATCH_BYTES_MAX {
             *outgoing = Outgoing { overflowed: true, ..Outgoing::default() };
         } else {
-            outgoing.bytes += parcel.len();
-            outgoing.parcels.push_back(parcel);
+            outgoing.bytes += message_batch.len();
+            outgoing.message_batches.push_back(message_batch);
         }
         drop(outgoing);
         outbox.wake.notify_one();
     }
 
-    /// Sends a parcel in whichever session there is.
-    pub(crate) fn send_now(&self, to: NodeId, parcel: Vec<u8>) {
+    /// Sends a message batch in whichever session there is.
+    pub(crate) fn send_now(&self, to: NodeId, message_batch: Vec<u8>) {
         if let Some(session) = self.known(to).and_then(|outbox| outbox.outgoing().session) {
-            self.send(to, session, parcel);
+            self.send(to, session, message_batch);
         }
     }
 
@@ -158,7 +158,7 @@ pub(crate) struct Around {
     pub(crate) inboxes: Inboxes,
     pub(crate) outboxes: Arc<Outboxes>,
     pub(crate) observed: Arc<Observed>,
-    pub(crate) status_parcels: Parcels,
+    pub(crate) status_queries: MessageBatches,
 }
 
 /// The links with all other nodes, before they are run.
@@ -203,7 +203,7 @@ impl Links {
             inboxes: self.around.inboxes,
             outboxes: self.around.outboxes,
             observed: self.around.observed,
-            status_parcels: self.around.status_parcels,
+            status_queries: self.around.status_queries,
             prng: RefCell::new(Prng::new(self.seed)),
             last_session: Cell::new(0),
             up: RefCell::default(),
@@ -224,7 +224,7 @@ struct Shared {
     inboxes: Inboxes,
     outboxes: Arc<Outboxes>,
     observed: Arc<Observed>,
-    status_parcels: Parcels,
+    status_queries: MessageBatches,
     prng: RefCell<Prng>,
     last_session: Cell<u64>,
     /// The sessions that the workers know of.
@@ -444,9 +444,9 @@ impl Shared {
 
     /// Tells the others with whom this node is linked now.
     fn tell_company(&self) {
-        for (node, parcel) in self.own.known.starts().company() {
+        for (node, message_batch) in self.own.known.starts().company() {
             if let Some(&session) = self.up.borrow().get(&node) {
-                self.outboxes.send(node, session, parcel);
+                self.outboxes.send(node, session, message_batch);
             }
         }
     }
@@ -496,7 +496,7 @@ mod tests {
                 inboxes,
                 outboxes: Arc::clone(&outboxes),
                 observed: Arc::clone(&observed),
-                status_parcels: crate::serve::watch::parcels().0,
+                status_queries: crate::serve::watch::message_batches().0,
             };
             let dir = tempfile::TempDir::new().unwrap();
             let known = Known::open(dir.path(), node).unwrap();
@@ -535,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn parcels_arrive_in_order_and_nonsense_breaks_the_link() {
+    fn message_batches_arrive_in_order_and_nonsense_breaks_the_link() {
         let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let peers = listeners.each_ref().map(|l| l.local_addr().unwrap().to_string());
         let [first, second] = listeners;
@@ -546,14 +546,14 @@ mod tests {
         let bytes = 3 << 20;
         let mut large = vec![1];
         quorate_base::codec::put_bytes(&mut large, &vec![7; bytes]);
-        let parcels = [vec![1, 1, 1], large, vec![1, 1, 2]];
-        for parcel in &parcels {
-            a.outboxes.send(2, to_b, parcel.clone());
+        let message_batches = [vec![1, 1, 1], large, vec![1, 1, 2]];
+        for message_batch in &message_batches {
+            a.outboxes.send(2, to_b, message_batch.clone());
         }
-        for parcel in &parcels {
+        for message_batch in &message_batches {
             match b.next() {
-                Input::Peer { from: 1, bytes } => assert!(bytes == *parcel),
-                _ => panic!("a parcel comes"),
+                Input::Peer { from: 1, bytes } => assert!(bytes == *message_batch),
+                _ => panic!("a message batch comes"),
             }
         }
         // No message begins so: there is no worker 9.
@@ -598,7 +598,7 @@ mod tests {
     }
 
     #[test]
-    fn a_parcel_of_another_session_is_dropped() {
+    fn a_message_batch_of_another_session_is_dropped() {
         let outboxes = Outboxes::default();
         outboxes.send(2, 1, vec![0; 10]);
         assert_eq!(waiting(&outboxes), (None, 0, false));
@@ -614,7 +614,7 @@ mod tests {
     fn too_much_that_waits_ends_the_session() {
         let outboxes = Outboxes::default();
         outboxes.of(2).outgoing().session = Some(1);
-        // However large the next parcel is, it does not count.
+        // However large the next message batch is, it does not count.
         outboxes.send(2, 1, vec![0; OUT_BYTES_MAX + 1]);
         outboxes.send(2, 1, vec![0; OUT_BYTES_MAX / 2]);
         outboxes.send(2, 1, vec![0; OUT_BYTES_MAX / 2 + 1]);

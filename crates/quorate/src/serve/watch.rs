@@ -17,7 +17,7 @@ use crate::serve::inbox::Input;
 use crate::serve::peers::Around;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
-use quorate_node::status::{NodeStatus, StatusParcel};
+use quorate_node::status::{NodeStatus, StatusQuery};
 use quorate_node::{Admission, Credentials};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -46,16 +46,16 @@ const REPORT_LASTS: Duration = Duration::from_millis(1_900);
 
 /// Questions and answers of other nodes that wait to be looked at.
 /// At the bound: dropped; the next view asks again.
-const PARCELS_MAX: usize = 256;
+const MESSAGE_BATCHES_MAX: usize = 256;
 
 const RECORD_EVERY: Duration = Duration::from_secs(1);
 
 /// Where the links put what other nodes ask and answer.
-pub(crate) type Parcels = mpsc::Sender<(NodeId, StatusParcel)>;
+pub(crate) type MessageBatches = mpsc::Sender<(NodeId, StatusQuery)>;
 
 /// The way from the links to [`Watch::run`].
-pub(crate) fn parcels() -> (Parcels, mpsc::Receiver<(NodeId, StatusParcel)>) {
-    mpsc::channel(PARCELS_MAX)
+pub(crate) fn message_batches() -> (MessageBatches, mpsc::Receiver<(NodeId, StatusQuery)>) {
+    mpsc::channel(MESSAGE_BATCHES_MAX)
 }
 
 pub(crate) struct Watch {
@@ -89,7 +89,7 @@ impl Watch {
     }
 
     /// Keeps the record and hears the other nodes; never ends.
-    pub(crate) async fn run(&self, mut parcels: mpsc::Receiver<(NodeId, StatusParcel)>) {
+    pub(crate) async fn run(&self, mut message_batches: mpsc::Receiver<(NodeId, StatusQuery)>) {
         let record = async {
             let mut ticks = tokio::time::interval(RECORD_EVERY);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -102,21 +102,21 @@ impl Watch {
             }
         };
         let hear = async {
-            while let Some((from, parcel)) = parcels.recv().await {
-                self.hear(from, parcel).await;
+            while let Some((from, message_batch)) = message_batches.recv().await {
+                self.hear(from, message_batch).await;
             }
         };
         tokio::join!(record, hear);
     }
 
     /// What makes no sense is dropped: its sender is shown as silent.
-    async fn hear(&self, from: NodeId, parcel: StatusParcel) -> Option<()> {
-        match parcel {
-            StatusParcel::Question(body) => {
+    async fn hear(&self, from: NodeId, message_batch: StatusQuery) -> Option<()> {
+        match message_batch {
+            StatusQuery::Question(body) => {
                 let report = self.report(&serde_json::from_slice(&body).ok()?).await.ok()?;
-                self.around.outboxes.send_now(from, StatusParcel::Answer(json(&report)).encode());
+                self.around.outboxes.send_now(from, StatusQuery::Answer(json(&report)).encode());
             }
-            StatusParcel::Answer(body) => {
+            StatusQuery::Answer(body) => {
                 let report = serde_json::from_slice(&body).ok();
                 let report = report.filter(|report: &Report| report.status.node == from)?;
                 locked(&self.reports).insert(from, (Instant::now(), report));
@@ -200,7 +200,7 @@ impl Watch {
     async fn gather(&self, observer: &Observer, nodes: Vec<NodeId>) -> Vec<Report> {
         let asked = Instant::now();
         for &node in &nodes {
-            let question = StatusParcel::Question(json(&observer.cursor(node)));
+            let question = StatusQuery::Question(json(&observer.cursor(node)));
             self.around.outboxes.send_now(node, question.encode());
         }
         let has_answered =

@@ -97,7 +97,7 @@ struct Shared {
     /// Frames that the journal's thread has and has not written.
     handed: Cell<usize>,
     clients: RefCell<FxHashMap<ConnId, Rc<Client>>>,
-    /// The links that the worker was told are up. A parcel belongs to the one that it knew of.
+    /// The links that the worker was told are up. A message batch belongs to the one that it knew of.
     sessions: RefCell<FxHashMap<NodeId, u64>>,
     effects: RefCell<Vec<Effect>>,
     inbox: RefCell<UnboundedReceiver<Input>>,
@@ -198,7 +198,7 @@ impl Shared {
         loop {
             self.turn.notified().await;
             self.step_gathered();
-            // What has come meanwhile shares this turn's frame and parcels.
+            // What has come meanwhile shares this turn's frame and message batches.
             self.catch_up(INPUTS_MAX);
             // So its steps need no turn of their own.
             pin!(self.turn.notified()).enable();

@@ -91,7 +91,7 @@ impl Stage {
             let stamp = self.world.machines[node].clock.read(self.now()).mono_us;
             for peer in 0..self.nodes() {
                 if let Some(end) = self.world.net.end_of(node, peer).filter(|end| end.up) {
-                    self.world.send_parcel(node, peer, end.session, &ping(stamp));
+                    self.world.send_message_batch(node, peer, end.session, &ping(stamp));
                 }
             }
             if ages && let Some(outside) = self.seen(node) {

@@ -125,7 +125,9 @@ impl World {
             match event {
                 LinkEvent::Up(_) if self.copies.is_some() => self.greet(node, peer),
                 LinkEvent::Up(_) => self.on_up(node, peer, None),
-                LinkEvent::Parcel(parcel) => self.on_parcel(node, peer, &parcel),
+                LinkEvent::MessageBatch(message_batch) => {
+                    self.on_message_batch(node, peer, &message_batch)
+                }
             }
         }
         match result {
@@ -161,45 +163,53 @@ impl World {
         self.tell_company(node);
     }
 
-    fn on_parcel(&mut self, node: usize, peer: usize, parcel: &[u8]) {
+    fn on_message_batch(&mut self, node: usize, peer: usize, message_batch: &[u8]) {
         let Some(end) = self.net.end(node, peer) else { return };
         if !end.up {
-            return self.on_greeting(node, peer, parcel);
+            return self.on_greeting(node, peer, message_batch);
         }
         let id = self.id(peer);
-        if self.copies.is_some() && self.machines[node].starts.take_company(id, parcel) {
+        if self.copies.is_some() && self.machines[node].starts.take_company(id, message_batch) {
             return;
         }
-        match split(parcel, self.shape.workers) {
+        match split(message_batch, self.shape.workers) {
             Some(parts) => {
                 for (worker, bytes) in parts {
                     self.deliver(node, worker, Input::Peer(id, bytes));
                 }
             }
             // What passed a checksum and makes no sense was never sent.
-            None => self.violate(format!("node {} got a parcel that makes no sense", node + 1)),
+            None => {
+                self.violate(format!("node {} got a message batch that makes no sense", node + 1))
+            }
         }
     }
 
-    /// Sends a parcel to a node in this session, whichever machine is at its other end.
-    pub(crate) fn send_in(&mut self, node: usize, to: NodeId, session: u64, parcel: &[u8]) {
+    /// Sends a message batch to a node in this session, whichever machine is at its other end.
+    pub(crate) fn send_in(&mut self, node: usize, to: NodeId, session: u64, message_batch: &[u8]) {
         let is_it = |machine: &usize| {
             self.id(*machine) == to
                 && self.net.end_of(node, *machine).is_some_and(|end| end.session == session)
         };
         if let Some(peer) = (0..self.machines.len()).find(is_it) {
-            self.send_parcel(node, peer, session, parcel);
+            self.send_message_batch(node, peer, session, message_batch);
         }
     }
 
-    /// Sends a parcel in this session, if it lasts.
-    pub(crate) fn send_parcel(&mut self, node: usize, peer: usize, session: u64, parcel: &[u8]) {
+    /// Sends a message batch in this session, if it lasts.
+    pub(crate) fn send_message_batch(
+        &mut self,
+        node: usize,
+        peer: usize,
+        session: u64,
+        message_batch: &[u8],
+    ) {
         let now = self.machines[node].clock.read(self.now).mono;
         let Some(end) = self.net.end(node, peer) else { return };
-        if end.session != session || !end.link.is_up() || parcel.is_empty() {
+        if end.session != session || !end.link.is_up() || message_batch.is_empty() {
             return;
         }
-        let frame = end.link.seal(now, parcel);
+        let frame = end.link.seal(now, message_batch);
         if frame.len() <= self.net.segment_bytes() {
             return self.transmit(node, peer, session, Payload::Frame(frame));
         }
@@ -266,19 +276,19 @@ impl World {
     fn greet(&mut self, node: usize, peer: usize) {
         let (me, id) = (self.id(node), self.id(peer));
         // A copy has the identity of its original.
-        let (greeting, parcel) = Greeting::begin(&self.machines[node].starts, me, id, id);
+        let (greeting, message_batch) = Greeting::begin(&self.machines[node].starts, me, id, id);
         let Some(end) = self.net.end(node, peer) else { return };
         end.greeting = Some(greeting);
         let session = end.session;
-        self.send_parcel(node, peer, session, &parcel);
+        self.send_message_batch(node, peer, session, &message_batch);
     }
 
-    fn on_greeting(&mut self, node: usize, peer: usize, parcel: &[u8]) {
+    fn on_greeting(&mut self, node: usize, peer: usize, message_batch: &[u8]) {
         let Some(end) = self.net.end(node, peer) else { return };
         let session = end.session;
         let greeting = end.greeting.as_mut().expect("a link greets before it is up");
-        match greeting.take(&self.machines[node].starts, parcel) {
-            Ok(Greeted::Answer(answer)) => self.send_parcel(node, peer, session, &answer),
+        match greeting.take(&self.machines[node].starts, message_batch) {
+            Ok(Greeted::Answer(answer)) => self.send_message_batch(node, peer, session, &answer),
             Ok(Greeted::Welcome(process)) => {
                 let id = self.id(peer);
                 self.machines[node].starts.meet(id, process);
@@ -298,14 +308,14 @@ impl World {
 
     fn tell_company(&mut self, node: usize) {
         let company: Vec<_> = self.machines[node].starts.company().collect();
-        for (to, parcel) in company {
+        for (to, message_batch) in company {
             let at = |machine: &usize| {
                 self.id(*machine) == to && self.net.end_of(node, *machine).is_some_and(|end| end.up)
             };
             if let Some(peer) = (0..self.machines.len()).find(at)
                 && let Some(session) = self.net.end_of(node, peer).map(|end| end.session)
             {
-                self.send_parcel(node, peer, session, &parcel);
+                self.send_message_batch(node, peer, session, &message_batch);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! What a parcel says, in a word for each message: the labels of the simulator's diagrams.
+//! What a message batch says, in a word for each message: the labels of the simulator's diagrams.
 
 use super::eventual::CopyMessage;
 use super::message::{Body, PeerMessage};
@@ -6,7 +6,7 @@ use super::{Address, next};
 use quorate_base::codec::Reader;
 use quorate_base::{ShardId, Term};
 
-/// One message of a parcel.
+/// One message of a message batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gist {
     /// The shard that it is about, if it names one.
@@ -49,8 +49,8 @@ pub enum Says {
 }
 
 /// See the module. What makes no sense says nothing.
-pub fn gists(parcel: &[u8]) -> Vec<Gist> {
-    let mut reader = Reader::new(parcel);
+pub fn gists(message_batch: &[u8]) -> Vec<Gist> {
+    let mut reader = Reader::new(message_batch);
     let gist = |(address, body)| {
         let shard = match address {
             Address::Shard(shard) => Some(shard),

@@ -69,7 +69,7 @@ use crate::protocol::message::{
 use crate::protocol::peer::delivery::Delivery;
 use crate::protocol::peer::eventual::CopyMessage;
 use crate::protocol::peer::placement::{Order, Report};
-use crate::protocol::peer::{PARCEL_BYTES_MAX, placement};
+use crate::protocol::peer::{MESSAGE_BATCH_BYTES_MAX, placement};
 use crate::protocol::plan::{Part, Plan, Replies};
 use crate::protocol::redis_sync::{PrimaryFacts, SourceFacts};
 use crate::protocol::request::Args;
@@ -699,7 +699,7 @@ impl PeerMessage {
             21 => {
                 let worker = reader.varint()?.try_into().ok()?;
                 let left = usize::try_from(reader.varint()?).ok()?;
-                let fits = left <= PARCEL_BYTES_MAX;
+                let fits = left <= MESSAGE_BATCH_BYTES_MAX;
                 return fits.then(|| Self::Piece { worker, left, bytes: reader.rest().to_vec() });
             }
             22 => {

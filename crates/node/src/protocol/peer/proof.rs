@@ -1,8 +1,8 @@
-//! The parcel with which a node shows a new certificate on an established link, from level 13 on.
+//! The message batch with which a node shows a new certificate on an established link, from level 13 on.
 //! The runtime signs and verifies it; workers never see it.
 //!
 //! ```text
-//! parcel   one message for worker 0:   60 │ certificate: bytes │ signature
+//! message batch   one message for worker 0:   60 │ certificate: bytes │ signature
 //! ```
 
 use super::{Address, next, put};
@@ -20,19 +20,19 @@ pub struct CertificateProof {
 }
 
 impl CertificateProof {
-    /// The parcel.
+    /// The message batch.
     pub fn encode(&self) -> Vec<u8> {
         let mut body = vec![KIND];
         put_bytes(&mut body, &self.certificate);
         body.extend_from_slice(&self.signature);
-        let mut parcel = Vec::new();
-        put(&mut parcel, Address::Worker(0), &body);
-        parcel
+        let mut message_batch = Vec::new();
+        put(&mut message_batch, Address::Worker(0), &body);
+        message_batch
     }
 
-    /// `None` for any other parcel.
-    pub fn decode(parcel: &[u8]) -> Option<Self> {
-        let (Address::Worker(0), [KIND, body @ ..]) = next(&mut Reader::new(parcel))? else {
+    /// `None` for any other message batch.
+    pub fn decode(message_batch: &[u8]) -> Option<Self> {
+        let (Address::Worker(0), [KIND, body @ ..]) = next(&mut Reader::new(message_batch))? else {
             return None;
         };
         let mut reader = Reader::new(body);

@@ -235,7 +235,7 @@ impl Network {
     fn collect(&mut self) {
         for from in 0..self.cluster.nodes.len() {
             self.cluster.nodes[from].settle();
-            while let Some((to, batch)) = self.cluster.nodes[from].parcels.pop_front() {
+            while let Some((to, batch)) = self.cluster.nodes[from].message_batches.pop_front() {
                 self.enqueue(from, to as usize - 1, &batch);
             }
         }

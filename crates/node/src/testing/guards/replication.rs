@@ -72,14 +72,14 @@ fn a_write_does_not_overtake_one_whose_frame_was_lost() {
         let client = net.send(C, "RPUSH list 1");
         net.send_more(client, "RPUSH list 2\r\nPING");
         let [mut sender, mut receiver] = open_link();
-        let batches = net.cluster.nodes[C].parcels.drain(..);
+        let batches = net.cluster.nodes[C].message_batches.drain(..);
         let frames: Vec<_> = batches.map(|(_, batch)| sender.seal(0, &batch)).collect();
         let [_lost, second] = &frames[..] else { panic!("each write has a frame of its own") };
         let mut events = Vec::new();
         let result = receiver.received(0, second, &mut events);
         assert_eq!(result.is_err(), events.is_empty());
         for event in events {
-            let LinkEvent::Parcel(batch) = event else { panic!("the link is already up") };
+            let LinkEvent::MessageBatch(batch) = event else { panic!("the link is already up") };
             net.enqueue(C, A, &batch);
         }
         net.settle();

@@ -9,7 +9,7 @@ use quorate_node::peer::proof::CertificateProof;
 use quorate_node::peer::{BUSY_MS, ping, says_busy, split};
 use quorate_node::peer_session::{HANDSHAKE_MS, Incarnation, Link, LinkError, LinkEvent};
 use quorate_node::process_identity::{Greeted, Greeting, Process, TurnedAway};
-use quorate_node::status::StatusParcel;
+use quorate_node::status::StatusQuery;
 use std::io::ErrorKind;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -63,7 +63,7 @@ pub(super) enum Broken {
     Replaced,
     #[error("too much waited to be sent: that node, or the network to it, is too slow")]
     Overflow,
-    #[error("invalid parcel: do all nodes run the same release?")]
+    #[error("invalid message batch: do all nodes run the same release?")]
     Nonsense,
     #[error("that node was removed from the cluster")]
     Removed,
@@ -146,7 +146,7 @@ impl<'a> Session<'a> {
         self.link.peer()
     }
 
-    /// Carries parcels until the session breaks.
+    /// Carries message batches until the session breaks.
     pub(super) async fn run(&mut self) -> Broken {
         let mut buffer = vec![0; READ_BYTES].into_boxed_slice();
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
@@ -215,8 +215,8 @@ impl<'a> Session<'a> {
     fn ask_for_a_sign(&mut self, now: Millis) -> Result<(), Broken> {
         let Some(up) = self.up.as_mut().filter(|_| now >= self.ping_at) else { return Ok(()) };
         self.ping_at = now + PING_MS;
-        let parcel = ping(self.shared.clock.now().mono_us);
-        self.link.seal_into(now, &parcel, &mut self.out);
+        let message_batch = ping(self.shared.clock.now().mono_us);
+        self.link.seal_into(now, &message_batch, &mut self.out);
         if let Some(trust) = &mut up.trust {
             if let Some(proof) = trust.next_proof() {
                 self.link.seal_into(now, &proof.encode(), &mut self.out);
@@ -231,7 +231,7 @@ impl<'a> Session<'a> {
         if now >= up.listed_at + REMOVED_MS { Err(Broken::Removed) } else { Ok(()) }
     }
 
-    /// Takes waiting parcels for the next write.
+    /// Takes waiting message batches for the next write.
     fn gather(&mut self, now: Millis) -> Result<(), Broken> {
         let Some(up) = &self.up else { return Ok(()) };
         while self.out.len() - self.written < GATHER_BYTES {
@@ -239,10 +239,10 @@ impl<'a> Session<'a> {
             if outgoing.session != Some(up.session) {
                 return Err(if outgoing.overflowed { Broken::Overflow } else { Broken::Replaced });
             }
-            let Some(parcel) = outgoing.parcels.pop_front() else { break };
-            outgoing.bytes -= parcel.len();
+            let Some(message_batch) = outgoing.message_batches.pop_front() else { break };
+            outgoing.bytes -= message_batch.len();
             drop(outgoing);
-            self.link.seal_into(now, &parcel, &mut self.out);
+            self.link.seal_into(now, &message_batch, &mut self.out);
         }
         Ok(())
     }
@@ -304,8 +304,10 @@ impl<'a> Session<'a> {
         for event in events.drain(..) {
             match event {
                 LinkEvent::Up(node) => self.greet(node)?,
-                LinkEvent::Parcel(parcel) if self.up.is_none() => self.on_greeting(&parcel)?,
-                LinkEvent::Parcel(parcel) => self.on_parcel(&parcel)?,
+                LinkEvent::MessageBatch(message_batch) if self.up.is_none() => {
+                    self.on_greeting(&message_batch)?
+                }
+                LinkEvent::MessageBatch(message_batch) => self.on_message_batch(&message_batch)?,
             }
         }
         self.events = events;
@@ -324,15 +326,16 @@ impl<'a> Session<'a> {
         let now = self.now();
         let starts = self.shared.own.known.starts();
         let directory = self.incarnation().id;
-        let (greeting, parcel) = Greeting::begin(&starts, self.shared.own.node, node, directory);
-        self.link.seal_into(now, &parcel, &mut self.out);
+        let (greeting, message_batch) =
+            Greeting::begin(&starts, self.shared.own.node, node, directory);
+        self.link.seal_into(now, &message_batch, &mut self.out);
         self.greeting = Some((greeting, now + HANDSHAKE_MS));
         Ok(())
     }
 
-    fn on_greeting(&mut self, parcel: &[u8]) -> Result<(), Broken> {
+    fn on_greeting(&mut self, message_batch: &[u8]) -> Result<(), Broken> {
         let (greeting, _) = self.greeting.as_mut().expect("a link greets before it is up");
-        let greeted = greeting.take(&self.shared.own.known.starts(), parcel);
+        let greeted = greeting.take(&self.shared.own.known.starts(), message_batch);
         match greeted {
             Ok(Greeted::Answer(answer)) => {
                 let now = self.now();
@@ -342,7 +345,7 @@ impl<'a> Session<'a> {
             Ok(Greeted::Welcome(process)) => self.on_up(Some(process)),
             Ok(Greeted::Older) => {
                 self.on_up(None)?;
-                self.on_parcel(parcel)
+                self.on_message_batch(message_batch)
             }
             Err(turned_away) => {
                 // The other end is to hear it, too.
@@ -379,27 +382,27 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    fn on_parcel(&mut self, parcel: &[u8]) -> Result<(), Broken> {
-        let up = self.up.as_mut().expect("a parcel comes over a link that is up");
+    fn on_message_batch(&mut self, message_batch: &[u8]) -> Result<(), Broken> {
+        let up = self.up.as_mut().expect("a message batch comes over a link that is up");
         let (node, session) = (up.node, up.session);
         if !self.shared.is_up(node, session) {
             return Err(Broken::Replaced);
         }
-        if self.shared.own.known.take_company(node, parcel) {
+        if self.shared.own.known.take_company(node, message_batch) {
             return Ok(());
         }
-        if let Some(proof) = CertificateProof::decode(parcel) {
+        if let Some(proof) = CertificateProof::decode(message_batch) {
             let is_valid = up.trust.as_mut().is_some_and(|trust| trust.on_proof(&proof));
             return if is_valid { Ok(()) } else { Err(Broken::Untrusted) };
         }
-        if let Some(parcel) = StatusParcel::decode(parcel) {
+        if let Some(message_batch) = StatusQuery::decode(message_batch) {
             // Who is not answered asks again.
-            let _ = self.shared.status_parcels.try_send((node, parcel));
+            let _ = self.shared.status_queries.try_send((node, message_batch));
             return Ok(());
         }
         let inboxes = &self.shared.inboxes;
-        let parts = split(parcel, inboxes.len()).ok_or(Broken::Nonsense)?;
-        if says_busy(parcel) {
+        let parts = split(message_batch, inboxes.len()).ok_or(Broken::Nonsense)?;
+        if says_busy(message_batch) {
             self.link.wait_until(self.now() + BUSY_MS);
         }
         for (worker, bytes) in parts {
