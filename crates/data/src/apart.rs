@@ -1,8 +1,8 @@
 //! Keys that are too big to copy: commands on them execute where they are, and are taken back.
 //!
 //! ```text
-//! keys|try key max                        a key that has no more than `max` bytes, or a glimpse of it
-//! keys|try key max time seed command …    what these commands reply and change, and a glimpse of what
+//! keys|try key max                        a key that has no more than `max` bytes, or a preview of it
+//! keys|try key max time seed command …    what these commands reply and change, and a preview of what
 //!                                         they leave
 //!
 //! command  protocol u8 │ argument …
@@ -10,7 +10,7 @@
 //!          time u64 │ 1 apart u8 │ item │ effects │ reply …
 //! ```
 //!
-//! Items are those of `migration.rs`, byte strings carry a varint length. A glimpse is a list with some
+//! Items are those of `migration.rs`, byte strings carry a varint length. A preview is a list with some
 //! elements of both ends, or nothing: whoever tries something on it has a fair guess.
 //!
 //! The key is lent to a keyspace of its own, which nobody watches or logs. There the commands execute,
@@ -32,15 +32,15 @@ use quorate_base::codec::{Reader, put_bytes};
 use quorate_base::{Millis, Prng};
 use quorate_resp::{Proto, Reply};
 
-/// Elements of each end of a list that a glimpse shows.
-const GLIMPSE_ELEMENTS: usize = 32;
+/// Elements of each end of a list that a preview shows.
+const PREVIEW_ELEMENTS: usize = 32;
 
 /// Bytes that they may have, but for the first.
-const GLIMPSE_BYTES: usize = 2 << 10;
+const PREVIEW_BYTES: usize = 2 << 10;
 
 /// The item that follows is the whole value.
 pub const WHOLE: u8 = 0;
-/// It is a glimpse; effects and replies follow.
+/// It is a preview; effects and replies follow.
 pub const APART: u8 = 1;
 
 /// `keys|try key max [time seed command …]`
@@ -57,7 +57,7 @@ fn try_out(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         if is_whole {
             ctx.db.migrate_key(shard, key, &mut out)?;
         } else {
-            put_bytes(&mut out, &ctx.db.glimpse(key)?);
+            put_bytes(&mut out, &ctx.db.preview(key)?);
             put_bytes(&mut out, b"");
         }
         ctx.reply.bulk(&out);
@@ -66,17 +66,17 @@ fn try_out(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (now, mut prng) = (number(now)?, Prng::new(number(seed)?));
     let mut replies = Vec::new();
     let settings = ctx.settings;
-    let (effects, glimpse) = ctx.db.on_its_own(key, now, |db| {
+    let (effects, preview) = ctx.db.on_its_own(key, now, |db| {
         for command in commands {
             put_bytes(&mut replies, &execute(db, (now, &mut prng, settings), key, command)?);
             if replies.len() > COPIED_BYTES_MAX {
                 return Err(Error::text(TOO_MUCH));
             }
         }
-        db.glimpse(key)
+        db.preview(key)
     })?;
     out.push(APART);
-    put_bytes(&mut out, &glimpse);
+    put_bytes(&mut out, &preview);
     put_bytes(&mut out, &effects);
     out.extend(replies);
     ctx.reply.bulk(&out);
@@ -181,7 +181,7 @@ impl Db {
     }
 
     /// A list with some elements of both ends, or nothing.
-    fn glimpse(&mut self, key: &[u8]) -> Result<Vec<u8>, Error> {
+    fn preview(&mut self, key: &[u8]) -> Result<Vec<u8>, Error> {
         let mut item = Vec::new();
         let entry = self.entry(key)?;
         let value = entry.and_then(Entry::coll).filter(|coll| coll.kind() == Kind::List);
@@ -198,11 +198,11 @@ impl Db {
 
 fn ends_of(list: &Coll) -> crate::sorted::Sorted {
     let fits = |bytes: &mut usize, element: &[u8]| {
-        let fits = *bytes == 0 || *bytes + element.len() <= GLIMPSE_BYTES;
+        let fits = *bytes == 0 || *bytes + element.len() <= PREVIEW_BYTES;
         *bytes += element.len();
         Some(fits)
     };
-    let half = GLIMPSE_ELEMENTS.min(list.len().div_ceil(2));
+    let half = PREVIEW_ELEMENTS.min(list.len().div_ceil(2));
     let first = list.elements().iter().take(half);
     let last = list.elements().iter().rev().take(half);
     let first = first.scan(0, |bytes, element| fits(bytes, element.1).map(|fits| (fits, element)));

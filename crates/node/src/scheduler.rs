@@ -241,7 +241,7 @@ impl Worker {
     pub(crate) fn members_of(&self, shard: ShardId) -> Vec<NodeId> {
         let slot = self.shards.get(shard);
         let replica = slot.and_then(|slot| slot.replica.as_ref());
-        replica.map_or(Vec::new(), |replica| replica.whereabouts.all().collect())
+        replica.map_or(Vec::new(), |replica| replica.locations.all().collect())
     }
 
     // --- at a shard's leader -----------------------------------------------------------------

@@ -86,7 +86,7 @@ fn try_on(h: &mut Harness, commands: &[Vec<Vec<u8>>]) -> (Vec<u8>, Vec<u8>) {
     let start = reply.iter().position(|&byte| byte == b'\n').unwrap() + 1;
     let mut reader = Reader::new(&reply[start..reply.len() - 2]);
     assert_eq!((reader.u64(), reader.u8()), (Some(h.now), Some(APART)));
-    let (_glimpse, effects) = (reader.bytes().unwrap(), reader.bytes().unwrap().to_vec());
+    let (_preview, effects) = (reader.bytes().unwrap(), reader.bytes().unwrap().to_vec());
     let replies: Vec<u8> = std::iter::from_fn(|| reader.bytes()).flatten().copied().collect();
     (effects, replies)
 }

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!  gateway                                          the shard of a big key
-//!     ├── look ─────────────────────────────────────▶│ a glimpse: it is too big
-//!     │ commands on it are executed on the glimpse,  │
+//!     ├── look ─────────────────────────────────────▶│ a preview: it is too big
+//!     │ commands on it are executed on the preview,  │
 //!     │ and what they say is a guess                 │
 //!     ├── look, with all of these commands ─────────▶│ executes them, and takes that back
 //!     │◀── their replies and effects ────────────────┤ (`data/src/apart.rs`)

@@ -40,7 +40,7 @@ use quorate_log::Members;
 
 /// What is known of where a shard's replicas are.
 #[derive(Debug)]
-pub(crate) struct Whereabouts {
+pub(crate) struct Locations {
     /// Who said last that it leads, and in which term.
     pub(crate) leader: Option<NodeId>,
     term: Term,
@@ -55,7 +55,7 @@ pub(crate) struct Whereabouts {
     told: (Term, Index),
 }
 
-impl Default for Whereabouts {
+impl Default for Locations {
     /// Nobody is refused before anything is known.
     fn default() -> Self {
         let (leader, term, members, index, told) = (None, 0, Members::default(), 0, (0, 0));
@@ -68,7 +68,7 @@ fn names(members: &Members, node: NodeId) -> bool {
     [voters, learners, outgoing].iter().any(|nodes| nodes.contains(&node))
 }
 
-impl Whereabouts {
+impl Locations {
     /// The index of the members.
     pub(crate) fn since(&self) -> Index {
         self.index

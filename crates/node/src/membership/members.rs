@@ -497,7 +497,7 @@ impl Worker {
             self.follow_copies();
         }
         self.tend_databases();
-        self.forget_whereabouts();
+        self.forget_locations();
         if let Some(dynamic) = &mut self.cluster.dynamic {
             dynamic.moving.forget_all_but(&dynamic.map);
         }

@@ -16,7 +16,7 @@
 //! The newest log, by the term of its last entry and then its length, holds everything that any of
 //! those left knows to be committed: what was committed in a term, all leaders of later terms had.
 
-use crate::membership::hosting::Whereabouts;
+use crate::membership::hosting::Locations;
 use crate::replication::replica::Phase;
 use crate::worker::Worker;
 use quorate_base::ShardId;
@@ -33,7 +33,7 @@ impl Worker {
             let whole = matches!(replica.phase, Phase::Serving) && !slot.log.is_lost();
             let last = slot.log.last_index();
             let members: Vec<String> =
-                replica.whereabouts.all().map(|node| node.to_string()).collect();
+                replica.locations.all().map(|node| node.to_string()).collect();
             let text = format!(
                 "shard={shard} meta={} holds={} whole={} quorum={} term={} last={last} members={} \
                  restricted={} allowed={} founded={}",
@@ -74,7 +74,7 @@ impl Worker {
         if self.is_eventual(shard) {
             return Err("it is of an eventual space, and goes on with any copy; if none is left, forget their nodes".into());
         }
-        let members: Vec<NodeId> = self.shards.replica(shard).whereabouts.all().collect();
+        let members: Vec<NodeId> = self.shards.replica(shard).locations.all().collect();
         if !members.is_empty() && self.reaches_quorum(shard) {
             return Err(format!("a majority of the replicas of shard {shard} is in reach"));
         }
@@ -114,21 +114,21 @@ impl Worker {
         if !matches!(replica.phase, Phase::Absent) || replica.dropping {
             return Err("a replica is about to begin or to go here; try again".into());
         }
-        replica.whereabouts = Whereabouts::default();
+        replica.locations = Locations::default();
         self.found_shard(shard, None);
         Ok(())
     }
 
     /// Nodes were forgotten: what they said last of shards that only they had counts no more.
-    pub(crate) fn forget_whereabouts(&mut self) {
+    pub(crate) fn forget_locations(&mut self) {
         for slot in self.shards.iter_mut() {
             let Some(replica) = slot.replica.as_mut() else { continue };
             let gone = |node: NodeId| !self.links.nodes.contains(&node);
             if matches!(replica.phase, Phase::Absent)
-                && replica.whereabouts.leader.is_some_and(gone)
-                && replica.whereabouts.all().all(gone)
+                && replica.locations.leader.is_some_and(gone)
+                && replica.locations.all().all(gone)
             {
-                replica.whereabouts = Whereabouts::default();
+                replica.locations = Locations::default();
             }
         }
     }

@@ -13,7 +13,7 @@ use crate::distributed_txn::locks::{Offer, Waiting};
 use crate::distributed_txn::recovery::Duties;
 use crate::eventual::EventualShard;
 use crate::gateway::Gateway;
-use crate::membership::hosting::Whereabouts;
+use crate::membership::hosting::Locations;
 use crate::replication::held::Held;
 use crate::replication::snapshot::{Installing, Sending};
 use crate::shards::shard::Shard;
@@ -89,7 +89,7 @@ pub(crate) struct Replica {
     pub(crate) sending: BTreeMap<NodeId, Sending>,
     /// What the table must contain before the node stops.
     pub(crate) stop_at: Index,
-    pub(crate) whereabouts: Whereabouts,
+    pub(crate) locations: Locations,
     /// The journal is being told that it is gone.
     pub(crate) dropping: bool,
     pub(crate) moves: crate::migration::source::Moves,
@@ -132,7 +132,7 @@ impl Replica {
             gateway: Gateway::default(),
             sending: BTreeMap::new(),
             stop_at: 0,
-            whereabouts: Whereabouts::default(),
+            locations: Locations::default(),
             dropping: false,
             moves: crate::migration::source::Moves::default(),
             over_since: None,

@@ -35,12 +35,12 @@ impl Worker {
     pub(crate) fn note_route(&mut self, shard: ShardId) {
         let leader = self.leader_of(shard);
         let replica = self.shards.replica(shard);
-        let now = (leader, replica.whereabouts.since());
+        let now = (leader, replica.locations.since());
         if replica.routed == now {
             return;
         }
         replica.routed = now;
-        let route = Route { leader, replicas: replica.whereabouts.all().collect() };
+        let route = Route { leader, replicas: replica.locations.all().collect() };
         self.tell_all_others(&|| Message::Route { shard, route: route.clone() });
         self.cluster.routes.insert(shard, route);
     }

@@ -44,7 +44,7 @@ impl Worker {
     fn map_voters(&self) -> usize {
         let meta = self.shards.db.map().meta().and_then(|meta| self.shards.get(meta));
         let replica = meta.and_then(|slot| slot.replica.as_ref());
-        replica.map_or(0, |replica| replica.whereabouts.members.voters.len())
+        replica.map_or(0, |replica| replica.locations.members.voters.len())
     }
 
     /// The pause that clients asked for; none is told while a node becomes part of a cluster.

@@ -79,7 +79,7 @@ impl Worker {
     pub(crate) fn leader_of(&self, shard: ShardId) -> Option<NodeId> {
         let slot = self.shards.get(shard)?;
         let replica = slot.replica.as_ref()?;
-        if replica.is_here() { slot.log.leader() } else { replica.whereabouts.leader }
+        if replica.is_here() { slot.log.leader() } else { replica.locations.leader }
     }
 
     /// For tests: how many replicas of a shard vote, if it is led here.
@@ -108,7 +108,7 @@ impl Worker {
         }
         let slot = self.shards.get(shard);
         let replica = slot.and_then(|slot| slot.replica.as_ref());
-        replica.is_none_or(|replica| replica.whereabouts.reaches)
+        replica.is_none_or(|replica| replica.locations.reaches)
     }
 
     /// Looks again which members are in reach.
@@ -123,14 +123,14 @@ impl Worker {
         let most = |nodes: &[NodeId]| {
             nodes.is_empty() || nodes.iter().filter(|node| here(**node)).count() * 2 > nodes.len()
         };
-        let members = &replica.whereabouts.members;
+        let members = &replica.locations.members;
         let reaches = if self.is_dynamic() {
             most(&members.voters) && most(&members.outgoing)
         } else {
             self.links.has_quorum()
         };
-        let whereabouts = &mut self.shards.replica(shard).whereabouts;
-        if std::mem::replace(&mut whereabouts.reaches, reaches) != reaches {
+        let locations = &mut self.shards.replica(shard).locations;
+        if std::mem::replace(&mut locations.reaches, reaches) != reaches {
             let kind = if reaches {
                 ShardEventKind::MajorityReached
             } else {
@@ -147,12 +147,12 @@ impl Worker {
         let (leads, term) = (slot.log.is_leader(), slot.log.term());
         let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
         let known =
-            replica.whereabouts.index == index && !replica.whereabouts.members.voters.is_empty();
+            replica.locations.index == index && !replica.locations.members.voters.is_empty();
         if !known {
             let members = slot.log.members();
-            let before: Vec<NodeId> = replica.whereabouts.all().collect();
-            (replica.whereabouts.members, replica.whereabouts.index) = (members, index);
-            let now: Vec<NodeId> = replica.whereabouts.all().collect();
+            let before: Vec<NodeId> = replica.locations.all().collect();
+            (replica.locations.members, replica.locations.index) = (members, index);
+            let now: Vec<NodeId> = replica.locations.all().collect();
             if leads {
                 let node = self.links.node;
                 for gone in before.into_iter().filter(|peer| *peer != node && !now.contains(peer)) {
@@ -163,9 +163,9 @@ impl Worker {
             }
             self.look_at_reach(shard);
         }
-        let whereabouts = &mut self.shards.replica(shard).whereabouts;
-        if leads && whereabouts.told != (term, index) {
-            whereabouts.told = (term, index);
+        let locations = &mut self.shards.replica(shard).locations;
+        if leads && locations.told != (term, index) {
+            locations.told = (term, index);
             for node in self.links.nodes.clone() {
                 self.tell_who_leads(shard, node);
             }
@@ -193,17 +193,17 @@ impl Worker {
         members: Members,
     ) {
         let (here, node) = (self.hosts(shard), self.links.node);
-        let whereabouts = &mut self.shards.replica(shard).whereabouts;
-        if term < whereabouts.term {
+        let locations = &mut self.shards.replica(shard).locations;
+        if term < locations.term {
             return;
         }
         if here && !names(&members, node) {
-            whereabouts.left_out = whereabouts.left_out.max(index);
+            locations.left_out = locations.left_out.max(index);
         }
-        (whereabouts.leader, whereabouts.term) = (Some(from), term);
+        (locations.leader, locations.term) = (Some(from), term);
         if !here {
-            if index >= whereabouts.index {
-                (whereabouts.members, whereabouts.index) = (members.clone(), index);
+            if index >= locations.index {
+                (locations.members, locations.index) = (members.clone(), index);
             }
             self.look_at_reach(shard);
             self.look_at_leader(shard);
@@ -229,8 +229,8 @@ impl Worker {
         // Whom it follows may have left as well, and be there still; or still leads, and has
         // nothing more to say to it, which a replica that sleeps does not notice.
         let is_left_behind = here
-            && (replica.whereabouts.term > slot.log.term()
-                || replica.whereabouts.left_out > slot.log.members_index()
+            && (replica.locations.term > slot.log.term()
+                || replica.locations.left_out > slot.log.members_index()
                 || !names(&slot.log.members(), self.links.node));
         let knows_leader = self.leader_of(shard).is_some_and(|node| self.links.is_up(node));
         if wanted && (is_left_behind || !knows_leader) {
@@ -288,11 +288,11 @@ impl Worker {
             return;
         }
         let replica = self.shards.replica(shard);
-        if index < replica.whereabouts.index {
+        if index < replica.locations.index {
             // It was removed since.
             return self.turn.mark(RarePath::HostOutdated);
         }
-        replica.whereabouts.index = index;
+        replica.locations.index = index;
         replica.phase = Phase::Opening { voters: members.voters, founds: false, copy: None };
         self.turn.mark(RarePath::ReplicaBegun);
         self.turn.tell(shard, ShardEventKind::ReplicaBegun, None);
@@ -340,7 +340,7 @@ impl Worker {
         let replica = self.shards.replica(shard);
         (replica.memory, replica.told) = (outputs.commit, outputs.commit);
         replica.phase = if founds { Phase::Founding } else { Phase::Serving };
-        replica.whereabouts.members = Members::default();
+        replica.locations.members = Members::default();
         if !outputs.persist.is_empty() {
             let slot = &mut self.shards[shard];
             slot.persists += 1;
@@ -380,7 +380,7 @@ impl Worker {
         let (members, known) = (slot.log.members(), slot.log.members_index());
         let is_member = names(&members, self.links.node);
         // If it cannot go now, it asks again.
-        let left_out = &mut self.shards.replica(shard).whereabouts.left_out;
+        let left_out = &mut self.shards.replica(shard).locations.left_out;
         *left_out = index.max(*left_out);
         let slot = &self.shards[shard];
         if !can || slot.log.is_leader() || index < known || index == known && is_member {
@@ -388,7 +388,7 @@ impl Worker {
         }
         self.turn.mark(RarePath::ReplicaRemoved);
         self.turn.tell(shard, ShardEventKind::ReplicaRemoved, None);
-        self.shards.replica(shard).whereabouts.index = index;
+        self.shards.replica(shard).locations.index = index;
         self.leave(shard);
     }
 
