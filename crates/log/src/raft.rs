@@ -356,7 +356,7 @@ impl Log for RaftLog {
 
     fn read(&mut self, now: Time, proof: Proof, id: u64) {
         self.be_busy();
-        self.look_at_clocks(now);
+        self.check_clocks(now);
         let leads = self.leading.is_some() && self.raft.commit_to_current_term();
         if leads && proof == Proof::Lease && self.lease.covers(now) {
             self.reads.pass(self.raft.raft_log.committed, id);
@@ -379,7 +379,7 @@ impl Log for RaftLog {
         if peer != self.id {
             self.patient_until = 0;
             self.lose_peer(peer);
-            self.look_at_clocks(now);
+            self.check_clocks(now);
         }
     }
 

@@ -145,7 +145,7 @@ impl Worker {
 
     pub(crate) fn on_tick(&mut self) {
         self.time_out_jobs();
-        self.look_at_unread();
+        self.check_unread();
         if self.in_cluster() {
             self.tick_replicas();
         }
@@ -174,7 +174,7 @@ impl Worker {
             self.sample();
             // What was read without a command.
             for shard in self.shards.ids() {
-                self.look_at_damage(shard);
+                self.check_damage(shard);
                 self.forget_archivers(shard);
             }
         }
@@ -307,7 +307,7 @@ impl Worker {
     }
 
     /// Goes on with a flush that a job has begun.
-    pub(crate) fn go_on_with_cut(&mut self, shard: ShardId) {
+    pub(crate) fn resume_flush(&mut self, shard: ShardId) {
         self.maintenance.flushes += 1;
         self.maintenance.cutting.push_back(shard);
     }
@@ -319,7 +319,7 @@ impl Worker {
             && self.shards.db.shard(shard).is_cutting()
             && !self.maintenance.cutting.contains(&shard)
         {
-            self.go_on_with_cut(shard);
+            self.resume_flush(shard);
         }
     }
 
@@ -368,7 +368,7 @@ impl Worker {
             keyspace.unload();
         }
         if !self.shards.is_serving(shard) {
-            self.go_on_after_flush(shard);
+            self.resume_after_flush(shard);
         }
         self.flush_more();
     }

@@ -248,7 +248,7 @@ impl Worker {
 
     /// Looks now and then at what is asked of a shard.
     #[inline]
-    pub(crate) fn look_at(&mut self, shard: ShardId, spec: &Spec, args: &[&[u8]]) {
+    pub(crate) fn sample_keys(&mut self, shard: ShardId, spec: &Spec, args: &[&[u8]]) {
         let slot = &mut self.shards[shard];
         if slot.commands.is_multiple_of(split_point::COMMANDS_PER_LOOK)
             && let Some(replica) = &mut slot.replica
@@ -407,7 +407,7 @@ impl Worker {
     }
 
     /// Looks at shards whose members change: each step waits for the report of the one before.
-    pub(crate) fn tend_ordered(&mut self) {
+    pub(crate) fn tick_ordered(&mut self) {
         let now = self.turn.now.mono;
         let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
         if dynamic.ordered.is_empty() || now < dynamic.next_ordered {
@@ -422,7 +422,7 @@ impl Worker {
             if let Some(order) = refused {
                 self.carry_out_order(order, until);
             }
-            self.tend_hosting(shard);
+            self.tick_hosting(shard);
             self.report(shard);
         }
     }

@@ -27,7 +27,7 @@ pub(crate) struct Meter {
     watch: Cell<Option<fn() -> u64>>,
     until_ms: Cell<u64>,
     /// When to look at the clock again.
-    look_at: Cell<u64>,
+    check_at: Cell<u64>,
     stopped: Cell<Option<Stop>>,
 }
 
@@ -38,7 +38,7 @@ impl Meter {
         self.max.set(max);
         self.watch.set(watch);
         self.until_ms.set(watch.map_or(0, |now| now().saturating_add(time_ms)));
-        self.look_at.set(0);
+        self.check_at.set(0);
         self.stopped.set(None);
     }
 
@@ -48,8 +48,8 @@ impl Meter {
         self.used.set(used);
         if used > self.max.get() {
             self.stop(Stop::Instructions);
-        } else if used >= self.look_at.get() {
-            self.look_at.set(used + u64::from(LOOK_INSTRUCTIONS));
+        } else if used >= self.check_at.get() {
+            self.check_at.set(used + u64::from(LOOK_INSTRUCTIONS));
             if self.watch.get().is_some_and(|now| now() >= self.until_ms.get()) {
                 self.stop(Stop::Time);
             }

@@ -207,7 +207,7 @@ impl Clients {
                 };
                 self.all[client] = new;
                 wishes.push(self.send(client, now, ToNode::Connect));
-                wishes.push(self.look_at(client, now + SECOND));
+                wishes.push(self.wake_at(client, now + SECOND));
             }
             State::Connecting => wishes.extend(self.give_up(client, now)),
             State::Open if self.all[client].open_requests > 0 => {
@@ -215,7 +215,7 @@ impl Clients {
                 if now >= until && !self.is_stopping(client) && self.load.sequential().is_none() {
                     wishes.extend(self.give_up(client, now));
                 } else {
-                    wishes.push(self.look_at(client, until.max(now + SECOND)));
+                    wishes.push(self.wake_at(client, until.max(now + SECOND)));
                 }
             }
             State::Open => self.go_on(client, now, &mut wishes),
@@ -233,14 +233,14 @@ impl Clients {
         };
         let Some(bytes) = bytes else {
             let at = now + between(&mut self.prng, MILLISECOND, 10 * MILLISECOND);
-            return wishes.push(self.look_at(client, at));
+            return wishes.push(self.wake_at(client, at));
         };
         let requests = count_requests(&bytes);
         self.requests += requests;
         self.all[client].open_requests += requests;
         self.all[client].sent_at = now;
         wishes.push(self.send(client, now, ToNode::Bytes(bytes)));
-        wishes.push(self.look_at(client, now + self.all[client].patience_us));
+        wishes.push(self.wake_at(client, now + self.all[client].patience_us));
     }
 
     /// The client hangs up and goes elsewhere.
@@ -262,7 +262,7 @@ impl Clients {
             }
         }
         let at = now + self.prng.below(RECONNECT) + 1;
-        vec![self.look_at(client, at)]
+        vec![self.wake_at(client, at)]
     }
 
     /// Something reached the client from the node of this connection.
@@ -285,11 +285,11 @@ impl Clients {
                     let greeting = ToNode::Bytes(b"READWRITE\r\n".to_vec());
                     return vec![
                         self.send(client, now, greeting),
-                        self.look_at(client, now + SECOND),
+                        self.wake_at(client, now + SECOND),
                     ];
                 }
                 let at = now + self.prng.below(self.think_us + 1);
-                vec![self.look_at(client, at)]
+                vec![self.wake_at(client, at)]
             }
             ToClient::Closed => self.broken(client, now),
             ToClient::Bytes(bytes) => {
@@ -321,7 +321,7 @@ impl Clients {
                     return self.give_up(client, now);
                 }
                 let at = now + 1 + self.prng.below(self.think_us + 1);
-                vec![self.look_at(client, at)]
+                vec![self.wake_at(client, at)]
             }
         }
     }
@@ -342,7 +342,7 @@ impl Clients {
         Wish::Send { node: client.node, conn: client.conn, what, at }
     }
 
-    fn look_at(&mut self, client: usize, at: Micros) -> Wish {
+    fn wake_at(&mut self, client: usize, at: Micros) -> Wish {
         self.last_look += 1;
         self.all[client].look = self.last_look;
         Wish::Look { at, look: self.last_look }

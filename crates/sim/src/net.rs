@@ -57,7 +57,7 @@ pub(crate) struct End {
     /// The workers know.
     pub(crate) up: bool,
     /// When the link is to be looked at.
-    pub(crate) look_at: Option<Micros>,
+    pub(crate) wake_at: Option<Micros>,
 }
 
 /// One direction between two nodes.

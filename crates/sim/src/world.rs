@@ -101,7 +101,7 @@ pub(crate) enum What {
         peer: usize,
     },
     Packet(Packet),
-    LookAtLink {
+    CheckLink {
         node: usize,
         peer: usize,
         session: u64,
@@ -149,7 +149,7 @@ impl What {
             | Self::Store { node, .. }
             | Self::Membership { node, .. }
             | Self::Dial { node, .. }
-            | Self::LookAtLink { node, .. }
+            | Self::CheckLink { node, .. }
             | Self::ToNode { node, .. } => Some(*node),
             Self::Packet(packet) => Some(packet.to),
             Self::Start { .. }
@@ -168,7 +168,7 @@ impl What {
 impl What {
     /// Whether nothing brings it about but time.
     fn is_timer(&self) -> bool {
-        matches!(self, Self::Tick { .. } | Self::LookAtLink { .. } | Self::Dial { .. })
+        matches!(self, Self::Tick { .. } | Self::CheckLink { .. } | Self::Dial { .. })
     }
 }
 
@@ -315,7 +315,7 @@ impl World {
             What::Journal { node, life } if self.lives(node, life) => self.run_journal(node),
             What::Store { node, life } if self.lives(node, life) => self.run_store(node),
             What::Membership { node, life } if self.lives(node, life) => {
-                self.tend_membership(node);
+                self.tick_membership(node);
             }
             What::Turn { .. }
             | What::Tick { .. }
@@ -326,7 +326,7 @@ impl World {
             What::Start { node } => self.start(node),
             What::Dial { node, peer } => self.dial(node, peer),
             What::Packet(packet) => self.on_packet(packet),
-            What::LookAtLink { node, peer, session } => self.look_at_link(node, peer, session),
+            What::CheckLink { node, peer, session } => self.check_link(node, peer, session),
             What::Look { client, look } => {
                 self.tell_conditions();
                 let wishes = self.clients.look(client, self.now, look, self.shape.nodes);

@@ -98,7 +98,7 @@ impl RaftLog {
 
     /// Notes what the clocks show. The engine's time begins if it stood still, and else goes on
     /// with the next tick.
-    pub(super) fn look_at_clocks(&mut self, now: Time) {
+    pub(super) fn check_clocks(&mut self, now: Time) {
         self.now = now;
         self.clock.get_or_insert(now.mono);
     }

@@ -149,7 +149,7 @@ impl Worker {
 
     /// Lets clients go on that have read, or read nothing, and closes those that have too much
     /// unread.
-    pub(crate) fn look_at_unread(&mut self) {
+    pub(crate) fn check_unread(&mut self) {
         let now = self.turn.now.mono;
         if self.unread.deadline().is_none_or(|at| now < at) {
             return;

@@ -233,7 +233,7 @@ impl Transaction {
                 if !*same {
                     return self.look_again();
                 }
-                self.go_on_with_seen()
+                self.resume_seen()
             }
             Stage::OneByOne(_) | Stage::Awaiting { .. } | Stage::Taking => Next::Wait,
             Stage::Naming => Next::Name,
@@ -284,7 +284,7 @@ impl Transaction {
     }
 
     /// What was read still counts.
-    fn go_on_with_seen(&mut self) -> Next {
+    fn resume_seen(&mut self) -> Next {
         if let Some(outcome) = self.outcome.take() {
             let Some(again) = outcome.again else { return Next::Answer(outcome.reply) };
             self.begin_to_wait(again);
@@ -551,7 +551,7 @@ impl Worker {
                 Next::Name | Next::Await if self.has_eventual_part(&transaction) => {
                     one_by_one::worker::begin(self, number, &mut transaction)
                 }
-                Next::Look => self.look_at_all(number, &mut transaction),
+                Next::Look => self.read_all(number, &mut transaction),
                 Next::Await => self.await_change(number, &mut transaction),
                 Next::Execute => self.execute_together(number, &mut transaction),
                 Next::Check => self.check_all(number, &mut transaction),
@@ -574,7 +574,7 @@ impl Worker {
         }
     }
 
-    fn look_at_all(&mut self, number: u64, transaction: &mut Transaction) -> Next {
+    fn read_all(&mut self, number: u64, transaction: &mut Transaction) -> Next {
         if transaction.looks > 0 {
             self.turn.mark(RarePath::LookRepeated);
         }
@@ -602,7 +602,7 @@ impl Worker {
             self.ask_participant(number, shard, transaction.what.proto, body);
         }
         transaction.stage = Stage::Checking { missing, seen, same: true };
-        if missing == 0 { transaction.go_on_with_seen() } else { Next::Wait }
+        if missing == 0 { transaction.resume_seen() } else { Next::Wait }
     }
 
     fn has_eventual_part(&self, transaction: &Transaction) -> bool {

@@ -121,7 +121,7 @@ impl Worker {
             && let Some((foreseen, effects)) = self.foresee(shard, only)?
         {
             if let Some(Command::Data(spec)) = self.commands.get(only.first()) {
-                self.look_at(shard, spec, &only.slices());
+                self.sample_keys(shard, spec, &only.slices());
             }
             let mut reply = Vec::new();
             match foreseen {

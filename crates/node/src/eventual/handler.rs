@@ -88,11 +88,11 @@ impl Worker {
     }
 
     /// From time to time, and when copies or links are others: does what is due.
-    pub(crate) fn tend_eventual(&mut self, shard: ShardId) {
+    pub(crate) fn tick_eventual(&mut self, shard: ShardId) {
         if self.eventual(shard).is_none() {
             return;
         }
-        self.tend_own_copy(shard);
+        self.tick_own_copy(shard);
         if self.own_copy(shard).is_some() {
             self.follow_peers(shard);
             self.merge_waiting(shard);
@@ -108,10 +108,10 @@ impl Worker {
     }
 
     /// After the log of an eventual shard was looked at.
-    pub(crate) fn look_at_copy(&mut self, shard: ShardId) {
+    pub(crate) fn check_copy(&mut self, shard: ShardId) {
         self.send_batches(shard);
         self.release_deliveries(shard);
-        self.go_on_switching(shard);
+        self.resume_switching(shard);
     }
 
     /// Another node says something about an eventual shard.

@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn sessions_end_only_if_the_old_copy_cannot_go_on() {
+    fn sessions_end_only_if_the_old_copy_cannot_resume() {
         let (mut nearest, other) = (at_first_copy(), Some((2, 20)));
         assert_eq!(nearest.steer(0, other, IDLE), Step::Ask(20));
         assert_eq!(

@@ -37,7 +37,7 @@ const FOUNDER_GONE_MS: Millis = 5_000;
 
 impl Worker {
     /// From time to time: founds a shard at home here that this node is to found.
-    pub(crate) fn tend_founding(&mut self, shard: ShardId) {
+    pub(crate) fn tick_founding(&mut self, shard: ShardId) {
         let node = self.links.node;
         let Some(dynamic) = &self.cluster.dynamic else { return };
         if dynamic.map.founders.get(&shard) != Some(&node) {

@@ -153,10 +153,10 @@ impl Worker {
         let now = self.turn.now.mono;
         let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
         for shard in std::mem::take(&mut dynamic.hurried) {
-            self.tend_eventual(shard);
-            self.tend_handovers(shard);
+            self.tick_eventual(shard);
+            self.tick_handovers(shard);
         }
-        self.tend_ordered();
+        self.tick_ordered();
         let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
         let has_news = dynamic.moving.has_news(now);
         if now < dynamic.next {
@@ -168,10 +168,10 @@ impl Worker {
         dynamic.next = now + LOOK_MS;
         for shard in self.shards.ids() {
             if self.shards.get(shard).is_some() {
-                self.tend_hosting(shard);
-                self.tend_founding(shard);
-                self.tend_database(shard);
-                self.tend_handovers(shard);
+                self.tick_hosting(shard);
+                self.tick_founding(shard);
+                self.tick_database(shard);
+                self.tick_handovers(shard);
                 self.report(shard);
                 self.end_if_over(shard);
             }
@@ -180,7 +180,7 @@ impl Worker {
             // Whoever plans may not know it, and have given this node something to lead.
             self.hand_over(RarePath::StopHandedOver);
         }
-        self.tend_databases();
+        self.tick_databases();
         self.send_homeless();
         self.gather_anew();
         self.transaction_anew();
@@ -396,7 +396,7 @@ impl Worker {
 
     /// After the log of a shard was looked at: if it is the meta group's, which this node leads,
     /// and all that it has in memory is committed, a new map is told to everybody.
-    pub(crate) fn look_at_map(&mut self, shard: ShardId) {
+    pub(crate) fn check_map(&mut self, shard: ShardId) {
         if self.shards.db.map().meta() != Some(shard) {
             return;
         }
@@ -496,13 +496,13 @@ impl Worker {
         if old.copies != map.copies {
             self.follow_copies();
         }
-        self.tend_databases();
+        self.tick_databases();
         self.forget_locations();
         if let Some(dynamic) = &mut self.cluster.dynamic {
             dynamic.moving.forget_all_but(&dynamic.map);
         }
         for shard in self.shards.ids() {
-            self.look_at_reach(shard);
+            self.check_reachability(shard);
             if let Some(slot) = self.shards.logs.get_mut(shard) {
                 slot.log.set_election_rule(new.elections_of(shard));
             }
@@ -565,7 +565,7 @@ impl Worker {
     }
 
     /// Goes on towards standing still, and says when nothing is under way any more.
-    pub(crate) fn go_on_quiescing(&mut self) {
+    pub(crate) fn resume_quiescing(&mut self) {
         let Some(quiescing) = self.quiescing.as_ref().filter(|quiescing| !quiescing.told) else {
             return;
         };

@@ -269,7 +269,7 @@ impl Worker {
 
     /// Shows the keys that a request names.
     pub(crate) fn for_each_key(&self, body: &Body, mut look: impl FnMut(&[u8])) {
-        let mut look_at = |args: &Args| {
+        let mut visit = |args: &Args| {
             let args = args.slices();
             let mut positions = KeyPositions::new();
             if let Some(Command::Data(spec)) = self.commands.get(args[0])
@@ -279,18 +279,18 @@ impl Worker {
             }
         };
         match body {
-            Body::Command(args) => look_at(args),
+            Body::Command(args) => visit(args),
             Body::Exec { watched, commands } => {
-                commands.iter().for_each(&mut look_at);
+                commands.iter().for_each(&mut visit);
                 watched.iter().for_each(|(key, ..)| look(key));
             }
             Body::Watch(keys) => keys.slices().iter().for_each(|key| look(key)),
             Body::Look { keys, commands } => {
-                commands.iter().for_each(&mut look_at);
+                commands.iter().for_each(&mut visit);
                 keys.slices().iter().for_each(|key| look(key));
             }
             Body::Prepare { part, .. } | Body::Decide { part, .. } => {
-                part.commands.iter().for_each(&mut look_at);
+                part.commands.iter().for_each(&mut visit);
                 part.watched.iter().for_each(|(key, ..)| look(key));
             }
             _ => {}

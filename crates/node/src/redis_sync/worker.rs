@@ -189,7 +189,7 @@ impl Worker {
             slot.is_cut = true;
             keyspace.begin_cut(index, term);
             if self.shards.is_home(shard) {
-                self.go_on_with_cut(shard);
+                self.resume_flush(shard);
             }
         }
         self.release_shards_of(&job.shards, job.id);

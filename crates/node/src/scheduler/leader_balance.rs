@@ -111,7 +111,7 @@ impl Worker {
     }
 
     /// Asks for a shard that this node should lead, if it is time to.
-    pub(crate) fn look_at_balance(&mut self) {
+    pub(crate) fn check_balance(&mut self) {
         if self.cluster.balance.next.is_none_or(|at| at > self.turn.now.mono) {
             return;
         }

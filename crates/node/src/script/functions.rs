@@ -194,7 +194,7 @@ impl Worker {
 
     /// After the commit index of a shard was looked at: if it keeps libraries that are new and
     /// agreed on, every worker is told.
-    pub(crate) fn look_at_functions(&mut self, shard: ShardId) {
+    pub(crate) fn check_functions(&mut self, shard: ShardId) {
         let Some(keyspace) = self.shards.db.get(shard) else { return };
         let (index, bytes) = keyspace.kept();
         if index == 0

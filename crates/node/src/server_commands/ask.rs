@@ -24,12 +24,12 @@ const LOOK_MS: Millis = 10;
 #[derive(Debug, Default)]
 pub(crate) struct EarlyQuestions {
     asked: Vec<(WorkerId, JobId, Question)>,
-    look_at: Millis,
+    check_at: Millis,
 }
 
 impl EarlyQuestions {
     pub(crate) fn deadline(&self) -> Option<Millis> {
-        (!self.asked.is_empty()).then_some(self.look_at)
+        (!self.asked.is_empty()).then_some(self.check_at)
     }
 }
 
@@ -104,7 +104,7 @@ impl Worker {
     pub(crate) fn answer_early_questions(&mut self) {
         let now = self.turn.now.mono;
         if self.cluster.early_questions.deadline().is_some_and(|at| at <= now) {
-            self.cluster.early_questions.look_at = now + LOOK_MS;
+            self.cluster.early_questions.check_at = now + LOOK_MS;
             for (from, job, question) in std::mem::take(&mut self.cluster.early_questions.asked) {
                 self.on_ask(from, job, &question);
             }

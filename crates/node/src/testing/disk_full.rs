@@ -30,7 +30,7 @@ impl Node {
 }
 
 #[test]
-fn reads_go_on_while_much_waits_for_room() {
+fn reads_resume_while_much_waits_for_room() {
     let mut node = Node::new(1);
     let (writer, reader) = (node.client(), node.client());
     node.check(reader, "SET small 1", "+OK|");
@@ -76,7 +76,7 @@ fn others_are_served_while_one_long_write_is_on_its_way() {
 }
 
 #[test]
-fn a_write_that_the_disk_has_no_room_for_is_refused_and_others_go_on() {
+fn a_write_that_the_disk_has_no_room_for_is_refused_and_others_resume() {
     let mut node = Node::new(1);
     let client = node.client();
     let large = 3 << 20;

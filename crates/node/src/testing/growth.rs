@@ -301,7 +301,7 @@ fn a_gateway_serves_everything_and_holds_nothing() {
 }
 
 #[test]
-fn clients_that_wait_go_on_waiting_when_their_node_becomes_a_cluster() {
+fn clients_that_wait_resume_waiting_when_their_node_becomes_a_cluster() {
     let mut node = Node::with_durability(2, SHARDS, Durability::Sync);
     let (at_home, forwarded) = (node.client_at(0), node.client_at(0));
     let (near, far) = (node.key_at(0, "near"), node.key_at(1, "far"));

@@ -27,7 +27,7 @@ impl Node {
 }
 
 #[test]
-fn others_go_on_while_a_big_value_is_loaded() {
+fn others_resume_while_a_big_value_is_loaded() {
     let mut node = Node::new(2);
     let (big, gone, small) = (node.key_at(0, "b"), node.key_at(0, "g"), node.key_at(0, "s"));
     let (there, client) = (node.key_at(1, "t"), node.client());

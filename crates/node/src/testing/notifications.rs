@@ -138,7 +138,7 @@ fn events_of_all_shards_come_to_every_node_once() {
 }
 
 #[test]
-fn events_go_on_after_a_failover() {
+fn events_resume_after_a_failover() {
     let (mut cluster, listeners) = cluster_with_listeners();
     cluster.crash(0);
     cluster.advance(20_000);

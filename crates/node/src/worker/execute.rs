@@ -145,7 +145,7 @@ impl Worker {
         caller: Option<Caller>,
     ) -> (Done, Option<Block>) {
         self.shards.touch(&mut self.turn, shard);
-        self.look_at(shard, spec, args);
+        self.sample_keys(shard, spec, args);
         let before = self.shards.batch_bytes(shard);
         let now = self.shards.db.shard(shard).now();
         let pinned = self.shards.db.pin(Some(shard));

@@ -154,7 +154,7 @@ impl Worker {
         let before = self.shards.db.change_for(asked.author);
         self.serve_body(asked, proto, body);
         self.shards.db.change_for(before);
-        if self.look_at_damage(shard) {
+        if self.check_damage(shard) {
             // Somebody else leads next, and executes it there.
             return;
         }
@@ -360,7 +360,7 @@ impl Worker {
         self.unregister(&mut job);
         self.release_shards_of(&job.shards, job.id);
         self.finish(asked, done);
-        self.look_at_damage(asked.shard);
+        self.check_damage(asked.shard);
     }
 
     /// Refuses a transaction that could not be made durable.

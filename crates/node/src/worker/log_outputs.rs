@@ -92,11 +92,11 @@ impl Worker {
     }
 
     /// A flush has ended for which a rebuild, or the beginning of a snapshot, waits.
-    pub(crate) fn go_on_after_flush(&mut self, shard: ShardId) {
+    pub(crate) fn resume_after_flush(&mut self, shard: ShardId) {
         match self.shards.replica(shard).phase {
             Phase::Rebuilding => self.rebuild(shard),
             Phase::Installing(_) => self.install_more(shard),
-            Phase::Leaving => self.go_on_leaving(shard),
+            Phase::Leaving => self.resume_leaving(shard),
             Phase::Serving
             | Phase::Damaged { .. }
             | Phase::Absent
@@ -168,7 +168,7 @@ impl Worker {
         self.answer_early_questions();
         self.tick_dynamic();
         self.check_slowness();
-        self.look_at_balance();
+        self.check_balance();
     }
 
     // --- the log's outputs -------------------------------------------------------------------
@@ -216,7 +216,7 @@ impl Worker {
     pub(crate) fn settle_replicas(&mut self) {
         loop {
             for shard in std::mem::take(&mut self.turn.touched) {
-                self.look_at_damage(shard);
+                self.check_damage(shard);
                 self.propose_one(shard);
             }
             self.turn.changed_bytes = 0;
@@ -251,7 +251,7 @@ impl Worker {
             slot.log.persisted(seq);
             self.begin_founded(shard);
             self.drop_table(shard);
-            self.go_on_leaving(shard);
+            self.resume_leaving(shard);
             self.drain(shard);
             self.install_more(shard);
         }
@@ -288,7 +288,7 @@ impl Worker {
     /// Takes what the log of `shard` has put out, and carries it out.
     pub(crate) fn drain(&mut self, shard: ShardId) {
         if !self.hosts(shard) {
-            self.go_on_switching(shard);
+            self.resume_switching(shard);
             return self.set_deadline(shard);
         }
         let mut out = std::mem::take(&mut self.cluster.outputs);
@@ -303,19 +303,19 @@ impl Worker {
         self.cluster.outputs = out;
         self.tell_long_entry(shard);
         self.release_answers(shard);
-        self.tend_transactions(shard);
+        self.tick_transactions(shard);
         self.release_flush(shard);
         if self.eventual(shard).is_some() {
-            self.look_at_copy(shard);
-            self.look_at_seal(shard);
+            self.check_copy(shard);
+            self.check_seal(shard);
         } else if self.is_dynamic() {
-            self.look_at_members(shard);
-            self.look_at_map(shard);
-            self.look_at_seal(shard);
+            self.check_members(shard);
+            self.check_map(shard);
+            self.check_seal(shard);
         }
-        self.look_at_functions(shard);
-        self.look_at_leader(shard);
-        self.tend_damage(shard);
+        self.check_functions(shard);
+        self.check_leader(shard);
+        self.tick_damage(shard);
         // Also of a replica that only follows.
         self.flush_if_due(shard);
         self.set_deadline(shard);
@@ -421,7 +421,7 @@ impl Worker {
 
     // --- roles -------------------------------------------------------------------------------
 
-    pub(crate) fn look_at_leader(&mut self, shard: ShardId) {
+    pub(crate) fn check_leader(&mut self, shard: ShardId) {
         self.note_meta_leader(shard);
         self.note_route(shard);
         let now = (self.leader_of(shard), self.shards.may_execute(shard));

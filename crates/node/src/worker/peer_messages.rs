@@ -48,7 +48,7 @@ impl Worker {
                 slot.log.tick(self.turn.latest);
                 slot.log.campaign();
             }
-            self.look_at_reach(shard);
+            self.check_reachability(shard);
             self.tell_who_leads(shard, node);
             self.mark_ready(shard);
             self.pump_requests(shard);
@@ -72,7 +72,7 @@ impl Worker {
             replica.break_off_transfer(node);
             replica.rounds.remove(&node);
             self.stop_asked_by(shard, node);
-            self.look_at_reach(shard);
+            self.check_reachability(shard);
             self.mark_ready(shard);
             self.pump_requests(shard);
         }

@@ -9,7 +9,7 @@ use quorate_data::Keyspace;
 impl Worker {
     /// To be called when a shard was used: if its stored bytes turned out to be of no use, another
     /// copy is to be had, or the operator has to know. True if this one was given up.
-    pub(crate) fn look_at_damage(&mut self, shard: ShardId) -> bool {
+    pub(crate) fn check_damage(&mut self, shard: ShardId) -> bool {
         let Some(error) = self.shards.db.get(shard).and_then(Keyspace::take_damage) else {
             return false;
         };

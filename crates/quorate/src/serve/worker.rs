@@ -46,7 +46,7 @@ const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
 
 /// How often a worker that waits for a time looks whether it has come: the runtime's timers do not
 /// count what the machine sleeps.
-const LOOK_AT_CLOCK: Duration = Duration::from_secs(1);
+const CHECK_CLOCK: Duration = Duration::from_secs(1);
 
 /// What is written to a client's socket in one go, if it takes so much.
 const WRITE_BYTES: usize = 1 << 20;
@@ -534,7 +534,7 @@ impl Shared {
             let wait = Duration::from_millis(at.saturating_sub(self.clock.now().mono));
             if !wait.is_zero() {
                 tokio::select! {
-                    () = tokio::time::sleep(wait.min(LOOK_AT_CLOCK)) => {}
+                    () = tokio::time::sleep(wait.min(CHECK_CLOCK)) => {}
                     () = self.deadline.notified() => {}
                 }
                 continue;

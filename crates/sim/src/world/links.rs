@@ -57,7 +57,7 @@ impl World {
         let mut link = Link::new(me, Some(self.id(peer)), now);
         let hello = link.start(now);
         *self.net.end(node, peer) =
-            Some(End { link, session, greeting: None, up: false, look_at: None });
+            Some(End { link, session, greeting: None, up: false, wake_at: None });
         self.transmit(node, peer, session, Payload::Frame(hello));
         self.plan_look(node, peer);
     }
@@ -218,11 +218,11 @@ impl World {
         }
     }
 
-    pub(crate) fn look_at_link(&mut self, node: usize, peer: usize, session: u64) {
+    pub(crate) fn check_link(&mut self, node: usize, peer: usize, session: u64) {
         let now = self.now;
         let Some(end) = self.net.end(node, peer) else { return };
-        if end.session == session && end.look_at.is_some_and(|at| at <= now) {
-            end.look_at = None;
+        if end.session == session && end.wake_at.is_some_and(|at| at <= now) {
+            end.wake_at = None;
             self.look(node, peer);
         }
     }
@@ -253,10 +253,10 @@ impl World {
         let clock = &self.machines[node].clock;
         let Some(end) = self.net.end(node, peer) else { return };
         let at = clock.when(now, end.link.next_deadline());
-        if end.look_at.is_none_or(|planned| at < planned) {
-            end.look_at = Some(at);
+        if end.wake_at.is_none_or(|planned| at < planned) {
+            end.wake_at = Some(at);
             let session = end.session;
-            self.queue.push(at, What::LookAtLink { node, peer, session });
+            self.queue.push(at, What::CheckLink { node, peer, session });
         }
     }
 }

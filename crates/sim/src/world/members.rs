@@ -38,7 +38,7 @@ impl World {
     }
 
     /// The time has come to ask again.
-    pub(crate) fn tend_membership(&mut self, node: usize) {
+    pub(crate) fn tick_membership(&mut self, node: usize) {
         self.drive_membership(node, MembershipDriver::next);
     }
 

@@ -116,7 +116,7 @@ impl Worker {
 
     /// From time to time, and when the cluster map has changed: commands go on whose databases have
     /// shards now.
-    pub(crate) fn tend_databases(&mut self) {
+    pub(crate) fn tick_databases(&mut self) {
         for waiting in std::mem::take(&mut self.databases.waiting) {
             let Waiting { conn: id, database, until } = waiting;
             let (is_ready, is_late) = (self.is_ready(database), self.turn.now.mono >= until);
@@ -139,7 +139,7 @@ impl Worker {
 
     /// From time to time: says that a database can be used, once most replicas have the shard that it
     /// begins with, which this node leads: as many as must have a write before its reply.
-    pub(crate) fn tend_database(&mut self, shard: ShardId) {
+    pub(crate) fn tick_database(&mut self, shard: ShardId) {
         let Some(map) = self.cluster_map() else { return };
         let Some(space) = map.space_of(shard).filter(|space| space.preparing) else { return };
         let voters = self.shards[shard].log.members().voters.len();

@@ -31,7 +31,7 @@ impl Worker {
     }
 
     /// Does what is due.
-    pub(crate) fn tend_transactions(&mut self, shard: ShardId) {
+    pub(crate) fn tick_transactions(&mut self, shard: ShardId) {
         if !self.shards.is_primary(shard) || self.stopping {
             let duties = &mut self.shards.replica(shard).duties;
             if duties.taken_up {

@@ -79,7 +79,7 @@ pub(super) fn on_report(worker: &mut Worker, shard: ShardId, mut report: CacheRe
     if !report.reads.is_empty() && worker.is_open(shard) {
         worker.shards.touch(&mut worker.turn, shard);
         if worker.shards.db.shard(shard).apply_reads(&report.reads).is_err() {
-            worker.look_at_damage(shard);
+            worker.check_damage(shard);
         }
     }
 }

@@ -87,7 +87,7 @@ impl Worker {
     }
 
     /// Takes the copy here, or the lack of one, a step towards what the cluster map says.
-    pub(super) fn tend_own_copy(&mut self, shard: ShardId) {
+    pub(super) fn tick_own_copy(&mut self, shard: ShardId) {
         let copies = &self.eventual(shard).expect("the shard is an eventual one").copies;
         let (wanted, last_id) = (copies.at(self.links.node).copied(), copies.last_id);
         let has = self.shards[shard].log.copy();
@@ -104,14 +104,14 @@ impl Worker {
             (Phase::Serving | Phase::Damaged { .. } | Phase::Installing(_), Some(name))
                 if name.id <= last_id =>
             {
-                self.tend_replica(shard, wanted);
+                self.tick_replica(shard, wanted);
             }
             _ => {}
         }
         self.end_snapshots(shard);
     }
 
-    fn tend_replica(&mut self, shard: ShardId, wanted: Option<Listed>) {
+    fn tick_replica(&mut self, shard: ShardId, wanted: Option<Listed>) {
         let has_data = self.own_copy(shard).is_some();
         let is_damaged = matches!(self.shards.replica(shard).phase, Phase::Damaged { .. });
         match self.listed(shard) {
@@ -202,7 +202,7 @@ impl Worker {
             return false;
         };
         let is_ready = self.shards.db.shard(shard).table_knows_copy(id) == Ok(true);
-        if !is_ready && !self.look_at_damage(shard) {
+        if !is_ready && !self.check_damage(shard) {
             self.propose_one(shard);
             self.on_flush_wanted(shard);
         }
@@ -264,12 +264,12 @@ impl Worker {
             let retired = copies.all.iter().filter(|it| it.state == CopyState::Retired);
             let retired = Vec::from_iter(retired.map(|it| it.name.id));
             self.make_batch(shard, |keyspace| keyspace.follow_roster(epoch, &ids, &retired));
-            self.look_at_epoch(shard);
+            self.check_epoch(shard);
         }
     }
 
     /// The copies may be others: then another one may speak.
-    pub(super) fn look_at_epoch(&mut self, shard: ShardId) {
+    pub(super) fn check_epoch(&mut self, shard: ShardId) {
         let epoch = self.merged(shard).roster().epoch();
         let Some(own) = self.own_copy_mut(shard) else { return };
         if std::mem::replace(&mut own.epoch, epoch) != epoch {
@@ -354,7 +354,7 @@ impl Worker {
                     batch,
                 ) {
                     Ok(own) => own.into_iter().for_each(|own| self.log_merged(shard, own)),
-                    Err(_) if self.look_at_damage(shard) => return,
+                    Err(_) if self.check_damage(shard) => return,
                     // It makes no sense, and will not when it is offered again.
                     Err(_) => return self.after_merging(shard),
                 }

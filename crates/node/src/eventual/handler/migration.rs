@@ -124,7 +124,7 @@ impl Worker {
         }
         self.bound_turn();
         let reply = self.take_delivery(shard, delivery).reply;
-        if self.look_at_damage(shard) {
+        if self.check_damage(shard) {
             return self.answer_bringer(shard, bringer, replies::error(NOT_NOW));
         }
         self.make_batch(shard, Keyspace::ask_copies);

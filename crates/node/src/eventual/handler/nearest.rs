@@ -123,7 +123,7 @@ impl Worker {
     }
 
     /// Something was answered, or has come to the disk: requests may have waited for that.
-    pub(crate) fn go_on_switching(&mut self, shard: ShardId) {
+    pub(crate) fn resume_switching(&mut self, shard: ShardId) {
         if self.eventual(shard).is_some_and(|eventual| eventual.nearest.is_switching()) {
             self.steer(shard, false);
         }

@@ -34,7 +34,7 @@ impl Worker {
         }
         self.propose_one(shard);
         let Ok(digests) = self.shards.db.shard(shard).digests(round, from, CHECK_KEYS) else {
-            self.look_at_damage(shard);
+            self.check_damage(shard);
             return;
         };
         let Some(own) = self.own_copy_mut(shard) else { return };
@@ -54,7 +54,7 @@ impl Worker {
         };
         self.propose_one(shard);
         let comparison = self.shards.db.shard(shard).compare(&digests);
-        self.look_at_damage(shard);
+        self.check_damage(shard);
         let Some(own) = self.own_copy_mut(shard) else { return };
         let same = match comparison {
             Ok(Comparison::Later) => return own.scrub.asked = Some((primary, check, digests)),

@@ -193,7 +193,7 @@ impl Worker {
     pub(super) fn after_merging(&mut self, shard: ShardId) {
         self.hold_events(&[shard]);
         self.wake_waiters(shard);
-        self.look_at_epoch(shard);
+        self.check_epoch(shard);
         self.compare(shard);
         self.make_statement(shard, false);
         if self.own_copy(shard).is_some_and(|own| self.turn.now.mono >= own.settled_at + SETTLE_MS)
@@ -245,7 +245,7 @@ impl Worker {
         }
         // Compaction reads the table, and may correct a sum that clients track.
         self.hold_events(&[shard]);
-        self.look_at_damage(shard);
+        self.check_damage(shard);
     }
 
     /// Has those retired for which too much is kept, and warns of clocks that are far ahead.

@@ -112,7 +112,7 @@ impl Worker {
     }
 
     /// Looks again which members are in reach.
-    pub(crate) fn look_at_reach(&mut self, shard: ShardId) {
+    pub(crate) fn check_reachability(&mut self, shard: ShardId) {
         let Some(slot) = self.shards.get(shard) else { return };
         let Some(replica) = slot.replica.as_ref() else { return };
         if replica.eventual.is_some() {
@@ -141,7 +141,7 @@ impl Worker {
     }
 
     /// After the log of a shard was looked at: its members or its leader may be others.
-    pub(crate) fn look_at_members(&mut self, shard: ShardId) {
+    pub(crate) fn check_members(&mut self, shard: ShardId) {
         let slot = &mut self.shards[shard];
         let index = slot.log.members_index();
         let (leads, term) = (slot.log.is_leader(), slot.log.term());
@@ -161,7 +161,7 @@ impl Worker {
                 self.tell_new_members(shard);
                 self.report(shard);
             }
-            self.look_at_reach(shard);
+            self.check_reachability(shard);
         }
         let locations = &mut self.shards.replica(shard).locations;
         if leads && locations.told != (term, index) {
@@ -205,8 +205,8 @@ impl Worker {
             if index >= locations.index {
                 (locations.members, locations.index) = (members.clone(), index);
             }
-            self.look_at_reach(shard);
-            self.look_at_leader(shard);
+            self.check_reachability(shard);
+            self.check_leader(shard);
             self.pump_requests(shard);
             self.on_host(shard, index, members);
         }
@@ -215,12 +215,12 @@ impl Worker {
 
     /// From time to time: members that have no replica yet are told to begin one; a replica that
     /// knows no leader, or a shard without one here that somebody asks for, asks who leads.
-    pub(crate) fn tend_hosting(&mut self, shard: ShardId) {
-        self.go_on_leaving(shard);
+    pub(crate) fn tick_hosting(&mut self, shard: ShardId) {
+        self.resume_leaving(shard);
         let Some(slot) = self.shards.get(shard) else { return };
         let Some(replica) = slot.replica.as_ref() else { return };
         if replica.eventual.is_some() {
-            return self.tend_eventual(shard);
+            return self.tick_eventual(shard);
         } else if slot.log.is_leader() {
             return self.tell_new_members(shard);
         }
@@ -402,11 +402,11 @@ impl Worker {
         self.end_own_copy(shard);
         self.drop_cut(shard);
         self.stop_serving(shard);
-        self.go_on_leaving(shard);
+        self.resume_leaving(shard);
     }
 
     /// Ends a replica that leaves, once nothing of it is on its way to journal or table.
-    pub(crate) fn go_on_leaving(&mut self, shard: ShardId) {
+    pub(crate) fn resume_leaving(&mut self, shard: ShardId) {
         let Some(slot) = self.shards.logs.get_mut(shard) else { return };
         let leaves = slot.replica.as_ref().is_some_and(|r| matches!(r.phase, Phase::Leaving));
         if !leaves || slot.persists > 0 || self.shards.db.shard(shard).is_flushing() {
@@ -426,7 +426,7 @@ impl Worker {
         self.journal.write(&mut vec![Record { shard, body: Body::State(Vec::new()) }]);
         self.journal.notify(shard, 0);
         self.set_deadline(shard);
-        self.look_at_leader(shard);
+        self.check_leader(shard);
     }
 
     /// The journal knows that a replica is gone: its table goes too. This node may have become a

@@ -80,7 +80,7 @@ impl Worker {
     }
 
     /// Goes on with what a shard has to hand over, if this node leads it.
-    pub(crate) fn tend_handovers(&mut self, shard: ShardId) {
+    pub(crate) fn tick_handovers(&mut self, shard: ShardId) {
         if !self.shards.is_primary(shard) || self.stopping {
             return;
         }
@@ -493,7 +493,7 @@ impl Worker {
     }
 
     /// After the log of a shard was looked at: a seal may be committed.
-    pub(crate) fn look_at_seal(&mut self, shard: ShardId) {
+    pub(crate) fn check_seal(&mut self, shard: ShardId) {
         let giving = self.shards.replica(shard).moves.giving.as_ref();
         let sealed = giving.filter(|giving| !giving.waits).and_then(|giving| giving.sealed);
         if sealed.is_some_and(|index| self.is_agreed(shard, index)) {

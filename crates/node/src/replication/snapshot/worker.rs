@@ -300,7 +300,7 @@ impl Worker {
 
     /// Goes on with a damaged replica: it hands over what it leads, says that it has lost its
     /// state, and asks the leader for another one.
-    pub(crate) fn tend_damage(&mut self, shard: ShardId) {
+    pub(crate) fn tick_damage(&mut self, shard: ShardId) {
         let now = self.turn.now.mono;
         let slot = &mut self.shards[shard];
         let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");

@@ -280,7 +280,7 @@ impl<'a> Session<'a> {
             // What came before an error is good.
             self.deliver()?;
             received?;
-            self.look_at_peer()?;
+            self.check_peer()?;
             if self.shared.inboxes.peers_must_wait() {
                 return Ok(false);
             }
@@ -289,7 +289,7 @@ impl<'a> Session<'a> {
     }
 
     /// Turns a node away, before it is answered, that has forgotten what it agreed to.
-    fn look_at_peer(&self) -> Result<(), Broken> {
+    fn check_peer(&self) -> Result<(), Broken> {
         let peer = self.link.peer().zip(self.link.peer_incarnation());
         match peer.filter(|_| self.up.is_none()) {
             Some((node, incarnation)) if !self.shared.own.known.accepts(node, incarnation) => {
@@ -322,7 +322,7 @@ impl<'a> Session<'a> {
             return Err(LinkError::Node { expected: None, found: node }.into());
         }
         // It may have come with the hello.
-        self.look_at_peer()?;
+        self.check_peer()?;
         let now = self.now();
         let starts = self.shared.own.known.starts();
         let directory = self.incarnation().id;
