@@ -128,17 +128,17 @@ rare_paths! {
         "A node founded a shard that was made while the cluster ran.";
     FounderReplaced, "founder of a shard replaced",
         "The node that was to found a shard was gone.";
-    HandoverBegun, "handover begun",
+    MigrationBegun, "handover begun",
         "A shard's leader began to hand keys over to another shard, or began anew.";
-    HandoverInPieces, "big value handed over in pieces",
+    MigrationInPieces, "big value handed over in pieces",
         "One key had more than is handed over at once.";
-    HandoverSealed, "handover sealed",
+    MigrationSealed, "handover sealed",
         "A shard ceased to serve keys that another was about to have.";
     SealLifted, "seal lifted",
         "A leader that came to a sealed handover began it anew, and served the keys again.";
-    HandoverAgain, "handover given up",
+    MigrationAgain, "handover given up",
         "A piece of a handover was refused, or not answered in time.";
-    HandoverDone, "handover done",
+    MigrationDone, "handover done",
         "Another shard had opened the keys that were handed over to it.";
     AttemptRefused, "piece of an earlier attempt refused",
         "A shard was sent keys by a leader that is not the one that hands them over.";

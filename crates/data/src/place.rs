@@ -64,7 +64,7 @@ pub struct SpaceMap {
     /// The shard for what the cluster keeps of itself, if there is one.
     meta: Option<ShardId>,
     /// What is on its way between shards.
-    moving: Vec<Handover>,
+    moving: Vec<Migration>,
     /// All ids of shards are below.
     shards: u32,
     /// Of each shard: where its space is in `spaces`, or behind them in `databases`, and which one of
@@ -75,7 +75,7 @@ pub struct SpaceMap {
 
 /// Keys that one shard hands over to another.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Handover {
+pub struct Migration {
     /// Later ones have greater ids.
     pub id: u64,
     /// Who has them.
@@ -203,7 +203,7 @@ impl SpaceMap {
 
     /// The same map while keys are handed over. All ids of shards are below `shards`, also of those
     /// that belong to no space any more.
-    pub fn with_moving(mut self, moving: Vec<Handover>, shards: u32) -> Self {
+    pub fn with_moving(mut self, moving: Vec<Migration>, shards: u32) -> Self {
         self.moving = moving;
         self.shards = self.shards.max(shards);
         self
@@ -252,7 +252,7 @@ impl SpaceMap {
     }
 
     /// What is on its way between shards.
-    pub fn moving(&self) -> &[Handover] {
+    pub fn moving(&self) -> &[Migration] {
         &self.moving
     }
 
@@ -270,7 +270,7 @@ impl SpaceMap {
 
     /// Those that hold the keys of a database.
     pub fn shards_of(&self, database: u8) -> impl Iterator<Item = ShardId> + Clone + use<> {
-        let moving = self.moving.iter().filter(|handover| handover.part.database() == database);
+        let moving = self.moving.iter().filter(|migration| migration.part.database() == database);
         self.holders_of(self.spaces_of(database).iter(), moving)
     }
 
@@ -307,10 +307,10 @@ impl SpaceMap {
     fn holders_of<'a>(
         &self,
         spaces: impl Iterator<Item = &'a SpaceShards>,
-        moving: impl Iterator<Item = &'a Handover>,
+        moving: impl Iterator<Item = &'a Migration>,
     ) -> std::vec::IntoIter<ShardId> {
         let mut shards: Vec<ShardId> = spaces.flat_map(SpaceShards::shards).collect();
-        shards.extend(moving.map(|handover| handover.from));
+        shards.extend(moving.map(|migration| migration.from));
         shards.sort_unstable();
         shards.dedup();
         shards.into_iter()
@@ -320,7 +320,7 @@ impl SpaceMap {
     pub fn shards_of_slot(&self, slot: u16) -> Vec<ShardId> {
         let mut shards: Vec<_> = self.spaces.iter().map(|space| space.shard_at(slot)).collect();
         let here =
-            |h: &&Handover| h.part.database() == 0 && (h.part.first..=h.part.last).contains(&slot);
+            |h: &&Migration| h.part.database() == 0 && (h.part.first..=h.part.last).contains(&slot);
         shards.extend(self.moving.iter().filter(here).flat_map(|h| [h.from, h.to]));
         shards.sort_unstable();
         shards.dedup();
@@ -395,7 +395,7 @@ impl SpaceMap {
         if self.moving.is_empty() {
             return Place { shard, hash };
         }
-        let part = |handover: &Part| handover.contains(hash, key);
+        let part = |migration: &Part| migration.contains(hash, key);
         Place { shard: self.holder(shard, part), hash }
     }
 
@@ -405,19 +405,19 @@ impl SpaceMap {
         let shard = self.space_of(key).shard_at(slot_at(hash));
         // A space that is dropped stays in the map until its keys have left.
         let leaves =
-            |handover: &&Handover| handover.from == shard && handover.part.contains(hash, key);
-        self.moving.iter().find(leaves).map_or(shard, |handover| handover.to)
+            |migration: &&Migration| migration.from == shard && migration.part.contains(hash, key);
+        self.moving.iter().find(leaves).map_or(shard, |migration| migration.to)
     }
 
     /// Who has keys of a `part` that should be with `shard`, while some are on their way.
     fn holder(&self, shard: ShardId, part: impl Fn(&Part) -> bool) -> ShardId {
-        let theirs = |handover: &&Handover| {
-            let concerned = if handover.done { handover.from } else { handover.to };
-            concerned == shard && part(&handover.part)
+        let theirs = |migration: &&Migration| {
+            let concerned = if migration.done { migration.from } else { migration.to };
+            concerned == shard && part(&migration.part)
         };
         match self.moving.iter().find(theirs) {
-            Some(handover) if handover.done => handover.to,
-            Some(handover) => handover.from,
+            Some(migration) if migration.done => migration.to,
+            Some(migration) => migration.from,
             None => shard,
         }
     }
@@ -452,8 +452,8 @@ impl SpaceMap {
         let slot = slot_at(place);
         let shard = space.shard_at(slot);
         let mut end = space.places(shard).end;
-        for handover in self.moving.iter().filter(|h| h.from == shard || h.to == shard) {
-            let places = handover.part.places();
+        for migration in self.moving.iter().filter(|h| h.from == shard || h.to == shard) {
+            let places = migration.part.places();
             let next = [places.start, places.end].into_iter().filter(|at| *at > place);
             end = next.fold(end, u64::min);
         }
@@ -625,7 +625,7 @@ mod tests {
     #[test]
     fn keys_on_their_way_are_with_whoever_has_them() {
         let slot = slot_of(b"a:1");
-        let handover = |from, to, prefix: &str, done| Handover {
+        let migration = |from, to, prefix: &str, done| Migration {
             id: 1,
             from,
             to,
@@ -633,13 +633,13 @@ mod tests {
             done,
         };
         let to = map().place(b"a:1").shard;
-        let moving = |handover| map().with_moving(vec![handover], 30);
+        let moving = |migration| map().with_moving(vec![migration], 30);
         // A space that has just been made, and one that is going.
-        let made = moving(handover(3, to, "a:", false));
+        let made = moving(migration(3, to, "a:", false));
         assert_eq!((made.place(b"a:1").shard, made.shards()), (3, 30));
-        assert_eq!(moving(handover(3, to, "a:", true)).place(b"a:1").shard, to);
-        assert_eq!(moving(handover(to, 3, "a:", true)).place(b"a:1").shard, 3);
-        assert_eq!(moving(handover(to, 3, "a:", false)).place(b"a:1").shard, to);
+        assert_eq!(moving(migration(3, to, "a:", true)).place(b"a:1").shard, to);
+        assert_eq!(moving(migration(to, 3, "a:", true)).place(b"a:1").shard, 3);
+        assert_eq!(moving(migration(to, 3, "a:", false)).place(b"a:1").shard, to);
         let other = (0..).map(|n| format!("a:{n}")).find(|key| slot_of(key.as_bytes()) != slot);
         let other = other.unwrap();
         assert_eq!(made.place(other.as_bytes()), map().place(other.as_bytes()));

@@ -225,7 +225,7 @@ mod tests {
     use crate::place::place_hash;
 
     #[test]
-    fn the_latest_handover_says_how_a_key_stands() {
+    fn the_latest_migration_says_how_a_key_stands() {
         let place = place_hash(1, b"a:1");
         let part = Part { prefix: b"a:".to_vec(), first: 0, last: 16_383 };
         let share = |id, role| Share { id, other: 7, part: part.clone(), role, keys: 3 };

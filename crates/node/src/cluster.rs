@@ -38,7 +38,7 @@ pub use kind::SpaceKind;
 use quorate_base::hash::hash64;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId, SpaceId};
-use quorate_data::place::{Handover, SpaceMap};
+use quorate_data::place::{Migration, SpaceMap};
 use quorate_log::ElectionRule;
 use replica_sets::Copies;
 pub use restored::MetaShard;
@@ -184,9 +184,9 @@ pub struct ClusterMap {
     /// See [`ClusterMap::next_shard`].
     pub last_shard: ShardId,
     /// What shards hand over to each other.
-    pub moving: Vec<Handover>,
+    pub moving: Vec<Migration>,
     /// The last id given to a handover.
-    pub last_handover: u64,
+    pub last_migration: u64,
     /// The shards that are to be founded, and by whom.
     pub founders: BTreeMap<ShardId, NodeId>,
     /// The eventual shards that are in use, and their copies.

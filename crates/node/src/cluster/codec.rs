@@ -6,7 +6,7 @@ use super::{ClusterMap, Member, Space, SpaceKind, Token, elections};
 use crate::config::{Durability, SizeLimit};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_data::eviction::Eviction;
-use quorate_data::place::{Handover, Part};
+use quorate_data::place::{Migration, Part};
 use quorate_log::ElectionRule;
 
 const FORMAT: u8 = 1;
@@ -79,10 +79,10 @@ impl ClusterMap {
         put_number(&mut out, 12, self.repair_after_ms);
         put_number(&mut out, 13, u64::from(self.last_space));
         put_number(&mut out, 14, u64::from(self.last_shard));
-        put_number(&mut out, 15, self.last_handover);
-        for handover in &self.moving {
+        put_number(&mut out, 15, self.last_migration);
+        for migration in &self.moving {
             let mut bytes = Vec::new();
-            put_handover(&mut bytes, handover);
+            put_migration(&mut bytes, migration);
             put(&mut out, 16, &bytes);
         }
         for (shard, node) in &self.founders {
@@ -148,8 +148,8 @@ impl ClusterMap {
                 12 => map.repair_after_ms = number(bytes)?,
                 13 => map.last_space = number(bytes)?,
                 14 => map.last_shard = number(bytes)?,
-                15 => map.last_handover = number(bytes)?,
-                16 => map.moving.push(handover(&mut Reader::new(bytes))?),
+                15 => map.last_migration = number(bytes)?,
+                16 => map.moving.push(migration(&mut Reader::new(bytes))?),
                 17 => {
                     let mut reader = Reader::new(bytes);
                     map.founders.insert(reader.varint()?.try_into().ok()?, reader.varint()?);
@@ -317,16 +317,16 @@ impl Space {
 }
 
 /// `id │ from │ to │ done u8`, and the part.
-fn put_handover(out: &mut Vec<u8>, handover: &Handover) {
-    put_varint(out, handover.id);
-    put_varint(out, u64::from(handover.from));
-    put_varint(out, u64::from(handover.to));
-    out.push(u8::from(handover.done));
-    handover.part.encode(out);
+fn put_migration(out: &mut Vec<u8>, migration: &Migration) {
+    put_varint(out, migration.id);
+    put_varint(out, u64::from(migration.from));
+    put_varint(out, u64::from(migration.to));
+    out.push(u8::from(migration.done));
+    migration.part.encode(out);
 }
 
-fn handover(reader: &mut Reader<'_>) -> Option<Handover> {
-    Some(Handover {
+fn migration(reader: &mut Reader<'_>) -> Option<Migration> {
+    Some(Migration {
         id: reader.varint()?,
         from: reader.varint()?.try_into().ok()?,
         to: reader.varint()?.try_into().ok()?,

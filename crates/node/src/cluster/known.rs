@@ -19,7 +19,7 @@ pub(crate) struct KnownMap {
     /// Shards that hand something over or get something, and whether they still have to give.
     moving: BTreeMap<ShardId, bool>,
     /// Handovers that have not ended.
-    handovers: BTreeSet<u64>,
+    migrations: BTreeSet<u64>,
     /// The databases that can be used.
     databases: [bool; DATABASES as usize],
 }
@@ -27,17 +27,17 @@ pub(crate) struct KnownMap {
 impl KnownMap {
     pub(crate) fn new(map: Arc<ClusterMap>) -> Self {
         let mut moving: BTreeMap<ShardId, bool> = BTreeMap::new();
-        for handover in &map.moving {
-            *moving.entry(handover.from).or_default() |= !handover.done;
-            moving.entry(handover.to).or_default();
+        for migration in &map.moving {
+            *moving.entry(migration.from).or_default() |= !migration.done;
+            moving.entry(migration.to).or_default();
         }
-        let under_way = map.moving.iter().filter(|handover| !handover.done);
-        let handovers = under_way.map(|handover| handover.id).collect();
+        let under_way = map.moving.iter().filter(|migration| !migration.done);
+        let migrations = under_way.map(|migration| migration.id).collect();
         let mut databases = [false; DATABASES as usize];
         for space in map.spaces.iter().filter(|space| !space.preparing) {
             databases[usize::from(space.database())] = true;
         }
-        Self { places: map.places(), map, moving, handovers, databases }
+        Self { places: map.places(), map, moving, migrations, databases }
     }
 
     /// Whether keys of a database can be stored.
@@ -107,17 +107,17 @@ impl KnownMap {
 
     /// Whether a handover has ended, as this map knows.
     pub(crate) fn is_handed_over(&self, id: u64) -> bool {
-        id <= self.last_handover && !self.handovers.contains(&id)
+        id <= self.last_migration && !self.migrations.contains(&id)
     }
 
     /// Whether a migration has begun and not ended.
     pub(crate) fn is_migrating(&self, id: u64) -> bool {
-        self.handovers.contains(&id)
+        self.migrations.contains(&id)
     }
 
     /// Equal in two maps only if the same migrations have begun and ended in both.
     pub(crate) fn migration_epoch(&self) -> MigrationEpoch {
-        MigrationEpoch { last: self.last_handover, pending: self.handovers.len() as u64 }
+        MigrationEpoch { last: self.last_migration, pending: self.migrations.len() as u64 }
     }
 }
 

@@ -25,7 +25,7 @@ use quorate_base::limits::SLOTS;
 use quorate_base::{ShardId, SpaceId};
 use quorate_data::database;
 use quorate_data::eviction::Eviction;
-use quorate_data::place::{Handover, META_PREFIX, Part, SpaceShards};
+use quorate_data::place::{META_PREFIX, Migration, Part, SpaceShards};
 use quorate_log::ElectionRule;
 use std::collections::BTreeSet;
 
@@ -185,7 +185,7 @@ impl ClusterMap {
     /// The shards that belong to a space, or still have something to hand over, and the meta
     /// group's.
     pub fn shards_in_use(&self) -> BTreeSet<ShardId> {
-        let moving = self.moving.iter().flat_map(|handover| [handover.from, handover.to]);
+        let moving = self.moving.iter().flat_map(|migration| [migration.from, migration.to]);
         let mut shards: BTreeSet<ShardId> = moving.chain([self.meta]).collect();
         self.spaces.iter().for_each(|space| shards.extend(space.places().shards()));
         shards
@@ -193,12 +193,12 @@ impl ClusterMap {
 
     /// Whether a shard hands something over, or gets something.
     fn is_moving(&self, shard: ShardId) -> bool {
-        self.moving.iter().any(|handover| handover.from == shard || handover.to == shard)
+        self.moving.iter().any(|migration| migration.from == shard || migration.to == shard)
     }
 
     fn hand_over(&mut self, from: ShardId, to: ShardId, part: Part) {
-        self.last_handover += 1;
-        self.moving.push(Handover { id: self.last_handover, from, to, part, done: false });
+        self.last_migration += 1;
+        self.moving.push(Migration { id: self.last_migration, from, to, part, done: false });
     }
 
     /// All that lies in both: what each shard of `from` has of each shard of `to`.
@@ -488,7 +488,7 @@ impl ClusterMap {
 
     /// A handover has ended.
     pub(super) fn handed_over(&mut self, id: u64) {
-        let Some(at) = self.moving.iter().position(|handover| handover.id == id) else { return };
+        let Some(at) = self.moving.iter().position(|migration| migration.id == id) else { return };
         let from = self.moving[at].from;
         let leaving = self.spaces.iter().find(|space| space.leaving && space.places().has(from));
         let Some(space) = leaving.map(Space::places) else {
@@ -497,9 +497,10 @@ impl ClusterMap {
         };
         // Its shards are listed until all of them are empty.
         self.moving[at].done = true;
-        let theirs = |handover: &Handover| space.has(handover.from);
-        if self.moving.iter().filter(|handover| theirs(handover)).all(|handover| handover.done) {
-            self.moving.retain(|handover| !theirs(handover));
+        let theirs = |migration: &Migration| space.has(migration.from);
+        if self.moving.iter().filter(|migration| theirs(migration)).all(|migration| migration.done)
+        {
+            self.moving.retain(|migration| !theirs(migration));
             self.spaces.retain(|other| other.id != space.id);
         }
     }
@@ -551,16 +552,17 @@ impl ClusterMap {
         }
         // What was begun with the old one is begun anew.
         let mut renamed: BTreeSet<usize> = BTreeSet::new();
-        for (at, handover) in self.moving.iter_mut().enumerate() {
-            for end in [&mut handover.from, &mut handover.to].into_iter().filter(|it| **it == shard)
+        for (at, migration) in self.moving.iter_mut().enumerate() {
+            for end in
+                [&mut migration.from, &mut migration.to].into_iter().filter(|it| **it == shard)
             {
                 *end = new;
                 renamed.insert(at);
             }
         }
         for at in renamed {
-            self.last_handover += 1;
-            self.moving[at].id = self.last_handover;
+            self.last_migration += 1;
+            self.moving[at].id = self.last_migration;
         }
         Ok(i64::from(new))
     }

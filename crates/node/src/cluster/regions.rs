@@ -26,7 +26,7 @@ impl KnownMap {
     /// The regions that a shard's data must stay in; empty if it may be anywhere. A shard that is
     /// being merged away belongs to no space, and has the regions of the one that gets its keys.
     pub(crate) fn regions_of(&self, shard: ShardId) -> &[String] {
-        let target = || self.moving.iter().find(|handover| handover.from == shard);
+        let target = || self.moving.iter().find(|migration| migration.from == shard);
         let space = self.space_of(shard).or_else(|| self.space_of(target()?.to));
         space.map_or(&[], |space| &space.regions)
     }

@@ -326,8 +326,8 @@ fn what_is_known_of_each_shard_is_what_the_map_says() {
         let known = KnownMap::new(Arc::new(map.clone()));
         for shard in 0..map.next_shard() + 2 {
             let space = map.spaces.iter().find(|space| space.places().has(shard));
-            let theirs = |h: &&Handover| h.from == shard || h.to == shard;
-            let gives = |h: &Handover| h.from == shard && !h.done;
+            let theirs = |h: &&Migration| h.from == shard || h.to == shard;
+            let gives = |h: &Migration| h.from == shard && !h.done;
             assert_eq!(known.space_of(shard), space);
             assert_eq!(known.slots(shard), space.map(|space| space.places().slots(shard)));
             assert_eq!(known.is_in_use(shard), map.shards_in_use().contains(&shard));
@@ -335,10 +335,10 @@ fn what_is_known_of_each_shard_is_what_the_map_says() {
             assert_eq!(known.is_giving(shard), map.moving.iter().any(gives));
         }
         let ended = |id: &u64| map.moving.iter().all(|h| h.id != *id || h.done);
-        for id in 1..=map.last_handover {
+        for id in 1..=map.last_migration {
             assert_eq!(known.is_handed_over(id), ended(&id));
         }
-        assert!(!known.is_handed_over(map.last_handover + 1));
+        assert!(!known.is_handed_over(map.last_migration + 1));
     };
     check(&state);
     apply(&mut state, &Change::Split { shard: 1, at: 5_000, founder: 1 }, 5).unwrap();
@@ -349,12 +349,12 @@ fn what_is_known_of_each_shard_is_what_the_map_says() {
     // Each slot goes from the shard that has it to the one that shall.
     let made = state.clone().unwrap();
     for slot in 0..SLOTS {
-        let theirs = |h: &&Handover| (h.part.first..=h.part.last).contains(&slot);
-        let [handover] = made.moving.iter().filter(theirs).collect::<Vec<_>>()[..] else {
+        let theirs = |h: &&Migration| (h.part.first..=h.part.last).contains(&slot);
+        let [migration] = made.moving.iter().filter(theirs).collect::<Vec<_>>()[..] else {
             panic!("slot {slot} goes once: {:?}", made.moving);
         };
         let (from, to) = (cut.spaces[0].places(), made.spaces[2].places());
-        assert_eq!((handover.from, handover.to), (from.shard_at(slot), to.shard_at(slot)));
+        assert_eq!((migration.from, migration.to), (from.shard_at(slot), to.shard_at(slot)));
     }
     at_rest(&mut state);
     apply(&mut state, &Change::DropSpace("new".into()), 5).unwrap();

@@ -27,7 +27,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId, SpaceId};
 use quorate_data::Keyspace;
 use quorate_data::eviction::{Eviction, KEEP_ALL};
-use quorate_data::place::{Handover, SpaceShards};
+use quorate_data::place::{Migration, SpaceShards};
 use quorate_data::slot_ownership::Role;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -124,7 +124,7 @@ impl SpaceSizes {
     fn totals(
         &self,
         own: &ShardSizes,
-        migrations: &[Handover],
+        migrations: &[Migration],
         space_of: impl Fn(ShardId) -> Option<SpaceId>,
         is_reachable: impl Fn(NodeId) -> bool,
     ) -> BTreeMap<SpaceId, u64> {
@@ -143,7 +143,7 @@ impl SpaceSizes {
             }
         }
         by_shard.extend(own.bytes.iter().copied());
-        for Handover { from, to, done, .. } in migrations {
+        for Migration { from, to, done, .. } in migrations {
             if !done && space_of(*from) == space_of(*to) {
                 let source_bytes = by_shard.get(from).copied().unwrap_or(0);
                 by_shard.entry(*to).and_modify(|bytes| *bytes = bytes.saturating_sub(source_bytes));
@@ -343,7 +343,7 @@ mod tests {
     }
 
     /// The size of the only space, at a worker whose shard 1 has 100 bytes.
-    fn total(sizes: &SpaceSizes, migrations: &[Handover]) -> u64 {
+    fn total(sizes: &SpaceSizes, migrations: &[Migration]) -> u64 {
         sizes.totals(&measured(7, &[(1, 100)]), migrations, |_| Some(0), |_| true)[&0]
     }
 
@@ -358,7 +358,7 @@ mod tests {
     #[test]
     fn keys_of_a_split_count_once() {
         let mut sizes = SpaceSizes::default();
-        let split = [Handover { from: 1, to: 2, ..Handover::default() }];
+        let split = [Migration { from: 1, to: 2, ..Migration::default() }];
         report(&mut sizes, 2, 7, &[(2, 50)]);
         assert_eq!(total(&sizes, &split), 100);
         report(&mut sizes, 2, 7, &[(2, 150)]);

@@ -43,7 +43,7 @@ pub(crate) enum Reader {
     /// Wants to know how much there is, and goes through nothing.
     Sample,
     /// Hands keys to another shard.
-    Handover,
+    Migration,
     /// Sends a snapshot to this node.
     Snapshot(NodeId),
     /// Hands a copy to this archiver.
@@ -144,7 +144,7 @@ impl Worker {
                 }
                 Reader::Sweep => (None, SWEEP_PAIRS_MAX),
                 Reader::Sample => (None, LOAD_PAIRS),
-                Reader::Load | Reader::Handover => (None, self.config.load_pairs),
+                Reader::Load | Reader::Migration => (None, self.config.load_pairs),
             };
             let table = table.unwrap_or_else(|| self.shards.db.shard(shard).table_snapshot());
             self.turn.effects.push(Effect::ReadAhead(ReadAhead { ticket, table, from, pairs }));
@@ -169,7 +169,7 @@ impl Worker {
             Reader::Load => self.maintenance.hurry(),
             // They come by again.
             Reader::Sweep | Reader::Archive(_) => {}
-            Reader::Handover => self.hurry(shard),
+            Reader::Migration => self.hurry(shard),
             Reader::Snapshot(peer) => {
                 let now = self.turn.now.mono;
                 let sending = self.shards.replica(shard).sending.get_mut(&peer);

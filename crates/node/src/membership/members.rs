@@ -154,7 +154,7 @@ impl Worker {
         let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
         for shard in std::mem::take(&mut dynamic.hurried) {
             self.tick_eventual(shard);
-            self.tick_handovers(shard);
+            self.tick_migrations(shard);
         }
         self.tick_ordered();
         let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
@@ -171,7 +171,7 @@ impl Worker {
                 self.tick_hosting(shard);
                 self.tick_founding(shard);
                 self.tick_database(shard);
-                self.tick_handovers(shard);
+                self.tick_migrations(shard);
                 self.report(shard);
                 self.end_if_over(shard);
             }

@@ -52,7 +52,7 @@ use crate::protocol::peer::message::Body;
 use crate::protocol::request::PendingRequest;
 use pace::Pace;
 use quorate_base::{Index, Millis};
-use quorate_data::place::Handover;
+use quorate_data::place::Migration;
 use quorate_resp::Proto;
 
 /// After so many rounds that have not left fewer changes than any before, the rest follows behind
@@ -82,7 +82,7 @@ pub(crate) const OPENED: u64 = 3;
 /// A handover that this node drives; another leader begins anew.
 #[derive(Debug)]
 pub(crate) struct Giving {
-    handover: Handover,
+    migration: Migration,
     attempt: u64,
     /// The other side has begun.
     begun: bool,

@@ -197,7 +197,7 @@ impl Worker {
         let shard = asked.shard;
         let Some(dynamic) = &self.cluster.dynamic else { return Ok(true) };
         let ownership = self.shards.db.get(shard).expect("log and data stay together").ownership();
-        if dynamic.map.last_handover == 0 && ownership.is_plain() && ownership.floor == 0 {
+        if dynamic.map.last_migration == 0 && ownership.is_plain() && ownership.floor == 0 {
             return Ok(true);
         }
         if dynamic.map.version < ownership.floor && NodeGuard::MapFloor.is_on() {

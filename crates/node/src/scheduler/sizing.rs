@@ -233,7 +233,7 @@ pub(crate) fn limits(map: &ClusterMap) -> Limits {
 mod tests {
     use super::*;
     use crate::cluster::Space;
-    use quorate_data::place::Handover;
+    use quorate_data::place::Migration;
     use std::sync::Arc;
 
     /// The smallest cluster map that there is.
@@ -274,8 +274,8 @@ mod tests {
 
     #[test]
     fn what_was_measured_before_keys_moved_does_not_count() {
-        let handover = Handover { from: 3, to: 4, ..Handover::default() };
-        let [rests, moves] = [vec![], vec![handover]]
+        let migration = Migration { from: 3, to: 4, ..Migration::default() };
+        let [rests, moves] = [vec![], vec![migration]]
             .map(|moving| KnownMap::new(Arc::new(ClusterMap { moving, ..a_map() })));
         let mut calm = Calm::default();
         calm.note(&rests, 3, (1, 1), 100);

@@ -77,7 +77,7 @@ fn send_past_split(workers: u16, pipeline: impl Fn(&str, &str, &str) -> String) 
     cluster.nodes[at].settle();
     let delayed = std::mem::take(&mut cluster.nodes[at].message_batches);
     assert!(cluster.change(0, SPLIT).starts_with(':'));
-    while !reached(&cluster, RarePath::HandoverDone) {
+    while !reached(&cluster, RarePath::MigrationDone) {
         cluster.advance(10);
     }
     cluster.nodes[at].message_batches.extend(delayed);

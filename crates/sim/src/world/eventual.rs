@@ -209,7 +209,7 @@ impl World {
             if left.is_empty() && migrating.is_empty() || self.violation.is_some() {
                 return;
             } else if self.now >= end {
-                let migrating = Vec::from_iter(migrating.iter().map(|it| self.handovers(*it)));
+                let migrating = Vec::from_iter(migrating.iter().map(|it| self.migrations(*it)));
                 return self.violate(format!(
                     "liveness: copies still keep changes {} s after the last write (node, shard): {left:?}; \
                      shards that have not cleaned up after a migration: {migrating:?}",

@@ -307,8 +307,8 @@ impl World {
             return Some(format!("the cluster is still at level {}", map.level));
         }
         if !map.moving.is_empty() || !map.founders.is_empty() {
-            let shards = map.moving.iter().flat_map(|handover| [handover.from, handover.to]);
-            let states: Vec<String> = shards.map(|shard| self.handovers(shard)).collect();
+            let shards = map.moving.iter().flat_map(|migration| [migration.from, migration.to]);
+            let states: Vec<String> = shards.map(|shard| self.migrations(shard)).collect();
             return Some(format!(
                 "{:?} are to be handed over, {:?} founded; {}",
                 map.moving,
@@ -327,17 +327,17 @@ impl World {
             (misplaced || crowded || holders.len() < wanted).then(|| {
                 format!(
                     "shard {shard} is on {holders:?}, and {holding:?} are to hold data: {}",
-                    self.handovers(shard)
+                    self.migrations(shard)
                 )
             })
         })
     }
 
     /// What a shard's leader knows of its handovers.
-    pub(super) fn handovers(&self, shard: u32) -> String {
+    pub(super) fn migrations(&self, shard: u32) -> String {
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         let mut slots = processes.flat_map(|process| &process.slots);
-        let found = slots.find_map(|slot| slot.worker.handovers(shard));
+        let found = slots.find_map(|slot| slot.worker.migrations(shard));
         let found = found.unwrap_or_else(|| "nobody leads it".into());
         let views =
             self.machines.iter().filter_map(|machine| machine.process.as_ref()).map(|process| {

@@ -66,7 +66,7 @@ fn new_copies_are_not_retired_one_after_the_other_for_a_full_backlog() {
 
 #[test]
 #[ignore = "long"]
-fn a_handover_ends_though_a_clock_is_far_ahead() {
+fn a_migration_ends_though_a_clock_is_far_ahead() {
     run_sound(111, &options());
 }
 

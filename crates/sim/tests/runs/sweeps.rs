@@ -204,7 +204,7 @@ fn shards_and_spaces_change_while_nodes_come_and_go() {
 
 #[test]
 #[ignore = "long"]
-fn a_handover_ends_though_clients_write_faster_than_its_first_pieces_go() {
+fn a_migration_ends_though_clients_write_faster_than_its_first_pieces_go() {
     let options =
         Options { grows: true, reshapes: true, faults_us: 6 * SECOND, ..Options::default() };
     assert_sound(&run_seed(37, &options));
@@ -344,7 +344,7 @@ const OF_OPERATORS: [&str; 1] = ["replica left alone"];
 
 /// Paths of shards and spaces that change while the cluster runs: the node's own tests take them, and
 /// worlds that are reshaped.
-const OF_HANDOVERS: [&str; 14] = [
+const OF_MIGRATIONS: [&str; 14] = [
     "shard founded",
     "founder of a shard replaced",
     "handover begun",
@@ -367,7 +367,7 @@ fn assert_reaches_all_but(reached: &Reached, seldom: &[&str]) {
     let missing = reached.missing().map(RarePath::name);
     let missing = missing.filter(|name| !OF_GROWTH.contains(name) && !OF_SPANS.contains(name));
     let missing =
-        missing.filter(|name| !OF_OPERATORS.contains(name) && !OF_HANDOVERS.contains(name));
+        missing.filter(|name| !OF_OPERATORS.contains(name) && !OF_MIGRATIONS.contains(name));
     let missing = missing.filter(|name| !OF_TOGETHER.contains(name));
     let missing: Vec<_> = missing.filter(|name| !seldom.contains(name)).collect();
     assert!(missing.is_empty(), "not reached: {missing:?}");

@@ -26,7 +26,7 @@ use quorate_base::mutation::{CopyBug, Mutation, active};
 use quorate_base::{Index, Millis, ShardId};
 use quorate_data::Keyspace;
 use quorate_data::migration::first_stream;
-use quorate_data::place::Handover;
+use quorate_data::place::Migration;
 use quorate_data::slot_ownership::Role;
 
 /// How long keys stay sealed while some copy has not said that it has stopped serving them.
@@ -52,7 +52,7 @@ impl Worker {
     }
 
     /// Whether nothing is known of the copies of two shards that would make a handover fail.
-    pub(crate) fn are_copies_ready(&self, handover: &Handover) -> bool {
+    pub(crate) fn are_copies_ready(&self, migration: &Migration) -> bool {
         let Some(map) = self.cluster_map() else { return true };
         let is_here = |node| node == self.links.node || self.links.is_up(node);
         let are_here = |copies: &Copies| {
@@ -60,8 +60,11 @@ impl Worker {
                 && !copies.has_retired()
                 && copies.all.iter().all(|it| is_here(it.node))
         };
-        [handover.from, handover.to].iter().filter_map(|shard| map.copies.get(shard)).all(are_here)
-            && (self.eventual(handover.from).is_none() || self.is_at_rest(handover.from))
+        [migration.from, migration.to]
+            .iter()
+            .filter_map(|shard| map.copies.get(shard))
+            .all(are_here)
+            && (self.eventual(migration.from).is_none() || self.is_at_rest(migration.from))
     }
 
     /// Whether the primary knows that its shard has no retired copy.

@@ -18,7 +18,7 @@ use quorate_base::mutation::{Mutation, NodeGuard, active};
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId};
 use quorate_data::migration::Limits;
-use quorate_data::place::Handover;
+use quorate_data::place::Migration;
 use quorate_data::slot_ownership::{Role, Share, Standing};
 use quorate_resp::Proto;
 
@@ -58,7 +58,7 @@ impl Worker {
 
     /// How the handovers of a shard stand, if this node leads it: for whoever looks for what is
     /// wrong.
-    pub fn handovers(&self, shard: ShardId) -> Option<String> {
+    pub fn migrations(&self, shard: ShardId) -> Option<String> {
         let slot = self.shards.get(shard)?;
         let replica = slot.replica.as_ref().filter(|_| self.shards.is_primary(shard))?;
         let ownership = self.shards.db.get(shard)?.ownership();
@@ -80,7 +80,7 @@ impl Worker {
     }
 
     /// Goes on with what a shard has to hand over, if this node leads it.
-    pub(crate) fn tick_handovers(&mut self, shard: ShardId) {
+    pub(crate) fn tick_migrations(&mut self, shard: ShardId) {
         if !self.shards.is_primary(shard) || self.stopping {
             return;
         }
@@ -91,33 +91,33 @@ impl Worker {
             return;
         }
         if !ownership.is_plain() {
-            self.conclude_handovers(shard);
+            self.conclude_migrations(shard);
         }
         let giving = self.shards.replica(shard).moves.giving.as_ref();
-        if let Some(id) = giving.filter(|g| g.sealed.is_none()).map(|g| g.handover.id)
-            && self.shards.db.map().moving().iter().all(|handover| handover.id != id)
+        if let Some(id) = giving.filter(|g| g.sealed.is_none()).map(|g| g.migration.id)
+            && self.shards.db.map().moving().iter().all(|migration| migration.id != id)
             && self.shards.db.shard(shard).ownership().share(id).is_none()
         {
             // Another shard is to get the keys: nobody has founded the first.
             self.end_attempt(shard);
         }
         if self.shards.replica(shard).moves.giving.is_none() {
-            let Some(handover) = self.next_handover(shard) else { return };
+            let Some(migration) = self.next_migration(shard) else { return };
             let is_sealed = self.shards.db.shard(shard).ownership().is_sealed();
             let rests = self.turn.now.mono < self.shards.replica(shard).moves.rests_until;
-            if rests || !is_sealed && !self.are_copies_ready(&handover) {
+            if rests || !is_sealed && !self.are_copies_ready(&migration) {
                 return;
             }
-            let last = self.cluster_map().map_or(0, |map| map.last_handover);
+            let last = self.cluster_map().map_or(0, |map| map.last_migration);
             let notice = &mut self.shards.replica(shard).moves.notice;
-            if handover.id > notice.0 {
+            if migration.id > notice.0 {
                 *notice = (last, self.turn.now.mono + NOTICE_MS);
             }
-            self.turn.mark(RarePath::HandoverBegun);
+            self.turn.mark(RarePath::MigrationBegun);
             self.turn.tell(shard, ShardEventKind::MigrationBegun, None);
             let attempt = self.turn.prng.next_u64() | 1;
             let giving = Giving {
-                handover,
+                migration,
                 attempt,
                 begun: false,
                 from: None,
@@ -136,23 +136,23 @@ impl Worker {
     }
 
     /// One that was sealed goes first: nobody serves its keys.
-    fn next_handover(&self, shard: ShardId) -> Option<Handover> {
+    fn next_migration(&self, shard: ShardId) -> Option<Migration> {
         let ownership = self.shards.db.get(shard)?.ownership();
         let sealed = ownership.shares.iter().find(|share| matches!(share.role, Role::Sealed(_)));
         if let Some(Share { id, other, part, .. }) = sealed {
             let (id, to, part) = (*id, *other, part.clone());
-            return Some(Handover { id, from: shard, to, part, done: false });
+            return Some(Migration { id, from: shard, to, part, done: false });
         }
         let moving = self.shards.db.map().moving().iter();
         let own = moving.filter(|h| h.from == shard && !h.done && ownership.share(h.id).is_none());
-        own.min_by_key(|handover| handover.id).cloned()
+        own.min_by_key(|migration| migration.id).cloned()
     }
 
     /// Sends the next piece, unless one is on its way.
     fn give(&mut self, shard: ShardId) {
         let (now, throttled) = (self.turn.now.mono, self.throttled);
         let Some(giving) = &self.shards.replica(shard).moves.giving else { return };
-        let (id, sealed, since) = (giving.handover.id, giving.sealed, giving.sealed_at);
+        let (id, sealed, since) = (giving.migration.id, giving.sealed, giving.sealed_at);
         let is_pending = sealed.is_some_and(|index| !self.is_agreed(shard, index));
         if is_pending && NodeGuard::SealCommitted.is_on() {
             return self.lift_late_seal(shard, id, since);
@@ -168,7 +168,7 @@ impl Worker {
         if !giving.begun {
             return self.send_piece(shard, Piece::Begin);
         }
-        if !giving.ready && giving.from == Some(giving.handover.part.places().start) {
+        if !giving.ready && giving.from == Some(giving.migration.part.places().start) {
             // What was copied before there are replicas would go to each of them in a snapshot.
             if now >= giving.asked + LOOK_MS {
                 giving.asked = now;
@@ -178,7 +178,7 @@ impl Worker {
         }
         if let Some(place) = giving.from.filter(|_| giving.sealed.is_none())
             && self.shards.db.get(shard).is_some_and(|keyspace| !keyspace.resident())
-            && self.read_until(shard, Reader::Handover, &place.to_be_bytes()).is_none()
+            && self.read_until(shard, Reader::Migration, &place.to_be_bytes()).is_none()
         {
             return;
         }
@@ -205,7 +205,7 @@ impl Worker {
             self.hurry(shard);
             return Ok(None);
         }
-        let part = &giving.handover.part;
+        let part = &giving.migration.part;
         let factor = giving.pace.next(self.turn.now.mono, giving.from, &part.places());
         let limits =
             Limits { bytes: factor * self.config.piece_bytes, loads: self.config.load_pairs };
@@ -226,7 +226,7 @@ impl Worker {
         let is_copied = giving.from.is_none() && !trail.is_copying();
         let left = trail.left();
         if trail.is_unfinished() {
-            self.turn.mark(RarePath::HandoverInPieces);
+            self.turn.mark(RarePath::MigrationInPieces);
         }
         if !is_ready {
             // There is time for whatever comes.
@@ -237,11 +237,11 @@ impl Worker {
             giving.rounds += 1;
         }
         let enough = is_last || is_copied && giving.rounds > ROUNDS_MAX;
-        let places = giving.handover.part.places();
+        let places = giving.migration.part.places();
         let locked = self.shards.db.shard(shard).is_locked_within(&(places.start..=places.end - 1));
         // What is prepared here must be settled here.
         let locked = locked && !active(Mutation::SealLocked);
-        let may_seal = is_ready && !locked && self.are_copies_ready(&giving.handover);
+        let may_seal = is_ready && !locked && self.are_copies_ready(&giving.migration);
         let (sealed, seals) = (giving.sealed.is_some(), enough && may_seal);
         let (attempt, now) = (giving.attempt, self.turn.now.mono);
         // While it may not seal yet, it asks for the replicas there from time to time.
@@ -264,12 +264,12 @@ impl Worker {
 
     /// From here on this shard serves none of the keys that it hands over.
     fn seal(&mut self, shard: ShardId, attempt: u64) {
-        self.turn.mark(RarePath::HandoverSealed);
+        self.turn.mark(RarePath::MigrationSealed);
         let index = self.log_index(shard);
         let Some(giving) = &mut self.shards.replica(shard).moves.giving else { return };
         (giving.sealed, giving.sealed_at) = (Some(index), self.turn.now.mono);
-        let (id, other) = (giving.handover.id, giving.handover.to);
-        let part = giving.handover.part.clone();
+        let (id, other) = (giving.migration.id, giving.migration.to);
+        let part = giving.migration.part.clone();
         if let Some(trail) = self.shards.db.shard(shard).interest().trail() {
             trail.finish();
         }
@@ -346,7 +346,7 @@ impl Worker {
         let time = self.shards.db.shard(shard).now().max(self.turn.now.wall);
         let Some(giving) = &mut self.shards.replica(shard).moves.giving else { return };
         giving.waits = true;
-        let Handover { id, to, ref part, .. } = giving.handover;
+        let Migration { id, to, ref part, .. } = giving.migration;
         let (attempt, part) = (giving.attempt, part.clone());
         let delivery = Delivery { id, from: shard, part, attempt, time, voters, piece };
         self.send_internal_request(
@@ -366,15 +366,15 @@ impl Worker {
             return;
         }
         giving.waits = false;
-        let (begun, handover) = (giving.begun, giving.handover.clone());
+        let (begun, migration) = (giving.begun, giving.migration.clone());
         match answer.map(|answer| (answer % 4, answer / 4)) {
             Some((AGAIN, _)) if !begun => return self.hurry(shard),
-            Some((OPENED, keys)) => return self.hand_on(shard, &handover, keys),
+            Some((OPENED, keys)) => return self.hand_on(shard, &migration, keys),
             Some((taken @ (TAKEN | READY), _)) => giving.ready = taken == READY,
             // Another attempt has begun, or nobody knows what became of this piece.
             _ => {
-                self.turn.mark(RarePath::HandoverAgain);
-                if self.is_eventual(handover.to) {
+                self.turn.mark(RarePath::MigrationAgain);
+                if self.is_eventual(migration.to) {
                     self.shards.replica(shard).moves.rests_until = self.turn.now.mono + REST_MS;
                 }
                 return self.end_attempt(shard);
@@ -383,15 +383,15 @@ impl Worker {
         if !begun {
             let Some(giving) = &mut self.shards.replica(shard).moves.giving else { return };
             giving.begun = true;
-            giving.from = Some(handover.part.places().start);
+            giving.from = Some(migration.part.places().start);
             let all_know = self.cluster_map().is_some_and(|map| map.level >= PIECES_LEVEL);
             // Copies of an eventual shard would each log a whole string for every piece of it.
-            let takes_pieces = all_know && !self.is_eventual(handover.to);
+            let takes_pieces = all_know && !self.is_eventual(migration.to);
             let piece_bytes = if takes_pieces { self.config.piece_bytes } else { usize::MAX };
             self.shards.db.shard(shard).interest().begin_trail(piece_bytes);
-            if self.shards.db.shard(shard).ownership().share(handover.id).is_some() {
+            if self.shards.db.shard(shard).ownership().share(migration.id).is_some() {
                 self.turn.mark(RarePath::SealLifted);
-                self.change_ownership(shard, |ownership| ownership.remove(handover.id));
+                self.change_ownership(shard, |ownership| ownership.remove(migration.id));
                 self.serve_parked(shard);
             }
         }
@@ -399,24 +399,24 @@ impl Worker {
     }
 
     /// The other shard serves the keys now.
-    fn hand_on(&mut self, shard: ShardId, handover: &Handover, keys: u64) {
-        self.turn.mark(RarePath::HandoverDone);
+    fn hand_on(&mut self, shard: ShardId, migration: &Migration, keys: u64) {
+        self.turn.mark(RarePath::MigrationDone);
         self.turn.tell(shard, ShardEventKind::MigrationDone, None);
-        let (id, other, part) = (handover.id, handover.to, handover.part.clone());
+        let (id, other, part) = (migration.id, migration.to, migration.part.clone());
         self.note_share(shard, Share { id, other, part, role: Role::Given, keys });
         let moves = &mut self.shards.replica(shard).moves;
         moves.giving = None;
         let parked = std::mem::take(&mut moves.parked);
         self.shards.db.shard(shard).interest().end_trail();
         for ParkedRequest { asked, .. } in parked {
-            self.send_on(asked, handover.to);
+            self.send_on(asked, migration.to);
         }
         self.hurry(shard);
     }
 
     /// After a handover: tells the meta group, and drops what is left here, little by little, once
     /// the cluster map says that the keys are elsewhere.
-    fn conclude_handovers(&mut self, shard: ShardId) {
+    fn conclude_migrations(&mut self, shard: ShardId) {
         let Some(dynamic) = &self.cluster.dynamic else { return };
         let map = std::sync::Arc::clone(&dynamic.map);
         for share in self.shards.db.shard(shard).ownership().shares.clone() {
@@ -425,7 +425,7 @@ impl Worker {
                 // Shards that have prepared a transaction may ask this one for its fate.
                 Role::Given
                     if !known
-                        && (!map.stays(shard) || share.id > map.last_handover)
+                        && (!map.stays(shard) || share.id > map.last_migration)
                         && self.has_decisions(shard) => {}
                 Role::Given if !known => {
                     let (now, told) =

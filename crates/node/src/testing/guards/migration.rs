@@ -175,7 +175,7 @@ fn begin_merge(net: &mut Network) {
 fn get_after_merge(net: &mut Network, key: &str) -> String {
     net.run_until(|net| {
         let is_idle = net.cluster.nodes[B].map().is_some_and(|map| map.moving.is_empty());
-        is_idle && reached(&net.cluster, RarePath::HandoverDone)
+        is_idle && reached(&net.cluster, RarePath::MigrationDone)
     });
     net.call(B, &format!("GET {key}"))
 }
