@@ -25,7 +25,7 @@
 //! data types", 2017): what is sent are operations, and the value of a key is a function of the set of
 //! operations that a copy has applied and of which had seen which, not of their order.
 //!
-//! - Each batch has a [`Dot`], a name that no other one has, and its author's [`Context`]: the batches
+//! - Each batch has a [`Dot`], a name that no other one has, and its author's [`VersionVector`]: the batches
 //!   that it had applied. So of any two operations everyone can tell whether one had *seen* the other.
 //! - Batches are merged in *causal order*: after all that their authors had seen, and once each.
 //! - **An operation replaces what it had seen, and nothing else.** What is left of the writes to a value
@@ -107,7 +107,7 @@ pub use backlog::{Backlog, Lack, Stretch};
 pub(crate) use batch::Format as BatchFormat;
 pub use conflicts::{Conflict, Conflicts};
 pub use digest::{Comparison, Digests};
-pub use dot::{CLOCK_AHEAD_MS_MAX, COPY_ID_MAX, Context, CopyId, Dot};
+pub use dot::{CLOCK_AHEAD_MS_MAX, COPY_ID_MAX, CopyId, Dot, VersionVector};
 pub use roster::Roster;
 pub use unshared::Unshared;
 
@@ -141,7 +141,7 @@ pub struct Eventual {
     /// The format of the batches that this replica makes.
     format: BatchFormat,
     /// What this copy has applied.
-    seen: Context,
+    seen: VersionVector,
     /// The log index of the last batch among that.
     last_index: Index,
     /// The greatest [`Header::depth`] among that.
@@ -186,7 +186,7 @@ pub enum Arrival {
 
 impl Eventual {
     /// What this copy has applied.
-    pub fn seen(&self) -> &Context {
+    pub fn seen(&self) -> &VersionVector {
         &self.seen
     }
 
@@ -274,7 +274,7 @@ impl Eventual {
     }
 
     /// What every copy is known to have applied.
-    fn stable(&self) -> Context {
+    fn stable(&self) -> VersionVector {
         self.roster.stable(self.me, &self.seen)
     }
 
@@ -298,7 +298,7 @@ impl Eventual {
     fn decode(record: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(record);
         let format = reader.u8().filter(|format| (1..=RECORD_FORMAT).contains(format))?;
-        let (seen, depth) = (Context::decode(&mut reader)?, reader.varint()?);
+        let (seen, depth) = (VersionVector::decode(&mut reader)?, reader.varint()?);
         let roster = Roster::decode(&mut reader)?;
         let mut eventual = Self { seen, depth, roster, ..Self::default() };
         if format == RECORD_FORMAT {

@@ -44,7 +44,7 @@ use delivery::Courier;
 use nearest::Nearest;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis};
-use quorate_data::eventual::{Context, CopyId};
+use quorate_data::eventual::{CopyId, VersionVector};
 use scrub::Scrub;
 use std::collections::{BTreeMap, VecDeque};
 use streams::Streams;
@@ -69,10 +69,10 @@ pub(crate) struct OwnCopy {
     /// It executes requests.
     pub(crate) is_open: bool,
     /// What it has on disk, and up to which entry that is.
-    pub(crate) durable: Context,
+    pub(crate) durable: VersionVector,
     pub(crate) durable_index: Index,
     /// What it will have there once its log is committed so far.
-    unsynced: VecDeque<(Index, Context)>,
+    unsynced: VecDeque<(Index, VersionVector)>,
     pub(crate) streams: Streams,
     pub(crate) scrub: Scrub,
     pub(crate) cache: CacheRole,
@@ -90,7 +90,7 @@ pub(crate) struct OwnCopy {
     /// Former copies that are answered once the log is committed so far.
     pub(crate) offers: BTreeMap<NodeId, Index>,
     /// What the gateways of other nodes wait for.
-    pub(crate) awaited: BTreeMap<NodeId, Context>,
+    pub(crate) awaited: BTreeMap<NodeId, VersionVector>,
     /// What they were told last: over which link, and up to which entry.
     pub(crate) told: BTreeMap<NodeId, (u64, Index)>,
 }
@@ -115,12 +115,12 @@ impl EventualShard {
 
 impl OwnCopy {
     /// One whose log is committed up to `index`, where it has applied `seen`.
-    pub(crate) fn new(id: CopyId, index: Index, seen: &Context) -> Self {
+    pub(crate) fn new(id: CopyId, index: Index, seen: &VersionVector) -> Self {
         Self { id, durable: seen.clone(), durable_index: index, ..Self::default() }
     }
 
     /// The log has come to `last`, with which `seen` is applied.
-    pub(crate) fn note_logged(&mut self, last: Index, seen: &Context) {
+    pub(crate) fn note_logged(&mut self, last: Index, seen: &VersionVector) {
         if last > self.unsynced.back().map_or(self.durable_index, |(index, _)| *index) {
             self.unsynced.push_back((last, seen.clone()));
         }

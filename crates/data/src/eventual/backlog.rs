@@ -6,7 +6,7 @@
 
 use super::A_COPY;
 use super::batch::Batch;
-use super::dot::{Context, CopyId, Dot};
+use super::dot::{CopyId, Dot, VersionVector};
 use crate::checked::CheckedTable;
 use crate::disk::BACKLOG_PREFIX;
 use crate::keyspace::Keyspace;
@@ -31,7 +31,7 @@ pub struct Backlog {
     /// Those that have gone and that the table still has.
     removed: Vec<Index>,
     /// All that have gone since the copy started.
-    pub(super) trimmed: Context,
+    pub(super) trimmed: VersionVector,
 }
 
 #[derive(Debug)]
@@ -79,7 +79,7 @@ impl Backlog {
     }
 
     /// What a copy lacks that has `seen`.
-    pub fn lack(&self, seen: &Context) -> Lack {
+    pub fn lack(&self, seen: &VersionVector) -> Lack {
         let mut lack = Lack::default();
         for kept in self.batches.iter().filter(|kept| kept.changes > 0 && !seen.has(kept.dot)) {
             lack.changes += u64::from(kept.changes);
@@ -90,7 +90,7 @@ impl Backlog {
     }
 
     /// Whether a copy that has `seen` has all changes that copy `me` has logged up to `index`.
-    pub fn is_covered(&self, me: CopyId, index: Index, seen: &Context) -> bool {
+    pub fn is_covered(&self, me: CopyId, index: Index, seen: &VersionVector) -> bool {
         let last = self.batches.range(..self.position_after(index)).rev();
         // Who has a batch has all that its author had.
         let mut decisive = last.filter(|kept| kept.dot.copy == me || kept.changes > 0);
@@ -142,7 +142,7 @@ impl Backlog {
     }
 
     /// Drops up to `limit` batches that are stable, none after `upto`. True if there may be more.
-    pub(super) fn trim(&mut self, stable: &Context, upto: Index, limit: usize) -> bool {
+    pub(super) fn trim(&mut self, stable: &VersionVector, upto: Index, limit: usize) -> bool {
         for _ in 0..limit {
             let Some(kept) =
                 self.batches.pop_front_if(|kept| kept.index <= upto && stable.has(kept.dot))

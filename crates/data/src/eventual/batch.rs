@@ -12,7 +12,7 @@
 
 use super::amount::Amount;
 use super::conflicts::Conflict;
-use super::dot::{Context, CopyId, Dot};
+use super::dot::{CopyId, Dot, VersionVector};
 use crate::commands::merged::is_derived;
 use crate::commands::stored::is_element;
 use crate::effects::{self as op, has_flag};
@@ -59,7 +59,7 @@ pub(super) struct Header {
 
 impl Header {
     /// Appends what a batch begins with whose author has applied `context`.
-    pub(super) fn encode(self, context: &Context, out: &mut Vec<u8>) {
+    pub(super) fn encode(self, context: &VersionVector, out: &mut Vec<u8>) {
         out.push(self.format as u8);
         out.extend_from_slice(&self.now.to_le_bytes());
         self.dot.encode(out);
@@ -74,7 +74,7 @@ impl Header {
 pub(super) struct Batch<'a> {
     header: Header,
     /// What its author had applied.
-    context: Context,
+    context: VersionVector,
     /// The batch in which its writes were first made: itself, unless it is an adoption.
     pub(super) origin: Dot,
     operations: &'a [u8],
@@ -115,7 +115,7 @@ impl<'a> Batch<'a> {
         let (now, dot) = (reader.u64()?, Dot::decode(reader)?);
         let depth = reader.varint().filter(|depth| *depth <= DEPTH_MAX)?;
         let header = Header { format, dot, now, depth, epoch: reader.varint()? };
-        let context = Context::decode(reader)?;
+        let context = VersionVector::decode(reader)?;
         let (mut origin, mut ahead) = (dot, reader.clone());
         while format == Format::V3 && ahead.u8() == Some(op::ADOPTED) {
             origin = Dot::decode(&mut ahead)?;
@@ -130,7 +130,7 @@ impl<'a> Batch<'a> {
     }
 
     /// What its author had applied before.
-    pub(super) fn context(&self) -> &Context {
+    pub(super) fn context(&self) -> &VersionVector {
         &self.context
     }
 

@@ -16,7 +16,7 @@
 
 use super::amount::Amount;
 use super::batch::{Batch, Format, Sum};
-use super::dot::{Context, Dot};
+use super::dot::{Dot, VersionVector};
 use crate::commands::united::Raised;
 use crate::parse;
 use crate::sorted::Val;
@@ -102,7 +102,7 @@ impl Held {
     }
 
     /// Appends the increments that are not in `except`.
-    fn encode_increments(&self, except: &Context, out: &mut Vec<u8>) {
+    fn encode_increments(&self, except: &VersionVector, out: &mut Vec<u8>) {
         let increments = self.increments.iter().filter(|it| !except.has(it.dot));
         put_varint(out, increments.clone().count() as u64);
         for Increment { depth, dot, by } in increments {
@@ -304,7 +304,7 @@ impl Cell {
     }
 
     /// Forgets what no operation to come can tell apart. The keyspace shows this cell.
-    pub(super) fn settle(&mut self, stable: &Context) {
+    pub(super) fn settle(&mut self, stable: &VersionVector) {
         let held = match self {
             Self::Plain => return,
             Self::Shown(dot) => {
@@ -366,7 +366,7 @@ impl Cell {
 
     /// Appends it for the table. With `flushed`, which is what the last flush contained, the result may
     /// be a change to the cell that this flush stored.
-    pub(super) fn store(&mut self, flushed: Option<&Context>, out: &mut Vec<u8>) {
+    pub(super) fn store(&mut self, flushed: Option<&VersionVector>, out: &mut Vec<u8>) {
         let held = match self {
             Self::Plain => return out.push(0),
             Self::Shown(dot) => {
@@ -389,7 +389,7 @@ impl Cell {
             }
             put_bytes(out, &write.value);
         }
-        held.encode_increments(&Context::default(), out);
+        held.encode_increments(&VersionVector::default(), out);
     }
 
     /// Applies what [`Cell::store`] wrote.

@@ -1,7 +1,7 @@
 //! Background work that drops the CRDT state which no future operation needs.
 
 use super::Eventual;
-use super::dot::Context;
+use super::dot::VersionVector;
 use crate::commands::merged;
 use crate::entry::Kind;
 use crate::keyspace::{Expiry, Keyspace};
@@ -13,9 +13,9 @@ use quorate_base::Index;
 #[derive(Debug, Default)]
 pub(super) struct Compaction {
     /// The changes that are stable, as is every change concurrent with them (see `lifetime.rs`).
-    frontier: Context,
+    frontier: VersionVector,
     /// The next frontier, and the end of the log when it was stable. That log had all concurrent changes.
-    next: (Context, Index),
+    next: (VersionVector, Index),
     /// The increments that were reordered beyond the budget of earlier steps.
     debt: usize,
 }
@@ -79,7 +79,7 @@ impl Keyspace {
 }
 
 impl Eventual {
-    fn advance_frontier(&mut self, stable: Context) {
+    fn advance_frontier(&mut self, stable: VersionVector) {
         let Compaction { frontier, next, .. } = &mut self.compaction;
         if !self.backlog.has_changes_upto(next.1) {
             frontier.join(if self.backlog.changes() == 0 { &stable } else { &next.0 });

@@ -13,7 +13,7 @@
 
 use super::A_COPY;
 use super::batch::{Batch, Operation};
-use super::dot::Context;
+use super::dot::VersionVector;
 use crate::entry::Entry;
 use crate::keys::group_start;
 use crate::keyspace::Keyspace;
@@ -39,7 +39,7 @@ const UNKNOWN: u64 = 0;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Digests {
     /// What it had applied.
-    context: Context,
+    context: VersionVector,
     /// How often it has gone through all keys before.
     round: u64,
     from: u64,
@@ -79,7 +79,7 @@ impl Digests {
 
     /// Reads what [`Digests::encode`] wrote, up to the end.
     pub fn decode(reader: &mut Reader<'_>) -> Option<Self> {
-        let (context, round) = (Context::decode(reader)?, reader.varint()?);
+        let (context, round) = (VersionVector::decode(reader)?, reader.varint()?);
         let (from, until) = (reader.varint()?, reader.varint()?);
         let mut hashes = BTreeMap::new();
         while !reader.is_empty() {
@@ -132,7 +132,7 @@ impl Keyspace {
 
     /// The places of the keys that batches have changed which `context` lacks; none if that is not known, or
     /// much.
-    fn changed_since(&self, context: &Context) -> Result<Option<BTreeSet<u64>>, TableError> {
+    fn changed_since(&self, context: &VersionVector) -> Result<Option<BTreeSet<u64>>, TableError> {
         if !context.covers(&self.eventual().expect(A_COPY).backlog.trimmed) {
             return Ok(None);
         }

@@ -35,7 +35,7 @@ impl Dot {
     pub(super) const STABLE: Self = Self { time: 0, copy: 0 };
 
     /// The next dot of a copy whose clock shows `now` and that has applied `seen`.
-    pub(super) fn next(copy: CopyId, now: Millis, seen: &Context) -> Self {
+    pub(super) fn next(copy: CopyId, now: Millis, seen: &VersionVector) -> Self {
         let counts = |last: &&Self| last.copy == copy || last.ms() <= now + CLOCK_AHEAD_MS_MAX;
         let last = seen.0.iter().filter(counts).map(|last| last.time).max().unwrap_or(0);
         Self { time: (now << COUNT_BITS).max(last + 1), copy }
@@ -60,9 +60,9 @@ impl Dot {
 
 /// What a copy has applied: of each copy, all batches up to a time. A version vector.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Context(SmallVec<[Dot; 3]>);
+pub struct VersionVector(SmallVec<[Dot; 3]>);
 
-impl Context {
+impl VersionVector {
     /// Up to when it has the batches of `copy`.
     pub fn time_of(&self, copy: CopyId) -> u64 {
         self.0.iter().find(|last| last.copy == copy).map_or(0, |last| last.time)
@@ -108,7 +108,7 @@ impl Context {
         self.0.iter().for_each(|last| last.encode(out));
     }
 
-    /// Reads what [`Context::encode`] wrote.
+    /// Reads what [`VersionVector::encode`] wrote.
     pub fn decode(reader: &mut Reader<'_>) -> Option<Self> {
         let mut context = Self::default();
         for _ in 0..reader.varint()? {

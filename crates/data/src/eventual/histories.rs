@@ -4,7 +4,7 @@
 //! linearly with the changes. Release 8da1496 cannot read deltas, so they come with batch format 3.
 
 use super::batch::Format;
-use super::dot::{Context, Dot};
+use super::dot::{Dot, VersionVector};
 use super::history::History;
 use crate::disk::HISTORY_PREFIX;
 use crate::index::bucket_hash;
@@ -35,7 +35,7 @@ pub(super) struct Histories {
     /// The places whose records have deltas, or may get them.
     deltas: BTreeMap<u64, Deltas>,
     /// What the replica had applied at the last flush.
-    flushed: Context,
+    flushed: VersionVector,
     /// The keys that wait to be reordered, with their places.
     pub(super) unordered: VecDeque<(u64, Box<[u8]>)>,
 }
@@ -113,7 +113,7 @@ impl Histories {
 
     /// Forgets what no operation to come can tell apart, as every copy has seen `stable`.
     /// Looks at up to `limit` changes; true if there may be more.
-    pub(super) fn settle(&mut self, stable: &Context, limit: usize) -> bool {
+    pub(super) fn settle(&mut self, stable: &VersionVector, limit: usize) -> bool {
         let settled = self.changed.iter().take(limit).take_while(|(dot, _)| stable.has(*dot));
         let (count, before) = (settled.count(), self.changed.len());
         let mut places: Vec<_> = self.changed.drain(..count).map(|(dot, at)| (at, dot)).collect();
@@ -146,7 +146,7 @@ impl Histories {
         &mut self,
         clear: bool,
         format: Format,
-        seen: &Context,
+        seen: &VersionVector,
         ops: &mut Vec<TableOp>,
     ) {
         if clear {

@@ -8,7 +8,7 @@
 
 use super::batch::{Batch, Change, Operation, Sum};
 use super::cell::Cell;
-use super::dot::{Context, Dot};
+use super::dot::{Dot, VersionVector};
 use super::lifetime::Lifetime;
 use crate::entry::Kind;
 use crate::sorted::{Sub, Val};
@@ -179,7 +179,7 @@ impl History {
         values
     }
 
-    pub(super) fn settle(&mut self, stable: &Context) {
+    pub(super) fn settle(&mut self, stable: &VersionVector) {
         self.lifetime.settle(stable);
         let Some((kind, ..)) = self.values().next() else { return };
         let before = self.delta.is_some().then(|| self.len());
@@ -220,7 +220,7 @@ impl History {
     }
 
     /// The record of what has changed since the flush that contained `flushed`, if that is known.
-    pub(super) fn take_delta(&mut self, flushed: &Context) -> Option<Vec<u8>> {
+    pub(super) fn take_delta(&mut self, flushed: &VersionVector) -> Option<Vec<u8>> {
         let (Delta(names), mut out) = (*self.delta.take()?, Vec::new());
         self.lifetime.encode(&mut out);
         put_varint(&mut out, names.len() as u64);

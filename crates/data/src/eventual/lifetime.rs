@@ -18,7 +18,7 @@
 //! ```
 
 use super::batch::{Batch, Format, Operation};
-use super::dot::{Context, Dot};
+use super::dot::{Dot, VersionVector};
 use quorate_base::Millis;
 use quorate_base::codec::{Reader, put_varint};
 use smallvec::SmallVec;
@@ -35,7 +35,7 @@ pub(super) struct Lifetime {
     claims: SmallVec<[Claim; 1]>,
     /// If the key does not exist: what had been applied when it went. A replica that has not seen this
     /// may still write to the key, and then the claims apply.
-    pub(super) gone: Option<Box<Context>>,
+    pub(super) gone: Option<Box<VersionVector>>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -106,7 +106,7 @@ impl Lifetime {
     }
 
     /// Drops all claims if all are in `stable`. Each replica has at most one of each source.
-    pub(super) fn settle(&mut self, stable: &Context) {
+    pub(super) fn settle(&mut self, stable: &VersionVector) {
         let is_final = self.gone.as_ref().is_none_or(|gone| stable.covers(gone));
         if is_final && self.dots().all(|dot| stable.has(dot)) {
             *self = Self::default();
@@ -140,7 +140,7 @@ impl Lifetime {
         }
         let flags = reader.u8()?;
         if flags & FLAG_GONE != 0 {
-            lifetime.gone = Some(Box::new(Context::decode(reader)?));
+            lifetime.gone = Some(Box::new(VersionVector::decode(reader)?));
         }
         for claim in lifetime.claims.iter_mut().filter(|_| flags & FLAG_SOURCES != 0) {
             claim.source = match reader.u8()? {

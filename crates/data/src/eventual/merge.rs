@@ -3,7 +3,7 @@
 use super::Eventual;
 use super::batch::{Batch, Change, Changes, Format, Operation, Sum};
 use super::conflicts::{Conflict, Conflicts};
-use super::dot::{Context, Dot};
+use super::dot::{Dot, VersionVector};
 use super::histories::Histories;
 use super::history::History;
 use crate::commands::merged;
@@ -80,7 +80,7 @@ impl Keyspace {
         histories: &mut Histories,
         conflicts: &mut Conflicts,
         batch: &Batch<'_>,
-        applied: &Context,
+        applied: &VersionVector,
     ) -> Result<(), TableError> {
         let mut left = Vec::new();
         for (key, mut history) in histories.take_all() {
@@ -120,7 +120,11 @@ struct Merging<'a> {
 }
 
 impl Merging<'_> {
-    fn merge(&mut self, operation: &Operation<'_>, applied: &Context) -> Result<(), TableError> {
+    fn merge(
+        &mut self,
+        operation: &Operation<'_>,
+        applied: &VersionVector,
+    ) -> Result<(), TableError> {
         self.history.begin(operation, self.batch);
         let before = self.entry().and_then(Entry::expiry);
         let before = before.filter(|_| !operation.ends_lifetime());
@@ -307,7 +311,7 @@ impl Merging<'_> {
     }
 
     /// Has the key expire when it is to, if there is one.
-    fn show_lifetime(&mut self, expiry: Option<Millis>, applied: &Context) {
+    fn show_lifetime(&mut self, expiry: Option<Millis>, applied: &VersionVector) {
         let found = self.entry().map(Entry::expiry);
         let is_said = self.history.lifetime.until().is_some();
         self.history.lifetime.gone =

@@ -23,7 +23,7 @@
 //! ```
 
 use super::batch::Batch;
-use super::dot::{Context, CopyId};
+use super::dot::{CopyId, VersionVector};
 use quorate_base::Millis;
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::mutation::{CopyBug, Mutation, active};
@@ -55,7 +55,7 @@ pub(super) struct KnownCopy {
     /// The epoch that it knew of.
     epoch: u64,
     /// What it had applied, that batch included.
-    pub(super) seen: Context,
+    pub(super) seen: VersionVector,
     /// What its clock showed.
     pub(super) now: Millis,
 }
@@ -77,7 +77,7 @@ impl Roster {
     }
 
     /// What one of them has said that it has.
-    pub fn stated(&self, copy: CopyId) -> Option<&Context> {
+    pub fn stated(&self, copy: CopyId) -> Option<&VersionVector> {
         self.copies.iter().find(|known| known.id == copy).map(|known| &known.seen)
     }
 
@@ -122,9 +122,9 @@ impl Roster {
     }
 
     /// What every copy is known to have applied, where `me` has applied `seen`.
-    pub(super) fn stable(&self, me: Option<CopyId>, seen: &Context) -> Context {
+    pub(super) fn stable(&self, me: Option<CopyId>, seen: &VersionVector) -> VersionVector {
         if !self.have_all_spoken(me) {
-            return Context::default();
+            return VersionVector::default();
         }
         let left_out = usize::from(active(Mutation::Copies(CopyBug::SettleWithoutOne)));
         let mut stable = seen.clone();
@@ -165,7 +165,7 @@ impl Roster {
         let mut roster = Self { epoch: reader.varint()?, ..Self::default() };
         for _ in 0..reader.varint()? {
             let (id, epoch) = (reader.varint()?.try_into().ok()?, reader.varint()?);
-            let (seen, now) = (Context::decode(reader)?, reader.u64()?);
+            let (seen, now) = (VersionVector::decode(reader)?, reader.u64()?);
             roster.copies.push(KnownCopy { id, epoch, seen, now });
         }
         Some(roster)

@@ -2,7 +2,7 @@
 //! off, is kept beside it, and merged when the backup is restored.
 
 use super::batch::{Batch, Operation};
-use super::{Arrival, Context, CopyId, Dot};
+use super::{Arrival, CopyId, Dot, VersionVector};
 use crate::effects::ReplayError;
 use crate::keyspace::Keyspace;
 use quorate_base::{Index, Millis};
@@ -12,14 +12,14 @@ use std::collections::{BTreeMap, VecDeque};
 #[derive(Debug, Default)]
 pub struct Unshared {
     /// What the restored log has.
-    logged: Context,
+    logged: VersionVector,
     /// Of each copy what it had, in a causal order. Some are there twice.
     waiting: BTreeMap<CopyId, VecDeque<(Dot, Vec<u8>)>>,
     /// How many were left when those that are logged were last dropped.
     left: usize,
 }
 
-impl Context {
+impl VersionVector {
     /// Has the batch in this log entry from now on, if it is one of a copy.
     pub fn add_entry(&mut self, payload: &[u8]) {
         if let Some(dot) = Batch::dot_of(payload) {

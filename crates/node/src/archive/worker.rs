@@ -21,7 +21,7 @@ use quorate_base::codec::Reader as Bytes;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, active};
 use quorate_base::{Index, Millis, ShardId, Term};
-use quorate_data::eventual::Context;
+use quorate_data::eventual::VersionVector;
 use quorate_data::table::{TableError, read_pairs};
 use quorate_log::Committed;
 use quorate_resp::{Proto, Reply};
@@ -226,7 +226,7 @@ impl Worker {
 
     /// The batches that the copy here keeps for others, and that are not in an archiver's `context`.
     fn unshared_answer(&mut self, shard: ShardId, context: &[u8]) -> Result<Vec<u8>, String> {
-        let has = Context::decode(&mut Bytes::new(context)).ok_or("this is no context")?;
+        let has = VersionVector::decode(&mut Bytes::new(context)).ok_or("this is no context")?;
         let (log, commit) = (&self.shards[shard].log, self.shards.commits[shard as usize]);
         let copy = log.copy().ok_or("this shard is not of an eventual space")?.id;
         let keyspace = self.shards.db.shard(shard);

@@ -10,7 +10,7 @@
 
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
-use quorate_data::eventual::{Context, CopyId};
+use quorate_data::eventual::{CopyId, VersionVector};
 
 /// How long requests wait for another copy to have what clients have seen.
 /// At the bound: the old copy goes on if it can; else the connections that used the shard are closed.
@@ -27,7 +27,7 @@ pub(crate) type Place = (CopyId, NodeId);
 pub(crate) struct Nearest {
     /// The copy that gets the requests, or got them last.
     pub(crate) current: Option<Place>,
-    pub(crate) floor: Context,
+    pub(crate) floor: VersionVector,
     switch: Option<Switch>,
     rests_until: Millis,
     /// No copy is in reach.
@@ -41,9 +41,9 @@ struct Switch {
     /// When that replica was first asked for the floor.
     asked_at: Option<Millis>,
     /// The floor that it was last asked for. It replies once to each request.
-    asked: Context,
+    asked: VersionVector,
     /// What it has reported to have.
-    has: Context,
+    has: VersionVector,
 }
 
 /// How it stands with the copy that has got the requests so far.
@@ -75,7 +75,7 @@ impl Nearest {
     }
 
     /// The replica of a node has this on disk, and its next answers may show it.
-    pub(crate) fn on_seen(&mut self, node: NodeId, seen: &Context) {
+    pub(crate) fn on_seen(&mut self, node: NodeId, seen: &VersionVector) {
         if self.current.is_some_and(|(_, at)| at == node) {
             self.floor.join(seen);
         }
@@ -84,7 +84,7 @@ impl Nearest {
 
     /// The replica of a node has this on disk. The floor stays: the old replica keeps merging during a
     /// switch, and the new one would never catch up with a floor that followed it.
-    pub(crate) fn on_durable(&mut self, node: NodeId, seen: &Context) {
+    pub(crate) fn on_durable(&mut self, node: NodeId, seen: &VersionVector) {
         if let Some(switch) = self.switch.as_mut().filter(|switch| switch.to.1 == node) {
             switch.has.join(seen);
         }
@@ -92,7 +92,7 @@ impl Nearest {
 
     /// No client is left that has seen anything.
     pub(crate) fn forget_floor(&mut self) {
-        self.floor = Context::default();
+        self.floor = VersionVector::default();
     }
 
     /// Goes on towards the best copy in reach, if there is any.
@@ -107,8 +107,8 @@ impl Nearest {
             to,
             since: now,
             asked_at: None,
-            asked: Context::default(),
-            has: Context::default(),
+            asked: VersionVector::default(),
+            has: VersionVector::default(),
         };
         let switch = self.switch.get_or_insert_with(begun);
         let is_late = now >= switch.since + SWITCH_MS;
@@ -143,8 +143,8 @@ mod tests {
     const IDLE: Old = Old { stays: true, is_busy: false };
 
     /// All batches of copy 1 up to a time.
-    fn upto(time: u8) -> Context {
-        Context::decode(&mut Reader::new(&[1, 1, time, 0, 0, 0, 0, 0, 0, 0])).unwrap()
+    fn upto(time: u8) -> VersionVector {
+        VersionVector::decode(&mut Reader::new(&[1, 1, time, 0, 0, 0, 0, 0, 0, 0])).unwrap()
     }
 
     fn at_first_copy() -> Nearest {

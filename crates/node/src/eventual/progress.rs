@@ -4,7 +4,7 @@
 //! a partition it is this replica that is away, and the others must get time to catch up afterwards.
 
 use quorate_base::Millis;
-use quorate_data::eventual::Context;
+use quorate_data::eventual::VersionVector;
 
 /// How long a replica without a link may make no progress. Links return one by one after a partition.
 /// At the bound: it is retired if the backlog is full.
@@ -20,7 +20,7 @@ const GAP_MS_MAX: Millis = 1_000;
 /// The progress of one other replica.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
-    has: Context,
+    has: VersionVector,
     is_linked: bool,
     observed_at: Millis,
     stalled_ms: Millis,
@@ -32,7 +32,7 @@ impl Progress {
     pub(crate) fn observe(
         &mut self,
         now: Millis,
-        has: &Context,
+        has: &VersionVector,
         is_linked: bool,
         is_awaited: bool,
     ) -> bool {
@@ -55,7 +55,7 @@ mod tests {
         let mut progress = Progress::default();
         (0..100).find(|second| {
             let (time, is_linked, is_awaited) = observe(*second);
-            let has = Context::decode(&mut Reader::new(&[1, 1, time, 0, 0, 0, 0, 0, 0, 0]));
+            let has = VersionVector::decode(&mut Reader::new(&[1, 1, time, 0, 0, 0, 0, 0, 0, 0]));
             progress.observe(Millis::from(*second) * 1_000, &has.unwrap(), is_linked, is_awaited)
         })
     }

@@ -15,7 +15,7 @@ use super::progress::Progress;
 use crate::protocol::peer::eventual::{Batch, CopyMessage};
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis};
-use quorate_data::eventual::{Context, CopyId, Dot};
+use quorate_data::eventual::{CopyId, Dot, VersionVector};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Bytes of batches that a copy has sent to another one, and that this one does not have on disk yet.
@@ -45,7 +45,7 @@ pub(crate) struct Peer {
     /// The session of the link there, while it is up.
     link: Option<u64>,
     /// What it has said to have on disk.
-    pub(crate) has: Context,
+    pub(crate) has: VersionVector,
     outflow: Option<Outflow>,
     pub(crate) inflow: Inflow,
     /// Its clock is far ahead, and that was told.
@@ -125,7 +125,7 @@ impl Streams {
         &mut self,
         me: CopyId,
         now: Millis,
-        seen: &Context,
+        seen: &VersionVector,
     ) -> Vec<(NodeId, CopyMessage)> {
         let heard = self.iter().filter(|(_, peer)| peer.inflow.is_heard).map(|(id, _)| id);
         let heard: Vec<CopyId> = heard.collect();
@@ -158,7 +158,7 @@ impl Peer {
     }
 
     /// It subscribes.
-    pub(crate) fn on_subscribe(&mut self, round: u64, hears: Vec<CopyId>, seen: &Context) {
+    pub(crate) fn on_subscribe(&mut self, round: u64, hears: Vec<CopyId>, seen: &VersionVector) {
         self.has.join(seen);
         if self.outflow.as_ref().is_none_or(|outflow| outflow.round != round) {
             self.outflow =
@@ -167,7 +167,7 @@ impl Peer {
     }
 
     /// It has more on disk.
-    pub(crate) fn on_has(&mut self, round: u64, bytes: u64, seen: &Context) {
+    pub(crate) fn on_has(&mut self, round: u64, bytes: u64, seen: &VersionVector) {
         self.has.join(seen);
         if let Some(outflow) = self.outflow.as_mut().filter(|outflow| outflow.round == round) {
             outflow.done = bytes.min(outflow.sent);
@@ -246,7 +246,7 @@ impl Inflow {
         &mut self,
         me: CopyId,
         commit: Index,
-        seen: &Context,
+        seen: &VersionVector,
     ) -> Option<CopyMessage> {
         let synced = std::iter::from_fn(|| self.unsynced.pop_front_if(|(at, _)| *at <= commit));
         let (_, bytes) = synced.last()?;
@@ -265,7 +265,7 @@ mod tests {
             CopyMessage::Subscribe { hears, .. } => (node, hears),
             other => panic!("{other:?}"),
         };
-        streams.subscribe(1, now, &Context::default()).into_iter().map(said).collect()
+        streams.subscribe(1, now, &VersionVector::default()).into_iter().map(said).collect()
     }
 
     fn confirm(streams: &mut Streams, id: CopyId) {
@@ -295,7 +295,7 @@ mod tests {
 
     #[test]
     fn no_more_is_sent_than_the_window_holds() {
-        let (mut peer, nothing) = (Peer::default(), Context::default());
+        let (mut peer, nothing) = (Peer::default(), VersionVector::default());
         peer.on_subscribe(4, Vec::new(), &nothing);
         assert_eq!(peer.wants_after(0), Some(0), "to confirm it");
         assert!(peer.send(1, Vec::new(), (0, 0)).is_some() && peer.wants_after(0).is_none());

@@ -12,7 +12,7 @@
 use crate::protocol::ids::ConnId;
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::{Millis, ShardId};
-use quorate_data::eventual::{Context, CopyId};
+use quorate_data::eventual::{CopyId, VersionVector};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::ops::Range;
@@ -29,7 +29,7 @@ const AGAIN_MS_MAX: Millis = 50;
 
 /// See the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Token(pub(crate) BTreeMap<ShardId, Context>);
+pub(crate) struct Token(pub(crate) BTreeMap<ShardId, VersionVector>);
 
 impl Token {
     pub(crate) fn text(&self) -> String {
@@ -55,7 +55,7 @@ impl Token {
         let bytes: Vec<u8> = pairs.iter().map(byte).collect::<Option<_>>()?;
         let (mut reader, mut token) = (Reader::new(&bytes), Self::default());
         while !reader.is_empty() && bytes.len() <= BYTES_MAX {
-            token.0.insert(reader.varint()?.try_into().ok()?, Context::decode(&mut reader)?);
+            token.0.insert(reader.varint()?.try_into().ok()?, VersionVector::decode(&mut reader)?);
         }
         reader.is_empty().then_some(token)
     }
@@ -64,7 +64,7 @@ impl Token {
 /// A replica's answer to [`SEEN`].
 #[derive(Debug, Default)]
 pub(crate) struct Applied {
-    pub(crate) seen: Context,
+    pub(crate) seen: VersionVector,
     /// No more batches will arrive from the replicas up to this number, except from `members`.
     pub(crate) last_id: CopyId,
     pub(crate) members: Vec<CopyId>,
@@ -72,7 +72,7 @@ pub(crate) struct Applied {
 
 impl Applied {
     /// Whether the replica has everything in `wanted` that still exists.
-    fn meets(&self, wanted: &Context) -> bool {
+    fn meets(&self, wanted: &VersionVector) -> bool {
         let mut wanted = wanted.clone();
         wanted.retain(|id| id > self.last_id || self.members.contains(&id));
         self.seen.covers(&wanted)
@@ -90,7 +90,7 @@ impl Applied {
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(bytes);
-        let seen = Context::decode(&mut reader)?;
+        let seen = VersionVector::decode(&mut reader)?;
         let mut ids = std::iter::from_fn(|| CopyId::try_from(reader.varint()?).ok());
         Some(Self { seen, last_id: ids.next().unwrap_or(0), members: ids.collect() })
     }

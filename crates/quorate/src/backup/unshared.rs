@@ -7,7 +7,7 @@ use crate::look::Session;
 use quorate_archive::{Cut, Record, UnsharedAnswer};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
-use quorate_data::eventual::Context;
+use quorate_data::eventual::VersionVector;
 use quorate_node::cluster::replica_sets::Copies;
 use quorate_node::cluster::{ClusterMap, Member};
 use quorate_resp::{Value, write_request};
@@ -28,7 +28,7 @@ const CUT_BYTES_MAX: usize = 32 << 20;
 #[derive(Default)]
 pub(super) struct Collector {
     /// What the backup has of each shard.
-    kept: BTreeMap<ShardId, Context>,
+    kept: BTreeMap<ShardId, VersionVector>,
     nodes: BTreeMap<String, Node>,
 }
 
@@ -142,7 +142,7 @@ impl Node {
         &mut self,
         at: &At,
         member: &Member,
-        mut shards: Vec<(ShardId, Context)>,
+        mut shards: Vec<(ShardId, VersionVector)>,
         bytes_max: usize,
     ) -> Result<Vec<Record>, String> {
         if self.failed.is_some_and(|failed| failed.elapsed() < REST) {

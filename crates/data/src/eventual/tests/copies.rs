@@ -1,7 +1,7 @@
 //! Copies of a shard, each a real keyspace behind the real commands: they execute, send each other
 //! batches with delays, flush, crash, settle, and after every step show what the model says.
 
-use super::super::{Arrival, Batch, Comparison, Context, CopyId, Dot, Eventual};
+use super::super::{Arrival, Batch, Comparison, CopyId, Dot, Eventual, VersionVector};
 use super::commands::{Mix, intents, random};
 use super::model::{Done, Intent, Part, View, Views, view, views};
 use crate::entry::Kind;
@@ -341,7 +341,7 @@ impl World {
     }
 
     /// Tells the model what commands mean.
-    fn note(&mut self, lines: &[&str], dot: Dot, context: &Context, now: Millis) {
+    fn note(&mut self, lines: &[&str], dot: Dot, context: &VersionVector, now: Millis) {
         if self.mix == Mix::Every {
             return;
         }

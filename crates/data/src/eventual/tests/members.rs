@@ -1,6 +1,6 @@
 //! Copies that are away, come and go; what is kept for them, and what is told of conflicts.
 
-use super::super::{Comparison, Context, Dot, Unshared};
+use super::super::{Comparison, Dot, Unshared, VersionVector};
 use super::copies::Copy;
 use super::{concurrently, exchange};
 use quorate_base::Index;
@@ -37,7 +37,7 @@ fn what_another_copy_lacks_outlives_flushes_crashes_and_flushall() {
         a.flush();
         a.crash();
     }
-    assert_eq!(a.eventual().backlog().lack(&Context::default()).changes, 5);
+    assert_eq!(a.eventual().backlog().lack(&VersionVector::default()).changes, 5);
     catch_up(&mut a, &mut b);
     catch_up(&mut b, &mut a);
     assert_eq!(a.views(), b.views());

@@ -1,7 +1,7 @@
 //! What copies must show: a function of the commands that a copy knows, of what each was meant to do,
 //! and of which had seen which. It knows nothing of effects, cells or settling.
 
-use super::super::dot::{Context, Dot};
+use super::super::dot::{Dot, VersionVector};
 use crate::entry::Kind;
 use crate::long_double::LongDouble;
 use quorate_base::Millis;
@@ -50,7 +50,7 @@ pub(super) struct Done {
     /// Its place among all, and so within its batch.
     pub(super) number: usize,
     /// What its author had applied before the batch.
-    pub(super) context: Context,
+    pub(super) context: VersionVector,
     pub(super) key: String,
     pub(super) part: Part,
     pub(super) intent: Intent,

@@ -28,7 +28,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::mutation::{CopyBug, Mutation, active};
 use quorate_base::{Millis, ShardId};
 use quorate_data::clock;
-use quorate_data::eventual::{Context, CopyId, Dot};
+use quorate_data::eventual::{CopyId, Dot, VersionVector};
 use quorate_log::CopyName;
 
 /// How long a copy that is to leave goes on serving.
@@ -308,7 +308,7 @@ impl Worker {
         from: NodeId,
         shard: ShardId,
         adopts: bool,
-        seen: &Context,
+        seen: &VersionVector,
     ) {
         let is_member = self.listed(shard).is_some_and(|it| it.state != CopyState::Retired);
         let log = &self.shards[shard].log;

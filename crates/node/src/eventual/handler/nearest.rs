@@ -12,7 +12,7 @@ use crate::worker::Worker;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{CopyBug, Mutation, active};
-use quorate_data::eventual::Context;
+use quorate_data::eventual::VersionVector;
 
 impl Worker {
     /// Notes which eventual shards a client uses.
@@ -159,7 +159,7 @@ impl Worker {
         }
     }
 
-    pub(super) fn on_await(&mut self, from: NodeId, shard: ShardId, floor: Context) {
+    pub(super) fn on_await(&mut self, from: NodeId, shard: ShardId, floor: VersionVector) {
         if let Some(own) = self.own_copy_mut(shard) {
             own.awaited.insert(from, floor);
         }

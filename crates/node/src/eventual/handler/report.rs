@@ -7,7 +7,7 @@ use crate::status::{CopyStatus, OtherCopyStatus};
 use crate::worker::Worker;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_data::database;
-use quorate_data::eventual::{CLOCK_AHEAD_MS_MAX, Context, CopyId, Dot};
+use quorate_data::eventual::{CLOCK_AHEAD_MS_MAX, CopyId, Dot, VersionVector};
 use quorate_resp::{Proto, Reply};
 
 /// The command by which a copy is asked for its conflicts; only nodes say it.
@@ -18,7 +18,7 @@ const INDEX_BITS: u32 = 44;
 
 impl Worker {
     /// What another copy has on disk, as far as is known here.
-    pub(super) fn known_to_have(&self, shard: ShardId, id: CopyId) -> Context {
+    pub(super) fn known_to_have(&self, shard: ShardId, id: CopyId) -> VersionVector {
         let mut has = self.merged(shard).roster().stated(id).cloned().unwrap_or_default();
         if let Some(peer) = self.own_copy(shard).and_then(|own| own.streams.get(id)) {
             has.join(&peer.has);

@@ -10,7 +10,7 @@ use crate::protocol::request::{Args, Origin, PendingRequest};
 use crate::worker::Worker;
 use quorate_base::{Millis, ShardId};
 use quorate_data::Keyspace;
-use quorate_data::eventual::Context;
+use quorate_data::eventual::VersionVector;
 use quorate_resp::{Proto, Reply};
 
 const NOT_YET: &str =
@@ -24,7 +24,7 @@ impl Worker {
         if self.waits_for_answers(conn, args) {
             return;
         }
-        let used = conn.used_shards.all().iter().map(|shard| (*shard, Context::default()));
+        let used = conn.used_shards.all().iter().map(|shard| (*shard, VersionVector::default()));
         self.begin_token_wait(conn, Token(used.collect()), true, REQUEST_MS);
     }
 

@@ -16,7 +16,7 @@
 use crate::protocol::peer::delivery::Delivery;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
-use quorate_data::eventual::{Context, CopyId, Digests};
+use quorate_data::eventual::{CopyId, Digests, VersionVector};
 use quorate_data::reads::Reads;
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ pub(crate) enum CopyMessage {
         copy: CopyId,
         round: u64,
         hears: Vec<CopyId>,
-        seen: Context,
+        seen: VersionVector,
     },
     /// The next ones; none to confirm a subscription. With `is_all`, no others are there at the moment.
     Batches {
@@ -45,7 +45,7 @@ pub(crate) enum CopyMessage {
         copy: CopyId,
         round: u64,
         bytes: u64,
-        seen: Context,
+        seen: VersionVector,
     },
     /// A former copy, which knows of this epoch, has batches that the receiver lacks; none to ask.
     Offer {
@@ -55,12 +55,12 @@ pub(crate) enum CopyMessage {
     /// The answer: what the sender has on disk, and whether it would adopt more.
     Taken {
         adopts: bool,
-        seen: Context,
+        seen: VersionVector,
     },
     /// A gateway wants to hear when the receiver has this.
-    Await(Context),
+    Await(VersionVector),
     /// The answers that follow may show this much.
-    Seen(Context),
+    Seen(VersionVector),
     /// A piece of a handover, for the primary.
     Deliver {
         ticket: u64,
@@ -189,7 +189,7 @@ impl CopyMessage {
                 copy: copy(reader)?,
                 round: reader.varint()?,
                 hears: (0..reader.varint()?).map(|_| copy(reader)).collect::<Option<_>>()?,
-                seen: Context::decode(reader)?,
+                seen: VersionVector::decode(reader)?,
             },
             2 => Self::Batches {
                 copy: copy(reader)?,
@@ -201,12 +201,12 @@ impl CopyMessage {
                 copy: copy(reader)?,
                 round: reader.varint()?,
                 bytes: reader.varint()?,
-                seen: Context::decode(reader)?,
+                seen: VersionVector::decode(reader)?,
             },
             4 => Self::Offer { epoch: reader.varint()?, batches: batches(reader)? },
-            5 => Self::Taken { adopts: reader.u8()? != 0, seen: Context::decode(reader)? },
-            6 => Self::Await(Context::decode(reader)?),
-            7 => Self::Seen(Context::decode(reader)?),
+            5 => Self::Taken { adopts: reader.u8()? != 0, seen: VersionVector::decode(reader)? },
+            6 => Self::Await(VersionVector::decode(reader)?),
+            7 => Self::Seen(VersionVector::decode(reader)?),
             8 => Self::Deliver {
                 ticket: reader.varint()?,
                 delivery: Box::new(Delivery::decode(reader)?),
