@@ -9,7 +9,7 @@
 //!
 //! Numbers are varints; byte strings carry a varint length.
 
-use crate::record::{self, Entry, Mark};
+use crate::record::{self, Checkpoint, Entry};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::{Index, Millis, ShardId, SpaceId, Term};
 
@@ -87,7 +87,7 @@ pub enum TableAnswer {
     /// A piece.
     Piece {
         /// What the whole copy contains.
-        mark: Mark,
+        mark: Checkpoint,
         /// Where to go on; none if this was the last.
         next: Option<Vec<u8>>,
         /// Ascending.
@@ -245,7 +245,7 @@ impl TableAnswer {
         match self {
             Self::Piece { mark, next, pairs, is_busy } => {
                 out.push(0);
-                let Mark { applied, term, keys } = *mark;
+                let Checkpoint { applied, term, keys } = *mark;
                 [applied, term, keys].into_iter().for_each(|number| put_varint(&mut out, number));
                 out.push((u8::from(next.is_some()) * MORE) | (u8::from(*is_busy) * BUSY));
                 put_bytes(&mut out, next.as_deref().unwrap_or_default());
@@ -310,7 +310,7 @@ mod tests {
             assert_eq!(LogAnswer::decode(&answer.encode()), Some(answer));
         }
         let piece = |next, is_busy| TableAnswer::Piece {
-            mark: Mark { applied: 300, term: 2, keys: 1 },
+            mark: Checkpoint { applied: 300, term: 2, keys: 1 },
             next,
             pairs: vec![(b"k".to_vec(), Vec::new())],
             is_busy,

@@ -581,7 +581,7 @@ impl Archiver {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Mark;
+    use crate::Checkpoint;
 
     #[test]
     fn what_is_left_goes_by_sizes_and_not_by_shards() {
@@ -608,7 +608,7 @@ mod tests {
         for _ in 0..20 {
             archiver.shards.values_mut().for_each(|shard| shard.log_bytes = LOG_BYTES_MIN);
             let Some(Ask::Table { shard, .. }) = archiver.next_table(0) else { panic!("none") };
-            let (mark, pairs) = (Mark::default(), Vec::new());
+            let (mark, pairs) = (Checkpoint::default(), Vec::new());
             let whole = TableAnswer::Piece { mark, next: None, pairs, is_busy: false };
             archiver.on_table(0, shard, &[], whole, &mut Vec::new());
             copied.push(shard);

@@ -22,5 +22,5 @@ mod shards;
 pub use answer::{About, LogAnswer, SpaceAbout, TableAnswer, UnsharedAnswer};
 pub use archiver::{Archiver, Ask, Progress};
 pub use history::History;
-pub use record::{Cut, Entry, Mark, Record};
+pub use record::{Checkpoint, Cut, Entry, Record};
 pub use shards::{ShardAtCut, shards_at};

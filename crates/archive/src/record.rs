@@ -28,7 +28,7 @@ pub enum Record {
         /// Which piece, from 0.
         number: u64,
         /// What the whole copy contains.
-        mark: Mark,
+        mark: Checkpoint,
         /// None follows.
         last: bool,
         /// Ascending.
@@ -56,7 +56,7 @@ pub enum Record {
 
 /// How much of its shard's log a table contains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Mark {
+pub struct Checkpoint {
     /// Every entry up to this index, none after it.
     pub applied: Index,
     /// The term of that entry.
@@ -99,7 +99,7 @@ impl Record {
         match self {
             Self::Table { shard, copy, number, mark, last, pairs } => {
                 body.push(1);
-                let Mark { applied, term, keys } = *mark;
+                let Checkpoint { applied, term, keys } = *mark;
                 for number in [u64::from(*shard), *copy, *number, applied, term, keys] {
                     put_varint(&mut body, number);
                 }
@@ -162,8 +162,8 @@ impl Record {
     }
 }
 
-pub(crate) fn mark(reader: &mut Reader<'_>) -> Option<Mark> {
-    Some(Mark { applied: reader.varint()?, term: reader.varint()?, keys: reader.varint()? })
+pub(crate) fn mark(reader: &mut Reader<'_>) -> Option<Checkpoint> {
+    Some(Checkpoint { applied: reader.varint()?, term: reader.varint()?, keys: reader.varint()? })
 }
 
 pub(crate) fn put_pairs(out: &mut Vec<u8>, pairs: &[(Vec<u8>, Vec<u8>)]) {
@@ -236,7 +236,7 @@ mod tests {
             shards: vec![0, 300],
             map: b"map".to_vec(),
         };
-        let mark = Mark { applied: 300, term: 2, keys: 1 };
+        let mark = Checkpoint { applied: 300, term: 2, keys: 1 };
         let entry = Entry { index: 301, term: 2, payload: b"effects".to_vec() };
         let records = [
             Record::Table {

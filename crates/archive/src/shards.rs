@@ -1,6 +1,6 @@
 //! What a cut has of each shard, from records that are all in memory.
 
-use crate::{Cut, Entry, Mark, Record};
+use crate::{Checkpoint, Cut, Entry, Record};
 use quorate_base::ShardId;
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardAtCut {
     /// What the copy of its table contains.
-    pub mark: Mark,
+    pub mark: Checkpoint,
     /// The pairs of that copy, ascending.
     pub pairs: Vec<(Vec<u8>, Vec<u8>)>,
     /// What followed, up to the cut.

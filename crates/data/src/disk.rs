@@ -26,7 +26,7 @@ use crate::loading::Parts;
 use crate::sample::Sample;
 use crate::slot_ownership::SlotOwnership;
 use crate::sorted::{Sorted, Sub};
-use crate::table::{Flush, Mark, Run, TableError, TableOp};
+use crate::table::{Checkpoint, Flush, Run, TableError, TableOp};
 use crate::warm::WARM_MAX;
 use quorate_base::codec::Reader;
 use quorate_base::{Index, Millis, Term};
@@ -92,7 +92,7 @@ pub(crate) struct Cutting {
     record: Vec<u8>,
     /// Tombstones that it makes unnecessary.
     tombs: Vec<u64>,
-    mark: Mark,
+    mark: Checkpoint,
     clear: bool,
 }
 
@@ -254,7 +254,7 @@ impl Keyspace {
     }
 
     /// How much of the log the table contains.
-    pub fn durable(&self) -> Mark {
+    pub fn durable(&self) -> Checkpoint {
         self.durable
     }
 
@@ -296,7 +296,7 @@ impl Keyspace {
         self.cycle.swap();
         self.dirty_bytes = 0;
         self.flushing = Some(Vec::new());
-        let mark = Mark { applied, term, keys: self.keys };
+        let mark = Checkpoint { applied, term, keys: self.keys };
         if let Some(record) = self.requests.record(clear) {
             ops.push(TableOp::Put(REQUESTS_KEY.to_vec(), record));
         }
@@ -366,7 +366,7 @@ impl Keyspace {
     }
 
     /// The flush that was cut is durable with this mark.
-    pub fn flushed(&mut self, mark: Mark) {
+    pub fn flushed(&mut self, mark: Checkpoint) {
         assert!(self.cutting.is_none(), "shard {} was flushed before it was cut", self.shard);
         let tombs = self.flushing.take().expect("a flush was cut before it completed");
         let dirty = self.cycle.dirty();

@@ -26,7 +26,7 @@ use crate::reads::ReadLog;
 use crate::requests::{Outcome, RequestId, RequestState, Requests, outcome_of};
 use crate::sample::Sample;
 use crate::slot_ownership::SlotOwnership;
-use crate::table::{Mark, Table, TableError};
+use crate::table::{Checkpoint, Table, TableError};
 use crate::undo::{Note, Undo};
 use crate::uses::Uses;
 use quorate_base::{Index, Millis, Prng, ShardId};
@@ -70,7 +70,7 @@ pub struct Keyspace {
     pub(crate) cleared: bool,
     /// Tombstones that a running flush makes unnecessary.
     pub(crate) flushing: Option<Vec<u64>>,
-    pub(crate) durable: Mark,
+    pub(crate) durable: Checkpoint,
     /// Where loading the table into memory goes on.
     pub(crate) load_from: Option<Vec<u8>>,
     /// Keys that somebody waits for while they come into memory, with their places.

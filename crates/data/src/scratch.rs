@@ -6,7 +6,7 @@ use crate::db::Db;
 use crate::keyspace::Keyspace;
 use crate::place::{SpaceMap, SpaceShards};
 use crate::settings::Settings;
-use crate::table::{Mark, Table, TableError, Visit};
+use crate::table::{Checkpoint, Table, TableError, Visit};
 use quorate_base::Prng;
 use quorate_resp::{Proto, Reply, Value};
 
@@ -70,8 +70,8 @@ impl Table for EmptyTable {
         Ok(())
     }
 
-    fn mark(&self) -> Mark {
-        Mark::default()
+    fn mark(&self) -> Checkpoint {
+        Checkpoint::default()
     }
 
     fn snapshot(&self) -> Box<dyn Table> {

@@ -32,7 +32,7 @@ pub trait Table: Send {
     }
 
     /// What the last completed flush recorded; all zero for a new table.
-    fn mark(&self) -> Mark;
+    fn mark(&self) -> Checkpoint;
 
     /// The same state for as long as the returned table lives, whatever is flushed meanwhile.
     fn snapshot(&self) -> Box<dyn Table>;
@@ -110,8 +110,8 @@ impl Table for NoTable {
         Ok(())
     }
 
-    fn mark(&self) -> Mark {
-        Mark::default()
+    fn mark(&self) -> Checkpoint {
+        Checkpoint::default()
     }
 
     fn snapshot(&self) -> Box<dyn Table> {
@@ -121,7 +121,7 @@ impl Table for NoTable {
 
 /// How much of the shard's log a table contains, and what cannot be had without a full scan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Mark {
+pub struct Checkpoint {
     /// Every entry up to this index is contained, none after it.
     pub applied: Index,
     /// The term of that entry.
@@ -136,7 +136,7 @@ pub struct Flush {
     /// Whose table.
     pub shard: ShardId,
     /// The state of the table after this flush.
-    pub mark: Mark,
+    pub mark: Checkpoint,
     /// Drop everything the table held before applying `ops`.
     pub clear: bool,
     /// Completed only once the table keeps it through a crash; otherwise as soon as it is read.

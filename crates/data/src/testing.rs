@@ -13,7 +13,7 @@ use crate::loading::Parts;
 use crate::place::{SpaceMap, SpaceShards, place_hash};
 use crate::requests::RequestId;
 use crate::settings::Settings;
-use crate::table::{Flush, Mark, Table, TableError, TableOp, Visit};
+use crate::table::{Checkpoint, Flush, Table, TableError, TableOp, Visit};
 use quorate_base::{Millis, Prng, ShardId};
 use quorate_resp::{Proto, Reply};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -26,7 +26,7 @@ pub struct MemoryTable(Arc<Mutex<Content>>);
 #[derive(Debug, Default)]
 struct Content {
     pairs: BTreeMap<Vec<u8>, Vec<u8>>,
-    mark: Mark,
+    mark: Checkpoint,
     /// Nothing can be read.
     damaged: bool,
 }
@@ -122,7 +122,7 @@ impl Table for MemoryTable {
             .sum()
     }
 
-    fn mark(&self) -> Mark {
+    fn mark(&self) -> Checkpoint {
         self.content().mark
     }
 

@@ -22,7 +22,7 @@ use crate::store::Tables;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Prng, ShardId};
 use quorate_data::Keyspace;
-use quorate_data::table::Mark;
+use quorate_data::table::Checkpoint;
 use quorate_log::{
     Body, ElectionRule, Engine, LocalLog, Log, Opening, Outputs, Record, RestoreError, Restored,
 };
@@ -79,7 +79,7 @@ pub fn only_replica(
     map: &ClusterMap,
     shard: ShardId,
     node: NodeId,
-    mark: Mark,
+    mark: Checkpoint,
     seed: u64,
 ) -> Result<Vec<Record>, StartError> {
     let (engine, elections) = (Engine::default(), ElectionRule::default());
@@ -194,7 +194,7 @@ impl<'a> Start<'a> {
     fn open_log(
         &mut self,
         shard: ShardId,
-        mark: Mark,
+        mark: Checkpoint,
         from_journal: RecoveredShard,
     ) -> Result<Box<dyn Log>, StartError> {
         let restored = Restored {

@@ -21,7 +21,7 @@ mod tests;
 
 use crate::{MILLISECOND, Micros, SECOND};
 use quorate_base::{Index, ShardId};
-use quorate_data::table::{Flush, Mark, Table};
+use quorate_data::table::{Checkpoint, Flush, Table};
 use quorate_storage::store::{Store, StoreError};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -64,7 +64,7 @@ pub enum Notice {
         /// Which shard.
         shard: ShardId,
         /// That of the flush.
-        mark: Mark,
+        mark: Checkpoint,
     },
     /// To the shard's home: its table is empty and can be used.
     Opened(ShardId),
@@ -153,7 +153,7 @@ pub struct StoreDriver {
     /// them all: the fewer and longer its runs, the less there is to compact.
     unpersisted_bytes_max: u64,
     /// Shards whose last flush is reported once it is durable.
-    undurable: VecDeque<(ShardId, Mark)>,
+    undurable: VecDeque<(ShardId, Checkpoint)>,
     /// Shards that the journal waits for.
     hurried: BTreeSet<ShardId>,
     /// Flushes for which the disk had no room. A shard has one flush at a time, so that there are
@@ -173,7 +173,7 @@ enum Doing {
     /// Writing a flush; its mark is reported now, or once it is `durable`.
     Writing {
         shard: ShardId,
-        mark: Mark,
+        mark: Checkpoint,
         durable: bool,
     },
     /// Waiting for the journal, to persist a shard after it.
@@ -314,7 +314,7 @@ impl StoreDriver {
     /// The table is persisted up to this mark, or not. An error ends the node.
     pub fn on_persisted(
         &mut self,
-        done: Result<Mark, StoreError>,
+        done: Result<Checkpoint, StoreError>,
         tables: &dyn Tables,
         notices: &mut Vec<Notice>,
     ) -> Result<(), StoreError> {

@@ -17,7 +17,7 @@ use crate::worker::dispatch::{RESERVE_COMMAND_BYTES_MAX, STOPPING};
 use quorate_base::limits::COMMAND_BYTES_MAX;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
-use quorate_data::table::Mark;
+use quorate_data::table::Checkpoint;
 use quorate_data::{Keyspace, Spec};
 use std::collections::{BTreeSet, VecDeque};
 
@@ -87,7 +87,7 @@ pub(crate) struct Maintenance {
     /// Jobs that wait for values which are loaded.
     aside: Vec<JobId>,
     /// Flushes that ended while their shard was lent.
-    flushed_late: Vec<(ShardId, Mark)>,
+    flushed_late: Vec<(ShardId, Checkpoint)>,
     /// When the node was told to stop.
     stopping_since: Option<Millis>,
 }
@@ -349,7 +349,7 @@ impl Worker {
         }
     }
 
-    pub(crate) fn on_flushed(&mut self, shard: ShardId, mark: Mark) {
+    pub(crate) fn on_flushed(&mut self, shard: ShardId, mark: Checkpoint) {
         if self.on_chunk_written(shard) {
             return;
         }

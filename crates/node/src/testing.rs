@@ -715,7 +715,7 @@ mod wakeups;
 mod tests {
     use super::*;
     use crate::cluster::{ClusterMap, Member, Space as ClusterSpace};
-    use quorate_data::table::Mark;
+    use quorate_data::table::Checkpoint;
 
     #[test]
     fn commands_execute_wherever_their_keys_are() {
@@ -760,7 +760,7 @@ mod tests {
         let mut node = Node::new(2);
         node.set_cluster(Cluster::with_map(1, map.clone()));
         let put = |node: &mut Node, shard| {
-            let (ops, mark) = (Vec::new(), Mark { applied: 1, term: 1, keys: 0 });
+            let (ops, mark) = (Vec::new(), Checkpoint { applied: 1, term: 1, keys: 0 });
             node.tables[shard as usize].apply(&Flush {
                 shard,
                 mark,
@@ -785,10 +785,10 @@ mod tests {
         assert_eq!([0, 1].map(|shard| node.tables[shard].mark().applied), [0, 1]);
         // What was opened anew is empty, and what is dropped does not keep its content.
         node.carry_out(0, Effect::OpenTable { shard: 1 });
-        assert_eq!(node.tables[1].mark(), Mark::default());
+        assert_eq!(node.tables[1].mark(), Checkpoint::default());
         put(&mut node, 1);
         node.carry_out(1, Effect::DropTable { shard: 1 });
-        assert_eq!(node.tables[1].mark(), Mark::default());
+        assert_eq!(node.tables[1].mark(), Checkpoint::default());
     }
 
     #[test]

@@ -213,7 +213,7 @@ impl Agreement {
 mod tests {
     use super::*;
     use crate::Options;
-    use quorate_data::table::Mark;
+    use quorate_data::table::Checkpoint;
     use quorate_log::Entry;
     use std::sync::Arc;
 
@@ -252,7 +252,7 @@ mod tests {
     #[test]
     fn what_a_snapshot_replaces_may_be_written_again_and_does_not_count() {
         let mut agreement = agreement(false);
-        let mark = Mark { applied: 7, term: 3, keys: 0 };
+        let mark = Checkpoint { applied: 7, term: 3, keys: 0 };
         let snapshot = Flush { shard: 0, ops: Vec::new(), mark, clear: true, durable: true };
         let view = ReplicaView {
             copy: None,

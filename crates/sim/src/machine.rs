@@ -9,7 +9,7 @@ use crate::store::{self, SimTables, StoreProcess};
 use crate::table::{Content, SimTable};
 use quorate_base::ids::NodeId;
 use quorate_base::{Prng, ShardId};
-use quorate_data::table::Mark;
+use quorate_data::table::Checkpoint;
 use quorate_drivers::membership::MembershipDriver;
 use quorate_drivers::start::{Start, StartError};
 use quorate_node::cluster::{Change, ClusterMap};
@@ -42,7 +42,7 @@ pub(crate) enum Input {
     },
     Message(WorkerId, Box<Message>),
     Persisted(u64),
-    Flushed(ShardId, Mark),
+    Flushed(ShardId, Checkpoint),
     FlushWanted(ShardId),
     DiskFull(bool),
     DiskFree(u64),

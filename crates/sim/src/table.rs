@@ -4,7 +4,7 @@
 //! [`SimTable::persist`] brings the second up to it. A pair can be damaged: whoever reads it gets
 //! an error, as a checksum would make it, until the table is cleared.
 
-use quorate_data::table::{Flush, Mark, Table, TableError, TableOp, Visit};
+use quorate_data::table::{Checkpoint, Flush, Table, TableError, TableOp, Visit};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -19,7 +19,7 @@ pub(crate) struct Content {
     /// Keys without a value, and some that have one again.
     removed: Vec<Vec<u8>>,
     damaged: Arc<BTreeSet<Vec<u8>>>,
-    mark: Mark,
+    mark: Checkpoint,
 }
 
 impl Content {
@@ -143,7 +143,7 @@ impl SimTable {
     }
 
     /// Makes all flushes so far durable; up to where the table then contains the log.
-    pub(crate) fn persist(&self) -> Mark {
+    pub(crate) fn persist(&self) -> Checkpoint {
         let mut state = self.state();
         for flush in std::mem::take(&mut state.unpersisted) {
             state.durable.apply(&flush);
@@ -162,7 +162,7 @@ impl SimTable {
     /// Whether anything was ever written to it.
     pub(crate) fn holds_any(&self) -> bool {
         let state = self.state();
-        state.live.mark != Mark::default() || !state.live.pairs.is_empty()
+        state.live.mark != Checkpoint::default() || !state.live.pairs.is_empty()
     }
 
     /// Bytes of flushes that a crash would take back.
@@ -212,7 +212,7 @@ impl Table for SimTable {
         below.map(|(key, value)| (key.len() + value.as_ref().map_or(0, Vec::len)) as u64).sum()
     }
 
-    fn mark(&self) -> Mark {
+    fn mark(&self) -> Checkpoint {
         self.state().live.mark
     }
 
@@ -249,7 +249,7 @@ impl Table for Content {
         Ok(())
     }
 
-    fn mark(&self) -> Mark {
+    fn mark(&self) -> Checkpoint {
         self.mark
     }
 
@@ -263,7 +263,7 @@ mod tests {
     use super::*;
 
     fn put(key: &str, applied: u64) -> Flush {
-        let mark = Mark { applied, term: 1, keys: 1 };
+        let mark = Checkpoint { applied, term: 1, keys: 1 };
         let ops = vec![TableOp::Put(key.into(), b"v".to_vec())];
         Flush { shard: 0, mark, clear: false, durable: false, ops }
     }

@@ -4,7 +4,7 @@
 //! `cargo run --release -p quorate-storage --example store_speed [directory] [records] [shards]`
 
 use quorate_base::Prng;
-use quorate_data::table::{Flush, Mark, TableOp};
+use quorate_data::table::{Checkpoint, Flush, TableOp};
 use quorate_storage::store::{Store, StoreError, StoreOptions};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -113,7 +113,7 @@ fn write(dir: &Path, distinct: u64, rounds: u64, shards: u32) -> Result<(), Stor
                 continue;
             }
             *size = 0;
-            let mark = Mark { applied: n, term: 1, keys: *keys };
+            let mark = Checkpoint { applied: n, term: 1, keys: *keys };
             let flush =
                 Flush { shard, mark, clear: false, durable: false, ops: std::mem::take(ops) };
             writing.on(|| store.write(flush))?;
@@ -175,7 +175,7 @@ fn clear(dir: &Path, shards: u32) -> Result<(), StoreError> {
     for shard in 0..shards {
         store.write(Flush {
             shard,
-            mark: Mark::default(),
+            mark: Checkpoint::default(),
             clear: true,
             durable: false,
             ops: Vec::new(),

@@ -41,7 +41,7 @@ pub use error::StoreError;
 
 use lsm_tree::{Cache, DescriptorTable};
 use quorate_base::ShardId;
-use quorate_data::table::{Flush, Mark, Table};
+use quorate_data::table::{Checkpoint, Flush, Table};
 use shard::Shard;
 use snapshot::Reader;
 use std::collections::BTreeMap;
@@ -153,7 +153,7 @@ impl Store {
     /// Makes everything written to `shard` durable and returns its mark. Without anything new this
     /// touches no file. [`StoreError::Full`] means that there is no room, or none for a
     /// compaction without which nothing more can be written, and that nothing was changed.
-    pub fn persist(&self, shard: ShardId) -> Result<Mark, StoreError> {
+    pub fn persist(&self, shard: ShardId) -> Result<Checkpoint, StoreError> {
         self.shard(shard).persist()
     }
 

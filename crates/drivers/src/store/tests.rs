@@ -6,7 +6,7 @@ use std::cell::{Cell, RefCell};
 #[derive(Default)]
 struct Fake {
     unpersisted: RefCell<BTreeMap<ShardId, u64>>,
-    marks: RefCell<BTreeMap<ShardId, Mark>>,
+    marks: RefCell<BTreeMap<ShardId, Checkpoint>>,
     free_bytes: Cell<u64>,
 }
 
@@ -56,7 +56,7 @@ impl Server {
 
     /// A flush of so many bytes.
     fn write(&mut self, shard: ShardId, applied: Index, bytes: usize, durable: bool) {
-        let mark = Mark { applied, term: 1, keys: 1 };
+        let mark = Checkpoint { applied, term: 1, keys: 1 };
         let ops = vec![TableOp::Put(Vec::new(), vec![0; bytes])];
         let flush = Flush { shard, mark, clear: false, durable, ops };
         self.driver.ask(Request::Write(flush));
@@ -204,6 +204,6 @@ fn a_flush_that_waits_for_room_is_not_forgotten_when_its_table_is_persisted() {
     server.driver.ask(Request::Hurry(0));
     server.run(2);
     server.run(2 * SECOND);
-    let mark = Mark { applied: 2, term: 1, keys: 1 };
+    let mark = Checkpoint { applied: 2, term: 1, keys: 1 };
     assert!(server.notices.contains(&Notice::Flushed { shard: 0, mark }), "{:?}", server.notices);
 }

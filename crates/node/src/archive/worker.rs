@@ -15,7 +15,7 @@ use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin};
 use crate::worker::Worker;
 use quorate_archive::{
-    About, Entry, History, LogAnswer, Mark, SpaceAbout, TableAnswer, UnsharedAnswer,
+    About, Checkpoint, Entry, History, LogAnswer, SpaceAbout, TableAnswer, UnsharedAnswer,
 };
 use quorate_base::codec::Reader as Bytes;
 use quorate_base::ids::NodeId;
@@ -217,7 +217,7 @@ impl Worker {
         let bytes_max = if is_busy { BUSY_TABLE_BYTES_MAX } else { TABLE_BYTES_MAX };
         let (pairs, next) = read_pairs(&*table, from, until.as_deref(), bytes_max)?;
         let mark = table.mark();
-        let mark = Mark { applied: mark.applied, term: mark.term, keys: mark.keys };
+        let mark = Checkpoint { applied: mark.applied, term: mark.term, keys: mark.keys };
         if next.is_none() {
             archiver.table = None;
         }

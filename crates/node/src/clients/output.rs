@@ -67,7 +67,7 @@ enum Chunk {
         muted: bool,
     },
     /// Everything before it has left once it is reached.
-    Mark,
+    Checkpoint,
 }
 
 impl Output {
@@ -136,7 +136,7 @@ impl Output {
     /// Marks the end of what was written so far; one mark at a time.
     pub(crate) fn set_mark(&mut self) {
         self.push_tail();
-        self.queue.push_back(Chunk::Mark);
+        self.queue.push_back(Chunk::Checkpoint);
         self.marked = true;
     }
 
@@ -253,7 +253,7 @@ impl Output {
         let all = self.queue.iter().all(|chunk| match chunk {
             Chunk::Local(segment) => is_free(segment),
             Chunk::Remote { reply, .. } => reply.is_some(),
-            Chunk::Mark => true,
+            Chunk::Checkpoint => true,
         });
         (all && !self.muted && is_free(&self.tail)).then(|| self.take(committed))
     }
@@ -280,7 +280,7 @@ impl Output {
                     let Some(reply) = reply else { return false };
                     append(out, reply);
                 }
-                Chunk::Mark => self.marked = false,
+                Chunk::Checkpoint => self.marked = false,
                 Chunk::Local(segment) => {
                     if !segment.release(out, committed) {
                         return false;

@@ -10,7 +10,7 @@ use crate::status::Outside;
 use crate::{ConnId, WorkerId};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
-use quorate_data::table::{Flush, Mark, Stretch, Table, read_stretch};
+use quorate_data::table::{Checkpoint, Flush, Stretch, Table, read_stretch};
 use quorate_log::Record;
 use quorate_resp::Proto;
 use std::collections::BTreeSet;
@@ -88,7 +88,7 @@ pub enum Event<'a> {
         /// Whose table.
         shard: ShardId,
         /// What the flush carried.
-        mark: Mark,
+        mark: Checkpoint,
     },
     /// Something of a shard's table cannot be read. Where others have it as well it is fetched from
     /// them.

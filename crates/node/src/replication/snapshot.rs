@@ -34,7 +34,7 @@ use crate::replication::replica::Phase;
 use crate::shards::Shards;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId};
-use quorate_data::table::{Mark, Table, TableError, read_pairs};
+use quorate_data::table::{Checkpoint, Table, TableError, read_pairs};
 use quorate_log::Log;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -66,7 +66,7 @@ pub(crate) struct Sending {
     transfer: u64,
     /// The state as it was at its mark; none when all of it was sent.
     table: Option<Box<dyn Table>>,
-    mark: Mark,
+    mark: Checkpoint,
     /// The next chunk, and how many the follower has written.
     next: u64,
     received: u64,
@@ -105,7 +105,7 @@ pub(crate) struct Installing {
     ready: bool,
     /// A chunk is on its way to the table: its transfer and number, and whether it is the last.
     writing: Option<(u64, u64, bool)>,
-    mark: Mark,
+    mark: Checkpoint,
     /// When it last went on.
     moved: Millis,
 }

@@ -5,7 +5,7 @@ use crate::cluster::{ClusterMap, Member};
 use crate::config::{Cluster, Durability, Space};
 use quorate_archive::{Cut, Record as Kept, shards_at};
 use quorate_data::place::{SpaceMap, SpaceShards};
-use quorate_data::table::{Flush, Mark, TableOp};
+use quorate_data::table::{Checkpoint, Flush, TableOp};
 use quorate_log::{Body, Entry, LocalLog, Outputs, Record, Restored};
 
 /// Settling what was in doubt takes simulated time: so many times 50 ms at most.
@@ -36,7 +36,7 @@ pub fn restored(records: &[Kept], cut: &Cut) -> Result<Node, String> {
     });
     let mut node = Node::with_config(config);
     for (shard, at) in shards_at(records, cut)? {
-        let mark = Mark { applied: at.mark.applied, term: at.mark.term, keys: at.mark.keys };
+        let mark = Checkpoint { applied: at.mark.applied, term: at.mark.term, keys: at.mark.keys };
         let ops = at.pairs.into_iter().map(|(key, value)| TableOp::Put(key, value)).collect();
         node.tables[shard as usize].apply(&Flush { shard, mark, clear: true, durable: true, ops });
         let entry = |entry: quorate_archive::Entry| {
@@ -52,7 +52,12 @@ pub fn restored(records: &[Kept], cut: &Cut) -> Result<Node, String> {
 
 impl Node {
     /// Has the journal know a replica whose log is this, and which is the only one.
-    fn begin_alone(&mut self, shard: u32, mark: Mark, entries: Vec<Entry>) -> Result<(), String> {
+    fn begin_alone(
+        &mut self,
+        shard: u32,
+        mark: Checkpoint,
+        entries: Vec<Entry>,
+    ) -> Result<(), String> {
         self.disk[shard as usize] = super::Disk::default();
         let records =
             entries.iter().cloned().map(|entry| Record { shard, body: Body::Entry(entry) });

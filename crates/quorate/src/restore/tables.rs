@@ -8,7 +8,7 @@ use quorate_archive::{Cut, Entry, Record};
 use quorate_base::{Index, Millis, ShardId, Term};
 use quorate_data::Keyspace;
 use quorate_data::eventual::Unshared;
-use quorate_data::table::{Flush, Mark, TableOp};
+use quorate_data::table::{Checkpoint, Flush, TableOp};
 use quorate_storage::store::Store;
 use std::collections::BTreeMap;
 
@@ -68,7 +68,7 @@ impl<'a> Tables<'a> {
     pub(super) fn add(&mut self, record: Record) -> Result<(), String> {
         match record {
             Record::Table { shard, number, mark, last, pairs, .. } => {
-                let mark = Mark { applied: mark.applied, term: mark.term, keys: mark.keys };
+                let mark = Checkpoint { applied: mark.applied, term: mark.term, keys: mark.keys };
                 self.add_piece(shard, (number, last), mark, pairs)
             }
             Record::Log { shard, entries } => self.replay(shard, &entries),
@@ -86,7 +86,7 @@ impl<'a> Tables<'a> {
         &mut self,
         shard: ShardId,
         (number, is_last): (u64, bool),
-        mark: Mark,
+        mark: Checkpoint,
         pairs: Vec<(Vec<u8>, Vec<u8>)>,
     ) -> Result<(), String> {
         let Some(own) = self.shards.get_mut(&shard) else { return Ok(()) };
@@ -102,7 +102,7 @@ impl<'a> Tables<'a> {
         (own.applied, own.term) = (mark.applied, mark.term);
         let bytes: usize = pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
         let ops = pairs.into_iter().map(|(key, value)| TableOp::Put(key, value)).collect();
-        let mark = Mark { applied: generation::index(mark.applied), ..mark };
+        let mark = Checkpoint { applied: generation::index(mark.applied), ..mark };
         self.write(Flush { shard, mark, clear: false, durable: false, ops }, bytes)
     }
 
@@ -185,7 +185,7 @@ impl<'a> Tables<'a> {
     }
 
     /// Everything was added: what each table on disk contains.
-    pub(super) fn finish(mut self) -> Result<BTreeMap<ShardId, Mark>, String> {
+    pub(super) fn finish(mut self) -> Result<BTreeMap<ShardId, Checkpoint>, String> {
         for (&shard, own) in &self.shards {
             if own.next_piece.is_some() {
                 return Err(format!("there is no whole copy of the table of shard {shard}"));

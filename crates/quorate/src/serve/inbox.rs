@@ -4,7 +4,7 @@ use crate::serve::WorkerId;
 use crate::serve::peers::Links;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
-use quorate_data::table::{Mark, Table};
+use quorate_data::table::{Checkpoint, Table};
 use quorate_node::cluster::{Change, ClusterMap};
 use quorate_node::config::Cluster;
 use quorate_node::status::WorkerStatus;
@@ -38,7 +38,7 @@ pub(crate) enum Input {
         message: Box<Message>,
     },
     Persisted(u64),
-    Flushed(ShardId, Mark),
+    Flushed(ShardId, Checkpoint),
     FlushWanted(ShardId),
     TableDamaged(ShardId),
     DiskFull(bool),

@@ -18,7 +18,7 @@ use crate::serve::found::open_journal;
 use crate::serve::tls::{self, Authority, Pass};
 use quorate_archive::About;
 use quorate_base::ShardId;
-use quorate_data::table::Mark;
+use quorate_data::table::Checkpoint;
 use quorate_drivers::start::only_replica;
 use quorate_node::cluster::MetaShard;
 use quorate_storage::store::{Store, StoreOptions};
@@ -94,7 +94,7 @@ impl Restoring {
         self,
         store: &Store,
         about: &About,
-        marks: &BTreeMap<ShardId, Mark>,
+        marks: &BTreeMap<ShardId, Checkpoint>,
     ) -> Result<Restored, ServeError> {
         let failed =
             |source| ServeError::DataDir { doing: "write to", path: self.path.clone(), source };
@@ -150,7 +150,7 @@ impl Restoring {
         (meta, seed): (ShardId, u64),
         directory: u64,
         has: impl Fn(ShardId) -> bool,
-    ) -> Result<(Belongs, Mark), ServeError> {
+    ) -> Result<(Belongs, Checkpoint), ServeError> {
         let unusable = |reason| ServeError::Backup(reason);
         let mut shard = MetaShard::new(meta, seed, store.table(meta)).map_err(unusable)?;
         let mut map = shard.map().map_err(unusable)?;

@@ -240,10 +240,10 @@ impl<D: Disk> Journal<D> {
         if self.marked || self.sequence == 0 {
             return Ok(());
         }
-        unless_full(self.write_mark()).map(|_| ())
+        unless_full(self.write_checkpoint()).map(|_| ())
     }
 
-    fn write_mark(&mut self) -> Result<(), JournalError> {
+    fn write_checkpoint(&mut self) -> Result<(), JournalError> {
         self.buffer.fill(std::iter::empty());
         self.make_room(BLOCK_BYTES as u64, BLOCK_BYTES as u64)?;
         // The start frame of a new segment is as good.

@@ -57,7 +57,7 @@ enum Op {
         sync: bool,
     },
     Sync,
-    Mark,
+    Checkpoint,
     /// The stores have all but the last `keep` entries of each shard, shard 0 only `lag` more.
     Trim {
         keep: u64,
@@ -89,7 +89,7 @@ fn ops() -> impl Strategy<Value = Op> {
         1 => (0..3u32, 1..40u64, any::<bool>())
             .prop_map(|(shard, next, sync)| Op::Forget { shard, next, sync }),
         2 => Just(Op::Sync),
-        1 => Just(Op::Mark),
+        1 => Just(Op::Checkpoint),
         3 => (0..6u64, 0..20u64).prop_map(|(keep, lag)| Op::Trim { keep, lag }),
         1 => Just(Op::Prepare),
         2 => any::<bool>().prop_map(Op::Refuse),
@@ -262,7 +262,7 @@ impl Model {
                 done
             }
             Op::Sync => journal.sync().map(|()| self.synced = self.frames.len()),
-            Op::Mark => journal.mark().map(|()| self.synced = self.frames.len()),
+            Op::Checkpoint => journal.mark().map(|()| self.synced = self.frames.len()),
             Op::Trim { keep, lag } => {
                 let frames = self.frames.len();
                 for (&shard, &last) in &self.last {
@@ -350,7 +350,7 @@ fn every_operation_of_a_script_may_be_the_last() {
             Op::Forget { shard: round % 3, next: 1 + u64::from(round) * 7, sync: round == 2 },
         ]);
     }
-    script.extend([Op::Mark, Op::Reopen, append(0, 1, 0, 1, true)]);
+    script.extend([Op::Checkpoint, Op::Reopen, append(0, 1, 0, 1, true)]);
     let mut disk = MemoryDisk::default();
     Model::default().run(&mut disk, &script);
     let operations = disk.operations;

@@ -10,7 +10,7 @@
 //! whoever needs key order sorts such a group. Keys of a table never start with 0xff; `gone` has
 //! its records there too.
 
-use quorate_data::table::Mark;
+use quorate_data::table::Checkpoint;
 use std::borrow::Cow;
 
 /// The longest key that is its own key in the tree.
@@ -65,13 +65,13 @@ pub(super) fn after_prefix(prefix: &[u8]) -> Vec<u8> {
     end
 }
 
-pub(super) fn encode_mark(mark: Mark) -> [u8; 24] {
+pub(super) fn encode_checkpoint(mark: Checkpoint) -> [u8; 24] {
     let words = [mark.applied, mark.term, mark.keys].map(u64::to_le_bytes);
     words.concat().try_into().expect("three words have 24 bytes")
 }
 
-pub(super) fn decode_mark(bytes: &[u8]) -> Option<Mark> {
+pub(super) fn decode_checkpoint(bytes: &[u8]) -> Option<Checkpoint> {
     let (words, rest) = bytes.as_chunks::<8>();
     let [applied, term, keys] = <[[u8; 8]; 3]>::try_from(words).ok()?.map(u64::from_le_bytes);
-    rest.is_empty().then_some(Mark { applied, term, keys })
+    rest.is_empty().then_some(Checkpoint { applied, term, keys })
 }

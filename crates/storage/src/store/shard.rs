@@ -22,7 +22,7 @@ use lsm_tree::{
     Tree,
 };
 use quorate_base::ShardId;
-use quorate_data::table::{Flush, Mark, TableOp};
+use quorate_data::table::{Checkpoint, Flush, TableOp};
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::path::PathBuf;
@@ -356,8 +356,8 @@ struct Writer {
     /// The generation that the pointer file names.
     pointed: Option<u64>,
     /// Contained in `live`, durable or not.
-    written: Mark,
-    durable: Mark,
+    written: Checkpoint,
+    durable: Checkpoint,
     next_generation: u64,
     /// Of `live`: what it does not have on disk.
     recent: Recent,
@@ -389,8 +389,8 @@ impl Shard {
             live: None,
             next: None,
             pointed: None,
-            written: Mark::default(),
-            durable: Mark::default(),
+            written: Checkpoint::default(),
+            durable: Checkpoint::default(),
             next_generation: 1,
             recent: Recent::default(),
             gone: Gone::default(),
@@ -434,8 +434,8 @@ impl Shard {
         files::check_tree(&tree_dir)?;
         let generation = Generation::open(number, tree_dir, &shared)?;
         let (recent, gone) = (Recent::default(), Gone::default());
-        let found = Snapshot::take(&generation, recent, Mark::default(), gone);
-        let Some(mark) = found.stored_mark()? else {
+        let found = Snapshot::take(&generation, recent, Checkpoint::default(), gone);
+        let Some(mark) = found.stored_checkpoint()? else {
             return Err(StoreError::damaged(&generation.dir, "it holds no mark"));
         };
         let gone = found.stored_gone()?;
@@ -515,7 +515,7 @@ impl Shard {
             }
         }
         batch.add_ops(ops);
-        batch.put(keys::MARK, &keys::encode_mark(flush.mark));
+        batch.put(keys::MARK, &keys::encode_checkpoint(flush.mark));
         writer.recent.push(batch);
         writer.written = flush.mark;
         self.publish(writer);
@@ -538,7 +538,7 @@ impl Shard {
     }
 
     /// Makes everything written durable, mark included.
-    pub(super) fn persist(&self) -> Result<Mark, StoreError> {
+    pub(super) fn persist(&self) -> Result<Checkpoint, StoreError> {
         let mut writer = self.writer();
         self.check(&writer)?;
         let result = self.persist_live(&mut writer);
@@ -703,7 +703,7 @@ impl Shard {
         files::remove_pointer(&self.dir)?;
         writer.failed = None;
         writer.pointed = None;
-        (writer.written, writer.durable) = (Mark::default(), Mark::default());
+        (writer.written, writer.durable) = (Checkpoint::default(), Checkpoint::default());
         (writer.gone, writer.gone_until) = (Gone::default(), Vec::new());
         writer.recent = Recent::default();
         let (live, superseded) = (writer.live.take(), writer.superseded.take());

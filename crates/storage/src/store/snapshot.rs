@@ -16,7 +16,7 @@ use lsm_tree::merge::{BoxedIterator, Merger};
 use lsm_tree::mvcc_stream::MvccStream;
 use lsm_tree::table::filter::standard_bloom::Builder;
 use lsm_tree::{AbstractTree, InternalValue, SeqNo, Slice};
-use quorate_data::table::{Mark, Table, TableError, Visit};
+use quorate_data::table::{Checkpoint, Table, TableError, Visit};
 use std::cmp::Ordering;
 use std::iter::Peekable;
 use std::ops::Bound;
@@ -43,7 +43,7 @@ pub(super) struct Figures {
 
 /// A shard's contents and mark as of one flush.
 pub(super) struct Snapshot {
-    pub(super) mark: Mark,
+    pub(super) mark: Checkpoint,
     view: Option<View>,
 }
 
@@ -64,14 +64,14 @@ pub(super) type Published = Arc<RwLock<Arc<Snapshot>>>;
 
 impl Snapshot {
     pub(super) fn empty() -> Self {
-        Self { mark: Mark::default(), view: None }
+        Self { mark: Checkpoint::default(), view: None }
     }
 
     /// Takes what `generation` holds now, except what `gone` hides. No flush may be under way.
     pub(super) fn take(
         generation: &Arc<Generation>,
         recent: Recent,
-        mark: Mark,
+        mark: Checkpoint,
         gone: Gone,
     ) -> Self {
         let seqno = generation.next_seqno();
@@ -97,10 +97,12 @@ impl Snapshot {
     }
 
     /// The mark record in the tree; none if there is none.
-    pub(super) fn stored_mark(&self) -> Result<Option<Mark>, StoreError> {
+    pub(super) fn stored_checkpoint(&self) -> Result<Option<Checkpoint>, StoreError> {
         let Some(view) = &self.view else { return Ok(None) };
         match view.pair(keys::MARK)? {
-            Some(pair) => keys::decode_mark(&pair.value).map(Some).ok_or_else(|| view.malformed()),
+            Some(pair) => {
+                keys::decode_checkpoint(&pair.value).map(Some).ok_or_else(|| view.malformed())
+            }
             None => Ok(None),
         }
     }
@@ -353,7 +355,7 @@ impl Table for Reader {
         Reader::snapshot(self).view.as_ref().map_or(0, |view| (view.below)(key, end))
     }
 
-    fn mark(&self) -> Mark {
+    fn mark(&self) -> Checkpoint {
         Reader::snapshot(self).mark
     }
 
@@ -379,7 +381,7 @@ impl Table for Pinned {
         self.0.scan(from, to, visit).map_err(|e| TableError(e.to_string()))
     }
 
-    fn mark(&self) -> Mark {
+    fn mark(&self) -> Checkpoint {
         self.0.mark
     }
 

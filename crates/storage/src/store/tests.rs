@@ -35,7 +35,7 @@ fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> TableOp {
 fn flush(shard: ShardId, applied: u64, clear: bool, ops: Vec<TableOp>) -> Flush {
     Flush {
         shard,
-        mark: Mark { applied, term: applied / 3, keys: applied * 7 },
+        mark: Checkpoint { applied, term: applied / 3, keys: applied * 7 },
         clear,
         durable: false,
         ops,
@@ -127,8 +127,8 @@ fn ops_of(puts: &[(u8, u16)], deletes: &[u8], prefix: Option<u8>) -> Vec<TableOp
 fn run(steps: Vec<Step>) {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path());
-    let (mut model, mut mark) = (Model::new(), Mark::default());
-    let (mut durable, mut durable_mark) = (Model::new(), Mark::default());
+    let (mut model, mut mark) = (Model::new(), Checkpoint::default());
+    let (mut durable, mut durable_checkpoint) = (Model::new(), Checkpoint::default());
     for (i, step) in steps.into_iter().enumerate() {
         match step {
             Step::Write { clear, puts, deletes, prefix } => {
@@ -141,12 +141,12 @@ fn run(steps: Vec<Step>) {
             Step::Persist => {
                 assert_eq!(store.persist(3).unwrap(), mark);
                 assert_eq!(store.unpersisted_bytes(3), 0);
-                (durable, durable_mark) = (model.clone(), mark);
+                (durable, durable_checkpoint) = (model.clone(), mark);
             }
             Step::Maintain => drop(store.maintain(3).unwrap()),
             Step::Reopen => {
                 store.persist(3).unwrap();
-                (durable, durable_mark) = (model.clone(), mark);
+                (durable, durable_checkpoint) = (model.clone(), mark);
                 drop(store);
                 store = open(dir.path());
             }
@@ -154,12 +154,12 @@ fn run(steps: Vec<Step>) {
                 // Nothing is written on drop, so this is what a kill leaves.
                 drop(store);
                 store = open(dir.path());
-                (model, mark) = (durable.clone(), durable_mark);
+                (model, mark) = (durable.clone(), durable_checkpoint);
             }
             Step::Drop => {
                 store.drop_shard(3).unwrap();
-                (model, mark) = (Model::new(), Mark::default());
-                (durable, durable_mark) = (Model::new(), Mark::default());
+                (model, mark) = (Model::new(), Checkpoint::default());
+                (durable, durable_checkpoint) = (Model::new(), Checkpoint::default());
             }
             Step::Check { from, to } => {
                 let (from, to) = (key_of(from), to.map(key_of));
@@ -295,7 +295,7 @@ fn a_scan_under_way_survives_clear_compaction_and_drop() {
             }
             if seen == 200 {
                 store.drop_shard(1).unwrap();
-                assert_eq!(store.table(1).mark(), Mark::default());
+                assert_eq!(store.table(1).mark(), Checkpoint::default());
             }
             seen += 1;
             true
@@ -446,7 +446,7 @@ fn a_flipped_byte_is_an_error_and_never_a_wrong_answer() {
     assert!(errors > harmless);
 }
 
-type Everything = (Mark, Model, Model);
+type Everything = (Checkpoint, Model, Model);
 
 fn read_all(dir: &Path) -> Result<Everything, String> {
     let store = Store::open(dir, small()).map_err(|e| e.to_string())?;
@@ -638,8 +638,8 @@ fn a_killed_process_leaves_a_persisted_state() {
     assert!(at > 100, "the children got nowhere");
 }
 
-fn child_mark(at: u64) -> Mark {
-    if at == 0 { Mark::default() } else { child_flush(at).mark }
+fn child_mark(at: u64) -> Checkpoint {
+    if at == 0 { Checkpoint::default() } else { child_flush(at).mark }
 }
 
 #[test]
@@ -784,7 +784,7 @@ impl Drop for SmallDisk {
 }
 
 /// A persisted run of about a megabyte that shares its keys with the others.
-fn add_run(store: &Store, model: &mut Model, n: u64) -> Result<Mark, StoreError> {
+fn add_run(store: &Store, model: &mut Model, n: u64) -> Result<Checkpoint, StoreError> {
     let ops = (0..64u64).map(|key| put((key + n).to_be_bytes(), vec![n as u8; 16 << 10])).collect();
     let flush = flush(0, n, false, ops);
     apply(model, &flush);

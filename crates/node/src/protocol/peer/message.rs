@@ -79,7 +79,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::{Index, ShardId, Term};
 use quorate_data::distributed_txn::TransactionId;
 use quorate_data::requests::RequestId;
-use quorate_data::table::Mark;
+use quorate_data::table::Checkpoint;
 use quorate_log::Members;
 use quorate_resp::Proto;
 
@@ -316,7 +316,7 @@ pub(crate) struct Chunk {
     /// From 0.
     pub(crate) number: u64,
     /// What the whole snapshot contains.
-    pub(crate) mark: Mark,
+    pub(crate) mark: Checkpoint,
     pub(crate) last: bool,
     /// Ascending.
     pub(crate) pairs: Vec<(Vec<u8>, Vec<u8>)>,
@@ -676,7 +676,7 @@ impl PeerMessage {
                 while !reader.is_empty() {
                     pairs.push((reader.bytes()?.to_vec(), reader.bytes()?.to_vec()));
                 }
-                let mark = Mark { applied, term, keys };
+                let mark = Checkpoint { applied, term, keys };
                 Self::Chunk(Chunk { transfer, number, mark, last, pairs })
             }
             8 => Self::Received { transfer: reader.u64()?, number: reader.varint()? },
@@ -1124,7 +1124,7 @@ mod tests {
         let part = Part { watched, commands: vec![args.clone()] };
         let members = Members { voters: vec![1, 2], learners: vec![3], outgoing: vec![2, 300] };
         let order = |action| PeerMessage::Order(Order { shard: 9, epoch: 300, action });
-        let mark = Mark { applied: 5, term: 2, keys: 1 };
+        let mark = Checkpoint { applied: 5, term: 2, keys: 1 };
         let pairs = vec![(b"k".to_vec(), b"v".to_vec())];
         let messages = [
             request(Body::Command(args.clone())),

@@ -17,7 +17,7 @@ use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId, mutation};
 use quorate_data::Keyspace;
 use quorate_data::disk::REQUESTS_KEY;
-use quorate_data::table::{Flush, Mark, TableOp};
+use quorate_data::table::{Checkpoint, Flush, TableOp};
 use quorate_log::CopyName;
 use std::collections::VecDeque;
 
@@ -193,7 +193,7 @@ impl Worker {
         }
         let Some(chunk) = install.chunks.pop_front() else { return };
         install.writing = Some((chunk.transfer, chunk.number, chunk.last));
-        let mark = if chunk.last { chunk.mark } else { Mark::default() };
+        let mark = if chunk.last { chunk.mark } else { Checkpoint::default() };
         // Each copy of an eventual shard knows only the requests that it has executed itself.
         let forget = slot.log.copy().is_some() || mutation::active(Mutation::ForgetRequests);
         let pairs = chunk.pairs.into_iter().filter(|(key, _)| !forget || key != REQUESTS_KEY);
@@ -227,7 +227,7 @@ impl Worker {
         true
     }
 
-    fn end_install(&mut self, shard: ShardId, mark: Mark) {
+    fn end_install(&mut self, shard: ShardId, mark: Checkpoint) {
         self.turn.mark(RarePath::SnapshotInstalled);
         self.turn.tell(shard, ShardEventKind::SnapshotInstalled, None);
         let keyspace = self.shards.db.remove(shard).expect("log and data stay together");

@@ -1,7 +1,7 @@
 //! Whole backups of an imaginary cluster.
 
 use super::*;
-use quorate_archive::{About, Cut, Entry, Mark};
+use quorate_archive::{About, Checkpoint, Cut, Entry};
 use quorate_base::prng::Prng;
 use quorate_base::{Index, ShardId};
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ impl Cluster {
     /// Tables may be behind their logs; returns up to where this one goes.
     fn copy_late(&self, writer: &Writer, shard: ShardId, behind: u64) -> Index {
         let applied = self.ends[&shard].saturating_sub(behind);
-        let copy = writer.copy(shard, Mark { applied, term: 1, keys: 1 });
+        let copy = writer.copy(shard, Checkpoint { applied, term: 1, keys: 1 });
         let pairs = vec![(b"k".to_vec(), applied.to_string().into_bytes())];
         copy.put(pairs).unwrap().finish().unwrap();
         applied
@@ -176,7 +176,7 @@ fn big_tables_become_many_pieces() {
     let dir = tempfile::tempdir().unwrap();
     let repository = Repository::create(url(dir.path()), None).unwrap();
     let writer = repository.begin(9, 0).unwrap();
-    let mut copy = writer.copy(0, Mark { applied: 5, term: 1, keys: 20 });
+    let mut copy = writer.copy(0, Checkpoint { applied: 5, term: 1, keys: 20 });
     let value = vec![b'v'; 1 << 20];
     for key in 0..20 {
         copy = copy.put(vec![(vec![key], value.clone())]).unwrap();
@@ -250,7 +250,7 @@ fn check_history(seed: u64) {
             }
             // It misses a part of a log.
             4 => drop(sent.remove(&shard)),
-            5 => drop(writer.copy(shard, Mark { applied: 1, term: 1, keys: 1 })),
+            5 => drop(writer.copy(shard, Checkpoint { applied: 1, term: 1, keys: 1 })),
             6 => {
                 since = since.max(cluster.now - random.below(30) * SECOND);
                 repository.retire(9, since, cluster.now).unwrap();

@@ -6,7 +6,7 @@ use super::names::{Name, SeriesName};
 use super::sealed::random;
 use super::series::{Series, copy_for, follows};
 use super::{ArchiverState, RepositoryError, Result, Store, head};
-use quorate_archive::{Mark, Record};
+use quorate_archive::{Checkpoint, Record};
 use quorate_base::{Index, Millis, ShardId, Term};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -125,7 +125,7 @@ impl Writer {
     }
 
     /// Begins to copy a shard's table. The copy counts once it is finished.
-    pub(crate) fn copy(&self, shard: ShardId, mark: Mark) -> TableCopy {
+    pub(crate) fn copy(&self, shard: ShardId, mark: Checkpoint) -> TableCopy {
         let (copy, log) = self.0.state().begin_copy(shard, mark.applied);
         let inner = Arc::clone(&self.0);
         TableCopy { inner, shard, copy, log, mark, number: 0, pairs: Vec::new(), bytes: 0 }
@@ -317,7 +317,7 @@ pub(crate) struct TableCopy {
     shard: ShardId,
     copy: u64,
     log: u64,
-    mark: Mark,
+    mark: Checkpoint,
     /// Of the next piece.
     number: u64,
     pairs: Vec<(Vec<u8>, Vec<u8>)>,

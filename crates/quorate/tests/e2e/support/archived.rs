@@ -1,7 +1,7 @@
 //! A backup as an archiver would have written it, made from directories of nodes that do not run: in the
 //! layout of `src/backup/repository.rs`, neither compressed nor encrypted.
 
-use quorate_archive::{About, Cut, Entry, Mark, Record, SpaceAbout};
+use quorate_archive::{About, Checkpoint, Cut, Entry, Record, SpaceAbout};
 use quorate_base::codec::Reader;
 use quorate_base::hash::checksum;
 use quorate_base::{Index, Millis, ShardId};
@@ -26,7 +26,7 @@ pub(crate) struct Archived {
 
 /// A shard as a node has it.
 struct Shard {
-    mark: Mark,
+    mark: Checkpoint,
     pairs: Vec<(Vec<u8>, Vec<u8>)>,
     entries: Vec<Entry>,
 }
@@ -170,7 +170,7 @@ fn read_node(data: &Path) -> (About, BTreeMap<ShardId, Shard>) {
     let shards = ids.into_iter().map(|shard| {
         let table = store.table(shard);
         let mark = table.mark();
-        let mark = Mark { applied: mark.applied, term: mark.term, keys: mark.keys };
+        let mark = Checkpoint { applied: mark.applied, term: mark.term, keys: mark.keys };
         let mut pairs = Vec::new();
         let read = table.scan(&[], None, &mut |key, value| {
             pairs.extend(value.map(|value| (key.to_vec(), value.to_vec())));
