@@ -39,7 +39,7 @@ use std::collections::VecDeque;
 const EVENTS_MAX: usize = 1_024;
 
 /// See the module.
-pub struct Stage {
+pub struct ManualCluster {
     world: World,
     clients: clients::Connections,
     nodes: Vec<faults::Troubles>,
@@ -73,7 +73,7 @@ pub enum Happened {
         /// Whether there is one now.
         up: bool,
     },
-    /// The answer to [`Stage::change`].
+    /// The answer to [`ManualCluster::change`].
     Changed(Value),
 }
 
@@ -89,7 +89,7 @@ pub(crate) enum Cue {
     Welcome { node: usize, map: Box<ClusterMap> },
 }
 
-impl Stage {
+impl ManualCluster {
     /// Starts the nodes, and returns when they have formed their cluster and placed its replicas.
     pub fn new(setup: &Setup) -> Result<Self, String> {
         let shape = setup.shape()?;

@@ -363,7 +363,7 @@ impl World {
         self.violation.get_or_insert(what);
     }
 
-    /// Whether this is the world of a [`Stage`](crate::manual::Stage).
+    /// Whether this is the world of a [`ManualCluster`](crate::manual::Stage).
     pub(crate) fn is_staged(&self) -> bool {
         self.cues.is_some()
     }

@@ -2,7 +2,7 @@
 
 use quorate_base::ShardId;
 use quorate_node::cluster::Change;
-use quorate_sim::manual::{Distance, Setup, Site, Stage};
+use quorate_sim::manual::{Distance, ManualCluster, Setup, Site};
 use quorate_sim::{MILLISECOND, Micros, SECOND};
 
 pub(super) const REGIONS: [&str; 3] = ["Frankfurt", "Virginia", "Tokyo"];
@@ -56,12 +56,12 @@ impl Space {
 }
 
 /// Makes the cluster as an operator would. Then its clocks show `time_us` since 1970.
-pub(super) fn make(ports: Ports, time_us: u64) -> Result<Stage, String> {
+pub(super) fn make(ports: Ports, time_us: u64) -> Result<ManualCluster, String> {
     let site = |((name, region), port): ((&str, usize), u16)| Site {
         client_address: format!("127.0.0.1:{port}"),
         ..Site::new(name, REGIONS[region])
     };
-    let mut stage = Stage::new(&Setup {
+    let mut stage = ManualCluster::new(&Setup {
         name: "demo".into(),
         nodes: NODES.into_iter().zip(ports.nodes).map(site).collect(),
         distances: LINKS.map(|(a, b, us)| Distance::new(REGIONS[a], REGIONS[b], us)).into(),
@@ -92,7 +92,7 @@ pub(super) fn make(ports: Ports, time_us: u64) -> Result<Stage, String> {
 }
 
 /// The shard with the sample keys of the strong space.
-pub(super) fn strong_shard(stage: &Stage) -> ShardId {
+pub(super) fn strong_shard(stage: &ManualCluster) -> ShardId {
     stage.shard_of(SPACES[STRONG].key("count").as_bytes())
 }
 
@@ -101,28 +101,28 @@ pub(super) fn nodes_in(region: usize) -> impl Iterator<Item = usize> + Clone {
 }
 
 /// Whether a node runs and is not frozen.
-pub(super) fn is_active(stage: &Stage, node: usize) -> bool {
+pub(super) fn is_active(stage: &ManualCluster, node: usize) -> bool {
     let condition = stage.condition(node);
     condition.runs && !condition.frozen
 }
 
 /// The node that a region's clients go to, as a load balancer there would choose it.
-pub(super) fn entrance(stage: &Stage, region: usize) -> Option<usize> {
+pub(super) fn entrance(stage: &ManualCluster, region: usize) -> Option<usize> {
     let active = nodes_in(region).find(|node| is_active(stage, *node));
     active.or_else(|| nodes_in(region).find(|node| stage.condition(*node).runs))
 }
 
 /// Whether the link between two regions is cut. All their nodes share it.
-pub(super) fn is_cut(stage: &Stage, a: usize, b: usize) -> bool {
+pub(super) fn is_cut(stage: &ManualCluster, a: usize, b: usize) -> bool {
     nodes_in(a).zip(nodes_in(b)).any(|(from, to)| stage.is_cut(from, to))
 }
 
-pub(super) fn is_cut_off(stage: &Stage, region: usize) -> bool {
+pub(super) fn is_cut_off(stage: &ManualCluster, region: usize) -> bool {
     (0..REGIONS.len()).all(|other| other == region || is_cut(stage, region, other))
 }
 
 /// A number for each region, equal for those that reach each other, if only through a third.
-pub(super) fn sides(stage: &Stage) -> [usize; REGIONS.len()] {
+pub(super) fn sides(stage: &ManualCluster) -> [usize; REGIONS.len()] {
     let lives = |region| nodes_in(region).any(|node| is_active(stage, node));
     let mut sides = std::array::from_fn(|region| region);
     let whole = LINKS.iter().filter(|(a, b, _)| !is_cut(stage, *a, *b));
@@ -142,7 +142,7 @@ pub(super) fn sides(stage: &Stage) -> [usize; REGIONS.len()] {
 }
 
 /// Whether there are nodes at work that cannot reach each other.
-pub(super) fn is_split(stage: &Stage) -> bool {
+pub(super) fn is_split(stage: &ManualCluster) -> bool {
     let sides = sides(stage);
     let active = (0..NODES.len()).filter(|node| is_active(stage, *node));
     let mut sides = active.map(|node| sides[NODES[node].1]);

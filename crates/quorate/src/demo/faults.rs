@@ -3,7 +3,7 @@
 
 use super::cluster::{LINKS, NODES, REGIONS, SYNC_US, is_cut, nodes_in};
 use quorate_sim::MILLISECOND;
-use quorate_sim::manual::Stage;
+use quorate_sim::manual::ManualCluster;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -43,21 +43,21 @@ pub(super) struct Node(pub(super) usize);
 
 impl Action {
     /// Carries it out; false if things were that way already.
-    pub(super) fn apply(self, stage: &mut Stage) -> bool {
-        let state = |stage: &Stage| {
+    pub(super) fn apply(self, stage: &mut ManualCluster) -> bool {
+        let state = |stage: &ManualCluster| {
             let nodes: Vec<_> = (0..NODES.len()).map(|node| stage.condition(node)).collect();
             (nodes, LINKS.map(|(a, b, _)| is_cut(stage, a, b)))
         };
         let before = state(stage);
         let links_of = |Region(a)| (0..REGIONS.len()).map(move |b| [Region(a), Region(b)]);
         match self {
-            Self::Cut { link } => each_pair(stage, link, Stage::cut),
-            Self::Mend { link } => each_pair(stage, link, Stage::heal),
+            Self::Cut { link } => each_pair(stage, link, ManualCluster::cut),
+            Self::Mend { link } => each_pair(stage, link, ManualCluster::heal),
             Self::CutOff { region } => {
-                links_of(region).for_each(|link| each_pair(stage, link, Stage::cut));
+                links_of(region).for_each(|link| each_pair(stage, link, ManualCluster::cut));
             }
             Self::Reconnect { region } => {
-                links_of(region).for_each(|link| each_pair(stage, link, Stage::heal));
+                links_of(region).for_each(|link| each_pair(stage, link, ManualCluster::heal));
             }
             Self::Kill { node } => stage.kill(node.0),
             Self::Start { node } => stage.start(node.0),
@@ -81,7 +81,7 @@ impl Action {
     }
 
     /// The faults that there are now, as the actions that bring them about; the gravest first.
-    pub(super) fn in_effect(stage: &Stage) -> Vec<Self> {
+    pub(super) fn in_effect(stage: &ManualCluster) -> Vec<Self> {
         let regions = (0..REGIONS.len()).filter(|it| super::cluster::is_cut_off(stage, *it));
         let mut all: Vec<_> = regions.map(|it| Self::CutOff { region: Region(it) }).collect();
         let nodes = || (0..NODES.len()).map(|node| (Node(node), stage.condition(node)));
@@ -117,7 +117,11 @@ impl Action {
 }
 
 /// Does something to each link between the nodes of two regions.
-fn each_pair(stage: &mut Stage, [a, b]: [Region; 2], act: fn(&mut Stage, usize, usize)) {
+fn each_pair(
+    stage: &mut ManualCluster,
+    [a, b]: [Region; 2],
+    act: fn(&mut ManualCluster, usize, usize),
+) {
     for from in nodes_in(a.0).filter(|_| a != b) {
         nodes_in(b.0).for_each(|to| act(stage, from, to));
     }

@@ -8,7 +8,7 @@ use super::cluster::{NODES, REGIONS, Space, entrance, is_split};
 use super::ledger::{Fields, Ledger, Outcome};
 use quorate_base::Prng;
 use quorate_resp::{Value, write_request};
-use quorate_sim::manual::{Conn, Reply, Stage};
+use quorate_sim::manual::{Conn, ManualCluster, Reply};
 use quorate_sim::{MILLISECOND, Micros};
 use std::collections::{BTreeSet, VecDeque};
 
@@ -117,7 +117,7 @@ impl Load {
     }
 
     /// Each writer writes.
-    pub(super) fn write(&mut self, stage: &mut Stage) {
+    pub(super) fn write(&mut self, stage: &mut ManualCluster) {
         let (count, items) = (self.space.key("count"), self.space.key("items"));
         let ledger = self.ledger_key();
         for (region, own) in ITEMS.iter().enumerate() {
@@ -143,7 +143,7 @@ impl Load {
     }
 
     /// Each reader that is not waiting reads.
-    pub(super) fn read(&mut self, stage: &mut Stage) {
+    pub(super) fn read(&mut self, stage: &mut ManualCluster) {
         let (count, items) = (self.space.key("count"), self.space.key("items"));
         let (ledger, shown) = (self.ledger_key(), SHOWN_MAX.to_string());
         let fields = [&["HMGET", &ledger][..], &NODES.map(|(name, _)| name)].concat();
@@ -162,7 +162,7 @@ impl Load {
     }
 
     /// Takes the replies that have come.
-    pub(super) fn collect(&mut self, stage: &mut Stage) {
+    pub(super) fn collect(&mut self, stage: &mut ManualCluster) {
         for node in 0..NODES.len() {
             (0..CONNECTIONS_MAX).for_each(|nth| self.collect_write(stage, node, nth));
         }
@@ -182,7 +182,7 @@ impl Load {
         self.space.key(&format!("ledger:{}", self.ledgers))
     }
 
-    fn collect_write(&mut self, stage: &mut Stage, node: usize, nth: usize) {
+    fn collect_write(&mut self, stage: &mut ManualCluster, node: usize, nth: usize) {
         let Some((write, reply)) = self.pools[node][nth].poll(stage) else { return };
         let (outcome, error) = match &reply {
             Some(Reply { value: Value::Array(_), at }) => {
@@ -215,7 +215,7 @@ impl Load {
     }
 
     /// Whether a read has ended.
-    fn collect_read(&mut self, stage: &mut Stage, node: usize) -> bool {
+    fn collect_read(&mut self, stage: &mut ManualCluster, node: usize) -> bool {
         let reader = &mut self.readers[node];
         let Some((read, reply)) = reader.client.poll(stage) else { return false };
         reader.sample = None;
@@ -251,7 +251,13 @@ impl Writer {
 
 impl Client {
     /// Sends commands as one transaction.
-    fn send(&mut self, stage: &mut Stage, node: usize, ledger: u64, commands: &[Vec<&str>]) {
+    fn send(
+        &mut self,
+        stage: &mut ManualCluster,
+        node: usize,
+        ledger: u64,
+        commands: &[Vec<&str>],
+    ) {
         if let Some(broken) = self.conn.take_if(|conn| !stage.is_open(*conn)) {
             stage.close(broken);
         }
@@ -266,7 +272,7 @@ impl Client {
     }
 
     /// The transaction once it has ended, with the reply to its `EXEC` unless the connection broke.
-    fn poll(&mut self, stage: &mut Stage) -> Option<(Pending, Option<Reply>)> {
+    fn poll(&mut self, stage: &mut ManualCluster) -> Option<(Pending, Option<Reply>)> {
         let (conn, pending) = (self.conn?, self.pending.as_mut()?);
         while let Some(reply) = stage.reply(conn) {
             pending.replies_missing -= 1;

@@ -6,7 +6,7 @@
 use super::cluster::{NODES, REGIONS, entrance};
 use super::pace::{Handle, Request};
 use super::show::Show;
-use quorate_sim::manual::{Conn, Stage};
+use quorate_sim::manual::{Conn, ManualCluster};
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -134,7 +134,7 @@ impl Visitors {
     }
 
     /// Connects a client to its node, or tells it that there is none.
-    pub(super) fn admit(&mut self, stage: &mut Stage, socket: Socket) {
+    pub(super) fn admit(&mut self, stage: &mut ManualCluster, socket: Socket) {
         let (node, missing) = match socket.target {
             Target::Region(at) => (entrance(stage, at), format!("No node runs in {}", REGIONS[at])),
             Target::Node(at) => (Some(at), format!("{} does not run", NODES[at].0)),
@@ -178,7 +178,7 @@ impl Visitor {
     }
 
     /// Whether the connection goes on.
-    fn pass_replies(&mut self, stage: &mut Stage) -> bool {
+    fn pass_replies(&mut self, stage: &mut ManualCluster) -> bool {
         let is_behind = self.unsent.len() > UNSENT_BYTES_MAX;
         self.unsent.append(&mut stage.receive_bytes(self.conn));
         if !self.unsent.is_empty()

@@ -5,7 +5,7 @@ use super::cluster::{self, EVENTUAL, NODES, Ports, SPACES, STRONG, is_active, is
 use super::faults::Action;
 use super::load::{Load, READ_AT_US, ROUND_US};
 use crate::page::Level;
-use quorate_sim::manual::Stage;
+use quorate_sim::manual::ManualCluster;
 use quorate_sim::{MILLISECOND, Micros};
 use serde::Serialize;
 use std::collections::VecDeque;
@@ -20,7 +20,7 @@ const EVENTS_MAX: usize = 30;
 
 /// See the module.
 pub(super) struct Show {
-    pub(super) stage: Stage,
+    pub(super) stage: ManualCluster,
     /// By space.
     pub(super) loads: [Load; SPACES.len()],
     tick_at: Micros,

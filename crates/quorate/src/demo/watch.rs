@@ -3,7 +3,7 @@
 use super::cluster::{NODES, is_active};
 use super::faults::Node;
 use crate::page::{Observer, Recorder, View};
-use quorate_sim::manual::Stage;
+use quorate_sim::manual::ManualCluster;
 use quorate_sim::{Micros, SECOND};
 
 /// See the module.
@@ -17,7 +17,7 @@ pub(super) struct Watch {
 
 impl Watch {
     /// Once a second each node notes how it is.
-    pub(super) fn record(&mut self, stage: &Stage) {
+    pub(super) fn record(&mut self, stage: &ManualCluster) {
         for node in (0..NODES.len()).filter(|node| !stage.condition(*node).runs) {
             self.forget(node);
         }
@@ -33,7 +33,7 @@ impl Watch {
     }
 
     /// What a node's page shows; `None` if it would not answer.
-    pub(super) fn view(&mut self, stage: &Stage, Node(from): Node) -> Option<View> {
+    pub(super) fn view(&mut self, stage: &ManualCluster, Node(from): Node) -> Option<View> {
         let observer = &mut self.observers[from];
         let report = |node: usize| {
             let status = stage.status(node).filter(|_| is_active(stage, node))?;

@@ -9,7 +9,7 @@ use super::report::Run;
 use super::settings::Roles;
 use super::words::{self, span};
 use crate::html::diagram::{Arrow, Band, Drawn, Mark, Party, Tone};
-use crate::manual::{Conn, Setup, Stage};
+use crate::manual::{Conn, ManualCluster, Setup};
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::trace::{Note, Told};
 use quorate_base::{ShardId, Term};
@@ -33,7 +33,7 @@ pub(super) const EVENTUAL: &str = "ev:";
 
 /// See the module.
 pub(super) struct Bench {
-    pub(super) stage: Stage,
+    pub(super) stage: ManualCluster,
     pub(super) record: Record,
     setup: Setup,
     began: Micros,
@@ -76,7 +76,7 @@ pub(super) enum Spaces {
 
 impl Bench {
     pub(super) fn new(setup: Setup, spaces: Spaces) -> Result<Self, Error> {
-        let mut stage = Stage::new(&setup).map_err(Error::Stopped)?;
+        let mut stage = ManualCluster::new(&setup).map_err(Error::Stopped)?;
         let mut shards: Vec<ShardId> = Vec::new();
         if spaces != Spaces::Eventual {
             shards.extend(0..setup.shards);

@@ -1,6 +1,6 @@
 //! The caller's connections to nodes: bytes or commands one way, bytes or replies the other.
 
-use super::Stage;
+use super::ManualCluster;
 use crate::client::{ToClient, ToNode};
 use crate::load::{FinalView, Load, Tally, Violation};
 use crate::queue::{Micros, SECOND};
@@ -10,10 +10,10 @@ use quorate_node::ConnId;
 use quorate_resp::{ReplyDecoder, Value, write_request};
 use std::collections::{BTreeMap, VecDeque};
 
-/// The client that [`Stage::ask`] is in a story.
+/// The client that [`ManualCluster::ask`] is in a story.
 pub const OPERATOR: usize = 99;
 
-/// How long [`Stage::call`] waits.
+/// How long [`ManualCluster::call`] waits.
 /// At the bound: it returns without a reply.
 const CALL_US_MAX: Micros = 30 * SECOND;
 
@@ -55,7 +55,7 @@ struct Connection {
     fed_at: Micros,
 }
 
-impl Stage {
+impl ManualCluster {
     /// Connects to a node; it can be sent to at once. `client` is who that is in the story.
     pub fn connect(&mut self, client: usize, node: usize) -> Conn {
         self.clients.last += 1;
@@ -113,7 +113,7 @@ impl Stage {
         }
     }
 
-    /// The bytes that have arrived, for a caller that does not use [`Stage::reply`].
+    /// The bytes that have arrived, for a caller that does not use [`ManualCluster::reply`].
     pub fn receive_bytes(&mut self, conn: Conn) -> Vec<u8> {
         let Some(connection) = self.clients.all.get_mut(&conn.0) else { return Vec::new() };
         let pieces: Vec<_> = connection.arrived.drain(..).map(|(_, bytes)| bytes).collect();

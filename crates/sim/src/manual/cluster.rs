@@ -1,6 +1,6 @@
 //! What an operator does with the cluster on a stage, and what can be seen of it.
 
-use super::{Happened, Stage};
+use super::{Happened, ManualCluster};
 use crate::machine::Input;
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use quorate_base::{Millis, ShardId};
@@ -52,7 +52,7 @@ impl Joining {
     }
 }
 
-impl Stage {
+impl ManualCluster {
     /// The next spare node asks to join; returns which. The rest happens as time passes.
     pub fn join(&mut self) -> Result<usize, String> {
         let node = self.joining.waiting.end;

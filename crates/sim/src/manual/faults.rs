@@ -1,6 +1,6 @@
 //! What the caller can break. A fault lasts until it is undone, and to repeat one changes nothing.
 
-use super::Stage;
+use super::ManualCluster;
 use crate::clock::EPOCH;
 use crate::machine::End;
 use crate::net::{Packet, Payload};
@@ -33,7 +33,7 @@ pub(super) struct Troubles {
     clock_offset_us: i64,
 }
 
-impl Stage {
+impl ManualCluster {
     /// Cuts the link between two nodes: packets are lost, and nobody is told.
     pub fn cut(&mut self, a: usize, b: usize) {
         if self.set_cut(a, b, true) | self.set_cut(b, a, true) {

@@ -1,7 +1,7 @@
 //! What the threads around a node's workers would see and answer: links, the journal, and requests
 //! for files and other servers, which a simulated node does not have.
 
-use super::{Happened, Stage};
+use super::{Happened, ManualCluster};
 use crate::machine::Input;
 use crate::queue::{Micros, SECOND};
 use quorate_base::ids::NodeId;
@@ -74,7 +74,7 @@ impl Observer {
     }
 }
 
-impl Stage {
+impl ManualCluster {
     /// What `QUORATE STATUS` would say, also of a node that is frozen; `None` if it does not run.
     pub fn status(&self, node: usize) -> Option<NodeStatus> {
         let machine = &self.world.machines[node];

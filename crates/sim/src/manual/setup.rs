@@ -20,7 +20,7 @@ pub struct Setup {
     pub name: String,
     /// Its nodes, up to [`NODES_MAX`]. If there is one, it stands alone and is no cluster.
     pub nodes: Vec<Site>,
-    /// The last so many nodes wait for [`Stage::join`](super::Stage::join).
+    /// The last so many nodes wait for [`ManualCluster::join`](super::Stage::join).
     pub spare: usize,
     /// One for each pair of regions.
     pub distances: Vec<Distance>,

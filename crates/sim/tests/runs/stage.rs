@@ -1,11 +1,11 @@
 //! A stage does what its caller says, and the same each time.
 
 use quorate_resp::Value;
-use quorate_sim::manual::{Distance, Happened, Setup, Site, Stage};
+use quorate_sim::manual::{Distance, Happened, ManualCluster, Setup, Site};
 use quorate_sim::{MILLISECOND, SECOND};
 
 /// Three nodes, of which the last is far away; and so many more that may join.
-fn cluster(spare: usize) -> Stage {
+fn cluster(spare: usize) -> ManualCluster {
     let region = |node| if node == 2 { "far" } else { "near" };
     let setup = Setup {
         nodes: (0..3 + spare).map(|node| Site::new(format!("n{node}"), region(node))).collect(),
@@ -13,7 +13,7 @@ fn cluster(spare: usize) -> Stage {
         distances: vec![Distance::new("near", "far", 20 * MILLISECOND)],
         ..Setup::default()
     };
-    Stage::new(&setup).expect("the setup is sound")
+    ManualCluster::new(&setup).expect("the setup is sound")
 }
 
 fn is_error(reply: Option<Value>, code: &str) -> bool {
@@ -96,7 +96,7 @@ fn a_spare_node_joins() {
 #[test]
 fn a_lone_node_executes_a_write_whose_reply_is_lost() {
     let setup = Setup { nodes: vec![Site::new("only", "")], ..Setup::default() };
-    let mut stage = Stage::new(&setup).expect("the setup is sound");
+    let mut stage = ManualCluster::new(&setup).expect("the setup is sound");
     let conn = stage.connect(0, 0);
     stage.lose_replies(conn);
     assert_eq!(stage.call(conn, &["INCR", "n"]), None);
