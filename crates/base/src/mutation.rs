@@ -40,7 +40,7 @@ pub enum Mutation {
     /// `SWAPDB` is answered as soon as it is committed, and other nodes follow when they hear of it.
     SwapInOnePhase,
     /// The leader of a transaction's keys executes its commands about the connection.
-    ForwardSessionCommands,
+    ForwardServerCommands,
     /// A phase of a rotation of the authority ends when most nodes have confirmed it.
     RotateByMajority,
     /// A guard of elections is missing. The tests of `quorate_log` find these: most take more nodes
@@ -157,7 +157,7 @@ impl Mutation {
         Self::KeepMoment,
         Self::SortReadsReserved,
         Self::SwapInOnePhase,
-        Self::ForwardSessionCommands,
+        Self::ForwardServerCommands,
         Self::RotateByMajority,
     ];
 }

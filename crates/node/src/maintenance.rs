@@ -613,7 +613,7 @@ impl Worker {
         let queued = conn.multi.iter().flat_map(|multi| &multi.queued);
         queued.fold(true, |is_near, (command, args)| match command {
             Command::Data(spec) => self.is_near(shards, spec, &args.slices()) && is_near,
-            Command::Session(_) => is_near,
+            Command::Server(_) => is_near,
         })
     }
 

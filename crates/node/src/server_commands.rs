@@ -44,19 +44,19 @@ pub(crate) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOC
 pub(crate) type Run = fn(&mut Worker, &mut Conn, &[&[u8]]);
 
 /// A command about the connection or the server.
-pub(crate) type SessionSpec = Spec<Run>;
+pub(crate) type ServerSpec = Spec<Run>;
 
 /// A command without keys, or a subcommand.
-pub(crate) const fn command(name: &'static str, arity: i32, flags: u32, run: Run) -> SessionSpec {
+pub(crate) const fn command(name: &'static str, arity: i32, flags: u32, run: Run) -> ServerSpec {
     Spec::new(name, arity, flags, Keys::None, run)
 }
 
 /// A command whose first argument names one of `subs`; see [`run_sub`].
 pub(crate) const fn container(
     name: &'static str,
-    subs: &'static [SessionSpec],
+    subs: &'static [ServerSpec],
     run: Run,
-) -> SessionSpec {
+) -> ServerSpec {
     command(name, -2, 0, run).subs(subs)
 }
 
@@ -76,11 +76,11 @@ pub(crate) const FAMILIES: &[Family<Run>] = &[
     Family::new("server", "", quorate::COMMANDS),
     Family::new("transactions", "transaction", crate::clients::transaction::COMMANDS),
     Family::new("pubsub", "pubsub", crate::notify::pubsub::COMMANDS),
-    Family::new("scripting", "scripting", crate::script::SESSION_COMMANDS),
+    Family::new("scripting", "scripting", crate::script::SERVER_COMMANDS),
 ];
 
 /// The node executes some subcommands of a command of the data layer.
-pub(crate) fn other_half(spec: &Spec) -> Option<&'static SessionSpec> {
+pub(crate) fn other_half(spec: &Spec) -> Option<&'static ServerSpec> {
     (spec.name == memory::COMMAND.name).then_some(&memory::COMMAND)
 }
 
@@ -129,7 +129,7 @@ impl Worker {
 pub(crate) fn run_sub(
     worker: &mut Worker,
     conn: &mut Conn,
-    command: &'static SessionSpec,
+    command: &'static ServerSpec,
     args: &[&[u8]],
 ) {
     match command.sub(args) {

@@ -26,7 +26,7 @@ fn circumstances(mutation: Mutation) -> (Vec<Kind>, Option<&'static str>, u64) {
         Mutation::KeepMoment => (vec![Kind::Network, Kind::Partition], Some("backups"), 3),
         Mutation::SortReadsReserved => (vec![], Some("equivalence"), 4),
         Mutation::SwapInOnePhase => (vec![Kind::Network, Kind::Partition], Some("equivalence"), 7),
-        Mutation::ForwardSessionCommands => (vec![], Some("equivalence"), 4),
+        Mutation::ForwardServerCommands => (vec![], Some("equivalence"), 4),
         Mutation::RotateByMajority => (vec![Kind::Partition], Some("counters"), 12),
         Mutation::Unguarded(_) => unreachable!("the tests of crates/log find these"),
         Mutation::Without(_) => unreachable!("the tests of crates/node find these"),

@@ -11,7 +11,7 @@ use crate::cluster::ESCAPE_LEVEL;
 use crate::executor::Mode;
 use crate::notify::tracking::worker::changes_tracking;
 use crate::protocol::request::Args;
-use crate::server_commands::{SessionSpec, command, is_in_slot};
+use crate::server_commands::{ServerSpec, command, is_in_slot};
 use crate::shards::lending::Release;
 use crate::users::rights::Access;
 use crate::worker::Worker;
@@ -28,7 +28,7 @@ const SWAPPED: &str = "EXECABORT Transaction discarded because of: SWAPDB renumb
                        while its commands were queued";
 
 /// The commands of transactions.
-pub(crate) const COMMANDS: &[SessionSpec] = &[
+pub(crate) const COMMANDS: &[ServerSpec] = &[
     command("multi", 1, QUICK | flag::UNQUEUED, |worker, conn, _| worker.begin_multi(conn))
         .doc("", "Begins a transaction."),
     EXEC,
@@ -37,7 +37,7 @@ pub(crate) const COMMANDS: &[SessionSpec] = &[
     UNWATCH,
 ];
 
-const DISCARD: SessionSpec =
+const DISCARD: ServerSpec =
     command("discard", 1, QUICK | flag::UNQUEUED, discard).doc("", "Gives up a transaction.");
 
 fn discard(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
@@ -49,7 +49,7 @@ fn discard(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     conn.reply().ok();
 }
 
-const UNWATCH: SessionSpec =
+const UNWATCH: ServerSpec =
     command("unwatch", 1, QUICK, unwatch).doc("", "Forgets the keys that are watched.");
 
 fn unwatch(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
@@ -57,7 +57,7 @@ fn unwatch(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     conn.reply().ok();
 }
 
-const WATCH: SessionSpec = command("watch", -2, QUICK | flag::UNQUEUED, watch)
+const WATCH: ServerSpec = command("watch", -2, QUICK | flag::UNQUEUED, watch)
     .keys(Keys::EVERY)
     .uses(KeyUse::LOOK)
     .doc("key...", "Lets the next transaction fail if one of the keys changes.");
@@ -100,7 +100,7 @@ fn watch_keys(worker: &mut Worker, conn: &mut Conn, keys: &[&[u8]]) {
     }
 }
 
-const EXEC: SessionSpec = command(
+const EXEC: ServerSpec = command(
     "exec",
     1,
     flag::NOSCRIPT | flag::LOADING | flag::STALE | flag::SKIP_SLOWLOG | flag::UNQUEUED,
@@ -225,7 +225,7 @@ impl Worker {
                     let proto = conn.proto;
                     self.execute(&mut conn.output, proto, spec, &args, &list, mode);
                 }
-                Command::Session(spec) => self.run_session(conn, spec, &args),
+                Command::Server(spec) => self.run_server_command(conn, spec, &args),
             }
         }
         conn.in_exec = false;

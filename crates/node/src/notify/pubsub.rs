@@ -13,7 +13,7 @@ use crate::protocol::ids::{ConnId, WorkerId};
 use crate::protocol::message::{AskedSubscribers, Kind, Message, Registration};
 use crate::protocol::peer::Address;
 use crate::protocol::peer::message::PeerMessage;
-use crate::server_commands::{SessionSpec, command, container, run_sub};
+use crate::server_commands::{ServerSpec, command, container, run_sub};
 use crate::worker::Worker;
 use quorate_data::command::{Channels, KeyUse, Keys, Spec, flag};
 use quorate_data::parse::{glob, is_word};
@@ -124,7 +124,7 @@ impl PubSub {
 const COMMON: u32 = flag::PUBSUB | flag::NOSCRIPT | flag::LOADING | flag::STALE;
 
 /// The commands of publish and subscribe.
-pub(crate) const COMMANDS: &[SessionSpec] = &[
+pub(crate) const COMMANDS: &[ServerSpec] = &[
     command("subscribe", -2, COMMON | flag::FOR_SUBSCRIBERS, |worker, conn, args| {
         worker.subscribe(conn, Kind::Channel, &args[1..]);
     })
@@ -188,14 +188,14 @@ pub(crate) const COMMANDS: &[SessionSpec] = &[
     PUBSUB,
 ];
 
-const PUBSUB: SessionSpec =
+const PUBSUB: ServerSpec =
     container("pubsub", SUBS, |worker, conn, args| run_sub(worker, conn, &PUBSUB, args))
         .doc("", "Tells who listens to what.");
 
 const ASKING: u32 = flag::PUBSUB | flag::LOADING | flag::STALE;
 
 /// The subcommands of PUBSUB.
-const SUBS: &[SessionSpec] = &[
+const SUBS: &[ServerSpec] = &[
     command("channels", -2, ASKING, pubsub)
         .doc("[pattern]", "Names the channels that have subscribers."),
     Spec::help(pubsub),

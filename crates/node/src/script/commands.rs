@@ -4,7 +4,7 @@ use super::functions;
 use super::libraries::{Change, Policy};
 use crate::clients::conn::Conn;
 use crate::protocol::message::Question;
-use crate::server_commands::{SessionSpec, command, container, run_sub};
+use crate::server_commands::{ServerSpec, command, container, run_sub};
 use crate::worker::Worker;
 use quorate_data::command::{Family, Keys, flag};
 use quorate_data::parse::{glob, is_word};
@@ -79,21 +79,21 @@ fn not_here(_: &mut Ctx<'_>, _: &[&[u8]]) -> Result<(), Error> {
 }
 
 /// The other commands.
-pub(crate) const SESSION_COMMANDS: &[SessionSpec] = &[FUNCTION, SCRIPT];
+pub(crate) const SERVER_COMMANDS: &[ServerSpec] = &[FUNCTION, SCRIPT];
 
-const FUNCTION: SessionSpec = container("function", FUNCTION_SUBS, |worker, conn, args| {
+const FUNCTION: ServerSpec = container("function", FUNCTION_SUBS, |worker, conn, args| {
     run_sub(worker, conn, &FUNCTION, args);
 })
 .doc("", "The libraries of functions that are kept.");
 
-const SCRIPT: SessionSpec =
+const SCRIPT: ServerSpec =
     container("script", SUBS, |worker, conn, args| run_sub(worker, conn, &SCRIPT, args))
         .doc("", "The Lua scripts that the node knows.");
 
 const CHANGES: u32 = flag::WRITE | flag::NOSCRIPT;
 
 /// The subcommands of FUNCTION.
-const FUNCTION_SUBS: &[SessionSpec] = &[
+const FUNCTION_SUBS: &[ServerSpec] = &[
     FUNCTION_DELETE,
     FUNCTION_DUMP,
     FUNCTION_FLUSH,
@@ -106,9 +106,9 @@ const FUNCTION_SUBS: &[SessionSpec] = &[
 ];
 
 /// The subcommands of SCRIPT.
-const SUBS: &[SessionSpec] = &[DEBUG, EXISTS, FLUSH, Spec::help(help), KILL, LOAD];
+const SUBS: &[ServerSpec] = &[DEBUG, EXISTS, FLUSH, Spec::help(help), KILL, LOAD];
 
-const LOAD: SessionSpec = command("load", 3, flag::NOSCRIPT | flag::STALE, load)
+const LOAD: ServerSpec = command("load", 3, flag::NOSCRIPT | flag::STALE, load)
     .doc("script", "Keeps a script without running it.");
 
 fn load(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -118,7 +118,7 @@ fn load(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-const EXISTS: SessionSpec =
+const EXISTS: ServerSpec =
     command("exists", -3, flag::NOSCRIPT, exists).doc("sha1...", "Tells which scripts are known.");
 
 fn exists(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -131,7 +131,7 @@ fn exists(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     known.into_iter().for_each(|known| reply.int(i64::from(known)));
 }
 
-const FLUSH: SessionSpec =
+const FLUSH: ServerSpec =
     command("flush", -2, flag::NOSCRIPT, flush).doc("[ASYNC|SYNC]", "Forgets all scripts.");
 
 fn flush(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -146,10 +146,10 @@ fn flush(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     worker.ask(conn, &Question::FlushScripts);
 }
 
-const FUNCTION_KILL: SessionSpec = command("kill", 2, flag::NOSCRIPT | flag::ALLOW_BUSY, kill)
+const FUNCTION_KILL: ServerSpec = command("kill", 2, flag::NOSCRIPT | flag::ALLOW_BUSY, kill)
     .doc("", "Answers that no function is running.");
 
-const KILL: SessionSpec = command("kill", 2, flag::NOSCRIPT | flag::ALLOW_BUSY, kill)
+const KILL: ServerSpec = command("kill", 2, flag::NOSCRIPT | flag::ALLOW_BUSY, kill)
     .doc("", "Answers that no script is running.");
 
 /// A script ends by itself before another command executes here.
@@ -157,7 +157,7 @@ fn kill(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     conn.error("NOTBUSY No scripts in execution right now.");
 }
 
-const DEBUG: SessionSpec = command("debug", 3, flag::NOSCRIPT, debug)
+const DEBUG: ServerSpec = command("debug", 3, flag::NOSCRIPT, debug)
     .doc("YES|SYNC|NO", "Answers with an error: there is no debugger.");
 
 fn debug(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
@@ -180,7 +180,7 @@ fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 
 // --- functions -------------------------------------------------------------------------------
 
-const FUNCTION_LOAD: SessionSpec = command("load", -3, CHANGES | flag::DENYOOM, load_functions)
+const FUNCTION_LOAD: ServerSpec = command("load", -3, CHANGES | flag::DENYOOM, load_functions)
     .doc("[REPLACE] code", "Keeps a library.");
 
 /// `FUNCTION LOAD [REPLACE] code`.
@@ -195,7 +195,7 @@ fn load_functions(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-const FUNCTION_DELETE: SessionSpec =
+const FUNCTION_DELETE: ServerSpec =
     command("delete", 3, CHANGES, delete).doc("library", "Forgets a library.");
 
 /// `FUNCTION DELETE library`.
@@ -203,7 +203,7 @@ fn delete(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     worker.change_functions(conn, Change::Delete(args[2].to_vec()));
 }
 
-const FUNCTION_FLUSH: SessionSpec =
+const FUNCTION_FLUSH: ServerSpec =
     command("flush", -2, CHANGES, flush_functions).doc("[ASYNC|SYNC]", "Forgets all libraries.");
 
 /// `FUNCTION FLUSH [ASYNC|SYNC]`.
@@ -217,7 +217,7 @@ fn flush_functions(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-const FUNCTION_LIST: SessionSpec = command("list", -2, flag::NOSCRIPT, list)
+const FUNCTION_LIST: ServerSpec = command("list", -2, flag::NOSCRIPT, list)
     .doc("[LIBRARYNAME pattern] [WITHCODE]", "Shows libraries and their functions.");
 
 /// `FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]`.
@@ -273,7 +273,7 @@ fn list(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-const FUNCTION_STATS: SessionSpec = command("stats", 2, flag::NOSCRIPT | flag::ALLOW_BUSY, stats)
+const FUNCTION_STATS: ServerSpec = command("stats", 2, flag::NOSCRIPT | flag::ALLOW_BUSY, stats)
     .doc("", "Counts libraries and functions.");
 
 /// No function is ever running when another command executes.
@@ -294,7 +294,7 @@ fn stats(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     reply.int(functions as i64);
 }
 
-const FUNCTION_DUMP: SessionSpec =
+const FUNCTION_DUMP: ServerSpec =
     command("dump", 2, flag::NOSCRIPT, dump).doc("", "Gives all libraries as bytes for RESTORE.");
 
 fn dump(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
@@ -303,7 +303,7 @@ fn dump(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     conn.reply().bulk(&quorate_data::commands::dump_libraries(codes));
 }
 
-const FUNCTION_RESTORE: SessionSpec = command("restore", -3, CHANGES | flag::DENYOOM, restore)
+const FUNCTION_RESTORE: ServerSpec = command("restore", -3, CHANGES | flag::DENYOOM, restore)
     .doc("payload [FLUSH|APPEND|REPLACE]", "Keeps what DUMP gave.");
 
 /// `FUNCTION RESTORE payload [FLUSH|APPEND|REPLACE]`.

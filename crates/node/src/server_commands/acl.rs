@@ -1,6 +1,6 @@
 //! ACL: users and what they may do. Like functions they are committed, and every node knows them.
 
-use super::{CATEGORIES, SessionSpec, command, container, run_sub, wrong_subcommand};
+use super::{CATEGORIES, ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::clients::conn::{Conn, Parked};
 use crate::cluster::definitions;
 use crate::protocol::event::{Control, Effect};
@@ -18,13 +18,13 @@ const USER: u32 = ANY | flag::NOSCRIPT;
 const ADMIN: u32 = USER | flag::ADMIN;
 
 /// The command of this file.
-pub(crate) const COMMANDS: &[SessionSpec] = &[ACL];
+pub(crate) const COMMANDS: &[ServerSpec] = &[ACL];
 
-const ACL: SessionSpec =
+const ACL: ServerSpec =
     container("acl", SUBS, |worker, conn, args| run_sub(worker, conn, &ACL, args))
         .doc("", "Users and what they may do.");
 
-const SUBS: &[SessionSpec] = &[
+const SUBS: &[ServerSpec] = &[
     CAT,
     DELUSER,
     DRYRUN,
@@ -52,7 +52,7 @@ fn who(conn: &mut Conn) {
     conn.reply().bulk(&user);
 }
 
-const CAT: SessionSpec = command("cat", -2, USER, cat)
+const CAT: ServerSpec = command("cat", -2, USER, cat)
     .doc("[category]", "Names the categories of commands, or the commands of one.");
 
 fn cat(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -75,7 +75,7 @@ fn cat(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     names.iter().for_each(|name| reply.bulk(name.as_bytes()));
 }
 
-const LIST: SessionSpec = command("list", 2, ADMIN, list).doc("", "Shows all users as rules.");
+const LIST: ServerSpec = command("list", 2, ADMIN, list).doc("", "Shows all users as rules.");
 
 fn list(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     let users = &worker.functions.known.definitions.users;
@@ -87,7 +87,7 @@ fn list(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     }
 }
 
-const USERS: SessionSpec = command("users", 2, ADMIN, names).doc("", "Names all users.");
+const USERS: ServerSpec = command("users", 2, ADMIN, names).doc("", "Names all users.");
 
 fn names(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     let users = &worker.functions.known.definitions.users;
@@ -96,7 +96,7 @@ fn names(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     users.iter().for_each(|user| reply.bulk(&user.name));
 }
 
-const GETUSER: SessionSpec =
+const GETUSER: ServerSpec =
     command("getuser", 3, ADMIN, get).doc("username", "Shows what a user may do.");
 
 fn get(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -215,7 +215,7 @@ impl Worker {
     }
 }
 
-const SETUSER: SessionSpec = command("setuser", -3, ADMIN, set)
+const SETUSER: ServerSpec = command("setuser", -3, ADMIN, set)
     .with(flag::HAS_SECRETS)
     .doc("username [rule...]", "Creates a user, or gives one further rules.");
 
@@ -226,7 +226,7 @@ fn set(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     worker.set_user(conn, args[2], &args[3..]);
 }
 
-const DELUSER: SessionSpec = command("deluser", -3, ADMIN, remove)
+const DELUSER: ServerSpec = command("deluser", -3, ADMIN, remove)
     .doc("username...", "Removes users, and closes their connections.");
 
 fn remove(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -245,7 +245,7 @@ fn remove(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     worker.change_definitions(conn, &definitions::Change::Users(Change::Remove(names)));
 }
 
-const DRYRUN: SessionSpec = command("dryrun", -4, ADMIN, dry_run)
+const DRYRUN: ServerSpec = command("dryrun", -4, ADMIN, dry_run)
     .doc("username command [arg...]", "Tells whether a user may execute a command.");
 
 fn dry_run(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -268,7 +268,7 @@ fn dry_run(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-const GENPASS: SessionSpec =
+const GENPASS: ServerSpec =
     command("genpass", -2, USER | flag::NO_MULTI, draw_password).doc("[bits]", "Draws a password.");
 
 /// The outside draws it: what is random here can be foretold.

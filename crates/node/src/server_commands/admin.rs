@@ -3,17 +3,17 @@
 
 use super::latency::LATENCY;
 use super::slowlog::SLOWLOG;
-use super::{SessionSpec, command, container, run_sub};
+use super::{ServerSpec, command, container, run_sub};
 use quorate_data::command::flag;
 
 /// The commands of this file.
-pub(crate) const COMMANDS: &[SessionSpec] = &[LATENCY, MODULE, SLOWLOG];
+pub(crate) const COMMANDS: &[ServerSpec] = &[LATENCY, MODULE, SLOWLOG];
 
-const MODULE: SessionSpec =
+const MODULE: ServerSpec =
     container("module", MODULE_SUBS, |worker, conn, args| run_sub(worker, conn, &MODULE, args))
         .doc("", "Belongs to Redis' modules.");
 
-const MODULE_SUBS: &[SessionSpec] =
+const MODULE_SUBS: &[ServerSpec] =
     &[command("list", 2, flag::ADMIN | flag::NOSCRIPT, |_, conn, _| conn.reply().array(0))
         .doc("", "Names the modules: there are none.")];
 

@@ -1,6 +1,6 @@
 //! COMMAND: what commands there are, told from their tables.
 
-use super::{SessionSpec, command, docs, run_sub};
+use super::{ServerSpec, command, docs, run_sub};
 use crate::clients::conn::Conn;
 use crate::worker::Worker;
 use crate::worker::command::{Command, Entry};
@@ -12,9 +12,9 @@ use quorate_resp::Reply;
 const ANY: u32 = flag::LOADING | flag::STALE;
 
 /// The command of this file.
-pub(crate) const COMMANDS: &[SessionSpec] = &[COMMAND];
+pub(crate) const COMMANDS: &[ServerSpec] = &[COMMAND];
 
-const COMMAND: SessionSpec = command("command", -1, ANY, |worker, conn, args| {
+const COMMAND: ServerSpec = command("command", -1, ANY, |worker, conn, args| {
     if args.len() == 1 {
         info(worker, conn, args);
     } else {
@@ -25,7 +25,7 @@ const COMMAND: SessionSpec = command("command", -1, ANY, |worker, conn, args| {
 .categories(&["connection"])
 .doc("", "Describes all commands.");
 
-const SUBS: &[SessionSpec] = &[
+const SUBS: &[ServerSpec] = &[
     COUNT,
     DOCS,
     command("getkeys", -3, ANY, |w, conn, args| keys(w, conn, args, false))
@@ -129,14 +129,14 @@ pub(super) fn names_in_category(worker: &Worker, category: &[u8]) -> Vec<String>
 
 // --- INFO ------------------------------------------------------------------------------------
 
-const COUNT: SessionSpec = command("count", 2, ANY, count).doc("", "Counts the commands.");
+const COUNT: ServerSpec = command("count", 2, ANY, count).doc("", "Counts the commands.");
 
 fn count(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     let count = worker.commands.all().len();
     conn.reply().int(count as i64);
 }
 
-const INFO: SessionSpec = command("info", -2, ANY, info)
+const INFO: ServerSpec = command("info", -2, ANY, info)
     .doc("[command...]", "Describes commands: flags, keys, categories.");
 
 fn info(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -366,7 +366,7 @@ fn keys(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]], with_flags: bool) 
 
 // --- LIST and DOCS ---------------------------------------------------------------------------
 
-const LIST: SessionSpec = command("list", -2, ANY, list)
+const LIST: ServerSpec = command("list", -2, ANY, list)
     .doc("[FILTERBY MODULE|ACLCAT|PATTERN value]", "Names the commands.");
 
 fn list(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -397,7 +397,7 @@ fn all_names(worker: &Worker) -> Vec<String> {
     all.flat_map(|entry| named(entry.command)).map(|(name, _)| name).collect()
 }
 
-const DOCS: SessionSpec =
+const DOCS: ServerSpec =
     command("docs", -2, ANY, document).doc("[command...]", "Documents commands.");
 
 fn document(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {

@@ -2,7 +2,7 @@
 
 use super::connection::{BAD_NAME, is_printable};
 use super::tracking::{CACHING, GETREDIR, TRACKING, TRACKINGINFO, redirect_of};
-use super::{SessionSpec, command, container, run_sub, wrong_subcommand};
+use super::{ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::clients::conn::{Conn, Parked, ReplyMode};
 use crate::clients::job::State;
 use crate::protocol::event::Effect;
@@ -24,16 +24,16 @@ use std::fmt::Write as _;
 mod tests;
 
 /// The command of this file.
-pub(crate) const COMMANDS: &[SessionSpec] = &[CLIENT];
+pub(crate) const COMMANDS: &[ServerSpec] = &[CLIENT];
 
-const CLIENT: SessionSpec =
+const CLIENT: ServerSpec =
     container("client", SUBS, |worker, conn, args| run_sub(worker, conn, &CLIENT, args))
         .doc("", "Client connections.");
 
 const ANY: u32 = flag::NOSCRIPT | flag::LOADING | flag::STALE;
 const ADMIN: u32 = ANY | flag::ADMIN;
 
-const SUBS: &[SessionSpec] = &[
+const SUBS: &[ServerSpec] = &[
     CACHING,
     GETNAME,
     GETREDIR,
@@ -65,7 +65,7 @@ const SUBS: &[SessionSpec] = &[
 
 pub(super) const SYNTAX: &str = "ERR syntax error";
 
-const GETNAME: SessionSpec =
+const GETNAME: ServerSpec =
     command("getname", 2, ANY, getname).doc("", "Tells the name of this connection.");
 
 fn getname(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
@@ -78,7 +78,7 @@ fn getname(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     conn.name = name;
 }
 
-const SETNAME: SessionSpec =
+const SETNAME: ServerSpec =
     command("setname", 3, ANY, setname).doc("name", "Names this connection.");
 
 fn setname(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -90,7 +90,7 @@ fn setname(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-const SETINFO: SessionSpec =
+const SETINFO: ServerSpec =
     command("setinfo", 4, ANY, setinfo).doc("LIB-NAME|LIB-VER value", "Names the client library.");
 
 fn setinfo(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -121,7 +121,7 @@ fn switch(conn: &mut Conn, args: &[&[u8]], field: fn(&mut Conn) -> &mut bool) {
     conn.reply().ok();
 }
 
-const REPLY: SessionSpec =
+const REPLY: ServerSpec =
     command("reply", 3, ANY, reply).doc("ON|OFF|SKIP", "Chooses whether commands are replied to.");
 
 fn reply(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -145,7 +145,7 @@ fn reply(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 
 // --- lists -----------------------------------------------------------------------------------
 
-const INFO: SessionSpec =
+const INFO: ServerSpec =
     command("info", 2, ANY, info).doc("", "Describes this connection in a line.");
 
 fn info(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
@@ -153,7 +153,7 @@ fn info(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     conn.reply().verbatim("txt", &format!("{line}\n"));
 }
 
-const LIST: SessionSpec = command("list", -2, ADMIN, list)
+const LIST: ServerSpec = command("list", -2, ADMIN, list)
     .doc("[TYPE type] [ID id...]", "Describes each connection in a line.");
 
 fn list(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -287,7 +287,7 @@ fn last_command(conn: &Conn) -> String {
 
 // --- KILL ------------------------------------------------------------------------------------
 
-const KILL: SessionSpec =
+const KILL: ServerSpec =
     command("kill", -3, ADMIN, kill).doc("address|[filter value]...", "Closes connections.");
 
 fn kill(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -356,7 +356,7 @@ impl Worker {
 
 // --- UNBLOCK ---------------------------------------------------------------------------------
 
-const UNBLOCK: SessionSpec = command("unblock", -3, ADMIN, unblock)
+const UNBLOCK: ServerSpec = command("unblock", -3, ADMIN, unblock)
     .doc("id [TIMEOUT|ERROR]", "Ends the wait of a blocked client.");
 
 fn unblock(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -415,7 +415,7 @@ impl Worker {
 
 // --- PAUSE -----------------------------------------------------------------------------------
 
-const PAUSE: SessionSpec = command("pause", -3, ADMIN, pause)
+const PAUSE: ServerSpec = command("pause", -3, ADMIN, pause)
     .doc("timeout [WRITE|ALL]", "Lets commands wait for so many milliseconds.");
 
 fn pause(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {

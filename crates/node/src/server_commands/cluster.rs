@@ -12,7 +12,7 @@
 #[cfg(test)]
 mod tests;
 
-use super::{SessionSpec, command, container, run_sub};
+use super::{ServerSpec, command, container, run_sub};
 use crate::clients::conn::{Conn, Redirects};
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
@@ -31,7 +31,7 @@ const LOOKS: u32 = flag::ADMIN | flag::STALE;
 const CHANGES: u32 = LOOKS | flag::NO_ASYNC_LOADING;
 
 /// The commands of Redis Cluster.
-pub(crate) const COMMANDS: &[SessionSpec] = &[
+pub(crate) const COMMANDS: &[ServerSpec] = &[
     CLUSTER,
     command("asking", 1, flag::FAST, |worker, conn, _| understands(worker, conn, Redirects::All))
         .categories(&["connection"])
@@ -48,7 +48,7 @@ pub(crate) const COMMANDS: &[SessionSpec] = &[
     .doc("", "Ends READONLY."),
 ];
 
-const CLUSTER: SessionSpec =
+const CLUSTER: ServerSpec =
     container("cluster", SUBS, |worker, conn, args| match worker.in_cluster() {
         true => run_sub(worker, conn, &CLUSTER, args),
         false => conn.error(DISABLED),
@@ -62,7 +62,7 @@ const DISABLED: &str = "ERR This instance has cluster support disabled";
 const ARRANGED: &str = "ERR This cluster arranges its nodes, slots and leaders itself. Nodes join with \
                         `quorate serve --join`, and leave with `quorate node drain` and `remove`";
 
-const SUBS: &[SessionSpec] = &[
+const SUBS: &[ServerSpec] = &[
     command("addslots", -3, CHANGES, arranged)
         .doc("slot...", "Answers with an error: the cluster places slots itself."),
     command("addslotsrange", -4, CHANGES, arranged)
@@ -200,7 +200,7 @@ fn copies_of(all: &BTreeMap<NodeId, Seen>, master: NodeId) -> Vec<(NodeId, &Seen
     copies.map(|(node, seen)| (*node, seen)).collect()
 }
 
-const SHOW_SLOTS: SessionSpec =
+const SHOW_SLOTS: ServerSpec =
     command("slots", 2, SEES, slots).doc("", "Shows which node leads which slots.");
 
 fn slots(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
@@ -233,7 +233,7 @@ fn slots(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     }
 }
 
-const SHARDS: SessionSpec =
+const SHARDS: ServerSpec =
     command("shards", 2, SEES, shards).doc("", "Shows the masters with their slots and replicas.");
 
 fn shards(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
@@ -306,7 +306,7 @@ fn line(worker: &Worker, node: NodeId, seen: &Seen) -> String {
     text + "\n"
 }
 
-const NODES: SessionSpec =
+const NODES: ServerSpec =
     command("nodes", 2, SEES, nodes).doc("", "Describes each node in a line.");
 
 fn nodes(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
@@ -339,9 +339,8 @@ fn unknown_node(conn: &mut Conn, id: &[u8]) {
     conn.error(&format!("ERR Unknown node {}", String::from_utf8_lossy(id)));
 }
 
-const COUNT_FAILURE_REPORTS: SessionSpec =
-    command("count-failure-reports", 3, LOOKS, count_reports)
-        .doc("node", "Counts who takes a node for dead.");
+const COUNT_FAILURE_REPORTS: ServerSpec = command("count-failure-reports", 3, LOOKS, count_reports)
+    .doc("node", "Counts who takes a node for dead.");
 
 /// Nodes judge for themselves whom they reach.
 fn count_reports(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -351,7 +350,7 @@ fn count_reports(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-const MYSHARDID: SessionSpec =
+const MYSHARDID: ServerSpec =
     command("myshardid", 2, SEES, my_shard).doc("", "Names the master that this node belongs to.");
 
 fn my_shard(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
@@ -360,7 +359,7 @@ fn my_shard(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     conn.reply().bulk(name(master.unwrap_or(own)).as_bytes());
 }
 
-const INFO: SessionSpec =
+const INFO: ServerSpec =
     command("info", 2, SEES, info).doc("", "Tells whether every slot has a leader.");
 
 fn info(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
@@ -389,7 +388,7 @@ fn info(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     conn.reply().verbatim("txt", &text);
 }
 
-const LINKS: SessionSpec =
+const LINKS: ServerSpec =
     command("links", 2, SEES, links).doc("", "Shows the links of this node to others.");
 
 fn links(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
@@ -416,7 +415,7 @@ fn links(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 
 // --- the keys of a slot ----------------------------------------------------------------------
 
-const COUNTKEYSINSLOT: SessionSpec =
+const COUNTKEYSINSLOT: ServerSpec =
     command("countkeysinslot", 3, SEES, count_keys).doc("slot", "Counts the keys of a slot.");
 
 /// `CLUSTER COUNTKEYSINSLOT slot`.
@@ -430,7 +429,7 @@ fn count_keys(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-const GETKEYSINSLOT: SessionSpec =
+const GETKEYSINSLOT: ServerSpec =
     command("getkeysinslot", 4, SEES, get_keys).doc("slot count", "Names keys of a slot.");
 
 /// `CLUSTER GETKEYSINSLOT slot count`.

@@ -3,7 +3,7 @@
 
 use super::acl::log::DENIALS_MAX;
 use super::slowlog::SLOW_COMMANDS_MAX;
-use super::{SessionSpec, command, container, run_sub};
+use super::{ServerSpec, command, container, run_sub};
 use crate::clients::conn::{Conn, SUBSCRIBER_BYTES_MAX};
 use crate::cluster::definitions::{self, SharedSettings};
 use crate::cluster::layout::NewSize;
@@ -24,15 +24,15 @@ use std::sync::Arc;
 pub(crate) mod accepted;
 
 /// The command of this file.
-pub(crate) const COMMANDS: &[SessionSpec] = &[CONFIG];
+pub(crate) const COMMANDS: &[ServerSpec] = &[CONFIG];
 
-const CONFIG: SessionSpec =
+const CONFIG: ServerSpec =
     container("config", SUBS, |worker, conn, args| run_sub(worker, conn, &CONFIG, args))
         .doc("", "Settings of the server.");
 
 const ADMIN: u32 = flag::ADMIN | flag::NOSCRIPT | flag::LOADING | flag::STALE;
 
-const SUBS: &[SessionSpec] = &[
+const SUBS: &[ServerSpec] = &[
     GET,
     Spec::help(help),
     command("resetstat", 2, ADMIN, |worker, conn, _| worker.ask(conn, &Question::ResetStats))
@@ -311,7 +311,7 @@ fn output_limits(config: &Config) -> String {
     format!("normal {normal} 0 0 slave 0 0 0 pubsub {pubsub} 0 0")
 }
 
-const GET: SessionSpec =
+const GET: ServerSpec =
     command("get", -3, ADMIN, get).doc("pattern...", "Shows the settings whose names match.");
 
 fn get(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -344,7 +344,7 @@ fn get(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-const SET: SessionSpec = command("set", -4, ADMIN, set)
+const SET: ServerSpec = command("set", -4, ADMIN, set)
     .with(flag::HAS_SECRETS)
     .doc("(setting value)...", "Changes settings until the next start.");
 
@@ -470,7 +470,7 @@ fn appendfsync(worker: &Worker, text: &[u8]) -> Result<String, String> {
     Ok(word)
 }
 
-const REWRITE: SessionSpec =
+const REWRITE: ServerSpec =
     command("rewrite", 2, ADMIN, rewrite).doc("", "Writes the settings to the configuration file.");
 
 /// The configuration file is the operator's: what `CONFIG SET` changed lasts until a restart.

@@ -1,6 +1,6 @@
 //! PING, ECHO, HELLO, AUTH, SELECT, QUIT, RESET.
 
-use super::{REDIS_VERSION, SessionSpec, command};
+use super::{REDIS_VERSION, ServerSpec, command};
 use crate::clients::conn::{Conn, Parked, Redirects, ReplyMode};
 use crate::users::DEFAULT;
 use crate::users::rights::Access;
@@ -14,7 +14,7 @@ const BEFORE_AUTH: u32 =
     flag::NOSCRIPT | flag::LOADING | flag::STALE | flag::FAST | flag::NO_AUTH | flag::ALLOW_BUSY;
 
 /// The commands of this file.
-pub(crate) const COMMANDS: &[SessionSpec] = &[
+pub(crate) const COMMANDS: &[ServerSpec] = &[
     PING,
     command("echo", 2, flag::LOADING | flag::STALE | flag::FAST, |_, conn, args| {
         conn.reply().bulk(args[1]);
@@ -29,7 +29,7 @@ pub(crate) const COMMANDS: &[SessionSpec] = &[
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 
-pub(crate) const PING: SessionSpec = command("ping", -1, flag::FAST | flag::FOR_SUBSCRIBERS, ping)
+pub(crate) const PING: ServerSpec = command("ping", -1, flag::FAST | flag::FOR_SUBSCRIBERS, ping)
     .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
     .doc("[message]", "Tells that the server is there.");
 
@@ -49,7 +49,7 @@ fn ping(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-const HELLO: SessionSpec = command("hello", -1, BEFORE_AUTH, hello).with(flag::HAS_SECRETS).doc(
+const HELLO: ServerSpec = command("hello", -1, BEFORE_AUTH, hello).with(flag::HAS_SECRETS).doc(
     "[protover [AUTH username password] [SETNAME name]]",
     "Chooses the protocol version and tells who is there.",
 );
@@ -132,7 +132,7 @@ pub(super) fn is_printable(text: &[u8]) -> bool {
     text.iter().all(u8::is_ascii_graphic)
 }
 
-const AUTH: SessionSpec = command("auth", -2, BEFORE_AUTH, auth)
+const AUTH: ServerSpec = command("auth", -2, BEFORE_AUTH, auth)
     .with(flag::HAS_SECRETS)
     .doc("[username] password", "Logs in.");
 
@@ -157,13 +157,13 @@ fn auth(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     conn.error(WRONG_PASSWORD);
 }
 
-pub(crate) const SELECT: SessionSpec =
+pub(crate) const SELECT: ServerSpec =
     command("select", 2, flag::LOADING | flag::STALE | flag::FAST, select)
         .doc("index", "Chooses the database, 0 to 15.");
 
 fn select(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     if !conn.in_exec {
-        match worker.await_database(conn, Command::Session(&SELECT), args) {
+        match worker.await_database(conn, Command::Server(&SELECT), args) {
             Ok(false) => {}
             Ok(true) => return,
             Err(text) => return conn.error(text),
@@ -178,7 +178,7 @@ fn select(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-const SWAPDB: SessionSpec =
+const SWAPDB: ServerSpec =
     command("swapdb", 3, flag::WRITE | flag::FAST | flag::NO_MULTI, |worker, conn, args| {
         worker.swap_databases(conn, args);
     })
@@ -186,9 +186,9 @@ const SWAPDB: SessionSpec =
     .doc("index1 index2", "Gives two databases each other's number.");
 
 /// What is documented among the commands about the server.
-pub(crate) const SERVER: &[SessionSpec] = &[SWAPDB];
+pub(crate) const SERVER: &[ServerSpec] = &[SWAPDB];
 
-const QUIT: SessionSpec =
+const QUIT: ServerSpec =
     command("quit", -1, BEFORE_AUTH | flag::FOR_SUBSCRIBERS | flag::UNQUEUED, quit)
         .doc("", "Closes the connection.");
 
@@ -197,7 +197,7 @@ fn quit(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     conn.parked = Some(Parked::Closing);
 }
 
-const RESET: SessionSpec =
+const RESET: ServerSpec =
     command("reset", 1, BEFORE_AUTH | flag::FOR_SUBSCRIBERS | flag::UNQUEUED, reset)
         .doc("", "Brings the connection back to how it began.");
 

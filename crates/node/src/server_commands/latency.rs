@@ -1,6 +1,6 @@
 //! LATENCY: how long the commands took that this node has executed.
 
-use super::{SessionSpec, command, container, run_sub};
+use super::{ServerSpec, command, container, run_sub};
 use crate::clients::conn::Conn;
 use crate::protocol::message::{Question, SpikeView};
 use crate::stats::calls::CallCounts;
@@ -11,11 +11,11 @@ use std::fmt::Write as _;
 
 const ADMIN: u32 = flag::LOADING | flag::STALE | flag::NOSCRIPT | flag::ADMIN;
 
-pub(super) const LATENCY: SessionSpec =
+pub(super) const LATENCY: ServerSpec =
     container("latency", SUBS, |worker, conn, args| run_sub(worker, conn, &LATENCY, args))
         .doc("", "How long commands took.");
 
-const SUBS: &[SessionSpec] = &[
+const SUBS: &[ServerSpec] = &[
     command("doctor", 2, ADMIN, |worker, conn, _| {
         worker.ask(conn, &Question::Spikes(SpikeView::Judged));
     })
@@ -38,7 +38,7 @@ const SUBS: &[SessionSpec] = &[
     .doc("[event...]", "Forgets the latencies of events."),
 ];
 
-const HISTOGRAM: SessionSpec =
+const HISTOGRAM: ServerSpec =
     command("histogram", -2, ADMIN, histogram).doc("[command...]", "Shows how long commands took.");
 
 fn histogram(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {

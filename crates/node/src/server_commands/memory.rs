@@ -1,7 +1,7 @@
 //! MEMORY, as far as it is about the server: what takes its memory, and whether that is too much.
 //! `MEMORY USAGE` is about a key, and a command of the data layer.
 
-use super::{SessionSpec, command, container, run_sub};
+use super::{ServerSpec, command, container, run_sub};
 use crate::clients::conn::Conn;
 use crate::protocol::message::{Answer, Question};
 use crate::stats::Stats;
@@ -9,13 +9,13 @@ use crate::worker::Worker;
 use quorate_data::command::flag;
 
 /// What MEMORY is with one of [`SUBS`].
-pub(super) const COMMAND: SessionSpec =
+pub(super) const COMMAND: ServerSpec =
     container("memory", SUBS, |worker, conn, args| run_sub(worker, conn, &COMMAND, args));
 
 /// Other workers are asked, which nothing waits for inside a transaction or script.
 const ALONE: u32 = flag::NO_MULTI | flag::NOSCRIPT;
 
-const SUBS: &[SessionSpec] = &[
+const SUBS: &[ServerSpec] = &[
     command("doctor", 2, ALONE, |worker, conn, _| {
         worker.ask(conn, &Question::Memory { doctor: true });
     })
@@ -29,7 +29,7 @@ const SUBS: &[SessionSpec] = &[
     .doc("", "Tells what takes the memory of this node."),
 ];
 
-const MALLOC_STATS: SessionSpec = command("malloc-stats", 2, ALONE, malloc_stats)
+const MALLOC_STATS: ServerSpec = command("malloc-stats", 2, ALONE, malloc_stats)
     .doc("", "Says that the allocator keeps no statistics.");
 
 fn malloc_stats(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {

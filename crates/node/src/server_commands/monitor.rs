@@ -3,7 +3,7 @@
 //! Every worker knows who watches. The one that a command comes to writes the line, and sends it to
 //! the workers of those clients.
 
-use super::{SessionSpec, command};
+use super::{ServerSpec, command};
 use crate::clients::conn::{Conn, SUBSCRIBER_BYTES_MAX};
 use crate::notify::pubsub::write_message_to;
 use crate::protocol::ids::{ConnId, WorkerId};
@@ -22,7 +22,7 @@ const LINE_BYTES_MAX: usize = 64 << 10;
 /// At the bound: the line says how many more there are.
 const ARG_BYTES_MAX: usize = 16 << 10;
 
-pub(super) const MONITOR: SessionSpec =
+pub(super) const MONITOR: ServerSpec =
     command("monitor", 1, flag::ADMIN | flag::NOSCRIPT | flag::LOADING | flag::STALE, monitor)
         .doc("", "Shows the commands that the clients of this node send.");
 

@@ -1,6 +1,6 @@
 //! `QUORATE`: what this server has and Redis has not.
 
-use super::{SessionSpec, command, container, help, run_sub};
+use super::{ServerSpec, command, container, help, run_sub};
 use crate::clients::conn::Conn;
 use crate::protocol::message::Question;
 use crate::replication::replica::ReplicaView;
@@ -9,9 +9,9 @@ use quorate_data::command::flag;
 use quorate_data::parse::is_word;
 
 /// The command.
-pub(crate) const COMMANDS: &[SessionSpec] = &[QUORATE];
+pub(crate) const COMMANDS: &[ServerSpec] = &[QUORATE];
 
-const QUORATE: SessionSpec =
+const QUORATE: ServerSpec =
     container("quorate", SUBS, |worker, conn, args| run_sub(worker, conn, &QUORATE, args))
         .with(flag::NO_MULTI_IN_CLUSTER)
         .doc("", "What this server has and Redis has not.");
@@ -23,7 +23,7 @@ const LATER: u32 = ANY | flag::NO_MULTI;
 
 const ADMIN: u32 = LATER | flag::ADMIN;
 
-const SUBS: &[SessionSpec] = &[
+const SUBS: &[ServerSpec] = &[
     command("after", -3, LATER, super::eventual::after)
         .categories(&["connection"])
         .doc("token [timeout]", "Waits until this node serves all that another one had shown."),
@@ -64,7 +64,7 @@ fn cluster(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-const CROSSSLOT: SessionSpec = command("crossslot", 3, ANY, cross_slot)
+const CROSSSLOT: ServerSpec = command("crossslot", 3, ANY, cross_slot)
     .categories(&["connection"])
     .doc("ALLOW|REFUSE", "Takes commands with keys of several slots, or not.");
 
@@ -78,7 +78,7 @@ fn cross_slot(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     conn.reply().ok();
 }
 
-const HELP: SessionSpec = command("help", 2, ANY, show_help)
+const HELP: ServerSpec = command("help", 2, ANY, show_help)
     .categories(&["connection"])
     .doc("", "Describes the subcommands.");
 

@@ -1,7 +1,7 @@
 //! The commands by which whole data sets come from Redis and go there: REPLICAOF, BGSAVE, SYNC and what
 //! belongs to them.
 
-use super::{SessionSpec, command};
+use super::{ServerSpec, command};
 use crate::clients::conn::{Conn, Parked};
 use crate::cluster::definitions::{Change, Server};
 use crate::protocol::event::Effect;
@@ -16,7 +16,7 @@ const REPLICATION: u32 = ADMIN | flag::STALE | flag::NO_ASYNC_LOADING | flag::NO
 const QUICK: u32 = flag::LOADING | flag::STALE | flag::FAST;
 
 /// The commands of this file.
-pub(crate) const COMMANDS: &[SessionSpec] = &[
+pub(crate) const COMMANDS: &[ServerSpec] = &[
     command("replicaof", -3, REPLICATION, replicaof)
         .doc("(host port [REPLACE]|NO ONE [FORCE])", "Follows a Redis server, or none any more."),
     command("slaveof", -3, REPLICATION, replicaof)
@@ -76,7 +76,7 @@ fn replicaof(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     ask_outside(worker, conn, SyncTask::Follow(source));
 }
 
-const ROLE: SessionSpec = command("role", 1, QUICK | flag::NOSCRIPT, role)
+const ROLE: ServerSpec = command("role", 1, QUICK | flag::NOSCRIPT, role)
     .categories(&["admin", "dangerous"])
     .doc("", "Tells the role in replication.");
 
@@ -98,7 +98,7 @@ fn role(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 
 // --- RDB files -------------------------------------------------------------------------------
 
-const LASTSAVE: SessionSpec = command("lastsave", 1, QUICK, lastsave)
+const LASTSAVE: ServerSpec = command("lastsave", 1, QUICK, lastsave)
     .categories(&["admin", "dangerous"])
     .nondeterministic()
     .doc("", "Tells when the last RDB file was complete, or the server started.");

@@ -1,6 +1,6 @@
 //! INFO, TIME, LOLWUT, SHUTDOWN, and the commands by which Redis is asked how safe a write is.
 
-use super::{SessionSpec, command};
+use super::{ServerSpec, command};
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::wait::Answer;
 use crate::config::Durability;
@@ -14,7 +14,7 @@ const ADMIN: u32 = flag::ADMIN | flag::NOSCRIPT;
 const QUICK: u32 = flag::LOADING | flag::STALE | flag::FAST;
 
 /// The commands of this file.
-pub(crate) const COMMANDS: &[SessionSpec] = &[
+pub(crate) const COMMANDS: &[ServerSpec] = &[
     command("info", -1, flag::LOADING | flag::STALE, super::info::info_command)
         .categories(&["dangerous"])
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
@@ -30,12 +30,12 @@ pub(crate) const COMMANDS: &[SessionSpec] = &[
 ];
 
 /// WAIT and WAITAOF.
-pub(crate) const GENERIC: &[SessionSpec] = &[WAIT, WAITAOF];
+pub(crate) const GENERIC: &[ServerSpec] = &[WAIT, WAITAOF];
 
 const NOT_INTEGER: &str = "ERR value is not an integer or out of range";
 const SYNTAX: &str = "ERR syntax error";
 
-const TIME: SessionSpec =
+const TIME: ServerSpec =
     command("time", 1, QUICK, time).nondeterministic().doc("", "Tells the time of the server.");
 
 fn time(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
@@ -54,7 +54,7 @@ fn timeout_error(text: &[u8]) -> Option<&'static str> {
     }
 }
 
-const WAIT: SessionSpec = command("wait", 3, 0, wait)
+const WAIT: ServerSpec = command("wait", 3, 0, wait)
     .categories(&["connection"])
     .tips(&["request_policy:all_shards", "response_policy:agg_min"])
     .doc("numreplicas timeout", "Waits until replicas have the writes of this connection.");
@@ -83,7 +83,7 @@ fn wait_for_copies(
     worker.wait_for_copies(conn, wanted.max(0) as u64, timeout_ms, answer);
 }
 
-const WAITAOF: SessionSpec = command("waitaof", 4, flag::NOSCRIPT, waitaof)
+const WAITAOF: ServerSpec = command("waitaof", 4, flag::NOSCRIPT, waitaof)
     .categories(&["connection"])
     .tips(&["request_policy:all_shards", "response_policy:agg_min"])
     .doc("numlocal numreplicas timeout", "Waits until the writes of this connection are on disk.");
@@ -110,7 +110,7 @@ fn waitaof(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 
 // --- stopping --------------------------------------------------------------------------------
 
-const SHUTDOWN: SessionSpec = command(
+const SHUTDOWN: ServerSpec = command(
     "shutdown",
     -1,
     ADMIN | flag::LOADING | flag::STALE | flag::NO_MULTI | flag::ALLOW_BUSY,
@@ -139,7 +139,7 @@ fn shutdown(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 
 const HALL: (usize, usize) = (41, 13);
 
-const LOLWUT: SessionSpec = command("lolwut", -1, flag::READONLY | flag::FAST, lolwut)
+const LOLWUT: ServerSpec = command("lolwut", -1, flag::READONLY | flag::FAST, lolwut)
     .doc("[VERSION version]", "Holds a meeting.");
 
 /// `LOLWUT [VERSION v]`: a meeting, and whether it is quorate.

@@ -2,7 +2,7 @@
 //!
 //! Each worker keeps those of its own clients, so one that executes another's command tells it.
 
-use super::{SessionSpec, command, container, run_sub, wrong_subcommand};
+use super::{ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::clients::conn::Conn;
 use crate::protocol::ids::{ConnId, Owner};
 use crate::protocol::message::{Message, Question};
@@ -32,11 +32,11 @@ pub(crate) struct SlowLog {
 
 const ADMIN: u32 = flag::LOADING | flag::STALE | flag::ADMIN;
 
-pub(super) const SLOWLOG: SessionSpec =
+pub(super) const SLOWLOG: ServerSpec =
     container("slowlog", SUBS, |worker, conn, args| run_sub(worker, conn, &SLOWLOG, args))
         .doc("", "Slow commands.");
 
-const SUBS: &[SessionSpec] = &[
+const SUBS: &[ServerSpec] = &[
     GET,
     Spec::help(help),
     command("len", 2, ADMIN, |worker, conn, _| worker.ask(conn, &Question::SlowLogLen))
@@ -45,7 +45,7 @@ const SUBS: &[SessionSpec] = &[
         .doc("", "Empties the slow log."),
 ];
 
-const GET: SessionSpec =
+const GET: ServerSpec =
     command("get", -2, ADMIN, get).doc("[count]", "Shows the newest entries of the slow log.");
 
 fn get(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {

@@ -1,6 +1,6 @@
 //! CLIENT TRACKING and its kin: see `notify/tracking.rs`.
 
-use super::{SessionSpec, command};
+use super::{ServerSpec, command};
 use crate::clients::conn::Conn;
 use crate::clients::memory;
 use crate::cluster::EVENTS_LEVEL;
@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 const ANY: u32 = flag::NOSCRIPT | flag::LOADING | flag::STALE;
 
-pub(super) const TRACKING: SessionSpec = command("tracking", -3, ANY, tracking).doc(
+pub(super) const TRACKING: ServerSpec = command("tracking", -3, ANY, tracking).doc(
     "ON|OFF [REDIRECT client-id] [(PREFIX prefix)...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
     "Has changes told of keys whose values the client keeps, or not.",
 );
@@ -170,7 +170,7 @@ impl Worker {
     }
 }
 
-pub(super) const CACHING: SessionSpec = command("caching", 3, ANY, caching)
+pub(super) const CACHING: ServerSpec = command("caching", 3, ANY, caching)
     .doc("YES|NO", "Has the keys of the next command tracked, or not.");
 
 fn caching(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -198,7 +198,7 @@ fn caching(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     conn.reply().ok();
 }
 
-pub(super) const GETREDIR: SessionSpec = command("getredir", 2, ANY, |_, conn, _| {
+pub(super) const GETREDIR: ServerSpec = command("getredir", 2, ANY, |_, conn, _| {
     let redirect = redirect_of(conn);
     conn.reply().int(redirect);
 })
@@ -209,7 +209,7 @@ pub(super) fn redirect_of(conn: &Conn) -> i64 {
     conn.tracking.as_ref().map_or(-1, |tracking| tracking.options.redirect as i64)
 }
 
-pub(super) const TRACKINGINFO: SessionSpec =
+pub(super) const TRACKINGINFO: ServerSpec =
     command("trackinginfo", 2, ANY, tracking_info).doc("", "Shows how tracking is set.");
 
 fn tracking_info(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {

@@ -1,6 +1,6 @@
 //! Every command by its name, and what its [`Spec`] says, whoever executes it.
 
-use crate::server_commands::{self, SessionSpec, other_half};
+use crate::server_commands::{self, ServerSpec, other_half};
 use quorate_data::Spec;
 use quorate_data::command::{Channels, Family, KeyPositions, KeyUse, Keys, Split, flag};
 use quorate_data::database;
@@ -11,7 +11,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 #[derive(Clone, Copy)]
 pub(crate) enum Command {
     Data(&'static Spec),
-    Session(&'static SessionSpec),
+    Server(&'static ServerSpec),
 }
 
 impl std::fmt::Debug for Command {
@@ -25,7 +25,7 @@ macro_rules! ask {
     ($command:expr, $spec:ident => $answer:expr) => {
         match $command {
             Command::Data($spec) => $answer,
-            Command::Session($spec) => $answer,
+            Command::Server($spec) => $answer,
         }
     };
 }
@@ -75,7 +75,7 @@ impl Command {
     pub(crate) fn needs_shards(self) -> bool {
         match self {
             Self::Data(_) => true,
-            Self::Session(spec) => spec.is(flag::EXECUTES_QUEUED) || spec.has_keys(),
+            Self::Server(spec) => spec.is(flag::EXECUTES_QUEUED) || spec.has_keys(),
         }
     }
 
@@ -137,9 +137,9 @@ impl Command {
         let mut all: Vec<Self> = match self {
             Self::Data(spec) => {
                 let others = other_half(spec).map_or(&[][..], |half| half.subs);
-                spec.subs.iter().map(Self::Data).chain(others.iter().map(Self::Session)).collect()
+                spec.subs.iter().map(Self::Data).chain(others.iter().map(Self::Server)).collect()
             }
-            Self::Session(spec) => spec.subs.iter().map(Self::Session).collect(),
+            Self::Server(spec) => spec.subs.iter().map(Self::Server).collect(),
         };
         all.sort_unstable_by_key(|sub| sub.name());
         all
@@ -149,9 +149,9 @@ impl Command {
     pub(crate) fn sub_named(self, name: &[u8]) -> Option<Self> {
         match self {
             Self::Data(spec) => spec.sub_named(name).map(Self::Data).or_else(|| {
-                other_half(spec).and_then(|half| half.sub_named(name)).map(Self::Session)
+                other_half(spec).and_then(|half| half.sub_named(name)).map(Self::Server)
             }),
-            Self::Session(spec) => spec.sub_named(name).map(Self::Session),
+            Self::Server(spec) => spec.sub_named(name).map(Self::Server),
         }
     }
 
@@ -164,9 +164,9 @@ impl Command {
     pub(crate) fn for_sub(self, args: &[&[u8]]) -> Result<Self, String> {
         let half = match self {
             Self::Data(spec) => other_half(spec).filter(|half| half.sub_named(args[1]).is_some()),
-            Self::Session(_) => None,
+            Self::Server(_) => None,
         };
-        let it = half.map_or(self, Self::Session);
+        let it = half.map_or(self, Self::Server);
         let checked = ask!(it, spec => spec.sub(args).map(|_| it));
         checked.map_err(|error| error.to_string())
     }
@@ -196,7 +196,7 @@ impl Commands {
             it.add(family, Command::Data);
         }
         for family in server_commands::FAMILIES {
-            it.add(family, Command::Session);
+            it.add(family, Command::Server);
         }
         for commands in [
             quorate_data::commands::INTERNAL,

@@ -214,7 +214,7 @@ impl Worker {
             return ControlFlow::Continue(());
         }
         if conn.multi.is_some() && !command.is(flag::UNQUEUED) {
-            if matches!(command, Command::Session(_)) {
+            if matches!(command, Command::Server(_)) {
                 match self.await_database(conn, command, args) {
                     Ok(false) => {}
                     Ok(true) => return ControlFlow::Break(()),
@@ -246,7 +246,7 @@ impl Worker {
         }
         match command {
             Command::Data(spec) => self.route(conn, spec, args),
-            Command::Session(spec) => self.run_session(conn, spec, args),
+            Command::Server(spec) => self.run_server_command(conn, spec, args),
         }
         if conn.parked.is_none() {
             self.hand_held(conn);
@@ -445,7 +445,7 @@ impl Worker {
     fn forward(&mut self, conn: &mut Conn, worker: WorkerId, command: Command, args: &[&[u8]]) {
         let script = match command {
             Command::Data(spec) => self.travelling_script(spec, args),
-            Command::Session(_) => None,
+            Command::Server(_) => None,
         };
         let args = script.unwrap_or_else(|| Args::new(args));
         let slot = conn.output.reserve(args.memory_bytes());

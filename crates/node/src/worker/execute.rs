@@ -9,7 +9,7 @@ use crate::executor::{
 };
 use crate::protocol::request::{Args, Origin};
 use crate::script::SINCE;
-use crate::server_commands::SessionSpec;
+use crate::server_commands::ServerSpec;
 use crate::shards::Trace;
 use crate::stats::calls::{Called, Caller};
 use crate::worker::dispatch::{Command, ShardList};
@@ -261,10 +261,10 @@ impl Worker {
     }
 
     /// Executes a command about the connection or the server.
-    pub(crate) fn run_session(
+    pub(crate) fn run_server_command(
         &mut self,
         conn: &mut Conn,
-        spec: &'static SessionSpec,
+        spec: &'static ServerSpec,
         args: &[&[u8]],
     ) {
         let start = conn.output.mark();
@@ -281,7 +281,7 @@ impl Worker {
             sub: sub.map_or("", |sub| sub.name),
             flags: spec.flags,
             args,
-            secret_from: Command::Session(spec).secret_from(args),
+            secret_from: Command::Server(spec).secret_from(args),
             failed,
             reply_bytes,
             caller: Some(Caller::Client(self.id, conn.id)),

@@ -458,14 +458,14 @@ impl Worker {
                     all.changed |= done.changed;
                     all.observed = all.observed.max(done.observed);
                 }
-                Some(Command::Session(spec)) => {
+                Some(Command::Server(spec)) => {
                     match &mut self.scripts.deferred_messages {
                         Some(deferred) if spec.channels == Channels::Published => {
                             deferred.push(Args::new(&args));
                             let sharded = matches!(spec.keys, Keys::Range { .. });
                             conn.reply().int(self.pubsub.receivers(sharded, args[1]));
                         }
-                        _ => self.run_session(&mut conn, spec, &args),
+                        _ => self.run_server_command(&mut conn, spec, &args),
                     }
                     replies.push(conn.output.take(|_| Index::MAX));
                 }

@@ -26,13 +26,13 @@ impl LocalCommands {
     /// Replaces the local commands among `queued`; none if it has none.
     pub(crate) fn take_from(queued: &mut [(Command, Args)]) -> Option<Box<Self>> {
         if !queued.iter().any(|(command, _)| is_local(*command))
-            || mutation::active(Mutation::ForwardSessionCommands)
+            || mutation::active(Mutation::ForwardServerCommands)
         {
             return None;
         }
         let local = Box::new(Self { queued: queued.to_vec() });
         for entry in queued.iter_mut().filter(|(command, _)| is_local(*command)) {
-            *entry = (Command::Session(&PING), Args::new(&[PING.name.as_bytes()]));
+            *entry = (Command::Server(&PING), Args::new(&[PING.name.as_bytes()]));
         }
         Some(local)
     }
@@ -45,7 +45,7 @@ pub(crate) fn load_scripts(worker: &mut Worker, conn: &mut Conn) {
         command.name() == "script" && command.with_args(&args.slices()).name() == "load"
     };
     for (command, args) in queued.filter(is_load).cloned().collect::<Vec<_>>() {
-        let Command::Session(spec) = command else { continue };
+        let Command::Server(spec) = command else { continue };
         let start = conn.output.mark();
         conn.in_exec = true;
         (spec.run)(worker, conn, &args.slices());
@@ -83,9 +83,9 @@ fn run(worker: &mut Worker, conn: &mut Conn, local: &LocalCommands, replies: &[&
     for ((command, args), reply) in local.queued.iter().zip(replies) {
         may_track_now |= changes_tracking(*command);
         match command {
-            Command::Session(spec) if is_local(*command) => {
+            Command::Server(spec) if is_local(*command) => {
                 let start = conn.output.mark();
-                worker.run_session(conn, spec, &args.slices());
+                worker.run_server_command(conn, spec, &args.slices());
                 out.extend(conn.output.buffer().drain(start..));
             }
             _ => {
@@ -104,6 +104,6 @@ fn run(worker: &mut Worker, conn: &mut Conn, local: &LocalCommands, replies: &[&
 
 /// Messages are published when the transaction commits, and `SELECT` has named the keys already.
 fn is_local(command: Command) -> bool {
-    matches!(command, Command::Session(spec)
+    matches!(command, Command::Server(spec)
         if spec.channels != Channels::Published && ![PING.name, SELECT.name].contains(&spec.name))
 }

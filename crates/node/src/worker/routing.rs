@@ -312,7 +312,7 @@ impl Worker {
                     }
                     Err(Undivided::Wrong(text)) => return Err(text),
                 },
-                Command::Session(_) => {
+                Command::Server(_) => {
                     // It may tell others something, and does so once.
                     division.writes = true;
                     Step::Whole(division.add(coordinator, args.clone()))
@@ -366,7 +366,7 @@ impl Worker {
             Command::Data(spec) => {
                 refers_to_keys(spec) || spec.key_positions(&args.slices(), &mut KeyPositions::new())
             }
-            Command::Session(_) => true,
+            Command::Server(_) => true,
         })
     }
 

@@ -82,10 +82,10 @@ impl Worker {
                 let named = database::named(spec, args).map(|number| self.database(number));
                 [Some(conn.selected), named]
             }
-            Command::Session(spec) if spec.name == SELECT.name => {
+            Command::Server(spec) if spec.name == SELECT.name => {
                 [self.selectable(conn, args[1]).ok(), None]
             }
-            Command::Session(_) => [None; 2],
+            Command::Server(_) => [None; 2],
         };
         let mut inside = named.into_iter().flatten().map(|selected| selected.inside);
         inside.find(|inside| !self.is_ready(*inside))

@@ -124,7 +124,7 @@ fn regroup(worker: &Worker, part: &Part, is_exec: bool) -> Option<Division> {
         let args = command.slices();
         let (split, keys) = match worker.commands.get(args[0])? {
             Command::Data(spec) => (spec.split, keys_of(spec, &args)),
-            Command::Session(_) => (Split::Never, Vec::new()),
+            Command::Server(_) => (Split::Never, Vec::new()),
         };
         let first = keys.first().map_or(0, |key| group_of(key));
         let step = if keys.iter().all(|key| group_of(key) == first) {

@@ -62,7 +62,7 @@ impl Worker {
         }
         let keys = queued.iter().flat_map(|(command, args)| match command {
             Command::Data(spec) => keys_of(spec, &args.slices()),
-            Command::Session(_) => Vec::new(),
+            Command::Server(_) => Vec::new(),
         });
         let mut watched = watched.peekable();
         let has_watched = watched.peek().is_some();
@@ -73,7 +73,7 @@ impl Worker {
                 !spec.is(flag::SCRIPT)
                     && (is_by_key || self.check_together(&keys_of(spec, &args.slices())).is_ok())
             }
-            Command::Session(_) => true,
+            Command::Server(_) => true,
         };
         if !has_watched && splits_transactions(self, &keys) && queued.iter().all(is_divisible) {
             return Ok(());

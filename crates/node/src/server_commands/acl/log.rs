@@ -4,7 +4,7 @@
 
 use crate::clients::conn::Conn;
 use crate::protocol::message::{Denial, Question};
-use crate::server_commands::{SessionSpec, command, wrong_subcommand};
+use crate::server_commands::{ServerSpec, command, wrong_subcommand};
 use crate::users::rights::Denied;
 use crate::worker::Worker;
 use quorate_base::Millis;
@@ -29,7 +29,7 @@ pub(crate) struct DenialLog {
     count: u64,
 }
 
-pub(super) const LOG: SessionSpec = command("log", -2, super::ADMIN, log)
+pub(super) const LOG: ServerSpec = command("log", -2, super::ADMIN, log)
     .doc("[count|RESET]", "Shows what was refused because of who asked, or forgets it.");
 
 /// Entries that are shown unless the client says how many.
