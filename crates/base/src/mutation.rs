@@ -47,7 +47,7 @@ pub enum Mutation {
     /// and terms than the simulator's runs have.
     Unguarded(ElectionGuard),
     /// The copies of an eventual space do something wrong.
-    Copies(CopyBug),
+    Copies(EventualBug),
     /// A guard of the node is missing. Random runs rarely need these, so each has a scenario in
     /// `node/src/testing/guards/`.
     Without(NodeGuard),
@@ -55,7 +55,7 @@ pub enum Mutation {
 
 /// A deliberate bug of eventual spaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum CopyBug {
+pub enum EventualBug {
     /// A batch is merged before what its author had seen of other copies.
     IgnoreCausalOrder,
     /// A batch that comes twice is merged twice.

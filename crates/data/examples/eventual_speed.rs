@@ -12,7 +12,7 @@ const WRITES: usize = 400_000;
 
 fn copy(me: u16) -> Harness {
     let mut harness = Harness::new(1);
-    harness.db.shard(0).become_copy(me);
+    harness.db.shard(0).become_eventual(me);
     harness.db.shard(0).upgrade_batch_format();
     harness
 }
@@ -105,9 +105,9 @@ fn time() {
                 let known = std::mem::take(&mut other.batches[0]);
                 merge(&mut one, &known);
                 let start = Instant::now();
-                one.db.shard(0).settle_copies(usize::MAX);
+                one.db.shard(0).compact_stable(usize::MAX);
                 settling += start.elapsed();
-                other.db.shard(0).settle_copies(usize::MAX);
+                other.db.shard(0).compact_stable(usize::MAX);
             }
         }
         let times = [strong, own, merging, settling].map(mean);

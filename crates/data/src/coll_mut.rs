@@ -2,7 +2,7 @@
 
 use crate::commands::merged;
 use crate::entry::{Coll, Entry, Kind, STORED};
-use crate::eventual::{Amount, CopyId};
+use crate::eventual::{Amount, ReplicaId};
 use crate::keyspace::{Keyspace, generation, new_coll};
 use crate::loading::GONE_MAX;
 use crate::sorted::{Sorted, Sub, Val};
@@ -174,7 +174,7 @@ impl<'a> CollMut<'a> {
 
     /// Which copy of an eventual space this is.
     #[inline]
-    pub(crate) fn copy(&self) -> Option<CopyId> {
+    pub(crate) fn copy(&self) -> Option<ReplicaId> {
         self.keyspace.recorder.copy()
     }
 

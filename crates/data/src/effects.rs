@@ -52,7 +52,7 @@ use crate::commands::stored::{is_aux, is_element};
 use crate::distributed_txn::{self, TransactionId};
 use crate::entry::{Entry, Kind};
 use crate::events::Event;
-use crate::eventual::{Amount, BatchFormat, CopyId};
+use crate::eventual::{Amount, BatchFormat, ReplicaId};
 use crate::keyspace::{Expiry, Keyspace, version};
 use crate::place::place_hash;
 use crate::requests::{Outcome, RequestId, put_outcome, read_outcome};
@@ -181,7 +181,7 @@ pub(crate) struct Recorder {
     following: bool,
     /// Which copy of an eventual space this is: others merge what is recorded, and must learn what was
     /// meant.
-    copy: Option<CopyId>,
+    copy: Option<ReplicaId>,
     /// What a batch begins with there.
     header: Vec<u8>,
 }
@@ -217,7 +217,7 @@ impl Recorder {
 
     /// Which copy of an eventual space this is.
     #[inline]
-    pub(crate) fn copy(&self) -> Option<CopyId> {
+    pub(crate) fn copy(&self) -> Option<ReplicaId> {
         self.copy
     }
 
@@ -229,7 +229,7 @@ impl Recorder {
     /// Batches are those of a copy from now on, and begin with what `put_header` writes.
     pub(crate) fn record_for_copies(
         &mut self,
-        copy: CopyId,
+        copy: ReplicaId,
         put_header: impl FnOnce(&mut Vec<u8>),
     ) {
         self.copy = Some(copy);
@@ -332,8 +332,8 @@ impl Recorder {
         }
     }
 
-    pub(crate) fn roster(&mut self, epoch: u64, copies: &[CopyId], retired: &[CopyId]) {
-        let put_ids = |out: &mut Vec<u8>, ids: &[CopyId]| {
+    pub(crate) fn roster(&mut self, epoch: u64, copies: &[ReplicaId], retired: &[ReplicaId]) {
+        let put_ids = |out: &mut Vec<u8>, ids: &[ReplicaId]| {
             put_varint(out, ids.len() as u64);
             ids.iter().for_each(|id| put_varint(out, u64::from(*id)));
         };

@@ -107,7 +107,7 @@ pub use backlog::{Backlog, Lack, Stretch};
 pub(crate) use batch::Format as BatchFormat;
 pub use conflicts::{Conflict, Conflicts};
 pub use digest::{Comparison, Digests};
-pub use dot::{CLOCK_AHEAD_MS_MAX, COPY_ID_MAX, CopyId, Dot, VersionVector};
+pub use dot::{CLOCK_AHEAD_MS_MAX, Dot, REPLICA_ID_MAX, ReplicaId, VersionVector};
 pub use roster::Roster;
 pub use unshared::Unshared;
 
@@ -121,7 +121,7 @@ use batch::{Batch, Header, Operation};
 use compaction::Compaction;
 use histories::Histories;
 use quorate_base::codec::{Reader, put_varint};
-use quorate_base::mutation::{CopyBug, Mutation, active};
+use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Index, Millis};
 use timestamps::Timestamps;
 
@@ -137,7 +137,7 @@ const A_COPY: &str = "only shards of eventual spaces have copies";
 #[derive(Debug, Default)]
 pub struct Eventual {
     /// None where a log is only replayed, as for a restore.
-    me: Option<CopyId>,
+    me: Option<ReplicaId>,
     /// The format of the batches that this replica makes.
     format: BatchFormat,
     /// What this copy has applied.
@@ -181,7 +181,7 @@ pub enum Arrival {
     /// It was merged before.
     Known,
     /// Its author has forgotten batches of its own, as a copy does that is started with old files.
-    Forked(CopyId),
+    Forked(ReplicaId),
 }
 
 impl Eventual {
@@ -232,7 +232,7 @@ impl Eventual {
         } else if batch.context().time_of(author) < self.seen.time_of(author) {
             Arrival::Forked(author)
         } else if self.seen.covers(batch.context())
-            || active(Mutation::Copies(CopyBug::IgnoreCausalOrder))
+            || active(Mutation::Copies(EventualBug::IgnoreCausalOrder))
                 && batch.context().time_of(author) == self.seen.time_of(author)
         {
             Arrival::Next
@@ -318,8 +318,8 @@ impl Keyspace {
     }
 
     /// Makes it copy number `me` of its shard, with all that it has. Call it before anything is replayed.
-    pub fn become_copy(&mut self, me: CopyId) {
-        assert!(me <= COPY_ID_MAX, "{me} is no number of a copy");
+    pub fn become_eventual(&mut self, me: ReplicaId) {
+        assert!(me <= REPLICA_ID_MAX, "{me} is no number of a copy");
         let eventual = self.eventual.get_or_insert_default();
         // What it had said last may never have left.
         (eventual.me, eventual.duty) = (Some(me), Duty::Soon);
@@ -367,7 +367,7 @@ impl Keyspace {
     }
 
     /// Has the batch say that these are the copies from this epoch on, and these the retired ones.
-    pub fn follow_roster(&mut self, epoch: u64, copies: &[CopyId], retired: &[CopyId]) {
+    pub fn follow_roster(&mut self, epoch: u64, copies: &[ReplicaId], retired: &[ReplicaId]) {
         self.recorder.roster(epoch, copies, retired);
     }
 
@@ -383,7 +383,7 @@ impl Keyspace {
         let mut eventual = self.eventual.take().unwrap_or_default();
         let result = match eventual.arrival(&batch) {
             Arrival::Next => self.merge_next(index, &mut eventual, &batch),
-            Arrival::Known if active(Mutation::Copies(CopyBug::MergeTwice)) => {
+            Arrival::Known if active(Mutation::Copies(EventualBug::MergeTwice)) => {
                 self.merge_next(index, &mut eventual, &batch)
             }
             Arrival::Early => Err(ReplayError::Unfit(0, "follows what is not here")),
@@ -488,7 +488,7 @@ impl Keyspace {
     }
 
     /// Whether a new copy may begin with the table as it is: all wait for it that hear more from here.
-    pub fn table_knows_copy(&self, copy: CopyId) -> Result<bool, TableError> {
+    pub fn table_knows_replica(&self, copy: ReplicaId) -> Result<bool, TableError> {
         Ok(self.stored_eventual()?.is_some_and(|stored| stored.roster.has(copy)))
     }
 

@@ -235,7 +235,7 @@ pub fn first_map(
         shard_load_max: SHARD_LOAD_MAX,
         ..ClusterMap::default()
     }
-    .with_first_copies(FOUNDER)
+    .with_first_replicas(FOUNDER)
 }
 
 impl<W> MembershipDriver<W> {
@@ -469,7 +469,7 @@ impl<W> MembershipDriver<W> {
         {
             // The meta group may still have the map of the original, whatever is on this node's disk.
             if !std::mem::replace(&mut self.introducing, true) {
-                self.ask(now, Change::BecomeCopy { id, name }, Then::ToldApart, notices);
+                self.ask(now, Change::BecomeEventual { id, name }, Then::ToldApart, notices);
             }
             return;
         }

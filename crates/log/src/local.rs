@@ -26,14 +26,14 @@ const STATE_FORMAT: u8 = 16;
 
 /// Which copy of a shard a log is of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CopyName {
+pub struct ReplicaName {
     /// Its number, which no other copy of the shard ever has.
     pub id: u16,
     /// Random: a node that has lost a copy and begins it again does not pass for the first one.
     pub life: u64,
 }
 
-impl CopyName {
+impl ReplicaName {
     /// The copy of a node that stands alone.
     pub const FIRST: Self = Self::founder(1);
 
@@ -50,7 +50,7 @@ impl CopyName {
 #[derive(Debug)]
 pub struct LocalLog {
     shard: ShardId,
-    name: CopyName,
+    name: ReplicaName,
     lost: bool,
     /// The journal has another state.
     state_changed: bool,
@@ -80,13 +80,17 @@ impl LocalLog {
 
     /// The log as `restored` left it; that of the copy `name` if there is no state yet. One that is to
     /// begin with the table of another copy is `restored` as lost, without a state.
-    pub fn open(shard: ShardId, name: CopyName, restored: Restored) -> Result<Self, RestoreError> {
+    pub fn open(
+        shard: ShardId,
+        name: ReplicaName,
+        restored: Restored,
+    ) -> Result<Self, RestoreError> {
         let Restored { state, entries, applied, lost, .. } = restored;
         let stored =
             state.map(|state| decode_state(&state).ok_or(RestoreError::State)).transpose()?;
         let (name, lost) = match stored {
             // Others may have batches of it that it has forgotten.
-            Some(_) if lost => (CopyName::NONE, true),
+            Some(_) if lost => (ReplicaName::NONE, true),
             Some(stored) => stored,
             None => (name, lost),
         };
@@ -138,15 +142,15 @@ impl LocalLog {
     }
 }
 
-fn decode_state(state: &[u8]) -> Option<(CopyName, bool)> {
+fn decode_state(state: &[u8]) -> Option<(ReplicaName, bool)> {
     let mut reader = Reader::new(state.strip_prefix(&[STATE_FORMAT])?);
     let (lost, id) = (reader.u8()? != 0, reader.varint()?.try_into().ok()?);
-    let name = CopyName { id, life: reader.u64()? };
+    let name = ReplicaName { id, life: reader.u64()? };
     reader.is_empty().then_some((name, lost))
 }
 
 impl Log for LocalLog {
-    fn copy(&self) -> Option<CopyName> {
+    fn copy(&self) -> Option<ReplicaName> {
         Some(self.name)
     }
 
@@ -359,7 +363,7 @@ impl Log for LocalLog {
 mod tests {
     use super::*;
 
-    const NAME: CopyName = CopyName { id: 7, life: 9 };
+    const NAME: ReplicaName = ReplicaName { id: 7, life: 9 };
 
     /// Writes what the log has for the journal.
     fn write(log: &mut LocalLog, journal: &mut Restored) -> Outputs {
@@ -389,7 +393,7 @@ mod tests {
         assert_eq!(log.committed_after(0, 7, 9), Committed::Gone);
 
         journal.applied = 1;
-        let mut log = LocalLog::open(0, CopyName::FIRST, journal.clone()).unwrap();
+        let mut log = LocalLog::open(0, ReplicaName::FIRST, journal.clone()).unwrap();
         assert_eq!(write(&mut log, &mut journal).committed, journal.entries[1..]);
         assert_eq!((log.copy(), log.next_index()), (Some(NAME), 3));
     }
@@ -399,13 +403,13 @@ mod tests {
         let mut journal = Restored::default();
         let mut log = LocalLog::open(0, NAME, Restored { lost: true, ..journal.clone() }).unwrap();
         write(&mut log, &mut journal);
-        let mut log = LocalLog::open(0, CopyName::FIRST, journal.clone()).unwrap();
+        let mut log = LocalLog::open(0, ReplicaName::FIRST, journal.clone()).unwrap();
         assert!(log.copy() == Some(NAME) && log.propose(vec![1]).is_err());
         log.install(40, 3);
         assert_eq!(log.propose(vec![1]), Ok(41));
         write(&mut log, &mut journal);
         assert!(LocalLog::open(0, NAME, journal.clone()).is_err(), "its table is gone");
         let log = LocalLog::open(0, NAME, Restored { lost: true, ..journal }).unwrap();
-        assert!(log.is_lost() && log.copy() == Some(CopyName::NONE));
+        assert!(log.is_lost() && log.copy() == Some(ReplicaName::NONE));
     }
 }

@@ -328,7 +328,7 @@ impl ClusterMap {
 
     /// Makes it the map of another cluster, whose nodes were copied from those of this one: they
     /// are to find neither the original nodes nor who was told how to join these.
-    pub fn become_copy(&mut self, id: u64, name: &str) {
+    pub fn become_eventual(&mut self, id: u64, name: &str) {
         if self.id == id {
             return;
         }
@@ -362,7 +362,7 @@ impl ClusterMap {
 
     /// Lists the copies of the first node of a cluster, which has had its eventual spaces alone.
     #[must_use]
-    pub fn with_first_copies(mut self, node: NodeId) -> Self {
+    pub fn with_first_replicas(mut self, node: NodeId) -> Self {
         for space in self.spaces.iter().filter(|space| space.kind == SpaceKind::Eventual) {
             self.copies
                 .extend(space.places().shards().map(|shard| (shard, Copies::of_first(node))));

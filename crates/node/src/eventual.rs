@@ -44,7 +44,7 @@ use delivery::Courier;
 use nearest::Nearest;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis};
-use quorate_data::eventual::{CopyId, VersionVector};
+use quorate_data::eventual::{ReplicaId, VersionVector};
 use scrub::Scrub;
 use std::collections::{BTreeMap, VecDeque};
 use streams::Streams;
@@ -57,15 +57,15 @@ pub(crate) struct EventualShard {
     pub(crate) nearest: Nearest,
     pub(crate) courier: Courier,
     /// The copy here, once it has data.
-    pub(crate) own: Option<OwnCopy>,
+    pub(crate) own: Option<LocalReplica>,
     /// In which epoch the meta group was last asked for a change, and when.
     pub(crate) asked: Option<(u64, Millis)>,
 }
 
 /// A copy at this node, beside its log and its data.
 #[derive(Debug, Default)]
-pub(crate) struct OwnCopy {
-    pub(crate) id: CopyId,
+pub(crate) struct LocalReplica {
+    pub(crate) id: ReplicaId,
     /// It executes requests.
     pub(crate) is_open: bool,
     /// What it has on disk, and up to which entry that is.
@@ -113,9 +113,9 @@ impl EventualShard {
     }
 }
 
-impl OwnCopy {
+impl LocalReplica {
     /// One whose log is committed up to `index`, where it has applied `seen`.
-    pub(crate) fn new(id: CopyId, index: Index, seen: &VersionVector) -> Self {
+    pub(crate) fn new(id: ReplicaId, index: Index, seen: &VersionVector) -> Self {
         Self { id, durable: seen.clone(), durable_index: index, ..Self::default() }
     }
 

@@ -34,7 +34,7 @@ use crate::protocol::peer::message::PeerMessage;
 use crate::protocol::peer::placement::{Order, Report};
 use crate::scheduler::leader_balance::Wary;
 use crate::scheduler::sizing::{Calm, limits};
-use crate::status::{CopiesStatus, PlacementStatus, StuckCause, StuckStatus};
+use crate::status::{PlacementStatus, ReplicaSetStatus, StuckCause, StuckStatus};
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
 use quorate_base::slot::slot_of;
@@ -488,7 +488,7 @@ impl Worker {
                 return;
             }
         };
-        let changes = moving.plan_copies(&map, &state, &limits(&map));
+        let changes = moving.plan_eventual(&map, &state, &limits(&map));
         if let Some(order) = moving.resize_copies(&map, &limits(&map), (now, window)) {
             self.send_order(order, now);
         }
@@ -606,7 +606,7 @@ impl Worker {
         let mut copies: BTreeMap<NodeId, usize> = BTreeMap::new();
         let members = moving.reports.values().flat_map(|report| all(&report.members));
         members.chain(self.members_of(map.meta)).for_each(|n| *copies.entry(n).or_default() += 1);
-        let copies = copies.into_iter().map(|(node, copies)| CopiesStatus { node, copies });
+        let copies = copies.into_iter().map(|(node, copies)| ReplicaSetStatus { node, copies });
         let stuck = moving.stuck.iter().filter_map(|stuck| {
             let space = map.spaces.iter().find(|space| space.id == stuck.space)?;
             Some(StuckStatus {

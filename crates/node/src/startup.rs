@@ -21,7 +21,9 @@ use crate::cluster::{SpaceKind, elections};
 use crate::config::{Config, Durability};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
-use quorate_log::{CopyName, ElectionRule, Engine, LocalLog, Log, Opening, RestoreError, Restored};
+use quorate_log::{
+    ElectionRule, Engine, LocalLog, Log, Opening, ReplicaName, RestoreError, Restored,
+};
 
 /// The id of a node that stands alone.
 const ALONE: NodeId = 1;
@@ -47,7 +49,7 @@ impl Config {
         seed: u64,
     ) -> Result<Box<dyn Log>, RestoreError> {
         let mut log = if self.is_copy(shard, &restored) {
-            let name = if restored.lost { CopyName::NONE } else { CopyName::FIRST };
+            let name = if restored.lost { ReplicaName::NONE } else { ReplicaName::FIRST };
             Box::new(LocalLog::open(shard, name, restored)?)
         } else {
             self.open_agreed_log(shard, restored, seed)?

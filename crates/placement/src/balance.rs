@@ -169,7 +169,7 @@ impl Planner<'_> {
                 break;
             }
             while open[from] > 0 {
-                let best = self.best_copy(measure, band, from, held.of(from), &zones);
+                let best = self.best_replica(measure, band, from, held.of(from), &zones);
                 let Some((shard, to)) = best else { break };
                 open[from] -= 1;
                 let shares = [self.sites[from].holds[measure], self.sites[to].holds[measure]];
@@ -187,7 +187,7 @@ impl Planner<'_> {
     }
 
     /// The copy from `from` to another node that helps most.
-    fn best_copy(
+    fn best_replica(
         &self,
         measure: usize,
         band: f64,

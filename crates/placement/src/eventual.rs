@@ -28,7 +28,7 @@ const SMALL_BYTES: u64 = 1 << 20;
 
 /// The copies of one shard.
 #[derive(Clone, Debug, Default)]
-pub struct CopySet {
+pub struct EventualShard {
     /// Whose.
     pub shard: ShardId,
     /// Its place in [`State::spaces`].
@@ -47,7 +47,7 @@ pub struct CopySet {
 
 /// What is to happen to the copies of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CopyStep {
+pub enum EventualStep {
     /// This node begins the shard anew, empty.
     Found(NodeId),
     /// This node gets a copy.
@@ -58,16 +58,17 @@ pub enum CopyStep {
 
 /// What to do now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CopyPlan {
+pub struct EventualPlan {
     /// At most one for each shard.
-    pub steps: Vec<(ShardId, CopyStep)>,
+    pub steps: Vec<(ShardId, EventualStep)>,
     /// Copies that have to leave their nodes, and for which there is no other place.
     pub stuck: Vec<Stuck>,
 }
 
 /// Plans for these shards; [`State::shards`] are not looked at.
-pub fn plan_copies(state: &State, sets: &[CopySet], limits: &Limits) -> CopyPlan {
-    let mut planner = Planner { state, limits, counts: BTreeMap::new(), plan: CopyPlan::default() };
+pub fn plan_eventual(state: &State, sets: &[EventualShard], limits: &Limits) -> EventualPlan {
+    let mut planner =
+        Planner { state, limits, counts: BTreeMap::new(), plan: EventualPlan::default() };
     for set in sets {
         set.serving.iter().for_each(|node| planner.count(*node).copies += 1);
         set.joining.iter().for_each(|node| planner.note_added(set, *node));
@@ -77,7 +78,7 @@ pub fn plan_copies(state: &State, sets: &[CopySet], limits: &Limits) -> CopyPlan
             planner.plan.steps.push((set.shard, step));
         }
     }
-    let is_changing = |set: &CopySet| !set.joining.is_empty();
+    let is_changing = |set: &EventualShard| !set.joining.is_empty();
     if planner.plan.steps.is_empty() && !sets.iter().any(is_changing) {
         let better = sets.iter().find_map(|set| Some((set.shard, planner.improve(set)?)));
         planner.plan.steps.extend(better);
@@ -89,7 +90,7 @@ struct Planner<'a> {
     state: &'a State,
     limits: &'a Limits,
     counts: BTreeMap<NodeId, Count>,
-    plan: CopyPlan,
+    plan: EventualPlan,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -104,16 +105,19 @@ struct Count {
 type Crowding = (usize, usize, u64);
 
 impl<'a> Planner<'a> {
-    fn mend(&mut self, set: &CopySet) -> Option<CopyStep> {
+    fn mend(&mut self, set: &EventualShard) -> Option<EventualStep> {
         let space = &self.state.spaces[set.space];
         if set.serving.is_empty() {
             let is_over = set.joining.is_empty() && set.leaving.is_empty();
-            return self.best(set, &[]).filter(|_| is_over).map(|node| CopyStep::Found(node.id));
+            return self
+                .best(set, &[])
+                .filter(|_| is_over)
+                .map(|node| EventualStep::Found(node.id));
         }
         let is_hopeless =
             |node: &&Node| node.health != Health::Alive || self.cause(space, node).is_some();
         if let Some(node) = self.nodes(&set.joining).find(is_hopeless) {
-            return Some(CopyStep::Remove(node.id));
+            return Some(EventualStep::Remove(node.id));
         }
         let (staying, going): (Vec<&Node>, Vec<&Node>) =
             self.nodes(&set.serving).partition(|node| self.cause(space, node).is_none());
@@ -129,7 +133,7 @@ impl<'a> Planner<'a> {
                 return None;
             }
             self.note_added(set, node.id);
-            return Some(CopyStep::Add(node.id));
+            return Some(EventualStep::Add(node.id));
         }
         // Those that stay have the data before another one goes, and can take what only that one has.
         if !set.joining.is_empty() || staying.iter().all(|node| node.health != Health::Alive) {
@@ -140,10 +144,10 @@ impl<'a> Planner<'a> {
         let surplus = || self.worst(&staying).filter(|_| are_here && staying.len() > wanted);
         let node = unwanted.or_else(|| surplus().map(|(_, node)| node))?;
         self.count(node.id).copies -= 1;
-        Some(CopyStep::Remove(node.id))
+        Some(EventualStep::Remove(node.id))
     }
 
-    fn improve(&self, set: &CopySet) -> Option<CopyStep> {
+    fn improve(&self, set: &EventualShard) -> Option<EventualStep> {
         let space = &self.state.spaces[set.space];
         let nodes: Vec<&Node> = self.nodes(&set.serving).collect();
         let is_well =
@@ -160,7 +164,7 @@ impl<'a> Planner<'a> {
         };
         let roomy = self.candidates(set).filter(|node| self.has_room(set, node));
         let best = roomy.filter(displaces_one).min_by_key(|node| self.crowding(node, &nodes, 1))?;
-        Some(CopyStep::Add(best.id))
+        Some(EventualStep::Add(best.id))
     }
 
     /// Why the copy on a node does not count among those that a shard wants.
@@ -177,7 +181,7 @@ impl<'a> Planner<'a> {
     }
 
     /// The best node for a further copy beside `others`.
-    fn best(&self, set: &CopySet, others: &[&Node]) -> Option<&'a Node> {
+    fn best(&self, set: &EventualShard, others: &[&Node]) -> Option<&'a Node> {
         let roomy = self.candidates(set).filter(|node| self.has_room(set, node));
         roomy.min_by_key(|node| self.crowding(node, others, 1))
     }
@@ -186,7 +190,7 @@ impl<'a> Planner<'a> {
         nodes.iter().map(|node| (self.crowding(node, nodes, 0), *node)).max_by_key(|(bad, _)| *bad)
     }
 
-    fn candidates(&self, set: &CopySet) -> impl Iterator<Item = &'a Node> {
+    fn candidates(&self, set: &EventualShard) -> impl Iterator<Item = &'a Node> {
         let space = &self.state.spaces[set.space];
         self.state.nodes.iter().filter(move |node| {
             let has_one =
@@ -198,7 +202,7 @@ impl<'a> Planner<'a> {
         })
     }
 
-    fn has_room(&self, set: &CopySet, node: &Node) -> bool {
+    fn has_room(&self, set: &EventualShard, node: &Node) -> bool {
         let all = node.used_bytes.saturating_add(node.available_bytes);
         let reserve = (all as f64 * self.limits.disk_reserve_share) as u64;
         let coming = self.counts.get(&node.id).map_or(0, |count| count.coming_bytes);
@@ -223,14 +227,14 @@ impl<'a> Planner<'a> {
         self.counts.entry(node).or_default()
     }
 
-    fn note_added(&mut self, set: &CopySet, node: NodeId) {
+    fn note_added(&mut self, set: &EventualShard, node: NodeId) {
         let count = self.count(node);
         count.copies += 1;
         count.coming += u32::from(set.bytes >= SMALL_BYTES);
         count.coming_bytes += set.bytes;
     }
 
-    fn note_stuck(&mut self, set: &CopySet, node: &Node) {
+    fn note_stuck(&mut self, set: &EventualShard, node: &Node) {
         let space = &self.state.spaces[set.space];
         let Some(cause) = self.cause(space, node) else { return };
         let is_it = |stuck: &&mut Stuck| (stuck.node, stuck.space) == (node.id, space.id);
@@ -274,14 +278,16 @@ mod tests {
         State { now: 1 << 30, nodes, spaces: vec![space], shards: Vec::new() }
     }
 
-    fn founded(count: ShardId) -> Vec<CopySet> {
-        (0..count).map(|shard| CopySet { shard, serving: vec![1], ..CopySet::default() }).collect()
+    fn founded(count: ShardId) -> Vec<EventualShard> {
+        (0..count)
+            .map(|shard| EventualShard { shard, serving: vec![1], ..EventualShard::default() })
+            .collect()
     }
 
     /// Carries plans out until there is nothing more to do.
-    fn rest(state: &State, sets: &mut [CopySet]) -> CopyPlan {
+    fn rest(state: &State, sets: &mut [EventualShard]) -> EventualPlan {
         for _ in 0..1_000 {
-            let plan = plan_copies(state, sets, &Limits::default());
+            let plan = plan_eventual(state, sets, &Limits::default());
             if plan.steps.is_empty() && sets.iter().all(|set| set.joining.is_empty()) {
                 return plan;
             }
@@ -289,8 +295,8 @@ mod tests {
             for (shard, step) in plan.steps {
                 let set = &mut sets[shard as usize];
                 match step {
-                    CopyStep::Found(node) | CopyStep::Add(node) => set.joining.push(node),
-                    CopyStep::Remove(node) => set.serving.retain(|other| *other != node),
+                    EventualStep::Found(node) | EventualStep::Add(node) => set.joining.push(node),
+                    EventualStep::Remove(node) => set.serving.retain(|other| *other != node),
                 }
                 assert!(!set.serving.is_empty(), "shard {shard} has lost its last copy");
             }
@@ -313,7 +319,7 @@ mod tests {
         for (node, zone) in state.nodes.iter_mut().zip(["x", "x", "x", "x", "y"]) {
             node.zone = zone.into();
         }
-        let mut sets = [CopySet { serving: vec![1, 3, 4], ..CopySet::default() }];
+        let mut sets = [EventualShard { serving: vec![1, 3, 4], ..EventualShard::default() }];
         rest(&state, &mut sets);
         assert_eq!(sets[0].serving, [1, 4, 5]);
     }

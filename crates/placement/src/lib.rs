@@ -33,7 +33,7 @@
 //! # What it must not know
 //!
 //! How moves are carried out, what is in a shard, how nodes are reached, and how the state is
-//! gathered. All this is about shards that go by majorities: [`plan_copies`] is for those of eventual
+//! gathered. All this is about shards that go by majorities: [`plan_eventual`] is for those of eventual
 //! spaces.
 
 mod balance;
@@ -51,7 +51,7 @@ mod state;
 pub mod testing;
 mod text;
 
-pub use eventual::{CopyPlan, CopySet, CopyStep, plan_copies};
+pub use eventual::{EventualPlan, EventualShard, EventualStep, plan_eventual};
 pub use explain::{Explanation, Next, Placed, Problem};
 pub use limits::{Limits, MOVING_SHARDS_MIN};
 pub use moves::{Action, Cause, Move, Plan, Stuck, Urgency};

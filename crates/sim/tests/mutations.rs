@@ -1,5 +1,5 @@
 //! Deliberate bugs that the simulator must find.
-use quorate_base::mutation::{CopyBug, Mutation, set};
+use quorate_base::mutation::{EventualBug, Mutation, set};
 use quorate_sim::{Kind, Options, SECOND, run_seed};
 
 /// Seeds tried for one bug before it counts as missed.
@@ -77,25 +77,25 @@ fn deliberate_bugs_of_eventual_spaces_are_found() {
         ..Options::default()
     };
     let bugs = [
-        (CopyBug::IgnoreCausalOrder, world(4, &[Partition]), 0),
-        (CopyBug::MergeTwice, world(3, &[Partition]), 1),
-        (CopyBug::SettleWithoutOne, world(3, &[Partition]), 1),
-        (CopyBug::SendBeforeSync, world(3, &[Crash, Disk, Partition]), 20),
+        (EventualBug::IgnoreCausalOrder, world(4, &[Partition]), 0),
+        (EventualBug::MergeTwice, world(3, &[Partition]), 1),
+        (EventualBug::SettleWithoutOne, world(3, &[Partition]), 1),
+        (EventualBug::SendBeforeSync, world(3, &[Crash, Disk, Partition]), 20),
         (
-            CopyBug::FlushWithoutBacklog,
+            EventualBug::FlushWithoutBacklog,
             Options { shards: Some(1), ..world(3, &[Crash, Partition]) },
             1,
         ),
-        (CopyBug::ExpireAlone, world(3, &[Partition]), 11),
+        (EventualBug::ExpireAlone, world(3, &[Partition]), 11),
         // A write must come just when keys are sealed.
         (
-            CopyBug::SealAlone,
+            EventualBug::SealAlone,
             Options { reshapes: true, clients: Some(20), ..world(3, &[Partition]) },
             3,
         ),
-        (CopyBug::ForgetSessions, world(4, &[Partition]), 0),
+        (EventualBug::ForgetSessions, world(4, &[Partition]), 0),
         (
-            CopyBug::DropRetired,
+            EventualBug::DropRetired,
             Options {
                 eventual: true,
                 load: Some("merges"),

@@ -3,7 +3,7 @@
 use super::{list, set, zset};
 use crate::coll_mut::CollMut;
 use crate::entry::Kind;
-use crate::eventual::CopyId;
+use crate::eventual::ReplicaId;
 use crate::sorted::Sorted;
 
 /// Whether an element follows from others of its collection: it is not merged, but derived.
@@ -31,6 +31,6 @@ pub(crate) fn place(coll: &mut CollMut<'_>, sub: &[u8], val: Option<&[u8]>) {
 
 /// The elements of a new collection as this copy names them: no other one has the same for what it adds
 /// at the same time.
-pub(crate) fn own(kind: Kind, elements: Sorted, copy: CopyId) -> Sorted {
+pub(crate) fn own(kind: Kind, elements: Sorted, copy: ReplicaId) -> Sorted {
     if kind == Kind::List { list::own(&elements, copy) } else { elements }
 }

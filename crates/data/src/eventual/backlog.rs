@@ -6,12 +6,12 @@
 
 use super::A_COPY;
 use super::batch::Batch;
-use super::dot::{CopyId, Dot, VersionVector};
+use super::dot::{Dot, ReplicaId, VersionVector};
 use crate::checked::CheckedTable;
 use crate::disk::BACKLOG_PREFIX;
 use crate::keyspace::Keyspace;
 use crate::table::{TableError, TableOp};
-use quorate_base::mutation::{CopyBug, Mutation, active};
+use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Index, Millis};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -90,7 +90,7 @@ impl Backlog {
     }
 
     /// Whether a copy that has `seen` has all changes that copy `me` has logged up to `index`.
-    pub fn is_covered(&self, me: CopyId, index: Index, seen: &VersionVector) -> bool {
+    pub fn is_covered(&self, me: ReplicaId, index: Index, seen: &VersionVector) -> bool {
         let last = self.batches.range(..self.position_after(index)).rev();
         // Who has a batch has all that its author had.
         let mut decisive = last.filter(|kept| kept.dot.copy == me || kept.changes > 0);
@@ -166,7 +166,7 @@ impl Backlog {
         let removed = self.removed.drain(..).filter(|_| !clear);
         ops.extend(removed.map(|index| TableOp::Delete(key_of(index))));
         let first = if clear { 0 } else { self.position_after(self.stored) };
-        if active(Mutation::Copies(CopyBug::FlushWithoutBacklog)) {
+        if active(Mutation::Copies(EventualBug::FlushWithoutBacklog)) {
             return;
         }
         for kept in self.batches.range(first..) {

@@ -12,7 +12,7 @@
 
 use super::amount::Amount;
 use super::conflicts::Conflict;
-use super::dot::{CopyId, Dot, VersionVector};
+use super::dot::{Dot, ReplicaId, VersionVector};
 use crate::commands::merged::is_derived;
 use crate::commands::stored::is_element;
 use crate::effects::{self as op, has_flag};
@@ -219,7 +219,7 @@ pub(super) enum Operation<'a> {
     /// Every key is gone.
     Clear,
     /// These are the copies from this epoch on.
-    Roster { epoch: u64, copies: Vec<CopyId>, retired: Vec<CopyId> },
+    Roster { epoch: u64, copies: Vec<ReplicaId>, retired: Vec<ReplicaId> },
     /// Every copy is to make a statement.
     Ask,
     /// The operations that follow are those of this batch of a former copy.
@@ -430,7 +430,7 @@ fn read_operation<'a>(reader: &mut Reader<'a>) -> Option<Operation<'a>> {
     })
 }
 
-fn read_ids(reader: &mut Reader<'_>) -> Option<Vec<CopyId>> {
+fn read_ids(reader: &mut Reader<'_>) -> Option<Vec<ReplicaId>> {
     (0..reader.varint()?).map(|_| reader.varint()?.try_into().ok()).collect()
 }
 

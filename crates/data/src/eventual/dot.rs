@@ -5,10 +5,10 @@ use quorate_base::codec::{Reader, put_varint};
 use smallvec::SmallVec;
 
 /// The number of a copy of a shard. It is never given to another one.
-pub type CopyId = u16;
+pub type ReplicaId = u16;
 
 /// The greatest number of a copy: positions in lists have room for one more.
-pub const COPY_ID_MAX: CopyId = u16::MAX - 1;
+pub const REPLICA_ID_MAX: ReplicaId = u16::MAX - 1;
 
 /// Later times are refused, so that there is always a next one.
 const TIME_MAX: u64 = 1 << 63;
@@ -27,7 +27,7 @@ pub struct Dot {
     /// A hybrid logical clock (Kulkarni et al., 2014): 48 bits of milliseconds, 16 bits of count.
     pub time: u64,
     /// Where it was made.
-    pub copy: CopyId,
+    pub copy: ReplicaId,
 }
 
 impl Dot {
@@ -35,7 +35,7 @@ impl Dot {
     pub(super) const STABLE: Self = Self { time: 0, copy: 0 };
 
     /// The next dot of a copy whose clock shows `now` and that has applied `seen`.
-    pub(super) fn next(copy: CopyId, now: Millis, seen: &VersionVector) -> Self {
+    pub(super) fn next(copy: ReplicaId, now: Millis, seen: &VersionVector) -> Self {
         let counts = |last: &&Self| last.copy == copy || last.ms() <= now + CLOCK_AHEAD_MS_MAX;
         let last = seen.0.iter().filter(counts).map(|last| last.time).max().unwrap_or(0);
         Self { time: (now << COUNT_BITS).max(last + 1), copy }
@@ -52,7 +52,8 @@ impl Dot {
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
-        let copy = CopyId::try_from(reader.varint()?).ok().filter(|copy| *copy <= COPY_ID_MAX)?;
+        let copy =
+            ReplicaId::try_from(reader.varint()?).ok().filter(|copy| *copy <= REPLICA_ID_MAX)?;
         let time = reader.u64().filter(|time| *time <= TIME_MAX)?;
         Some(Self { time, copy })
     }
@@ -64,7 +65,7 @@ pub struct VersionVector(SmallVec<[Dot; 3]>);
 
 impl VersionVector {
     /// Up to when it has the batches of `copy`.
-    pub fn time_of(&self, copy: CopyId) -> u64 {
+    pub fn time_of(&self, copy: ReplicaId) -> u64 {
         self.0.iter().find(|last| last.copy == copy).map_or(0, |last| last.time)
     }
 
@@ -98,7 +99,7 @@ impl VersionVector {
     }
 
     /// Keeps only the entries of some replicas.
-    pub fn retain(&mut self, keeps: impl Fn(CopyId) -> bool) {
+    pub fn retain(&mut self, keeps: impl Fn(ReplicaId) -> bool) {
         self.0.retain(|last| keeps(last.copy));
     }
 

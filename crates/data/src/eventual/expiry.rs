@@ -9,7 +9,7 @@
 
 use crate::keyspace::Keyspace;
 use quorate_base::Millis;
-use quorate_base::mutation::{CopyBug, Mutation, active};
+use quorate_base::mutation::{EventualBug, Mutation, active};
 use std::ops::Bound::{Excluded, Unbounded};
 
 impl Keyspace {
@@ -18,7 +18,7 @@ impl Keyspace {
         match self.eventual() {
             None => Millis::MAX,
             Some(_) if !self.is_primary() => 0,
-            Some(_) if active(Mutation::Copies(CopyBug::ExpireAlone)) => Millis::MAX,
+            Some(_) if active(Mutation::Copies(EventualBug::ExpireAlone)) => Millis::MAX,
             Some(eventual) => eventual.roster.clocks(eventual.me),
         }
     }

@@ -23,10 +23,10 @@
 //! ```
 
 use super::batch::Batch;
-use super::dot::{CopyId, VersionVector};
+use super::dot::{ReplicaId, VersionVector};
 use quorate_base::Millis;
 use quorate_base::codec::{Reader, put_varint};
-use quorate_base::mutation::{CopyBug, Mutation, active};
+use quorate_base::mutation::{EventualBug, Mutation, active};
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -34,14 +34,14 @@ pub struct Roster {
     /// 0 before the first one.
     epoch: u64,
     /// Ascending.
-    pub(super) copies: Vec<KnownCopy>,
+    pub(super) copies: Vec<KnownReplica>,
     retired: Vec<Retired>,
 }
 
 /// A former replica whose writes may still have to be adopted.
 #[derive(Debug)]
 struct Retired {
-    id: CopyId,
+    id: ReplicaId,
     /// The first epoch in which this roster listed it as retired.
     since: u64,
     /// It was a member until then, so every write that it has not seen gets a timestamp here.
@@ -50,8 +50,8 @@ struct Retired {
 
 /// What is known of a copy from its last batch.
 #[derive(Debug, Default)]
-pub(super) struct KnownCopy {
-    pub(super) id: CopyId,
+pub(super) struct KnownReplica {
+    pub(super) id: ReplicaId,
     /// The epoch that it knew of.
     epoch: u64,
     /// What it had applied, that batch included.
@@ -67,17 +67,17 @@ impl Roster {
     }
 
     /// The copies then, ascending.
-    pub fn copies(&self) -> impl Iterator<Item = CopyId> {
+    pub fn copies(&self) -> impl Iterator<Item = ReplicaId> {
         self.copies.iter().map(|copy| copy.id)
     }
 
     /// Whether this is one of them.
-    pub fn has(&self, copy: CopyId) -> bool {
+    pub fn has(&self, copy: ReplicaId) -> bool {
         self.stated(copy).is_some()
     }
 
     /// What one of them has said that it has.
-    pub fn stated(&self, copy: CopyId) -> Option<&VersionVector> {
+    pub fn stated(&self, copy: ReplicaId) -> Option<&VersionVector> {
         self.copies.iter().find(|known| known.id == copy).map(|known| &known.seen)
     }
 
@@ -87,12 +87,12 @@ impl Roster {
     }
 
     /// Whether every write that a former replica has not seen gets a timestamp.
-    pub(super) fn has_timestamps_for(&self, id: CopyId) -> bool {
+    pub(super) fn has_timestamps_for(&self, id: ReplicaId) -> bool {
         self.retired.iter().any(|retired| retired.id == id && retired.has_timestamps)
     }
 
     /// Goes on with the copies of an epoch, if that is a later one.
-    pub(super) fn follow(&mut self, epoch: u64, copies: &[CopyId], retired: &[CopyId]) {
+    pub(super) fn follow(&mut self, epoch: u64, copies: &[ReplicaId], retired: &[ReplicaId]) {
         if epoch <= self.epoch {
             return;
         }
@@ -106,7 +106,7 @@ impl Roster {
         self.copies.retain(|known| copies.contains(&known.id));
         for &id in copies {
             if let Err(at) = self.copies.binary_search_by_key(&id, |known| known.id) {
-                self.copies.insert(at, KnownCopy { id, ..KnownCopy::default() });
+                self.copies.insert(at, KnownReplica { id, ..KnownReplica::default() });
             }
         }
     }
@@ -122,31 +122,31 @@ impl Roster {
     }
 
     /// What every copy is known to have applied, where `me` has applied `seen`.
-    pub(super) fn stable(&self, me: Option<CopyId>, seen: &VersionVector) -> VersionVector {
+    pub(super) fn stable(&self, me: Option<ReplicaId>, seen: &VersionVector) -> VersionVector {
         if !self.have_all_spoken(me) {
             return VersionVector::default();
         }
-        let left_out = usize::from(active(Mutation::Copies(CopyBug::SettleWithoutOne)));
+        let left_out = usize::from(active(Mutation::Copies(EventualBug::SettleWithoutOne)));
         let mut stable = seen.clone();
         self.others(me).skip(left_out).for_each(|copy| stable.intersect(&copy.seen));
         stable
     }
 
     /// The time that the clocks of all others have passed.
-    pub(super) fn clocks(&self, me: Option<CopyId>) -> Millis {
+    pub(super) fn clocks(&self, me: Option<ReplicaId>) -> Millis {
         self.others(me).map(|copy| copy.now).min().unwrap_or(Millis::MAX)
     }
 
-    pub(super) fn is_primary(&self, me: Option<CopyId>) -> bool {
+    pub(super) fn is_primary(&self, me: Option<ReplicaId>) -> bool {
         self.copies.first().is_some_and(|first| Some(first.id) == me) && self.have_all_spoken(me)
     }
 
-    pub(super) fn have_all_spoken(&self, me: Option<CopyId>) -> bool {
+    pub(super) fn have_all_spoken(&self, me: Option<ReplicaId>) -> bool {
         self.others(me).all(|copy| copy.epoch == self.epoch)
-            || active(Mutation::Copies(CopyBug::SettleInOldEpoch))
+            || active(Mutation::Copies(EventualBug::SettleInOldEpoch))
     }
 
-    fn others(&self, me: Option<CopyId>) -> impl Iterator<Item = &KnownCopy> {
+    fn others(&self, me: Option<ReplicaId>) -> impl Iterator<Item = &KnownReplica> {
         self.copies.iter().filter(move |copy| Some(copy.id) != me)
     }
 
@@ -166,7 +166,7 @@ impl Roster {
         for _ in 0..reader.varint()? {
             let (id, epoch) = (reader.varint()?.try_into().ok()?, reader.varint()?);
             let (seen, now) = (VersionVector::decode(reader)?, reader.u64()?);
-            roster.copies.push(KnownCopy { id, epoch, seen, now });
+            roster.copies.push(KnownReplica { id, epoch, seen, now });
         }
         Some(roster)
     }

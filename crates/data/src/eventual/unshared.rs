@@ -2,7 +2,7 @@
 //! off, is kept beside it, and merged when the backup is restored.
 
 use super::batch::{Batch, Operation};
-use super::{Arrival, CopyId, Dot, VersionVector};
+use super::{Arrival, Dot, ReplicaId, VersionVector};
 use crate::effects::ReplayError;
 use crate::keyspace::Keyspace;
 use quorate_base::{Index, Millis};
@@ -14,7 +14,7 @@ pub struct Unshared {
     /// What the restored log has.
     logged: VersionVector,
     /// Of each copy what it had, in a causal order. Some are there twice.
-    waiting: BTreeMap<CopyId, VecDeque<(Dot, Vec<u8>)>>,
+    waiting: BTreeMap<ReplicaId, VecDeque<(Dot, Vec<u8>)>>,
     /// How many were left when those that are logged were last dropped.
     left: usize,
 }
@@ -35,7 +35,7 @@ impl Unshared {
     }
 
     /// Copy `from` had these.
-    pub fn add(&mut self, from: CopyId, batches: Vec<Vec<u8>>) {
+    pub fn add(&mut self, from: ReplicaId, batches: Vec<Vec<u8>>) {
         let named = batches.into_iter().filter_map(|batch| Some((Batch::dot_of(&batch)?, batch)));
         self.waiting.entry(from).or_default().extend(named);
         // Most were only on their way.
@@ -114,7 +114,7 @@ impl Keyspace {
     ) -> Result<bool, ReplayError> {
         let first = self.eventual().and_then(|eventual| eventual.roster.copies().next());
         let Some(first) = first else { return Ok(false) };
-        self.become_copy(first);
+        self.become_eventual(first);
         Ok(self.adopt_batch(index, now.max(self.now()), batch)?.is_some())
     }
 }

@@ -2,7 +2,7 @@
 
 use super::ca::{self, CaChange, ROTATION_LEVEL};
 use super::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
-use super::replica_sets::CopyChange;
+use super::replica_sets::ReplicaSetChange;
 use super::{
     ClusterMap, DATABASES_LEVEL, DISCARD_LEVEL, ELECTIONS_LEVEL, EVENTUAL_LEVEL, Member,
     SIZES_LEVEL, SPLIT_TRANSACTIONS_LEVEL, TOGETHER_LEVEL, Token, elections,
@@ -139,7 +139,7 @@ pub enum Change {
         /// Of its copies as whoever wants this knows them.
         epoch: u64,
         /// What happens.
-        change: CopyChange,
+        change: ReplicaSetChange,
     },
     /// When shards are split because of their size; 0: never.
     SetShardBytes(u64),
@@ -147,8 +147,8 @@ pub enum Change {
     SetShardLoad(u64),
     /// Libraries of functions, or users, are others; see `kept.rs`.
     Functions(Vec<u8>),
-    /// The nodes were copied from those of another cluster; see [`ClusterMap::become_copy`].
-    BecomeCopy {
+    /// The nodes were copied from those of another cluster; see [`ClusterMap::become_eventual`].
+    BecomeEventual {
         /// Of the copies' cluster.
         id: u64,
         /// What tells it from the original.
@@ -265,7 +265,7 @@ impl Change {
             }
             Self::UseDatabase(database) => put_numbers(out, 45, [u64::from(*database)]),
             Self::DatabaseReady(database) => put_numbers(out, 46, [u64::from(*database)]),
-            Self::BecomeCopy { id, name } => {
+            Self::BecomeEventual { id, name } => {
                 put_numbers(out, 41, [*id]);
                 put_bytes(out, name.as_bytes());
             }
@@ -320,12 +320,12 @@ impl Change {
             20 => Self::Forget { node: text(reader)? },
             45 => Self::UseDatabase(database(reader)?),
             46 => Self::DatabaseReady(database(reader)?),
-            41 => Self::BecomeCopy { id: reader.varint()?, name: text(reader)? },
+            41 => Self::BecomeEventual { id: reader.varint()?, name: text(reader)? },
             44 => Self::SizeDefault(NewSize::decode(reader)?),
             48 => Self::Copies {
                 shard: id(reader)?,
                 epoch: reader.varint()?,
-                change: CopyChange::decode(reader)?,
+                change: ReplicaSetChange::decode(reader)?,
             },
             49 => Self::Ca(CaChange::decode(reader)?),
             50 => Self::DiscardSpace(text(reader)?),
@@ -494,7 +494,7 @@ impl Change {
             }
             Self::Ca(change) => return Ok(change.apply(map) as i64),
             Self::KeepSecrets(bytes) => map.secrets.clone_from(bytes),
-            Self::BecomeCopy { id, name } => map.become_copy(*id, name),
+            Self::BecomeEventual { id, name } => map.become_eventual(*id, name),
             Self::SetRepairAfter(ms) => map.repair_after_ms = *ms,
             Self::CreateSpace(new) => return map.create_space(new),
             Self::UseDatabase(database) => return map.use_database(*database),

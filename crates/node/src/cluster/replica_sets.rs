@@ -15,8 +15,8 @@ use super::ClusterMap;
 use quorate_base::ShardId;
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::ids::NodeId;
-use quorate_data::eventual::{COPY_ID_MAX, CopyId};
-use quorate_log::CopyName;
+use quorate_data::eventual::{REPLICA_ID_MAX, ReplicaId};
+use quorate_log::ReplicaName;
 
 /// The copies of one shard; none before it is founded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub struct Copies {
     /// Grows by one with each change.
     pub epoch: u64,
     /// The last number given to a copy.
-    pub last_id: CopyId,
+    pub last_id: ReplicaId,
     /// Ascending by number, at most one a node.
     pub all: Vec<Listed>,
 }
@@ -33,16 +33,16 @@ pub struct Copies {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Listed {
     /// Which one; its life is not known while it joins.
-    pub name: CopyName,
+    pub name: ReplicaName,
     /// Where.
     pub node: NodeId,
     /// How far it has come.
-    pub state: CopyState,
+    pub state: EventualState,
 }
 
 /// See the module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CopyState {
+pub enum EventualState {
     /// It gets the data.
     Joining,
     /// It takes reads and writes.
@@ -55,22 +55,22 @@ pub enum CopyState {
 
 /// What happens to the copies of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CopyChange {
+pub enum ReplicaSetChange {
     /// None is left, and this node is to found the shard anew.
     Found(NodeId),
     /// This node is to get one.
     Add(NodeId),
     /// One that joins has the data.
-    Ready(CopyName),
+    Ready(ReplicaName),
     /// One is to go.
-    Leave(CopyId),
+    Leave(ReplicaId),
     /// The first one is not waited for any more, at the wish of the second.
-    Retire(CopyId, CopyId),
+    Retire(ReplicaId, ReplicaId),
     /// Its node does not have it, or has handed on all that it has.
-    Gone(CopyId),
+    Gone(ReplicaId),
 }
 
-impl CopyState {
+impl EventualState {
     const ALL: [Self; 4] = [Self::Joining, Self::Serving, Self::Leaving, Self::Retired];
 
     /// In a word.
@@ -94,16 +94,16 @@ impl Copies {
 
     /// Those that are copies: all but the retired.
     pub fn members(&self) -> impl Iterator<Item = &Listed> {
-        self.all.iter().filter(|copy| copy.state != CopyState::Retired)
+        self.all.iter().filter(|copy| copy.state != EventualState::Retired)
     }
 
     /// The nodes of those in a state.
-    pub fn nodes(&self, state: CopyState) -> impl Iterator<Item = NodeId> {
+    pub fn nodes(&self, state: EventualState) -> impl Iterator<Item = NodeId> {
         self.all.iter().filter(move |copy| copy.state == state).map(|copy| copy.node)
     }
 
     /// The one with this number.
-    pub fn get(&self, id: CopyId) -> Option<&Listed> {
+    pub fn get(&self, id: ReplicaId) -> Option<&Listed> {
         self.all.iter().find(|copy| copy.name.id == id)
     }
 
@@ -114,20 +114,20 @@ impl Copies {
 
     /// Whether a retired one may still bring writes.
     pub(crate) fn has_retired(&self) -> bool {
-        self.nodes(CopyState::Retired).next().is_some()
+        self.nodes(EventualState::Retired).next().is_some()
     }
 
     /// The number that the next copy gets.
-    pub(super) fn next_id(&self) -> Result<CopyId, String> {
-        let used_up = || format!("ERR a shard has at most {COPY_ID_MAX} copies in all its life");
-        self.last_id.checked_add(1).filter(|id| *id <= COPY_ID_MAX).ok_or_else(used_up)
+    pub(super) fn next_id(&self) -> Result<ReplicaId, String> {
+        let used_up = || format!("ERR a shard has at most {REPLICA_ID_MAX} copies in all its life");
+        self.last_id.checked_add(1).filter(|id| *id <= REPLICA_ID_MAX).ok_or_else(used_up)
     }
 
     /// From now on this node has the only one.
     pub(super) fn begin_at(&mut self, node: NodeId) {
         (self.epoch, self.last_id) = (self.epoch + 1, self.last_id.saturating_add(1));
-        let name = CopyName::founder(self.last_id);
-        self.all = vec![Listed { name, node, state: CopyState::Serving }];
+        let name = ReplicaName::founder(self.last_id);
+        self.all = vec![Listed { name, node, state: EventualState::Serving }];
     }
 
     /// A node is gone for good.
@@ -138,36 +138,43 @@ impl Copies {
         }
     }
 
-    fn change(&mut self, change: CopyChange) -> Result<(), String> {
+    fn change(&mut self, change: ReplicaSetChange) -> Result<(), String> {
         let before = self.all.clone();
         let state_of = |id| self.get(id).map(|copy| copy.state);
         let is_last =
-            |id| !self.all.iter().any(|it| it.name.id != id && it.state == CopyState::Serving);
+            |id| !self.all.iter().any(|it| it.name.id != id && it.state == EventualState::Serving);
         match change {
-            CopyChange::Add(node) if self.at(node).is_none() => {
+            ReplicaSetChange::Add(node) if self.at(node).is_none() => {
                 self.last_id = self.next_id()?;
-                let name = CopyName { id: self.last_id, life: 0 };
-                self.all.push(Listed { name, node, state: CopyState::Joining });
+                let name = ReplicaName { id: self.last_id, life: 0 };
+                self.all.push(Listed { name, node, state: EventualState::Joining });
             }
-            CopyChange::Ready(name) if state_of(name.id) == Some(CopyState::Joining) => {
-                self.edit(name.id, |copy| (copy.name, copy.state) = (name, CopyState::Serving));
+            ReplicaSetChange::Ready(name) if state_of(name.id) == Some(EventualState::Joining) => {
+                self.edit(name.id, |copy| (copy.name, copy.state) = (name, EventualState::Serving));
             }
-            CopyChange::Leave(id) | CopyChange::Retire(id, _) | CopyChange::Gone(id)
-                if state_of(id) == Some(CopyState::Joining) =>
+            ReplicaSetChange::Leave(id)
+            | ReplicaSetChange::Retire(id, _)
+            | ReplicaSetChange::Gone(id)
+                if state_of(id) == Some(EventualState::Joining) =>
             {
                 self.all.retain(|copy| copy.name.id != id);
             }
-            CopyChange::Leave(id) if state_of(id) == Some(CopyState::Serving) && !is_last(id) => {
-                self.edit(id, |copy| copy.state = CopyState::Leaving);
-            }
-            CopyChange::Retire(id, by)
-                if id != by && state_of(by).is_some_and(CopyState::writes) =>
+            ReplicaSetChange::Leave(id)
+                if state_of(id) == Some(EventualState::Serving) && !is_last(id) =>
             {
-                self.edit(id, |copy| copy.state = CopyState::Retired);
+                self.edit(id, |copy| copy.state = EventualState::Leaving);
+            }
+            ReplicaSetChange::Retire(id, by)
+                if id != by && state_of(by).is_some_and(EventualState::writes) =>
+            {
+                self.edit(id, |copy| copy.state = EventualState::Retired);
             }
             // What is left of the last one stays, until an operator gives it up with its node.
-            CopyChange::Gone(id)
-                if self.all.iter().any(|it| it.name.id != id && it.state != CopyState::Joining) =>
+            ReplicaSetChange::Gone(id)
+                if self
+                    .all
+                    .iter()
+                    .any(|it| it.name.id != id && it.state != EventualState::Joining) =>
             {
                 self.all.retain(|copy| copy.name.id != id);
             }
@@ -179,17 +186,17 @@ impl Copies {
         Ok(())
     }
 
-    fn edit(&mut self, id: CopyId, change: impl FnMut(&mut Listed)) {
+    fn edit(&mut self, id: ReplicaId, change: impl FnMut(&mut Listed)) {
         self.all.iter_mut().filter(|copy| copy.name.id == id).for_each(change);
     }
 
     /// Sees to it that one serves, if any has data.
     fn end_change(&mut self) {
         self.epoch += 1;
-        let states = [CopyState::Serving, CopyState::Leaving, CopyState::Retired];
+        let states = [EventualState::Serving, EventualState::Leaving, EventualState::Retired];
         let first = |state| self.all.iter().position(|copy| copy.state == state);
         match states.into_iter().find_map(first) {
-            Some(at) => self.all[at].state = CopyState::Serving,
+            Some(at) => self.all[at].state = EventualState::Serving,
             None => self.all.clear(),
         }
     }
@@ -210,15 +217,15 @@ impl Copies {
         let mut copies = Self { epoch: reader.varint()?, last_id: id(reader)?, all: Vec::new() };
         while !reader.is_empty() {
             let (name, node) =
-                (CopyName { id: id(reader)?, life: reader.u64()? }, reader.varint()?);
-            let state = *CopyState::ALL.get(usize::from(reader.u8()?))?;
+                (ReplicaName { id: id(reader)?, life: reader.u64()? }, reader.varint()?);
+            let state = *EventualState::ALL.get(usize::from(reader.u8()?))?;
             copies.all.push(Listed { name, node, state });
         }
         Some(copies)
     }
 }
 
-impl CopyChange {
+impl ReplicaSetChange {
     /// `kind u8 │ two numbers`
     pub(super) fn encode(self, out: &mut Vec<u8>) {
         let (kind, first, second) = match self {
@@ -236,11 +243,11 @@ impl CopyChange {
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
         let (kind, first, second) = (reader.u8()?, reader.varint()?, reader.varint()?);
-        let id = CopyId::try_from(first).ok();
+        let id = ReplicaId::try_from(first).ok();
         Some(match kind {
             1 => Self::Found(first),
             2 => Self::Add(first),
-            3 => Self::Ready(CopyName { id: id?, life: second }),
+            3 => Self::Ready(ReplicaName { id: id?, life: second }),
             4 => Self::Leave(id?),
             5 => Self::Retire(id?, second.try_into().ok()?),
             6 => Self::Gone(id?),
@@ -249,7 +256,7 @@ impl CopyChange {
     }
 }
 
-fn id(reader: &mut Reader<'_>) -> Option<CopyId> {
+fn id(reader: &mut Reader<'_>) -> Option<ReplicaId> {
     reader.varint()?.try_into().ok()
 }
 
@@ -260,14 +267,15 @@ impl ClusterMap {
         &mut self,
         shard: ShardId,
         epoch: u64,
-        change: CopyChange,
+        change: ReplicaSetChange,
     ) -> Result<(), String> {
         let Some(copies) = self.copies.get_mut(&shard).filter(|it| it.epoch == epoch) else {
             return Err(format!("TRYAGAIN shard {shard} has other copies by now"));
         };
         match change {
-            CopyChange::Found(node) | CopyChange::Add(node) if !self.nodes.contains_key(&node) => {}
-            CopyChange::Found(node) if copies.all.is_empty() => {
+            ReplicaSetChange::Found(node) | ReplicaSetChange::Add(node)
+                if !self.nodes.contains_key(&node) => {}
+            ReplicaSetChange::Found(node) if copies.all.is_empty() => {
                 self.founders.entry(shard).or_insert(node);
             }
             _ if copies.all.is_empty() => {}
@@ -284,15 +292,15 @@ impl ClusterMap {
 
 #[cfg(test)]
 mod tests {
-    use super::CopyChange::{Add, Gone, Leave, Ready, Retire};
+    use super::ReplicaSetChange::{Add, Gone, Leave, Ready, Retire};
     use super::*;
 
     /// Number and state of each copy after these changes.
-    fn after(copies: &mut Copies, changes: &[CopyChange]) -> String {
+    fn after(copies: &mut Copies, changes: &[ReplicaSetChange]) -> String {
         for change in changes {
             let mut bytes = Vec::new();
             change.encode(&mut bytes);
-            copies.change(CopyChange::decode(&mut Reader::new(&bytes)).unwrap()).unwrap();
+            copies.change(ReplicaSetChange::decode(&mut Reader::new(&bytes)).unwrap()).unwrap();
         }
         let mut bytes = Vec::new();
         copies.encode(&mut bytes);
@@ -304,7 +312,7 @@ mod tests {
     #[test]
     fn the_last_copy_with_data_stays() {
         let mut copies = Copies::of_first(1);
-        let ready = |id| Ready(CopyName { id, life: 5 });
+        let ready = |id| Ready(ReplicaName { id, life: 5 });
         assert_eq!(
             after(&mut copies, &[Add(2), Add(2), Leave(1), Gone(1)]),
             "1 serving, 2 joining"

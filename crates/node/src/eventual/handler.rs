@@ -17,9 +17,9 @@ pub(crate) use refusals::{ACROSS_SHARDS, splits_transactions};
 pub(crate) use report::CONFLICTS;
 
 use crate::cluster::SpaceKind;
-use crate::eventual::{EventualShard, OwnCopy};
+use crate::eventual::{EventualShard, LocalReplica};
 use crate::protocol::peer::Address;
-use crate::protocol::peer::eventual::CopyMessage;
+use crate::protocol::peer::eventual::EventualMessage;
 use crate::protocol::peer::message::PeerMessage;
 use crate::worker::Worker;
 use quorate_base::ShardId;
@@ -39,11 +39,11 @@ impl Worker {
     }
 
     /// The copy here, if there is one with data.
-    fn own_copy(&self, shard: ShardId) -> Option<&OwnCopy> {
+    fn local_replica(&self, shard: ShardId) -> Option<&LocalReplica> {
         self.eventual(shard)?.own.as_ref()
     }
 
-    fn own_copy_mut(&mut self, shard: ShardId) -> Option<&mut OwnCopy> {
+    fn local_replica_mut(&mut self, shard: ShardId) -> Option<&mut LocalReplica> {
         self.shards.get_mut(shard)?.replica.as_mut()?.eventual.as_mut()?.own.as_mut()
     }
 
@@ -59,7 +59,7 @@ impl Worker {
         self.has_eventual && self.cluster_map().is_some_and(|map| map.copies.contains_key(&shard))
     }
 
-    fn post_to_copy(&mut self, to: NodeId, shard: ShardId, message: CopyMessage) {
+    fn post_to_replica(&mut self, to: NodeId, shard: ShardId, message: EventualMessage) {
         self.links.post_in_order(to, Address::Shard(shard), PeerMessage::Copies(message));
     }
 
@@ -93,7 +93,7 @@ impl Worker {
             return;
         }
         self.tick_own_copy(shard);
-        if self.own_copy(shard).is_some() {
+        if self.local_replica(shard).is_some() {
             self.follow_peers(shard);
             self.merge_waiting(shard);
             self.make_statement(shard, true);
@@ -115,52 +115,59 @@ impl Worker {
     }
 
     /// Another node says something about an eventual shard.
-    pub(crate) fn on_copy_message(&mut self, from: NodeId, shard: ShardId, message: CopyMessage) {
+    pub(crate) fn on_copy_message(
+        &mut self,
+        from: NodeId,
+        shard: ShardId,
+        message: EventualMessage,
+    ) {
         if self.eventual(shard).is_none() {
             // Whoever needs an answer asks again, when this node has the map.
             return;
         }
         match message {
-            CopyMessage::Subscribe { copy, round, hears, seen } => {
+            EventualMessage::Subscribe { copy, round, hears, seen } => {
                 if let Some(peer) = self.peer_mut(shard, from, copy) {
                     peer.on_subscribe(round, hears, &seen);
                 }
                 self.follow_peers(shard);
             }
-            CopyMessage::Batches { copy, round, is_all, batches } => {
+            EventualMessage::Batches { copy, round, is_all, batches } => {
                 cache::before_batches(self, shard, copy);
                 if let Some(peer) = self.peer_mut(shard, from, copy) {
                     peer.inflow.on_batches(round, is_all, batches);
                     self.merge_waiting(shard);
                 }
             }
-            CopyMessage::Has { copy, round, bytes, seen } => {
+            EventualMessage::Has { copy, round, bytes, seen } => {
                 if let Some(peer) = self.peer_mut(shard, from, copy) {
                     peer.on_has(round, bytes, &seen);
                 }
             }
-            CopyMessage::Offer { epoch, batches } => self.on_offer(from, shard, epoch, &batches),
-            CopyMessage::Taken { adopts, seen } => {
+            EventualMessage::Offer { epoch, batches } => {
+                self.on_offer(from, shard, epoch, &batches)
+            }
+            EventualMessage::Taken { adopts, seen } => {
                 self.on_offer_answered(from, shard, adopts, &seen);
             }
-            CopyMessage::Await(floor) => self.on_await(from, shard, floor),
-            CopyMessage::Seen(seen) => self.eventual_mut(shard).nearest.on_seen(from, &seen),
-            CopyMessage::Deliver { ticket, delivery } => {
+            EventualMessage::Await(floor) => self.on_await(from, shard, floor),
+            EventualMessage::Seen(seen) => self.eventual_mut(shard).nearest.on_seen(from, &seen),
+            EventualMessage::Deliver { ticket, delivery } => {
                 self.on_peer_delivery(from, shard, ticket, &delivery);
             }
-            CopyMessage::Delivered { ticket, reply } => {
+            EventualMessage::Delivered { ticket, reply } => {
                 let origin = self.eventual_mut(shard).courier.on_answer(ticket);
                 self.turn.replies.extend(origin.map(|origin| (origin, reply)));
             }
-            CopyMessage::Cache(report) => cache::on_report(self, shard, *report),
-            CopyMessage::Compare { copy, check, digests } => {
-                if let Some(own) = self.own_copy_mut(shard) {
+            EventualMessage::Cache(report) => cache::on_report(self, shard, *report),
+            EventualMessage::Compare { copy, check, digests } => {
+                if let Some(own) = self.local_replica_mut(shard) {
                     own.scrub.asked = Some((copy, check, digests));
                     self.compare(shard);
                 }
             }
-            CopyMessage::Compared { copy, check, same } => {
-                if let Some(own) = self.own_copy_mut(shard) {
+            EventualMessage::Compared { copy, check, same } => {
+                if let Some(own) = self.local_replica_mut(shard) {
                     own.scrub.on_verdict(copy, check, same);
                 }
             }

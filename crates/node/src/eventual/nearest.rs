@@ -10,7 +10,7 @@
 
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
-use quorate_data::eventual::{CopyId, VersionVector};
+use quorate_data::eventual::{ReplicaId, VersionVector};
 
 /// How long requests wait for another copy to have what clients have seen.
 /// At the bound: the old copy goes on if it can; else the connections that used the shard are closed.
@@ -20,7 +20,7 @@ const SWITCH_MS: Millis = 1_000;
 const REST_MS: Millis = 10_000;
 
 /// A copy, and where it is.
-pub(crate) type Place = (CopyId, NodeId);
+pub(crate) type Place = (ReplicaId, NodeId);
 
 /// See the module.
 #[derive(Debug, Default)]

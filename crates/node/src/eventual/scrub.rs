@@ -6,7 +6,7 @@
 //! always.
 
 use quorate_base::Millis;
-use quorate_data::eventual::{CopyId, Digests};
+use quorate_data::eventual::{Digests, ReplicaId};
 use std::collections::BTreeMap;
 
 /// Keys that are compared at a time.
@@ -29,10 +29,10 @@ pub(crate) struct Scrub {
     until: Option<u64>,
     /// Its number, who was asked, and what they have said.
     check: u64,
-    verdicts: BTreeMap<CopyId, Option<bool>>,
+    verdicts: BTreeMap<ReplicaId, Option<bool>>,
     next_at: Millis,
     /// At another copy: the primary's last digests, until it has applied as much.
-    pub(crate) asked: Option<(CopyId, u64, Box<Digests>)>,
+    pub(crate) asked: Option<(ReplicaId, u64, Box<Digests>)>,
     /// Comparisons that this copy took part in, and those that found a difference.
     pub(crate) compared: u64,
     pub(crate) differed: u64,
@@ -46,7 +46,12 @@ impl Scrub {
 
     /// Ends the check under way at primary `me`, of a shard with so many copies. Returns the copy that is to
     /// leave; then the same keys are compared again.
-    pub(crate) fn conclude(&mut self, now: Millis, me: CopyId, copies: usize) -> Option<CopyId> {
+    pub(crate) fn conclude(
+        &mut self,
+        now: Millis,
+        me: ReplicaId,
+        copies: usize,
+    ) -> Option<ReplicaId> {
         let verdicts = std::mem::take(&mut self.verdicts);
         let count = |same| verdicts.values().filter(|verdict| **verdict == Some(same)).count();
         let first_other = verdicts.iter().find(|(_, verdict)| **verdict == Some(false));
@@ -68,7 +73,7 @@ impl Scrub {
     }
 
     /// These copies are told these digests; the number of the check.
-    pub(crate) fn begin(&mut self, now: Millis, digests: &Digests, asked: &[CopyId]) -> u64 {
+    pub(crate) fn begin(&mut self, now: Millis, digests: &Digests, asked: &[ReplicaId]) -> u64 {
         self.until = (!digests.is_last()).then_some(digests.until);
         self.verdicts = asked.iter().map(|copy| (*copy, None)).collect();
         (self.check, self.next_at) = (self.check + 1, now + CHECK_MS);
@@ -76,7 +81,7 @@ impl Scrub {
     }
 
     /// A copy has answered.
-    pub(crate) fn on_verdict(&mut self, copy: CopyId, check: u64, same: bool) {
+    pub(crate) fn on_verdict(&mut self, copy: ReplicaId, check: u64, same: bool) {
         if let Some(verdict) = self.verdicts.get_mut(&copy).filter(|_| check == self.check) {
             *verdict = Some(same);
             self.count(same);

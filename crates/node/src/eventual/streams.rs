@@ -12,10 +12,10 @@
 //! It does not know what batches say, or how messages travel.
 
 use super::progress::Progress;
-use crate::protocol::peer::eventual::{Batch, CopyMessage};
+use crate::protocol::peer::eventual::{Batch, EventualMessage};
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis};
-use quorate_data::eventual::{CopyId, Dot, VersionVector};
+use quorate_data::eventual::{Dot, ReplicaId, VersionVector};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Bytes of batches that a copy has sent to another one, and that this one does not have on disk yet.
@@ -36,7 +36,7 @@ const EARLY_MS_MAX: Millis = 1_000;
 
 /// The streams of one copy, by the other copies.
 #[derive(Debug, Default)]
-pub(crate) struct Streams(BTreeMap<CopyId, Peer>);
+pub(crate) struct Streams(BTreeMap<ReplicaId, Peer>);
 
 /// Another copy.
 #[derive(Debug, Default)]
@@ -57,7 +57,7 @@ pub(crate) struct Peer {
 #[derive(Debug)]
 struct Outflow {
     round: u64,
-    hears: Vec<CopyId>,
+    hears: Vec<ReplicaId>,
     /// It was sent all that it wants up to this index.
     upto: Index,
     /// Bytes that were sent in this round, and that it is done with.
@@ -72,7 +72,7 @@ struct Outflow {
 pub(crate) struct Inflow {
     round: u64,
     /// What was said in it; none before the first one on this link.
-    hears: Option<Vec<CopyId>>,
+    hears: Option<Vec<ReplicaId>>,
     /// When it was asked for, until it is confirmed.
     asked_at: Option<Millis>,
     /// A round was confirmed on this link.
@@ -91,7 +91,7 @@ pub(crate) struct Inflow {
 
 impl Streams {
     /// Goes on with these other copies, at these nodes, with these links.
-    pub(crate) fn follow(&mut self, peers: impl Iterator<Item = (CopyId, NodeId, Option<u64>)>) {
+    pub(crate) fn follow(&mut self, peers: impl Iterator<Item = (ReplicaId, NodeId, Option<u64>)>) {
         let mut known = std::mem::take(&mut self.0);
         for (id, node, link) in peers {
             let mut peer = known.remove(&id).unwrap_or_default();
@@ -104,31 +104,31 @@ impl Streams {
         }
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (CopyId, &Peer)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (ReplicaId, &Peer)> {
         self.0.iter().map(|(id, peer)| (*id, peer))
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (CopyId, &mut Peer)> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (ReplicaId, &mut Peer)> {
         self.0.iter_mut().map(|(id, peer)| (*id, peer))
     }
 
-    pub(crate) fn get(&self, id: CopyId) -> Option<&Peer> {
+    pub(crate) fn get(&self, id: ReplicaId) -> Option<&Peer> {
         self.0.get(&id)
     }
 
-    pub(crate) fn get_mut(&mut self, id: CopyId) -> Option<&mut Peer> {
+    pub(crate) fn get_mut(&mut self, id: ReplicaId) -> Option<&mut Peer> {
         self.0.get_mut(&id)
     }
 
     /// The subscriptions that copy `me` is to send now, which has `seen` on disk.
     pub(crate) fn subscribe(
         &mut self,
-        me: CopyId,
+        me: ReplicaId,
         now: Millis,
         seen: &VersionVector,
-    ) -> Vec<(NodeId, CopyMessage)> {
+    ) -> Vec<(NodeId, EventualMessage)> {
         let heard = self.iter().filter(|(_, peer)| peer.inflow.is_heard).map(|(id, _)| id);
-        let heard: Vec<CopyId> = heard.collect();
+        let heard: Vec<ReplicaId> = heard.collect();
         let mut messages = Vec::new();
         for (id, peer) in self.iter_mut().filter(|(_, peer)| peer.link.is_some()) {
             let inflow = &mut peer.inflow;
@@ -137,7 +137,7 @@ impl Streams {
             }
             let others =
                 heard.iter().copied().filter(|other| *other != id && now >= inflow.all_until);
-            let hears: Vec<CopyId> = others.collect();
+            let hears: Vec<ReplicaId> = others.collect();
             if inflow.hears.as_ref() != Some(&hears) {
                 inflow.begin_round(hears.clone());
             } else if inflow.asked_at.is_none_or(|at| now < at + AGAIN_MS) {
@@ -145,7 +145,7 @@ impl Streams {
             }
             inflow.asked_at = Some(now);
             let (round, seen) = (inflow.round, seen.clone());
-            messages.push((peer.node, CopyMessage::Subscribe { copy: me, round, hears, seen }));
+            messages.push((peer.node, EventualMessage::Subscribe { copy: me, round, hears, seen }));
         }
         messages
     }
@@ -158,7 +158,7 @@ impl Peer {
     }
 
     /// It subscribes.
-    pub(crate) fn on_subscribe(&mut self, round: u64, hears: Vec<CopyId>, seen: &VersionVector) {
+    pub(crate) fn on_subscribe(&mut self, round: u64, hears: Vec<ReplicaId>, seen: &VersionVector) {
         self.has.join(seen);
         if self.outflow.as_ref().is_none_or(|outflow| outflow.round != round) {
             self.outflow =
@@ -190,21 +190,21 @@ impl Peer {
     /// anything to say.
     pub(crate) fn send(
         &mut self,
-        me: CopyId,
+        me: ReplicaId,
         batches: Vec<Batch>,
         (upto, commit): (Index, Index),
-    ) -> Option<CopyMessage> {
+    ) -> Option<EventualMessage> {
         let outflow = self.outflow.as_mut()?;
         let (round, is_all) = (outflow.round, upto >= commit);
         let is_news = !batches.is_empty() || !outflow.had_all;
         outflow.sent += batches.iter().map(|batch| batch.len() as u64).sum::<u64>();
         (outflow.upto, outflow.had_all) = (upto, outflow.had_all || is_all);
-        is_news.then_some(CopyMessage::Batches { copy: me, round, is_all, batches })
+        is_news.then_some(EventualMessage::Batches { copy: me, round, is_all, batches })
     }
 }
 
 impl Inflow {
-    fn begin_round(&mut self, hears: Vec<CopyId>) {
+    fn begin_round(&mut self, hears: Vec<ReplicaId>) {
         let Self { round, is_heard, had_all, all_until, .. } = *self;
         let (round, hears) = (round + 1, Some(hears));
         *self = Self { round, hears, is_heard, had_all, all_until, ..Self::default() };
@@ -244,13 +244,13 @@ impl Inflow {
     /// What copy `me` tells the sender now that it has `seen` on disk, up to the index `commit`.
     pub(crate) fn on_commit(
         &mut self,
-        me: CopyId,
+        me: ReplicaId,
         commit: Index,
         seen: &VersionVector,
-    ) -> Option<CopyMessage> {
+    ) -> Option<EventualMessage> {
         let synced = std::iter::from_fn(|| self.unsynced.pop_front_if(|(at, _)| *at <= commit));
         let (_, bytes) = synced.last()?;
-        Some(CopyMessage::Has { copy: me, round: self.round, bytes, seen: seen.clone() })
+        Some(EventualMessage::Has { copy: me, round: self.round, bytes, seen: seen.clone() })
     }
 }
 
@@ -260,15 +260,15 @@ mod tests {
     use std::sync::Arc;
 
     /// Node and `hears` of the subscriptions of copy 1.
-    fn subscribe(streams: &mut Streams, now: Millis) -> Vec<(NodeId, Vec<CopyId>)> {
+    fn subscribe(streams: &mut Streams, now: Millis) -> Vec<(NodeId, Vec<ReplicaId>)> {
         let said = |(node, message)| match message {
-            CopyMessage::Subscribe { hears, .. } => (node, hears),
+            EventualMessage::Subscribe { hears, .. } => (node, hears),
             other => panic!("{other:?}"),
         };
         streams.subscribe(1, now, &VersionVector::default()).into_iter().map(said).collect()
     }
 
-    fn confirm(streams: &mut Streams, id: CopyId) {
+    fn confirm(streams: &mut Streams, id: ReplicaId) {
         let inflow = &mut streams.get_mut(id).unwrap().inflow;
         inflow.on_batches(inflow.round, true, Vec::new());
     }

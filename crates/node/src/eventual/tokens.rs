@@ -12,7 +12,7 @@
 use crate::protocol::ids::ConnId;
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::{Millis, ShardId};
-use quorate_data::eventual::{CopyId, VersionVector};
+use quorate_data::eventual::{ReplicaId, VersionVector};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::ops::Range;
@@ -66,8 +66,8 @@ impl Token {
 pub(crate) struct Applied {
     pub(crate) seen: VersionVector,
     /// No more batches will arrive from the replicas up to this number, except from `members`.
-    pub(crate) last_id: CopyId,
-    pub(crate) members: Vec<CopyId>,
+    pub(crate) last_id: ReplicaId,
+    pub(crate) members: Vec<ReplicaId>,
 }
 
 impl Applied {
@@ -91,7 +91,7 @@ impl Applied {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(bytes);
         let seen = VersionVector::decode(&mut reader)?;
-        let mut ids = std::iter::from_fn(|| CopyId::try_from(reader.varint()?).ok());
+        let mut ids = std::iter::from_fn(|| ReplicaId::try_from(reader.varint()?).ok());
         Some(Self { seen, last_id: ids.next().unwrap_or(0), members: ids.collect() })
     }
 }

@@ -30,7 +30,7 @@ use crate::worker::Worker;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
-use quorate_log::CopyName;
+use quorate_log::ReplicaName;
 
 /// Who has not founded a shard within this time, and is out of reach, is not waited for.
 const FOUNDER_GONE_MS: Millis = 5_000;
@@ -62,7 +62,7 @@ impl Worker {
         let is_free = matches!(replica.phase, Phase::Absent) && !replica.dropping;
         if let Some(copy) = number_of(reply).and_then(|id| id.try_into().ok()).filter(|_| is_free) {
             self.turn.mark(RarePath::ShardFounded);
-            self.found_shard(shard, (copy > 0).then_some(CopyName::founder(copy)));
+            self.found_shard(shard, (copy > 0).then_some(ReplicaName::founder(copy)));
         }
     }
 

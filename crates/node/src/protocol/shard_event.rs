@@ -44,13 +44,13 @@ pub enum ShardEventKind {
     /// This node reaches no copy of an eventual shard any more.
     CopiesLost,
     /// It does again.
-    CopyReached,
+    ReplicaReached,
     /// The copy of the peer lacks so much, or has forgotten so much, that it is not waited for.
-    CopyRetired,
+    ReplicaRetired,
     /// What only the retired copy of the peer had is written anew.
     WritesAdopted,
     /// The copy of the peer, or this one, holds something else than the others.
-    CopyDiffers,
+    ReplicaDiffers,
     /// The peer's batches tell of a time that is far ahead.
     ClockAhead,
     /// Clients are closed: the copy in reach lacks what they have seen.
@@ -74,10 +74,10 @@ impl ShardEventKind {
             Self::MigrationBegun => "migration_begun",
             Self::MigrationDone => "migration_done",
             Self::CopiesLost => "copies_lost",
-            Self::CopyReached => "copy_reached",
-            Self::CopyRetired => "copy_retired",
+            Self::ReplicaReached => "copy_reached",
+            Self::ReplicaRetired => "copy_retired",
             Self::WritesAdopted => "writes_adopted",
-            Self::CopyDiffers => "copy_differs",
+            Self::ReplicaDiffers => "copy_differs",
             Self::ClockAhead => "clock_ahead",
             Self::SessionsLost => "sessions_lost",
         }
@@ -103,12 +103,12 @@ impl ShardEventKind {
             Self::CopiesLost => {
                 "no copy of an eventual shard is in reach: its requests are refused"
             }
-            Self::CopyReached => "a copy of an eventual shard is in reach again",
-            Self::CopyRetired => {
+            Self::ReplicaReached => "a copy of an eventual shard is in reach again",
+            Self::ReplicaRetired => {
                 "the copy of another node lacks too much and is retired: nothing more is kept for it"
             }
             Self::WritesAdopted => "writes that only a retired copy had are taken over",
-            Self::CopyDiffers => "a copy holds other data than the rest and is replaced",
+            Self::ReplicaDiffers => "a copy holds other data than the rest and is replaced",
             Self::ClockAhead => "the clock of another node is far ahead: its writes win conflicts",
             Self::SessionsLost => {
                 "clients are disconnected: no copy in reach has all that they have seen"
@@ -119,11 +119,11 @@ impl ShardEventKind {
     /// Whether clients notice it, or an operator should.
     pub fn is_trouble(self) -> bool {
         use ShardEventKind::{
-            ClockAhead, CopiesLost, CopyDiffers, CopyRetired, MajorityLost, SessionsLost,
+            ClockAhead, CopiesLost, MajorityLost, ReplicaDiffers, ReplicaRetired, SessionsLost,
         };
         matches!(
             self,
-            MajorityLost | CopiesLost | CopyRetired | CopyDiffers | ClockAhead | SessionsLost
+            MajorityLost | CopiesLost | ReplicaRetired | ReplicaDiffers | ClockAhead | SessionsLost
         )
     }
 }

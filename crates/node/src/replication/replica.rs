@@ -22,7 +22,7 @@ use quorate_base::mutation::Mutation;
 use quorate_base::{Index, Millis, ShardId, mutation};
 use quorate_data::Keyspace;
 use quorate_data::effects::ReplayError;
-use quorate_log::{CopyName, Outputs};
+use quorate_log::{Outputs, ReplicaName};
 use std::collections::{BTreeMap, VecDeque};
 
 /// What a replica is about.
@@ -50,7 +50,7 @@ pub(crate) enum Phase {
         /// It is the first replica of the shard.
         founds: bool,
         /// Which copy it is, if the shard is an eventual one.
-        copy: Option<CopyName>,
+        copy: Option<ReplicaName>,
     },
     /// It is the first replica of the shard, and the journal is being told: before that is durable
     /// nobody may count on it.
@@ -168,7 +168,7 @@ impl Replica {
             keyspace.load_requests().map_err(ReplayError::Table)?;
         }
         if let Some(name) = shard.log.copy().filter(|_| !shard.log.is_lost()) {
-            keyspace.become_copy(name.id);
+            keyspace.become_eventual(name.id);
         }
         shard.replay(keyspace, outputs)?;
         Ok(Self::new(shard.log.commit()))

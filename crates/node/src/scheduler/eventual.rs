@@ -4,14 +4,14 @@
 use super::Moving;
 use crate::cluster::Change;
 use crate::cluster::known::KnownMap;
-use crate::cluster::replica_sets::{Copies, CopyChange, CopyState};
+use crate::cluster::replica_sets::{Copies, EventualState, ReplicaSetChange};
 use crate::protocol::peer::placement::Order;
 use quorate_base::{Millis, ShardId};
-use quorate_placement::{Action, CopySet, CopyStep, Limits, State, plan_copies};
+use quorate_placement::{Action, EventualShard, EventualStep, Limits, State, plan_eventual};
 
 impl Moving {
     /// How the copies of shards are to change now. Notes those that cannot go where they should.
-    pub(super) fn plan_copies(
+    pub(super) fn plan_eventual(
         &mut self,
         map: &KnownMap,
         state: &State,
@@ -20,24 +20,26 @@ impl Moving {
         let set = |(&shard, copies): (&ShardId, &Copies)| {
             let space = map.space_of(shard).filter(|_| map.is_founded(shard))?;
             let nodes = |state| copies.nodes(state);
-            Some(CopySet {
+            Some(EventualShard {
                 shard,
                 space: map.spaces.iter().position(|other| other.id == space.id)?,
                 bytes: self.reports.get(&shard).map_or(0, |report| report.bytes),
-                serving: nodes(CopyState::Serving).collect(),
-                joining: nodes(CopyState::Joining).collect(),
-                leaving: nodes(CopyState::Leaving).chain(nodes(CopyState::Retired)).collect(),
+                serving: nodes(EventualState::Serving).collect(),
+                joining: nodes(EventualState::Joining).collect(),
+                leaving: nodes(EventualState::Leaving)
+                    .chain(nodes(EventualState::Retired))
+                    .collect(),
                 is_busy: map.is_moving(shard),
             })
         };
-        let plan = plan_copies(state, &Vec::from_iter(map.copies.iter().filter_map(set)), limits);
+        let plan = plan_eventual(state, &Vec::from_iter(map.copies.iter().filter_map(set)), limits);
         self.stuck.extend(plan.stuck);
         let change = |(shard, step)| {
             let copies = map.copies.get(&shard)?;
             let change = match step {
-                CopyStep::Found(node) => CopyChange::Found(node),
-                CopyStep::Add(node) => CopyChange::Add(node),
-                CopyStep::Remove(node) => CopyChange::Leave(copies.at(node)?.name.id),
+                EventualStep::Found(node) => ReplicaSetChange::Found(node),
+                EventualStep::Add(node) => ReplicaSetChange::Add(node),
+                EventualStep::Remove(node) => ReplicaSetChange::Leave(copies.at(node)?.name.id),
             };
             Some(Change::Copies { shard, epoch: copies.epoch, change })
         };
@@ -57,7 +59,7 @@ impl Moving {
             let is_well = copies
                 .all
                 .iter()
-                .all(|it| it.state == CopyState::Serving && !self.gone.contains_key(&it.node));
+                .all(|it| it.state == EventualState::Serving && !self.gone.contains_key(&it.node));
             let is_calm =
                 !map.is_moving(shard) && !self.steps.contains_key(&shard) && map.stays(shard);
             (is_well && is_calm && self.calm.is_known(shard, now, window)).then_some(report)

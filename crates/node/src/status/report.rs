@@ -6,7 +6,7 @@
 //! default for what an older node leaves out.
 
 use crate::cluster::SpaceKind;
-use crate::cluster::replica_sets::CopyState;
+use crate::cluster::replica_sets::EventualState;
 use crate::histogram::Histogram;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId, SpaceId, Term};
@@ -156,7 +156,7 @@ pub struct PlacementStatus {
     /// The version of the cluster map for which that was decided last.
     pub version: u64,
     /// How many each node has, ascending; without those that have none.
-    pub copies: Vec<CopiesStatus>,
+    pub copies: Vec<ReplicaSetStatus>,
     /// Those that have to leave a node, and that no other can take.
     pub stuck: Vec<StuckStatus>,
 }
@@ -164,7 +164,7 @@ pub struct PlacementStatus {
 /// The replicas of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct CopiesStatus {
+pub struct ReplicaSetStatus {
     /// Which node.
     pub node: NodeId,
     /// Of how many shards, the meta group's included.
@@ -256,13 +256,13 @@ pub struct EventualShardStatus {
     /// Its space.
     pub space: SpaceId,
     /// Its copies, the oldest first.
-    pub copies: Vec<ListedCopyStatus>,
+    pub copies: Vec<ListedReplicaStatus>,
 }
 
 /// A copy in the cluster map.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ListedCopyStatus {
+pub struct ListedReplicaStatus {
     /// Its node.
     pub node: NodeId,
     /// `joining`, `serving`, `leaving` or `retired`.
@@ -387,7 +387,7 @@ pub struct ShardStatus {
     /// nodes that may hold data, and in a strong space an odd number.
     pub voters_wanted: Option<usize>,
     /// If it is a copy of an eventual shard.
-    pub copy: Option<CopyStatus>,
+    pub copy: Option<EventualStatus>,
     /// Keys, expired ones included until they are removed.
     pub keys: u64,
     /// Bytes of memory it takes; a shard that is not resident has more on disk.
@@ -401,7 +401,7 @@ pub struct ShardStatus {
 /// A copy of an eventual shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct CopyStatus {
+pub struct EventualStatus {
     /// Its number among the copies of the shard.
     pub id: u16,
     /// `joining`, `serving`, `leaving` or `retired`.
@@ -421,13 +421,13 @@ pub struct CopyStatus {
     /// Those that found a difference.
     pub differences: u64,
     /// The other copies.
-    pub others: Vec<OtherCopyStatus>,
+    pub others: Vec<PeerReplicaStatus>,
 }
 
 /// Another copy, as one copy sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct OtherCopyStatus {
+pub struct PeerReplicaStatus {
     /// Its number.
     pub id: u16,
     /// Its node.
@@ -660,11 +660,11 @@ impl SpaceStatus {
 impl EventualShardStatus {
     /// The nodes whose copies take requests.
     pub fn servers(&self) -> impl Iterator<Item = NodeId> {
-        self.nodes(CopyState::Serving).chain(self.nodes(CopyState::Leaving))
+        self.nodes(EventualState::Serving).chain(self.nodes(EventualState::Leaving))
     }
 
     /// The nodes whose copies are in this state.
-    pub fn nodes(&self, state: CopyState) -> impl Iterator<Item = NodeId> {
+    pub fn nodes(&self, state: EventualState) -> impl Iterator<Item = NodeId> {
         self.copies.iter().filter(move |copy| copy.state == state.name()).map(|copy| copy.node)
     }
 
@@ -674,17 +674,19 @@ impl EventualShardStatus {
     }
 }
 
-impl CopyStatus {
+impl EventualStatus {
     /// Whether it keeps so much for others that it takes no more.
     pub fn refuses_writes(&self) -> bool {
         self.backlog_bytes > self.backlog_bytes_max.saturating_mul(2)
     }
 }
 
-impl OtherCopyStatus {
+impl PeerReplicaStatus {
     /// Whether it has its data and is waited for: only then does its lag mean something.
     pub fn serves(&self) -> bool {
-        [CopyState::Serving, CopyState::Leaving].iter().any(|state| self.state == state.name())
+        [EventualState::Serving, EventualState::Leaving]
+            .iter()
+            .any(|state| self.state == state.name())
     }
 }
 

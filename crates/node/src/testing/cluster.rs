@@ -217,7 +217,7 @@ impl Cluster {
             repair_after_ms: 5_000,
             ..ClusterMap::default()
         };
-        node.convert(map.with_first_copies(1));
+        node.convert(map.with_first_replicas(1));
         let (cut, linked) = (BTreeSet::new(), BTreeSet::new());
         let mut cluster = Self { nodes: vec![node], up: vec![true], cut, linked };
         for _ in 0..100 {

@@ -3,12 +3,12 @@
 use super::Node;
 use super::cluster::Cluster;
 use super::layout::check;
-use crate::cluster::replica_sets::CopyState;
+use crate::cluster::replica_sets::EventualState;
 use crate::cluster::{Change, ClusterMap, EVENTUAL_LEVEL, SpaceKind};
 use crate::config::{Config, Durability, Space};
 use crate::protocol::ids::ConnId;
 use crate::protocol::shard_event::ShardEventKind;
-use crate::status::CopyStatus;
+use crate::status::EventualStatus;
 use quorate_base::ShardId;
 use quorate_data::place::{SpaceMap, SpaceShards};
 use quorate_data::table::{Flush, Table, TableOp};
@@ -42,14 +42,14 @@ pub(super) fn map(cluster: &Cluster) -> &ClusterMap {
     cluster.nodes.iter().filter_map(Node::map).max_by_key(|map| map.version).unwrap()
 }
 
-fn copies_at(cluster: &Cluster, at: usize) -> Vec<CopyStatus> {
+fn copies_at(cluster: &Cluster, at: usize) -> Vec<EventualStatus> {
     let node = &cluster.nodes[at];
     let shards = node.workers.iter().flat_map(|worker| worker.status(node.now).shards);
     shards.filter_map(|shard| shard.copy).collect()
 }
 
 /// The places in `cluster.nodes` of the copies of a shard that are in this state.
-pub(super) fn places(cluster: &Cluster, shard: ShardId, state: CopyState) -> Vec<usize> {
+pub(super) fn places(cluster: &Cluster, shard: ShardId, state: EventualState) -> Vec<usize> {
     let mut all =
         Vec::from_iter(map(cluster).copies[&shard].nodes(state).map(|id| id as usize - 1));
     all.sort_unstable();
@@ -78,7 +78,7 @@ pub(super) fn settle(cluster: &mut Cluster) {
         let is_whole = |shard: ShardId| {
             let space = map.spaces.iter().find(|it| it.places().shards().any(|of| of == shard));
             let wanted = space.map(|space| usize::from(space.replicas).min(staying));
-            let serving = places(cluster, shard, CopyState::Serving);
+            let serving = places(cluster, shard, EventualState::Serving);
             let stays = |at: &usize| !map.nodes[&(*at as u64 + 1)].draining;
             Some(serving.len()) == wanted
                 && serving.len() == map.copies[&shard].all.len()
@@ -86,7 +86,7 @@ pub(super) fn settle(cluster: &mut Cluster) {
         };
         let is_at_rest = |id: &u64| {
             let at = *id as usize - 1;
-            let is_empty = |copy: &CopyStatus| copy.unsettled_keys + copy.backlog_changes == 0;
+            let is_empty = |copy: &EventualStatus| copy.unsettled_keys + copy.backlog_changes == 0;
             let copies = copies_at(cluster, at);
             cluster.nodes[at].map().unwrap().version == map.version
                 && copies.len() == map.copies_on(*id)
@@ -297,7 +297,7 @@ fn a_token_makes_another_node_wait_for_what_a_connection_has_seen() {
 /// Two copies among three nodes, and a client at the third, which has written at the first one returned.
 fn client_without_copy() -> (Cluster, [usize; 3], ConnId) {
     let mut cluster = cluster_with(3, config(1), "SHARDS 1 REPLICAS 2");
-    let [a, b] = places(&cluster, SHARD, CopyState::Serving)[..] else { panic!("two copies") };
+    let [a, b] = places(&cluster, SHARD, EventualState::Serving)[..] else { panic!("two copies") };
     let (at, client) = (3 - a - b, cluster.nodes[3 - a - b].client());
     cluster.cut(a, b, true);
     assert_eq!(cluster.wait(at, client, "SET e:k v", 1_000), "+OK|");
@@ -380,7 +380,7 @@ fn a_node_is_drained_while_another_is_cut_off() {
     }
     cluster.advance(20_000);
     settle(&mut cluster);
-    let [stays, goes, away] = places(&cluster, SHARD, CopyState::Serving)[..] else { panic!() };
+    let [stays, goes, away] = places(&cluster, SHARD, EventualState::Serving)[..] else { panic!() };
     cluster.change(0, Change::SetRepairAfter(3_600_000));
     cluster.isolate(away, true);
     at_once(&mut cluster, away, "INCRBY e:n 10", ":11|");
@@ -407,7 +407,7 @@ fn a_node_that_is_forgotten_is_not_waited_for() {
     settle(&mut cluster);
     cluster.join(0, 1);
     settle(&mut cluster);
-    assert_eq!(places(&cluster, SHARD, CopyState::Serving), [0, 1, 3]);
+    assert_eq!(places(&cluster, SHARD, EventualState::Serving), [0, 1, 3]);
     everywhere(&mut cluster, "SCARD e:s", ":2|");
 }
 
@@ -427,7 +427,7 @@ fn a_copy_that_is_away_for_too_long_is_retired_and_its_writes_are_kept() {
         at_once(&mut cluster, 1, &format!("SET e:k{key} {}", "x".repeat(500)), "+OK|");
         cluster.advance(50);
     }
-    assert_eq!(places(&cluster, SHARD, CopyState::Retired), [2]);
+    assert_eq!(places(&cluster, SHARD, EventualState::Retired), [2]);
     until(&mut cluster, "forgotten", |it| copies_at(it, 0)[0].backlog_changes == 0);
 
     cluster.isolate(2, false);
@@ -506,7 +506,7 @@ fn a_value_that_has_changed_unnoticed_is_found_and_repaired() {
         let ops = vec![TableOp::Put(key, value)];
         table.apply(&Flush { shard: SHARD, ops, mark: table.mark(), clear: false, durable: true });
         cluster.restart(victim);
-        until(&mut cluster, "found", |it| has_told(it, ShardEventKind::CopyDiffers));
+        until(&mut cluster, "found", |it| has_told(it, ShardEventKind::ReplicaDiffers));
         until(&mut cluster, "replaced", |it| map(it).copies[&SHARD].last_id == 4);
         settle(&mut cluster);
         everywhere(&mut cluster, "GET e:k0", &format!("$106|{right}|"));

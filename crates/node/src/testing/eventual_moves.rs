@@ -5,7 +5,7 @@ use super::eventual::{
     SHARD, at_once, cluster_with, config, everywhere, map, settle, three, until,
 };
 use crate::cluster::Change;
-use crate::cluster::replica_sets::CopyChange;
+use crate::cluster::replica_sets::ReplicaSetChange;
 use crate::eventual::tokens::Token;
 use crate::protocol::event::Event;
 use crate::protocol::ids::ConnId;
@@ -69,7 +69,11 @@ fn a_removed_replica_does_not_block_its_successor_on_the_same_node() {
     at_once(&mut cluster, 2, "INCR e:n", ":1|");
     // Node 2 is to join again while its old replica still has that write to offer.
     let id = |node| map(&cluster).copies[&SHARD].at(node).unwrap().name.id;
-    for change in [CopyChange::Retire(id(3), id(1)), CopyChange::Gone(id(2)), CopyChange::Add(2)] {
+    for change in [
+        ReplicaSetChange::Retire(id(3), id(1)),
+        ReplicaSetChange::Gone(id(2)),
+        ReplicaSetChange::Add(2),
+    ] {
         let epoch = map(&cluster).copies[&SHARD].epoch;
         assert!(cluster.change(1, Change::Copies { shard: SHARD, epoch, change }).starts_with(':'));
     }

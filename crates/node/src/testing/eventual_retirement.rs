@@ -5,7 +5,7 @@ use super::cluster::Cluster;
 use super::eventual::{
     SHARD, ask, at_once, cluster_with, config, everywhere, has_told, places, settle, until,
 };
-use crate::cluster::replica_sets::CopyState;
+use crate::cluster::replica_sets::EventualState;
 use crate::cluster::{Change, MERGE_RULES_LEVEL};
 use crate::config::Config;
 use crate::protocol::shard_event::ShardEventKind;
@@ -20,7 +20,7 @@ fn fill_backlog(cluster: &mut Cluster, at: usize) {
 
 fn retire_third(cluster: &mut Cluster) {
     fill_backlog(cluster, 0);
-    until(cluster, "retired", |it| places(it, SHARD, CopyState::Retired) == [2]);
+    until(cluster, "retired", |it| places(it, SHARD, EventualState::Retired) == [2]);
 }
 
 /// Partitions the third node and writes there. The command that waits for its token.
@@ -45,7 +45,7 @@ fn the_minority_retires_nobody_when_its_links_return_one_by_one() {
         cluster.advance(10_000);
         cluster.isolate(2, false);
         settle(&mut cluster);
-        assert!(!has_told(&cluster, ShardEventKind::CopyRetired));
+        assert!(!has_told(&cluster, ShardEventKind::ReplicaRetired));
         everywhere(&mut cluster, "STRLEN e:filler", ":25000|");
     }
 }

@@ -4,7 +4,7 @@
 use super::survey::Survey;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
-use quorate_node::status::{CopyStatus, EventualShardStatus, OtherCopyStatus, ShardStatus};
+use quorate_node::status::{EventualShardStatus, EventualStatus, PeerReplicaStatus, ShardStatus};
 use std::collections::BTreeMap;
 
 /// A copy, as its own node tells it.
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 pub(super) struct Told<'a> {
     pub(super) node: NodeId,
     pub(super) shard: &'a ShardStatus,
-    pub(super) copy: &'a CopyStatus,
+    pub(super) copy: &'a EventualStatus,
 }
 
 /// Changes that a node is not known to have.
@@ -88,13 +88,13 @@ impl Survey {
 
 impl<'a> Told<'a> {
     /// The other copies that serve.
-    pub(super) fn others(self) -> impl Iterator<Item = &'a OtherCopyStatus> {
+    pub(super) fn others(self) -> impl Iterator<Item = &'a PeerReplicaStatus> {
         self.copy.others.iter().filter(|other| other.serves())
     }
 }
 
 impl Lack {
-    fn of(other: &OtherCopyStatus) -> Self {
+    fn of(other: &PeerReplicaStatus) -> Self {
         Self { changes: other.lag_changes, bytes: other.lag_bytes, age_ms: other.lag_ms }
     }
 

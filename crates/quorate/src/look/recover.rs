@@ -10,7 +10,7 @@ use super::survey::{Survey, numbers};
 use super::text::count;
 use crate::cli::{At, RecoverArgs};
 use quorate_base::text::{printable, shell_quote};
-use quorate_node::cluster::replica_sets::CopyState;
+use quorate_node::cluster::replica_sets::EventualState;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal as _, Write as _};
@@ -261,7 +261,7 @@ fn find_bereft(survey: &Survey) -> Bereft {
     let (left, mut bereft) = (numbers(survey), Bereft::default());
     for listed in survey.eventual_shards() {
         // A retired copy serves again if it is the last one.
-        let with_data = listed.servers().chain(listed.nodes(CopyState::Retired));
+        let with_data = listed.servers().chain(listed.nodes(EventualState::Retired));
         let (stay, go): (Vec<_>, Vec<_>) = with_data.partition(|node| left.contains(node));
         if stay.is_empty() {
             bereft.empty.push(listed.shard.into());

@@ -4,7 +4,7 @@ use super::client::{self, Silence};
 use super::eventual::Told;
 use crate::cli::At;
 use quorate_base::{ShardId, SpaceId};
-use quorate_node::cluster::replica_sets::CopyState;
+use quorate_node::cluster::replica_sets::EventualState;
 use quorate_node::status::{
     ClusterStatus, MemberStatus, NodeStatus, PeerStatus, PlacementStatus, ReplicaState, Role,
     ShardStatus,
@@ -226,7 +226,7 @@ impl Led<'_> {
 fn authority(shard: &ShardStatus) -> (bool, u64, bool) {
     match &shard.copy {
         Some(copy) => {
-            (copy.state == CopyState::Serving.name(), 0, shard.state == ReplicaState::Serving)
+            (copy.state == EventualState::Serving.name(), 0, shard.state == ReplicaState::Serving)
         }
         // A leader that was deposed may not know yet; the higher term does. But a candidate that was
         // cut off stays in a higher term, and has deposed nobody.

@@ -13,7 +13,7 @@ use axum::http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::{Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
-use quorate_node::status::{CopyStatus, NodeStatus};
+use quorate_node::status::{EventualStatus, NodeStatus};
 use std::collections::BTreeSet;
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -113,7 +113,7 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
     }
     warnings.extend(without_copy(status));
     let copies = || status.shards.iter().filter_map(|shard| shard.copy.as_ref());
-    if copies().any(CopyStatus::refuses_writes) {
+    if copies().any(EventualStatus::refuses_writes) {
         warnings
             .push("an eventual shard keeps all it may for other copies: writes are refused".into());
     }

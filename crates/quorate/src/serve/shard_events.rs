@@ -31,7 +31,7 @@ impl ShardEvents {
         // Nor is the first copy of a new shard, between the cluster map that lists it and its opening.
         let undone = match event.kind {
             ShardEventKind::MajorityReached => Some(ShardEventKind::MajorityLost),
-            ShardEventKind::CopyReached => Some(ShardEventKind::CopiesLost),
+            ShardEventKind::ReplicaReached => Some(ShardEventKind::CopiesLost),
             _ => None,
         };
         if let Some(lost) = undone.and_then(|kind| gathered.get_mut(&(kind, None)))
@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn a_copy_that_is_reached_at_once_is_no_news() {
         let events = ShardEvents::default();
-        for kind in [ShardEventKind::CopiesLost, ShardEventKind::CopyReached] {
+        for kind in [ShardEventKind::CopiesLost, ShardEventKind::ReplicaReached] {
             events.note(ShardEvent { shard: 3, kind, peer: None });
         }
         assert!(events.0.lock().unwrap().values().all(BTreeSet::is_empty));

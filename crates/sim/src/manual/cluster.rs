@@ -5,7 +5,7 @@ use crate::machine::Input;
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use quorate_base::{Millis, ShardId};
 use quorate_drivers::membership::Call;
-use quorate_node::cluster::replica_sets::CopyState;
+use quorate_node::cluster::replica_sets::EventualState;
 use quorate_node::cluster::{Change, ClusterMap, LEVEL, Member, SpaceKind};
 use quorate_node::{ReplicaView, home};
 use quorate_resp::Value;
@@ -204,7 +204,7 @@ impl ManualCluster {
             let views: Vec<_> = views.iter().filter(|view| view.shard == shard).collect();
             let is_whole = match map.copies.get(&shard) {
                 Some(copies) => {
-                    let serving = copies.nodes(CopyState::Serving).count();
+                    let serving = copies.nodes(EventualState::Serving).count();
                     serving == copies.all.len() && serving == views.len()
                 }
                 None => {

@@ -56,7 +56,7 @@ impl World {
     pub(super) fn finish_eviction(&mut self) {
         if matches!(self.shape.eventual_load(), Some(EventualLoad::Cache(_))) {
             self.run_until(self.now + OVERSIZED_US_MAX);
-            self.settle_copies();
+            self.await_convergence();
         }
     }
 

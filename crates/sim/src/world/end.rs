@@ -36,11 +36,11 @@ impl World {
         self.end_sequential();
         self.answer_all();
         self.lose_most();
-        self.settle_copies();
+        self.await_convergence();
         self.finish_eviction();
         self.read_last();
         // Reads may have found a damaged table, or made a cache evict.
-        self.settle_copies();
+        self.await_convergence();
         self.come_to_rest();
         self.stop_all();
         for node in 0..self.shape.nodes {

@@ -12,9 +12,9 @@ use crate::{EventualLoad, Kind, Shape};
 use quorate_base::ids::NodeId;
 use quorate_base::{Prng, ShardId};
 use quorate_node::cluster::layout::{AlteredSpace, NewSize, NewSpace};
-use quorate_node::cluster::replica_sets::CopyState;
+use quorate_node::cluster::replica_sets::EventualState;
 use quorate_node::cluster::{Change, ClusterMap, SPLIT_TRANSACTIONS_LEVEL, Space, SpaceKind};
-use quorate_node::status::CopyStatus;
+use quorate_node::status::EventualStatus;
 
 const NAME: &str = "eventual";
 
@@ -126,7 +126,7 @@ impl World {
             space(map).is_some()
                 && map.moving.iter().all(|it| map.copies.contains_key(&it.from))
                 && map.copies.iter().all(|(shard, copies)| {
-                    copies.nodes(CopyState::Serving).count() > 1 || is_new(*shard)
+                    copies.nodes(EventualState::Serving).count() > 1 || is_new(*shard)
                 })
         })
     }
@@ -135,7 +135,7 @@ impl World {
     pub(super) fn may_lose_disk(&self) -> bool {
         let Some(map) = self.newest_map() else { return false };
         let has_spare = |shard: ShardId| match map.copies.get(&shard) {
-            Some(copies) => copies.nodes(CopyState::Serving).count() > 1,
+            Some(copies) => copies.nodes(EventualState::Serving).count() > 1,
             None => {
                 let processes = self.machines.iter().filter_map(|it| it.process.as_ref());
                 let views = processes.flat_map(|it| &it.slots).flat_map(|it| it.worker.replicas());
@@ -180,7 +180,7 @@ impl World {
         }
         let holding = map.nodes.values().filter(|member| holds_data(member)).count();
         map.copies.iter().find_map(|(&shard, copies)| {
-            let mut serving: Vec<NodeId> = copies.nodes(CopyState::Serving).collect();
+            let mut serving: Vec<NodeId> = copies.nodes(EventualState::Serving).collect();
             serving.sort_unstable();
             let (holders, wanted) = (self.holders(shard), self.copies_wanted(map, shard)?);
             let is_whole = serving == holders && copies.all.len() == serving.len();
@@ -191,7 +191,7 @@ impl World {
     }
 
     /// Nobody writes any more, so every change settles.
-    pub(super) fn settle_copies(&mut self) {
+    pub(super) fn await_convergence(&mut self) {
         if self.operator.is_none() {
             return;
         }
@@ -201,7 +201,7 @@ impl World {
             self.place_all();
             let nodes = 0..self.shape.nodes;
             let all = nodes.flat_map(|node| self.copies_at(node).map(move |it| (node + 1, it)));
-            let keeps = |copy: &CopyStatus| copy.unsettled_keys + copy.backlog_changes > 0;
+            let keeps = |copy: &EventualStatus| copy.unsettled_keys + copy.backlog_changes > 0;
             let left: Vec<_> = all.filter(|(_, (_, copy))| keeps(copy)).collect();
             // The primary is about to delete the keys that were migrated away.
             let migrating =
@@ -238,7 +238,7 @@ impl World {
             && self.newest_map().is_some_and(|map| !map.copies.contains_key(&shard))
     }
 
-    fn copies_at(&self, node: usize) -> impl Iterator<Item = (ShardId, CopyStatus)> {
+    fn copies_at(&self, node: usize) -> impl Iterator<Item = (ShardId, EventualStatus)> {
         let machine = &self.machines[node];
         let time = machine.clock.read(self.now);
         let slots = machine.process.iter().flat_map(|process| &process.slots);

@@ -88,7 +88,7 @@ impl World {
         // A seal may come before the map that tells of it.
         let is_calm = map.moving.is_empty()
             && self.newest_map().is_some_and(|newest| newest.last_migration == map.last_migration);
-        let serves = |shard| process.slots.iter().any(|slot| slot.worker.uses_own_copy(shard));
+        let serves = |shard| process.slots.iter().any(|slot| slot.worker.uses_local_replica(shard));
         is_well && is_calm && !map.copies.is_empty() && map.copies.keys().copied().all(serves)
     }
 }

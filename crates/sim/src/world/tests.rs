@@ -60,7 +60,7 @@ fn a_run_ends_only_after_migrated_keys_are_deleted() {
         world.run_until(world.now + 100);
         has_split(&world)
     }));
-    world.settle_copies();
+    world.await_convergence();
     assert_eq!((0..2).flat_map(|node| world.migrating_at(node)).count(), 0);
     assert_eq!(world.violation, None);
 }

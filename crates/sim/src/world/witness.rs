@@ -7,7 +7,7 @@ use crate::check::merged::Mishaps;
 use crate::load::eventual::writes_in;
 use quorate_base::ShardId;
 use quorate_log::Body;
-use quorate_node::cluster::replica_sets::CopyState;
+use quorate_node::cluster::replica_sets::EventualState;
 use quorate_node::cluster::{ClusterMap, MERGE_RULES_LEVEL};
 use quorate_node::config::BACKLOG_BYTES;
 use quorate_node::{Effect, ShardEvent, ShardEventKind};
@@ -38,7 +38,7 @@ impl Witness {
     fn on_map(&mut self, map: &ClusterMap) {
         self.has_new_rules |= map.level >= MERGE_RULES_LEVEL;
         if map.level < MERGE_RULES_LEVEL {
-            let mut retired = map.copies.values().flat_map(|it| it.nodes(CopyState::Retired));
+            let mut retired = map.copies.values().flat_map(|it| it.nodes(EventualState::Retired));
             self.mishaps.had_old_rules = true;
             self.mishaps.retired_by_old_rules |= retired.next().is_some();
         }
@@ -117,18 +117,18 @@ impl World {
         };
         let has_room = self.shape.knobs.backlog_bytes == BACKLOG_BYTES;
         let name = match kind {
-            ShardEventKind::CopyDiffers => {
+            ShardEventKind::ReplicaDiffers => {
                 return self.violate(format!("node {} says of {}", node + 1, what()));
             }
             // So a copy has forgotten batches that it had sent, or has sent what makes no sense.
-            ShardEventKind::CopyRetired if has_room => {
+            ShardEventKind::ReplicaRetired if has_room => {
                 return self.violate(format!("node {} has room, and says of {}", node + 1, what()));
             }
             ShardEventKind::ReplicaRemoved => {
                 self.witness.on_removed(node, shard);
                 "copies removed"
             }
-            ShardEventKind::CopyRetired => "copies to be retired",
+            ShardEventKind::ReplicaRetired => "copies to be retired",
             ShardEventKind::WritesAdopted => "writes of retired copies made anew",
             ShardEventKind::SessionsLost => "sessions ended for another copy",
             ShardEventKind::MigrationDone => "handovers of eventual shards",

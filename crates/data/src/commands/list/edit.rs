@@ -11,7 +11,7 @@ use crate::coll_mut::CollMut;
 use crate::db::{Db, Value};
 use crate::entry::{Coll, Kind};
 use crate::error::Error;
-use crate::eventual::CopyId;
+use crate::eventual::ReplicaId;
 use crate::parse;
 use crate::settings::Settings;
 use crate::sorted::{Sorted, Sub, Val};
@@ -157,7 +157,7 @@ pub(crate) fn value(settings: &Settings, elements: &[Val]) -> Value {
 }
 
 /// The elements of a list, as if copy number `copy` had pushed them.
-pub(in crate::commands) fn own(elements: &Sorted, copy: CopyId) -> Sorted {
+pub(in crate::commands) fn own(elements: &Sorted, copy: ReplicaId) -> Sorted {
     let mut last: Option<Sub> = None;
     let name = |(_, element): (&[u8], &[u8])| {
         let sub = match &last {

@@ -13,7 +13,7 @@
 //! a digit for the copy, so no two are the same; and after it comes one for each element that a command
 //! pushes, so none of another copy gets between them.
 
-use crate::eventual::CopyId;
+use crate::eventual::ReplicaId;
 use crate::sorted::Sub;
 
 const BASE_LEN: usize = 8;
@@ -79,7 +79,7 @@ pub(super) fn between(low: &[u8], high: &[u8]) -> Sub {
 }
 
 /// In place of `position`, that of the first element that a command pushes at a copy.
-pub(super) fn first_of_run(position: &[u8], copy: CopyId) -> Sub {
+pub(super) fn first_of_run(position: &[u8], copy: ReplicaId) -> Sub {
     let mut own = of_copy(from_base(base(position)), copy);
     push_digit(&mut own, DIGITS / 2);
     own
@@ -95,7 +95,7 @@ pub(super) fn next_of_run(last: &[u8], is_before: bool) -> Sub {
 }
 
 /// In place of `position`, one that no other copy gives.
-pub(super) fn of_copy(mut position: Sub, copy: CopyId) -> Sub {
+pub(super) fn of_copy(mut position: Sub, copy: ReplicaId) -> Sub {
     // There is room between copies for later insertions.
     push_digit(&mut position, (u64::from(copy) + 1) * STEP);
     position

@@ -58,7 +58,7 @@ impl Retirement {
             self.other.acknowledge();
             catch_up(&mut self.other, &mut self.primary);
         }
-        while self.primary.keyspace().settle_copies(2) {}
+        while self.primary.keyspace().compact_stable(2) {}
         assert_eq!(self.primary.eventual().backlog().changes(), 0);
         self.primary.harness.change(0, |keyspace| {
             keyspace.expire_due(100);

@@ -1,7 +1,7 @@
 //! Copies of a shard, each a real keyspace behind the real commands: they execute, send each other
 //! batches with delays, flush, crash, settle, and after every step show what the model says.
 
-use super::super::{Arrival, Batch, Comparison, CopyId, Dot, Eventual, VersionVector};
+use super::super::{Arrival, Batch, Comparison, Dot, Eventual, ReplicaId, VersionVector};
 use super::commands::{Mix, intents, random};
 use super::model::{Done, Intent, Part, View, Views, view, views};
 use crate::entry::Kind;
@@ -31,21 +31,21 @@ pub(super) enum Bug {
 
 pub(super) struct Copy {
     pub(super) harness: Harness,
-    me: CopyId,
+    me: ReplicaId,
     count: u64,
     /// Its log: its own batches and those of others. The first is at index 1.
     log: Vec<Vec<u8>>,
 }
 
 impl Copy {
-    pub(super) fn new(me: CopyId, count: u64) -> Self {
+    pub(super) fn new(me: ReplicaId, count: u64) -> Self {
         let mut copy = Self::before_upgrade(me, count);
         copy.keyspace().upgrade_batch_format();
         copy
     }
 
     /// A replica that makes batches of format 2.
-    pub(super) fn before_upgrade(me: CopyId, count: u64) -> Self {
+    pub(super) fn before_upgrade(me: ReplicaId, count: u64) -> Self {
         let mut harness = Harness::new(1);
         harness.now = 1000;
         let mut copy = Self { harness, me, count, log: Vec::new() };
@@ -55,8 +55,8 @@ impl Copy {
 
     /// All copies know each other from the beginning.
     fn begin(&mut self) {
-        let (me, copies) = (self.me, Vec::from_iter(0..self.count as CopyId));
-        self.keyspace().become_copy(me);
+        let (me, copies) = (self.me, Vec::from_iter(0..self.count as ReplicaId));
+        self.keyspace().become_eventual(me);
         self.eventual().roster.follow(1, &copies, &[]);
         self.keyspace().begin_for_copies(0);
     }
@@ -220,7 +220,7 @@ pub(super) fn run(seed: u64, mix: Mix, bug: Bug, traces: bool) -> Outcome {
         prng,
         mix,
         bug,
-        copies: (0..count).map(|me| Copy::before_upgrade(me as CopyId, count)).collect(),
+        copies: (0..count).map(|me| Copy::before_upgrade(me as ReplicaId, count)).collect(),
         sent: vec![Vec::new(); count as usize],
         clocks: Vec::new(),
         done: Vec::new(),
@@ -402,7 +402,8 @@ impl World {
         let copy = &mut self.copies[me];
         let (context, now) = (copy.eventual().seen().clone(), copy.harness.now);
         let known = |id: usize| {
-            let of_copy = |(dot, _): &&(Dot, Millis)| dot.copy == id as CopyId && context.has(*dot);
+            let of_copy =
+                |(dot, _): &&(Dot, Millis)| dot.copy == id as ReplicaId && context.has(*dot);
             self.clocks.iter().filter(of_copy).map(|(_, now)| *now).max().unwrap_or(0)
         };
         let passed = (1..self.sent.len()).map(known).fold(now, Millis::min);
@@ -431,7 +432,7 @@ impl World {
             let from = self.prng.below(self.copies.len() as u64) as usize;
             let seen = self.copies[from].eventual().seen().clone();
             let copies = &mut self.copies[me].eventual().roster.copies;
-            let known = copies.iter_mut().find(|copy| copy.id == from as CopyId);
+            let known = copies.iter_mut().find(|copy| copy.id == from as ReplicaId);
             known.expect("it knows all").seen = seen;
         }
         let eventual = self.copies[me].eventual();
@@ -439,7 +440,7 @@ impl World {
             let seen = eventual.seen().clone();
             eventual.roster.copies.last_mut().expect("there are others").seen = seen;
         }
-        self.copies[me].keyspace().settle_copies(usize::MAX);
+        self.copies[me].keyspace().compact_stable(usize::MAX);
         self.trace(|| format!("{me} settles"));
     }
 

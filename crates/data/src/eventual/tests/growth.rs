@@ -28,7 +28,7 @@ fn sums_of_both_sides_take_linear_work_and_converge() {
         for _ in 0..2 {
             b.flush();
             b.crash();
-            assert!(!a.keyspace().settle_copies(100) && !b.keyspace().settle_copies(100));
+            assert!(!a.keyspace().compact_stable(100) && !b.keyspace().compact_stable(100));
             assert_eq!(a.views(), b.views(), "{line}");
         }
     }

@@ -69,7 +69,7 @@ fn a_ttl_is_not_compacted_while_a_replica_may_inherit_another() {
     b.acknowledge();
     catch_up(&mut b, &mut a);
     assert!(a.receive(&c.acknowledge()));
-    (0..3).for_each(|_| assert!(!a.keyspace().settle_copies(100)));
+    (0..3).for_each(|_| assert!(!a.keyspace().compact_stable(100)));
     assert!(a.receive(&write(&mut c, "INCR k")));
     catch_up(&mut a, &mut c);
     assert_eq!(a.views(), c.views());

@@ -43,7 +43,7 @@ fn what_another_copy_lacks_outlives_flushes_crashes_and_flushall() {
     assert_eq!(a.views(), b.views());
     a.harness.check("MGET n stays k", "*3|$1|5|$1|1|$-1|");
     assert!(a.receive(&b.acknowledge()) && b.receive(&a.acknowledge()));
-    assert!(!a.keyspace().settle_copies(100));
+    assert!(!a.keyspace().compact_stable(100));
     a.flush();
     a.crash();
     assert_eq!((a.eventual().backlog().changes(), a.eventual().unsettled_keys()), (0, 0));
@@ -59,7 +59,7 @@ fn nothing_settles_while_batches_of_a_former_copy_may_be_on_their_way() {
     write(&mut gone, "DEL k");
     catch_up(&mut gone, &mut b);
     follow(&mut a, 2, &[0, 1]);
-    a.keyspace().settle_copies(100);
+    a.keyspace().compact_stable(100);
     assert!(a.eventual().unsettled_keys() == 1 && !a.keyspace().is_primary());
     catch_up(&mut a, &mut b);
     b.acknowledge();

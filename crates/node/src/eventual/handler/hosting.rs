@@ -13,23 +13,23 @@
 //! nothing depends on a message, or on what a node knew before a crash. Where the map lists a copy that the node
 //! does not have as it was, the node says that it is gone.
 
-use crate::cluster::replica_sets::{CopyChange, CopyState, Listed};
+use crate::cluster::replica_sets::{EventualState, Listed, ReplicaSetChange};
 use crate::cluster::{Change, MERGE_RULES_LEVEL};
 use crate::eventual::streams::BATCHES_BYTES;
-use crate::eventual::{Leaving, OwnCopy};
+use crate::eventual::{Leaving, LocalReplica};
 use crate::protocol::event::Effect;
 use crate::protocol::peer::Address;
-use crate::protocol::peer::eventual::{Batch, CopyMessage};
+use crate::protocol::peer::eventual::{Batch, EventualMessage};
 use crate::protocol::peer::message::PeerMessage;
 use crate::protocol::shard_event::ShardEventKind;
 use crate::replication::replica::Phase;
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
-use quorate_base::mutation::{CopyBug, Mutation, active};
+use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Millis, ShardId};
 use quorate_data::clock;
-use quorate_data::eventual::{CopyId, Dot, VersionVector};
-use quorate_log::CopyName;
+use quorate_data::eventual::{Dot, ReplicaId, VersionVector};
+use quorate_log::ReplicaName;
 
 /// How long a copy that is to leave goes on serving.
 const GRACE_MS: Millis = 2_000;
@@ -44,8 +44,8 @@ impl Worker {
         let (Some(name), true) = (log.copy(), log.accepts()) else { return };
         let (index, is_whole) = (log.last_index(), self.shards.is_serving(shard));
         if is_whole && self.eventual(shard).is_some_and(|eventual| eventual.own.is_none()) {
-            self.shards.db.shard(shard).become_copy(name.id);
-            let own = OwnCopy::new(name.id, index, self.merged(shard).seen());
+            self.shards.db.shard(shard).become_eventual(name.id);
+            let own = LocalReplica::new(name.id, index, self.merged(shard).seen());
             self.eventual_mut(shard).own = Some(own);
         }
     }
@@ -70,12 +70,12 @@ impl Worker {
     fn listed(&self, shard: ShardId) -> Option<Listed> {
         let name = self.shards[shard].log.copy()?;
         let listed = *self.eventual(shard)?.copies.get(name.id)?;
-        (listed.name == name || listed.state == CopyState::Joining).then_some(listed)
+        (listed.name == name || listed.state == EventualState::Joining).then_some(listed)
     }
 
     /// Whether the copy here may add to what the others merge.
     pub(super) fn may_make_batches(&self, shard: ShardId) -> bool {
-        self.own_copy(shard).is_some()
+        self.local_replica(shard).is_some()
             && self.shards.may_execute(shard)
             && self.listed(shard).is_some_and(|listed| listed.state.writes())
     }
@@ -83,7 +83,8 @@ impl Worker {
     /// Whether another copy may have what this one should have.
     pub(crate) fn has_other_copy(&self, shard: ShardId) -> bool {
         let copies = self.eventual(shard).map(|eventual| &eventual.copies);
-        copies.is_some_and(|it| it.nodes(CopyState::Serving).any(|node| node != self.links.node))
+        copies
+            .is_some_and(|it| it.nodes(EventualState::Serving).any(|node| node != self.links.node))
     }
 
     /// Takes the copy here, or the lack of one, a step towards what the cluster map says.
@@ -94,10 +95,12 @@ impl Worker {
         let is_dropping = self.shards.replica(shard).dropping;
         match (&self.shards.replica(shard).phase, has) {
             (Phase::Absent, _) if !is_dropping => match wanted {
-                Some(wanted) if wanted.state == CopyState::Joining => {
+                Some(wanted) if wanted.state == EventualState::Joining => {
                     self.begin_joining(shard, wanted);
                 }
-                Some(wanted) => drop(self.ask_meta_for(shard, CopyChange::Gone(wanted.name.id))),
+                Some(wanted) => {
+                    drop(self.ask_meta_for(shard, ReplicaSetChange::Gone(wanted.name.id)))
+                }
                 None => {}
             },
             // This node's map may be older than its copy.
@@ -112,18 +115,22 @@ impl Worker {
     }
 
     fn tick_replica(&mut self, shard: ShardId, wanted: Option<Listed>) {
-        let has_data = self.own_copy(shard).is_some();
+        let has_data = self.local_replica(shard).is_some();
         let is_damaged = matches!(self.shards.replica(shard).phase, Phase::Damaged { .. });
         match self.listed(shard) {
-            Some(listed) if listed.state == CopyState::Joining && !is_damaged => self.join(shard),
+            Some(listed) if listed.state == EventualState::Joining && !is_damaged => {
+                self.join(shard)
+            }
             Some(listed) if listed.state.writes() && has_data => self.serve_as(shard, listed),
-            Some(Listed { state: CopyState::Retired, .. }) | None if has_data => {
+            Some(Listed { state: EventualState::Retired, .. }) | None if has_data => {
                 self.set_open(shard, false);
                 self.offer_writes(shard);
             }
             // It is of no use; but what is left of the last copy stays.
-            _ => match wanted.filter(|wanted| wanted.state != CopyState::Joining) {
-                Some(wanted) => drop(self.ask_meta_for(shard, CopyChange::Gone(wanted.name.id))),
+            _ => match wanted.filter(|wanted| wanted.state != EventualState::Joining) {
+                Some(wanted) => {
+                    drop(self.ask_meta_for(shard, ReplicaSetChange::Gone(wanted.name.id)))
+                }
                 None => self.drop_copy(shard),
             },
         }
@@ -140,7 +147,7 @@ impl Worker {
     }
 
     /// Asks it, unless that was just done.
-    pub(super) fn ask_meta_for(&mut self, shard: ShardId, change: CopyChange) -> bool {
+    pub(super) fn ask_meta_for(&mut self, shard: ShardId, change: ReplicaSetChange) -> bool {
         if !self.may_ask_meta(shard) {
             return false;
         }
@@ -164,7 +171,7 @@ impl Worker {
         if !self.is_eventual(shard) || self.stopping {
             return;
         }
-        let copy = Some(CopyName { id: wanted.name.id, life: self.turn.prng.next_u64() | 1 });
+        let copy = Some(ReplicaName { id: wanted.name.id, life: self.turn.prng.next_u64() | 1 });
         self.shards.replica(shard).phase =
             Phase::Opening { voters: Vec::new(), founds: false, copy };
         self.turn.tell(shard, ShardEventKind::ReplicaBegun, None);
@@ -172,7 +179,7 @@ impl Worker {
     }
 
     fn join(&mut self, shard: ShardId) {
-        let Some(own) = self.own_copy(shard) else {
+        let Some(own) = self.local_replica(shard) else {
             if self.shards.is_serving(shard) {
                 self.ask_copy_for_table(shard);
             }
@@ -180,20 +187,21 @@ impl Worker {
         };
         let has_caught_up = own.streams.iter().any(|(_, peer)| peer.inflow.has_caught_up());
         if let Some(name) = self.shards[shard].log.copy().filter(|_| has_caught_up) {
-            self.ask_meta_for(shard, CopyChange::Ready(name));
+            self.ask_meta_for(shard, ReplicaSetChange::Ready(name));
         }
     }
 
     /// Asks the nearest copy for its table.
     pub(crate) fn ask_copy_for_table(&mut self, shard: ShardId) {
-        if let Some((_, node)) = self.best_copy(shard) {
+        if let Some((_, node)) = self.best_replica(shard) {
             self.links.post(node, Address::Shard(shard), &PeerMessage::Want);
         }
     }
 
     /// Whether the table here will do for the copy that joins at `node`. If not yet, it catches up.
     pub(crate) fn has_table_for(&mut self, shard: ShardId, node: NodeId) -> bool {
-        let joins = |it: &&Listed| it.state == CopyState::Joining && self.may_make_batches(shard);
+        let joins =
+            |it: &&Listed| it.state == EventualState::Joining && self.may_make_batches(shard);
         let listed =
             self.eventual(shard).and_then(|eventual| eventual.copies.at(node)).filter(joins);
         let Some(id) =
@@ -201,7 +209,7 @@ impl Worker {
         else {
             return false;
         };
-        let is_ready = self.shards.db.shard(shard).table_knows_copy(id) == Ok(true);
+        let is_ready = self.shards.db.shard(shard).table_knows_replica(id) == Ok(true);
         if !is_ready && !self.check_damage(shard) {
             self.propose_one(shard);
             self.on_flush_wanted(shard);
@@ -219,12 +227,12 @@ impl Worker {
             self.shards.db.shard(shard).upgrade_batch_format();
         }
         self.follow_roster(shard);
-        let Some(own) = self.own_copy_mut(shard) else { return };
-        if listed.state == CopyState::Serving {
+        let Some(own) = self.local_replica_mut(shard) else { return };
+        if listed.state == EventualState::Serving {
             own.leaving = None;
             self.set_open(shard, is_whole);
             if !is_whole {
-                self.ask_meta_for(shard, CopyChange::Leave(listed.name.id));
+                self.ask_meta_for(shard, ReplicaSetChange::Leave(listed.name.id));
             }
             return;
         }
@@ -234,21 +242,21 @@ impl Worker {
             Leaving::Open(_) => {
                 self.set_open(shard, false);
                 let last = Leaving::Closed(self.shards[shard].log.last_index());
-                self.own_copy_mut(shard).expect("it was just here").leaving = Some(last);
+                self.local_replica_mut(shard).expect("it was just here").leaving = Some(last);
             }
             Leaving::Closed(index) => {
                 let copies = &self.eventual(shard).expect("the shard is an eventual one").copies;
-                let stays = |it: &&Listed| it.state == CopyState::Serving;
+                let stays = |it: &&Listed| it.state == EventualState::Serving;
                 let has_all = |other: &Listed| self.has_changes_upto(shard, other.name.id, index);
                 if copies.members().filter(stays).any(has_all) {
-                    self.ask_meta_for(shard, CopyChange::Gone(listed.name.id));
+                    self.ask_meta_for(shard, ReplicaSetChange::Gone(listed.name.id));
                 }
             }
         }
     }
 
     fn set_open(&mut self, shard: ShardId, is_open: bool) {
-        let Some(own) = self.own_copy_mut(shard) else { return };
+        let Some(own) = self.local_replica_mut(shard) else { return };
         if std::mem::replace(&mut own.is_open, is_open) && !is_open {
             self.propose_one(shard);
             self.stop_serving(shard);
@@ -261,7 +269,7 @@ impl Worker {
         if copies.epoch > self.merged(shard).roster().epoch() && self.has_room_for_batches(shard) {
             let (epoch, ids) =
                 (copies.epoch, Vec::from_iter(copies.members().map(|it| it.name.id)));
-            let retired = copies.all.iter().filter(|it| it.state == CopyState::Retired);
+            let retired = copies.all.iter().filter(|it| it.state == EventualState::Retired);
             let retired = Vec::from_iter(retired.map(|it| it.name.id));
             self.make_batch(shard, |keyspace| keyspace.follow_roster(epoch, &ids, &retired));
             self.check_epoch(shard);
@@ -271,7 +279,7 @@ impl Worker {
     /// The copies may be others: then another one may speak.
     pub(super) fn check_epoch(&mut self, shard: ShardId) {
         let epoch = self.merged(shard).roster().epoch();
-        let Some(own) = self.own_copy_mut(shard) else { return };
+        let Some(own) = self.local_replica_mut(shard) else { return };
         if std::mem::replace(&mut own.epoch, epoch) != epoch {
             self.end_attempt(shard);
             self.follow_peers(shard);
@@ -282,14 +290,15 @@ impl Worker {
 
     /// Asks the first copy in reach what it has.
     fn offer_writes(&mut self, shard: ShardId) {
-        if active(Mutation::Copies(CopyBug::DropRetired)) {
+        if active(Mutation::Copies(EventualBug::DropRetired)) {
             return self.drop_copy(shard);
         }
         let copies = &self.eventual(shard).expect("the shard is an eventual one").copies;
         let first = copies.members().find(|it| it.state.writes() && self.links.is_up(it.node));
-        let is_due =
-            |own: &OwnCopy| own.offered_at.is_none_or(|at| self.turn.now.mono >= at + AGAIN_MS);
-        if let Some(first) = first.filter(|_| self.own_copy(shard).is_some_and(is_due)) {
+        let is_due = |own: &LocalReplica| {
+            own.offered_at.is_none_or(|at| self.turn.now.mono >= at + AGAIN_MS)
+        };
+        if let Some(first) = first.filter(|_| self.local_replica(shard).is_some_and(is_due)) {
             self.post_offer(first.node, shard, Vec::new());
         }
     }
@@ -299,7 +308,7 @@ impl Worker {
         let eventual = self.eventual_mut(shard);
         let epoch = eventual.copies.epoch.max(merged);
         eventual.own.iter_mut().for_each(|own| own.offered_at = Some(now));
-        self.post_to_copy(to, shard, CopyMessage::Offer { epoch, batches });
+        self.post_to_replica(to, shard, EventualMessage::Offer { epoch, batches });
     }
 
     /// A copy has said what it has: this one offers the next that it lacks, or is done.
@@ -310,20 +319,20 @@ impl Worker {
         adopts: bool,
         seen: &VersionVector,
     ) {
-        let is_member = self.listed(shard).is_some_and(|it| it.state != CopyState::Retired);
+        let is_member = self.listed(shard).is_some_and(|it| it.state != EventualState::Retired);
         let log = &self.shards[shard].log;
-        let has_offered = self.own_copy(shard).is_some_and(|own| own.offered_at.is_some());
+        let has_offered = self.local_replica(shard).is_some_and(|own| own.offered_at.is_some());
         if is_member || !has_offered || log.commit() < log.last_index() {
             return;
         }
         let copies = &self.eventual(shard).expect("the shard is an eventual one").copies;
-        let is_copy = |id: CopyId| copies.members().any(|it| it.name.id == id);
+        let is_copy = |id: ReplicaId| copies.members().any(|it| it.name.id == id);
         // Tokens and sessions also name a retired replica's batches that change nothing.
         let offers_all = adopts && self.listed(shard).is_some();
         let lacks =
             |dot: Dot, changes| (changes || offers_all) && !seen.has(dot) && !is_copy(dot.copy);
         let has_successor =
-            copies.at(self.links.node).is_some_and(|it| it.state == CopyState::Joining);
+            copies.at(self.links.node).is_some_and(|it| it.state == EventualState::Joining);
         let keyspace = self.shards.db.get(shard).expect("log and data stay together");
         match keyspace.backlog_between((0, log.commit()), BATCHES_BYTES, lacks) {
             Ok(stretch) if stretch.batches.is_empty() => self.drop_copy(shard),
@@ -364,7 +373,7 @@ impl Worker {
             self.after_merging(shard);
         }
         let last = self.shards[shard].log.last_index();
-        if let Some(own) = self.own_copy_mut(shard) {
+        if let Some(own) = self.local_replica_mut(shard) {
             own.offers.insert(from, last);
         }
     }
@@ -376,14 +385,14 @@ impl Worker {
 
     /// Answers the former copies whose batches are on disk.
     pub(super) fn answer_offers(&mut self, shard: ShardId) {
-        let Some(own) = self.own_copy_mut(shard).filter(|own| !own.offers.is_empty()) else {
+        let Some(own) = self.local_replica_mut(shard).filter(|own| !own.offers.is_empty()) else {
             return;
         };
         let (durable, seen) = (own.durable_index, own.durable.clone());
         let ready: Vec<_> = own.offers.extract_if(.., |_, index| *index <= durable).collect();
         for (node, _) in ready {
             let (adopts, seen) = (self.may_adopt(shard), seen.clone());
-            self.post_to_copy(node, shard, CopyMessage::Taken { adopts, seen });
+            self.post_to_replica(node, shard, EventualMessage::Taken { adopts, seen });
         }
     }
 }

@@ -18,21 +18,22 @@ impl Worker {
     /// Divides the memory among the copies here that keep much.
     pub(super) fn share_memory(&mut self, shard: ShardId) {
         let keeps_much = |shard: &ShardId| {
-            self.own_copy(*shard).is_some() && self.merged(*shard).backlog().changes() > CHANGES_MIN
+            self.local_replica(*shard).is_some()
+                && self.merged(*shard).backlog().changes() > CHANGES_MIN
         };
         let changes_max = keeps_much(&shard).then(|| {
             let sharing = self.shards.iter().map(|slot| slot.id).filter(keeps_much).count() as u64;
             let bytes = self.config.worker_memory_bytes() / MEMORY_PARTS / sharing.max(1);
             (bytes / CHANGE_BYTES).max(CHANGES_MIN)
         });
-        if let Some(own) = self.own_copy_mut(shard) {
+        if let Some(own) = self.local_replica_mut(shard) {
             own.changes_max = changes_max;
         }
     }
 
     /// The bound of the backlog here: the setting, or as much of it as there is memory for.
     pub(super) fn backlog_bytes_max(&self, shard: ShardId) -> u64 {
-        let Some(changes_max) = self.own_copy(shard).and_then(|own| own.changes_max) else {
+        let Some(changes_max) = self.local_replica(shard).and_then(|own| own.changes_max) else {
             return self.config.backlog_bytes;
         };
         let backlog = self.merged(shard).backlog();

@@ -17,12 +17,12 @@ use crate::cluster::replica_sets::Copies;
 use crate::eventual::delivery::Bringer;
 use crate::protocol::event::Effect;
 use crate::protocol::peer::delivery::{Delivery, Piece};
-use crate::protocol::peer::eventual::CopyMessage;
+use crate::protocol::peer::eventual::EventualMessage;
 use crate::protocol::replies;
 use crate::protocol::request::Origin;
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
-use quorate_base::mutation::{CopyBug, Mutation, active};
+use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Index, Millis, ShardId};
 use quorate_data::Keyspace;
 use quorate_data::migration::first_stream;
@@ -48,7 +48,7 @@ impl Worker {
             merged.is_none_or(|merged| merged.is_stable(index))
         };
         index <= self.shards.commits[shard as usize]
-            && (is_stable() || active(Mutation::Copies(CopyBug::SealAlone)))
+            && (is_stable() || active(Mutation::Copies(EventualBug::SealAlone)))
     }
 
     /// Whether nothing is known of the copies of two shards that would make a handover fail.
@@ -103,7 +103,7 @@ impl Worker {
         };
         if let Some(link) = self.links.session(node) {
             let ticket = self.eventual_mut(shard).courier.send(now, origin, node, link);
-            self.post_to_copy(node, shard, CopyMessage::Deliver { ticket, delivery });
+            self.post_to_replica(node, shard, EventualMessage::Deliver { ticket, delivery });
         } else {
             self.take_as_primary(shard, Bringer::Here(origin), &delivery);
         }
@@ -186,7 +186,7 @@ impl Worker {
         match bringer {
             Bringer::Here(origin) => self.turn.replies.push((origin, reply)),
             Bringer::Peer { node, link, ticket } if self.links.session(node) == Some(link) => {
-                self.post_to_copy(node, shard, CopyMessage::Delivered { ticket, reply });
+                self.post_to_replica(node, shard, EventualMessage::Delivered { ticket, reply });
             }
             Bringer::Peer { .. } => {}
         }

@@ -1,17 +1,17 @@
 //! Requests go to the nearest copy (`crate::eventual::nearest`).
 
 use crate::clients::conn::Conn;
-use crate::cluster::replica_sets::{CopyState, Listed};
+use crate::cluster::replica_sets::{EventualState, Listed};
 use crate::eventual::nearest::{Old, Place, Step};
 use crate::gateway::Target;
 use crate::protocol::event::Effect;
 use crate::protocol::message::Message;
-use crate::protocol::peer::eventual::CopyMessage;
+use crate::protocol::peer::eventual::EventualMessage;
 use crate::protocol::shard_event::ShardEventKind;
 use crate::worker::Worker;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
-use quorate_base::mutation::{CopyBug, Mutation, active};
+use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_data::eventual::VersionVector;
 
 impl Worker {
@@ -27,13 +27,13 @@ impl Worker {
     /// Whether the copy here executes requests.
     #[inline]
     pub(crate) fn is_open(&self, shard: ShardId) -> bool {
-        self.own_copy(shard).is_some_and(|own| own.is_open) && self.shards.may_execute(shard)
+        self.local_replica(shard).is_some_and(|own| own.is_open) && self.shards.may_execute(shard)
     }
 
     /// How requests get to a copy, if it takes any.
     fn way_to(&self, shard: ShardId, (id, node): Place) -> Option<Target> {
         if node == self.links.node {
-            let is_it = self.own_copy(shard).is_some_and(|own| own.id == id);
+            let is_it = self.local_replica(shard).is_some_and(|own| own.id == id);
             return (is_it && self.is_open(shard) && !self.stopping).then_some(Target::Here);
         }
         self.eventual(shard)?.copies.get(id).filter(|listed| listed.state.writes())?;
@@ -46,16 +46,16 @@ impl Worker {
     }
 
     /// Whether this node's requests for a shard go to its own copy, which is to stay.
-    pub fn uses_own_copy(&self, shard: ShardId) -> bool {
+    pub fn uses_local_replica(&self, shard: ShardId) -> bool {
         let stays = |eventual: &crate::eventual::EventualShard| {
-            eventual.copies.at(self.links.node).is_some_and(|it| it.state == CopyState::Serving)
+            eventual.copies.at(self.links.node).is_some_and(|it| it.state == EventualState::Serving)
         };
         matches!(self.copy_in_reach(shard), Some(Target::Here))
             && self.eventual(shard).is_some_and(stays)
     }
 
     /// The nearest copy that takes requests.
-    pub(super) fn best_copy(&self, shard: ShardId) -> Option<Place> {
+    pub(super) fn best_replica(&self, shard: ShardId) -> Option<Place> {
         let (eventual, nodes) = (self.eventual(shard)?, &self.cluster_map()?.nodes);
         let place = |copy: &Listed| (copy.name.id, copy.node);
         let where_is = |node| nodes.get(&node).map(|member| (&member.region, &member.zone));
@@ -67,7 +67,7 @@ impl Worker {
             let is_far =
                 [copy.node != self.links.node, region(there) != region(here), there != here];
             (
-                copy.state != CopyState::Serving,
+                copy.state != EventualState::Serving,
                 is_far,
                 Some(place(copy)) != eventual.nearest.current,
             )
@@ -83,14 +83,14 @@ impl Worker {
         if self.stopping {
             return;
         }
-        let (best, is_there) = (self.best_copy(shard), self.copy_in_reach(shard).is_some());
+        let (best, is_there) = (self.best_replica(shard), self.copy_in_reach(shard).is_some());
         let (now, is_waking) =
             (self.turn.now.mono, self.cluster.slowness.is_waking(self.turn.now.mono));
         let is_busy = is_there && self.shards.gateway(shard).awaits_answers();
         let eventual = self.eventual_mut(shard);
         let current = eventual.nearest.current.and_then(|(id, _)| eventual.copies.get(id));
-        let stays = is_there && current.is_some_and(|it| it.state == CopyState::Serving);
-        if active(Mutation::Copies(CopyBug::ForgetSessions)) {
+        let stays = is_there && current.is_some_and(|it| it.state == EventualState::Serving);
+        if active(Mutation::Copies(EventualBug::ForgetSessions)) {
             eventual.nearest.forget_floor();
         }
         let step = eventual.nearest.steer(now, best, Old { stays, is_busy });
@@ -98,18 +98,19 @@ impl Worker {
         let is_lost = best.is_none() && !eventual.copies.all.is_empty() && !is_waking;
         if std::mem::replace(&mut eventual.nearest.is_lost, is_lost) != is_lost {
             let kind =
-                if is_lost { ShardEventKind::CopiesLost } else { ShardEventKind::CopyReached };
+                if is_lost { ShardEventKind::CopiesLost } else { ShardEventKind::ReplicaReached };
             self.turn.tell(shard, kind, None);
         }
         match step {
             Step::Ask(node) if node == self.links.node => {
-                let seen = self.own_copy(shard).map(|own| own.durable.clone()).unwrap_or_default();
+                let seen =
+                    self.local_replica(shard).map(|own| own.durable.clone()).unwrap_or_default();
                 self.eventual_mut(shard).nearest.on_seen(node, &seen);
                 return self.steer(shard, is_time);
             }
             Step::Ask(node) => {
                 let floor = self.eventual_mut(shard).nearest.floor.clone();
-                self.post_to_copy(node, shard, CopyMessage::Await(floor));
+                self.post_to_replica(node, shard, EventualMessage::Await(floor));
             }
             Step::EndSessions if is_time => {
                 self.tell_all_others(&|| Message::SessionsLost(shard));
@@ -151,29 +152,29 @@ impl Worker {
 
     /// Tells a node's gateway how much the answers that follow may show, if that is news.
     pub(crate) fn tell_seen(&mut self, shard: ShardId, node: NodeId, link: u64) {
-        let Some(own) = self.own_copy_mut(shard) else { return };
+        let Some(own) = self.local_replica_mut(shard) else { return };
         let told = (link, own.durable_index);
         if own.told.insert(node, told) != Some(told) {
             let seen = own.durable.clone();
-            self.post_to_copy(node, shard, CopyMessage::Seen(seen));
+            self.post_to_replica(node, shard, EventualMessage::Seen(seen));
         }
     }
 
     pub(super) fn on_await(&mut self, from: NodeId, shard: ShardId, floor: VersionVector) {
-        if let Some(own) = self.own_copy_mut(shard) {
+        if let Some(own) = self.local_replica_mut(shard) {
             own.awaited.insert(from, floor);
         }
     }
 
     /// Answers the gateways that have waited for what is on disk now.
     pub(super) fn answer_awaited(&mut self, shard: ShardId) {
-        let Some(own) = self.own_copy_mut(shard).filter(|own| !own.awaited.is_empty()) else {
+        let Some(own) = self.local_replica_mut(shard).filter(|own| !own.awaited.is_empty()) else {
             return;
         };
         let seen = own.durable.clone();
         let ready: Vec<_> = own.awaited.extract_if(.., |_, floor| seen.covers(floor)).collect();
         for (node, _) in ready {
-            self.post_to_copy(node, shard, CopyMessage::Seen(seen.clone()));
+            self.post_to_replica(node, shard, EventualMessage::Seen(seen.clone()));
         }
     }
 }

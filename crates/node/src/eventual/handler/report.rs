@@ -1,13 +1,13 @@
 //! What is told of a copy: how far the others are behind it, and what has lost in conflicts.
 
-use crate::cluster::replica_sets::{CopyState, Listed};
+use crate::cluster::replica_sets::{EventualState, Listed};
 use crate::eventual::streams::Peer;
 use crate::protocol::request::PendingRequest;
-use crate::status::{CopyStatus, OtherCopyStatus};
+use crate::status::{EventualStatus, PeerReplicaStatus};
 use crate::worker::Worker;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_data::database;
-use quorate_data::eventual::{CLOCK_AHEAD_MS_MAX, CopyId, Dot, VersionVector};
+use quorate_data::eventual::{CLOCK_AHEAD_MS_MAX, Dot, ReplicaId, VersionVector};
 use quorate_resp::{Proto, Reply};
 
 /// The command by which a copy is asked for its conflicts; only nodes say it.
@@ -18,17 +18,18 @@ const INDEX_BITS: u32 = 44;
 
 impl Worker {
     /// What another copy has on disk, as far as is known here.
-    pub(super) fn known_to_have(&self, shard: ShardId, id: CopyId) -> VersionVector {
+    pub(super) fn known_to_have(&self, shard: ShardId, id: ReplicaId) -> VersionVector {
         let mut has = self.merged(shard).roster().stated(id).cloned().unwrap_or_default();
-        if let Some(peer) = self.own_copy(shard).and_then(|own| own.streams.get(id)) {
+        if let Some(peer) = self.local_replica(shard).and_then(|own| own.streams.get(id)) {
             has.join(&peer.has);
         }
         has
     }
 
     /// Whether another copy has all changes that were logged here up to `index`.
-    pub(super) fn has_changes_upto(&self, shard: ShardId, id: CopyId, index: Index) -> bool {
-        let Some(own) = self.own_copy(shard).filter(|own| own.streams.get(id).is_some()) else {
+    pub(super) fn has_changes_upto(&self, shard: ShardId, id: ReplicaId, index: Index) -> bool {
+        let Some(own) = self.local_replica(shard).filter(|own| own.streams.get(id).is_some())
+        else {
             return false;
         };
         self.merged(shard).backlog().is_covered(own.id, index, &self.known_to_have(shard, id))
@@ -37,7 +38,7 @@ impl Worker {
     /// For WAIT: how many other copies have what this one held at `place`, or holds now if that is not a place
     /// in its log. Returns the place as well; none if the shard is no eventual one.
     pub(crate) fn count_copies(&mut self, shard: ShardId, place: u64) -> Option<(u64, usize)> {
-        let me = u64::from(self.own_copy(shard)?.id);
+        let me = u64::from(self.local_replica(shard)?.id);
         self.propose_one(shard);
         let last = self.shards[shard].log.last_index();
         let index = if place >> INDEX_BITS == me { place & ((1 << INDEX_BITS) - 1) } else { last };
@@ -48,27 +49,27 @@ impl Worker {
     }
 
     /// By how much the last batch of a copy is ahead of the clock here, if that is far.
-    pub(super) fn clock_ahead_ms(&self, shard: ShardId, copy: CopyId) -> Millis {
+    pub(super) fn clock_ahead_ms(&self, shard: ShardId, copy: ReplicaId) -> Millis {
         let last = Dot { time: self.merged(shard).seen().time_of(copy), copy };
         let ahead = last.ms().saturating_sub(self.turn.now.wall);
         if ahead > CLOCK_AHEAD_MS_MAX { ahead } else { 0 }
     }
 
     /// How the copy here stands at the time `now`, if the shard is an eventual one.
-    pub(crate) fn copy_status(&self, shard: ShardId, now: Millis) -> Option<CopyStatus> {
+    pub(crate) fn copy_status(&self, shard: ShardId, now: Millis) -> Option<EventualStatus> {
         let (copies, id) = (&self.eventual(shard)?.copies, self.shards[shard].log.copy()?.id);
-        let state = copies.get(id).map_or(CopyState::Retired, |listed| listed.state);
-        let state = if id > copies.last_id { CopyState::Joining } else { state };
+        let state = copies.get(id).map_or(EventualState::Retired, |listed| listed.state);
+        let state = if id > copies.last_id { EventualState::Joining } else { state };
         let (state, backlog_bytes_max) = (state.name().into(), self.config.backlog_bytes);
-        let status = CopyStatus { id, state, backlog_bytes_max, ..CopyStatus::default() };
-        let Some(own) = self.own_copy(shard) else { return Some(status) };
+        let status = EventualStatus { id, state, backlog_bytes_max, ..EventualStatus::default() };
+        let Some(own) = self.local_replica(shard) else { return Some(status) };
         let merged = self.merged(shard);
         let other = |copy: &Listed| {
             let id = copy.name.id;
             let peer = own.streams.get(id);
             let lack = peer.map(|_| merged.backlog().lack(&self.known_to_have(shard, id)));
             let lack = lack.unwrap_or_default();
-            OtherCopyStatus {
+            PeerReplicaStatus {
                 id,
                 node: copy.node,
                 state: copy.state.name().into(),
@@ -79,7 +80,7 @@ impl Worker {
                 clock_ahead_ms: self.clock_ahead_ms(shard, id),
             }
         };
-        Some(CopyStatus {
+        Some(EventualStatus {
             unsettled_keys: merged.unsettled_keys() as u64,
             backlog_changes: merged.backlog().changes(),
             backlog_bytes: merged.backlog().bytes(),

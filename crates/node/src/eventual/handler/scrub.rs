@@ -1,8 +1,8 @@
 //! Copies are compared (`crate::eventual::scrub`).
 
-use crate::cluster::replica_sets::{CopyChange, CopyState};
+use crate::cluster::replica_sets::{EventualState, ReplicaSetChange};
 use crate::eventual::scrub::CHECK_KEYS;
-use crate::protocol::peer::eventual::CopyMessage;
+use crate::protocol::peer::eventual::EventualMessage;
 use crate::protocol::shard_event::ShardEventKind;
 use crate::worker::Worker;
 use quorate_base::ShardId;
@@ -13,21 +13,21 @@ impl Worker {
     pub(super) fn scrub(&mut self, shard: ShardId) {
         let now = self.turn.now.mono;
         let is_due =
-            |worker: &Self| worker.own_copy(shard).is_some_and(|own| own.scrub.is_due(now));
+            |worker: &Self| worker.local_replica(shard).is_some_and(|own| own.scrub.is_due(now));
         if !is_due(self) || !self.shards.is_primary(shard) || !self.has_room_for_batches(shard) {
             return;
         }
         let eventual = self.eventual_mut(shard);
         let (copies, Some(own)) = (&eventual.copies, &mut eventual.own) else { return };
-        let serves = |id| copies.get(id).is_some_and(|it| it.state == CopyState::Serving);
+        let serves = |id| copies.get(id).is_some_and(|it| it.state == EventualState::Serving);
         let peers = own.streams.iter().filter(|(id, peer)| peer.is_in_touch() && serves(*id));
         let (ids, nodes): (Vec<_>, Vec<_>) = peers.map(|(id, peer)| (id, peer.node)).unzip();
-        let wrong = own.scrub.conclude(now, own.id, copies.nodes(CopyState::Serving).count());
+        let wrong = own.scrub.conclude(now, own.id, copies.nodes(EventualState::Serving).count());
         let (me, round, from) = (own.id, own.scrub.round, own.scrub.from);
         if let Some(wrong) = wrong.and_then(|id| copies.get(id).copied())
-            && self.ask_meta_for(shard, CopyChange::Leave(wrong.name.id))
+            && self.ask_meta_for(shard, ReplicaSetChange::Leave(wrong.name.id))
         {
-            self.turn.tell(shard, ShardEventKind::CopyDiffers, Some(wrong.node));
+            self.turn.tell(shard, ShardEventKind::ReplicaDiffers, Some(wrong.node));
         }
         if ids.is_empty() || !is_due(self) {
             return;
@@ -37,17 +37,21 @@ impl Worker {
             self.check_damage(shard);
             return;
         };
-        let Some(own) = self.own_copy_mut(shard) else { return };
+        let Some(own) = self.local_replica_mut(shard) else { return };
         let check = own.scrub.begin(now, &digests, &ids);
         for node in nodes {
             let digests = Box::new(digests.clone());
-            self.post_to_copy(node, shard, CopyMessage::Compare { copy: me, check, digests });
+            self.post_to_replica(
+                node,
+                shard,
+                EventualMessage::Compare { copy: me, check, digests },
+            );
         }
     }
 
     /// At another copy: answers the primary's last digests, if it has applied as much.
     pub(super) fn compare(&mut self, shard: ShardId) {
-        let asked = self.own_copy_mut(shard).and_then(|own| own.scrub.asked.take());
+        let asked = self.local_replica_mut(shard).and_then(|own| own.scrub.asked.take());
         let Some((primary, check, digests)) = asked.filter(|_| self.shards.is_serving(shard))
         else {
             return;
@@ -55,7 +59,7 @@ impl Worker {
         self.propose_one(shard);
         let comparison = self.shards.db.shard(shard).compare(&digests);
         self.check_damage(shard);
-        let Some(own) = self.own_copy_mut(shard) else { return };
+        let Some(own) = self.local_replica_mut(shard) else { return };
         let same = match comparison {
             Ok(Comparison::Later) => return own.scrub.asked = Some((primary, check, digests)),
             Ok(Comparison::Missed) | Err(_) => return,
@@ -64,7 +68,7 @@ impl Worker {
         own.scrub.count(same);
         if let (copy, Some(peer)) = (own.id, own.streams.get(primary)) {
             let node = peer.node;
-            self.post_to_copy(node, shard, CopyMessage::Compared { copy, check, same });
+            self.post_to_replica(node, shard, EventualMessage::Compared { copy, check, same });
         }
     }
 }

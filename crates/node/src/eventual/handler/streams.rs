@@ -1,15 +1,15 @@
 //! Batches leave, are merged, and settle.
 
-use crate::cluster::replica_sets::{CopyChange, CopyState};
+use crate::cluster::replica_sets::{EventualState, ReplicaSetChange};
 use crate::eventual::streams::{BATCHES_BYTES, Peer};
 use crate::protocol::peer::eventual::Batch;
 use crate::protocol::shard_event::ShardEventKind;
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
-use quorate_base::mutation::{CopyBug, Mutation, active};
+use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Millis, ShardId};
 use quorate_data::Keyspace;
-use quorate_data::eventual::{Arrival, CopyId, Duty};
+use quorate_data::eventual::{Arrival, Duty, ReplicaId};
 
 /// Bytes of batches that a shard merges in one go.
 /// At the bound: clients first, then the rest.
@@ -31,26 +31,28 @@ impl Worker {
         &mut self,
         shard: ShardId,
         node: NodeId,
-        id: CopyId,
+        id: ReplicaId,
     ) -> Option<&mut Peer> {
-        self.own_copy_mut(shard)?.streams.get_mut(id).filter(|peer| peer.node == node)
+        self.local_replica_mut(shard)?.streams.get_mut(id).filter(|peer| peer.node == node)
     }
 
     /// Has streams with the copies that both the cluster map and the batches here tell of, and with no others.
     pub(crate) fn follow_peers(&mut self, shard: ShardId) {
-        let Some((eventual, own)) = self.eventual(shard).zip(self.own_copy(shard)) else { return };
+        let Some((eventual, own)) = self.eventual(shard).zip(self.local_replica(shard)) else {
+            return;
+        };
         let (me, roster) = (own.id, self.merged(shard).roster());
         let others =
             eventual.copies.members().filter(|it| it.name.id != me && roster.has(it.name.id));
         let peers: Vec<_> =
             others.map(|it| (it.name.id, it.node, self.links.session(it.node))).collect();
         let (now, merges) = (self.turn.now.mono, self.shards.is_serving(shard));
-        let Some(own) = self.own_copy_mut(shard) else { return };
+        let Some(own) = self.local_replica_mut(shard) else { return };
         own.streams.follow(peers.into_iter());
         let subscriptions =
             if merges { own.streams.subscribe(me, now, &own.durable) } else { Vec::new() };
         for (node, message) in subscriptions {
-            self.post_to_copy(node, shard, message);
+            self.post_to_replica(node, shard, message);
         }
     }
 
@@ -77,7 +79,7 @@ impl Worker {
         let has = peers
             .filter_map(|(_, peer)| Some((peer.node, peer.inflow.on_commit(me, index, seen)?)));
         for (to, message) in has.collect::<Vec<_>>() {
-            self.post_to_copy(to, shard, message);
+            self.post_to_replica(to, shard, message);
         }
         self.answer_offers(shard);
         self.answer_awaited(shard);
@@ -87,9 +89,9 @@ impl Worker {
     /// the name of another batch.
     pub(super) fn send_batches(&mut self, shard: ShardId) {
         let log = &self.shards[shard].log;
-        let is_hasty = active(Mutation::Copies(CopyBug::SendBeforeSync));
+        let is_hasty = active(Mutation::Copies(EventualBug::SendBeforeSync));
         let commit = if is_hasty { log.last_index() } else { log.commit() };
-        while let Some(own) = self.own_copy(shard) {
+        while let Some(own) = self.local_replica(shard) {
             let next =
                 own.streams.iter().find_map(|(id, it)| Some((id, it, it.wants_after(commit)?)));
             let Some((id, peer, after)) = next else { return };
@@ -102,7 +104,7 @@ impl Worker {
             };
             let peer = self.peer_mut(shard, node, id).expect("it was just found");
             if let Some(message) = peer.send(me, stretch.batches, (stretch.upto, commit)) {
-                self.post_to_copy(node, shard, message);
+                self.post_to_replica(node, shard, message);
             }
         }
     }
@@ -134,7 +136,7 @@ impl Worker {
                 return;
             }
             let last = self.shards[shard].log.last_index();
-            let peer = self.own_copy_mut(shard).and_then(|own| own.streams.get_mut(from));
+            let peer = self.local_replica_mut(shard).and_then(|own| own.streams.get_mut(from));
             peer.expect("its batch was just taken").inflow.take(last);
         }
         if bytes == 0 {
@@ -148,10 +150,10 @@ impl Worker {
     }
 
     /// A batch that need not wait: from whom, and whether it is new here.
-    fn next_batch(&mut self, shard: ShardId) -> Option<(CopyId, Batch, bool)> {
+    fn next_batch(&mut self, shard: ShardId) -> Option<(ReplicaId, Batch, bool)> {
         let roster = self.merged(shard).roster();
         // Once this copy knows that another one is none any more, it takes nothing from it.
-        let peers = self.own_copy(shard)?.streams.iter().filter(|(id, _)| roster.has(*id));
+        let peers = self.local_replica(shard)?.streams.iter().filter(|(id, _)| roster.has(*id));
         let firsts: Vec<_> =
             peers.filter_map(|(id, peer)| Some((id, peer.inflow.first()?))).collect();
         let now = self.turn.now.mono;
@@ -159,10 +161,10 @@ impl Worker {
             match self.shards.db.shard(shard).arrival(&batch) {
                 Ok(Arrival::Next) => return Some((from, batch, true)),
                 Ok(Arrival::Known) => {
-                    return Some((from, batch, active(Mutation::Copies(CopyBug::MergeTwice))));
+                    return Some((from, batch, active(Mutation::Copies(EventualBug::MergeTwice))));
                 }
                 Ok(Arrival::Early) => {
-                    self.own_copy_mut(shard)?.streams.get_mut(from)?.inflow.note_early(now);
+                    self.local_replica_mut(shard)?.streams.get_mut(from)?.inflow.note_early(now);
                 }
                 Ok(Arrival::Forked(author)) => self.retire(shard, author),
                 // No copy of ours makes it; the sender's table may have changed it.
@@ -196,7 +198,9 @@ impl Worker {
         self.check_epoch(shard);
         self.compare(shard);
         self.make_statement(shard, false);
-        if self.own_copy(shard).is_some_and(|own| self.turn.now.mono >= own.settled_at + SETTLE_MS)
+        if self
+            .local_replica(shard)
+            .is_some_and(|own| self.turn.now.mono >= own.settled_at + SETTLE_MS)
         {
             self.settle_changes(shard);
         }
@@ -212,9 +216,9 @@ impl Worker {
             return;
         }
         let (now, wall) = (self.turn.now.mono, self.turn.now.wall);
-        let may_ask = is_time && self.own_copy(shard).is_some_and(|own| now >= own.asks_at);
+        let may_ask = is_time && self.local_replica(shard).is_some_and(|own| now >= own.asks_at);
         let asks = may_ask && self.shards.db.shard(shard).needs_statements(wall);
-        if let Some(own) = self.own_copy_mut(shard).filter(|_| may_ask) {
+        if let Some(own) = self.local_replica_mut(shard).filter(|_| may_ask) {
             own.asks_at = now + ASK_MS;
         }
         let is_alone = self.merged(shard).roster().copies().count() < 2;
@@ -238,9 +242,9 @@ impl Worker {
         }
         self.propose_one(shard);
         let now = self.turn.now.mono;
-        let Some(own) = self.own_copy_mut(shard) else { return };
+        let Some(own) = self.local_replica_mut(shard) else { return };
         own.settled_at = now;
-        if self.shards.db.shard(shard).settle_copies(SETTLE_CHANGES_MAX) {
+        if self.shards.db.shard(shard).compact_stable(SETTLE_CHANGES_MAX) {
             self.hurry(shard);
         }
         // Compaction reads the table, and may correct a sum that clients track.
@@ -252,7 +256,7 @@ impl Worker {
     pub(super) fn watch_peers(&mut self, shard: ShardId) {
         self.share_memory(shard);
         self.retire_laggard(shard);
-        let peers = self.own_copy(shard).into_iter().flat_map(|own| own.streams.iter());
+        let peers = self.local_replica(shard).into_iter().flat_map(|own| own.streams.iter());
         let clocks: Vec<_> =
             peers.map(|(id, it)| (id, it.node, self.clock_ahead_ms(shard, id) > 0)).collect();
         for (id, node, is_ahead) in clocks {
@@ -265,22 +269,25 @@ impl Worker {
 
     /// If the backlog is full, retires the stalled replica that lacks most of it.
     fn retire_laggard(&mut self, shard: ShardId) {
-        let Some((eventual, own)) = self.eventual(shard).zip(self.own_copy(shard)) else { return };
+        let Some((eventual, own)) = self.eventual(shard).zip(self.local_replica(shard)) else {
+            return;
+        };
         let leader = self.cluster.dynamic.as_ref().and_then(|dynamic| dynamic.meta_leader);
         let has_majority = leader.is_some_and(|it| it == self.links.node || self.links.is_up(it));
         let waits = has_majority
             && self.may_make_batches(shard)
             && self.merged(shard).backlog().changes() > 0;
-        let observe = |(id, peer): (CopyId, &Peer)| {
+        let observe = |(id, peer): (ReplicaId, &Peer)| {
             let is_linked = self.links.is_up(peer.node);
             // A new replica shows no progress until it has its table, and neither would its successor.
-            let joins = eventual.copies.get(id).is_some_and(|it| it.state == CopyState::Joining);
+            let joins =
+                eventual.copies.get(id).is_some_and(|it| it.state == EventualState::Joining);
             (id, self.known_to_have(shard, id), is_linked, waits && !(joins && is_linked))
         };
         let peers: Vec<_> = own.streams.iter().map(observe).collect();
         let (now, bytes_max, mut last) = (self.turn.now.mono, self.backlog_bytes_max(shard), None);
         for (id, has, is_linked, is_awaited) in peers {
-            let peer = self.own_copy_mut(shard).and_then(|own| own.streams.get_mut(id));
+            let peer = self.local_replica_mut(shard).and_then(|own| own.streams.get_mut(id));
             let has_stalled =
                 peer.is_some_and(|it| it.progress.observe(now, &has, is_linked, is_awaited));
             let backlog = self.merged(shard).backlog();
@@ -295,11 +302,11 @@ impl Worker {
     }
 
     /// Asks the meta group that nobody waits for a copy any more.
-    fn retire(&mut self, shard: ShardId, id: CopyId) {
-        let Some(own) = self.own_copy(shard) else { return };
+    fn retire(&mut self, shard: ShardId, id: ReplicaId) {
+        let Some(own) = self.local_replica(shard) else { return };
         let (me, node) = (own.id, own.streams.get(id).map(|peer| peer.node));
-        if node.is_some() && self.ask_meta_for(shard, CopyChange::Retire(id, me)) {
-            self.turn.tell(shard, ShardEventKind::CopyRetired, node);
+        if node.is_some() && self.ask_meta_for(shard, ReplicaSetChange::Retire(id, me)) {
+            self.turn.tell(shard, ShardEventKind::ReplicaRetired, node);
         }
     }
 }

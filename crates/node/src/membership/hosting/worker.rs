@@ -1,6 +1,6 @@
 //! The worker's side of `hosting.rs`.
 
-use crate::cluster::replica_sets::CopyState;
+use crate::cluster::replica_sets::EventualState;
 use crate::config::Durability;
 use crate::membership::absent::NoLog;
 use crate::membership::hosting::names;
@@ -19,7 +19,7 @@ use quorate_base::{Index, ShardId, Term};
 use quorate_data::Keyspace;
 use quorate_data::table::{NoTable, Table};
 use quorate_log::{
-    Body, CopyName, ElectionRule, Engine, LocalLog, Log, Members, Opening, Outputs, Record,
+    Body, ElectionRule, Engine, LocalLog, Log, Members, Opening, Outputs, Record, ReplicaName,
     Restored,
 };
 
@@ -93,7 +93,7 @@ impl Worker {
     /// The nodes that keep the keys of a shard which is here: its voters, or its copies that serve.
     pub(crate) fn keepers(&self, shard: ShardId) -> Vec<NodeId> {
         match self.eventual(shard) {
-            Some(eventual) => eventual.copies.nodes(CopyState::Serving).collect(),
+            Some(eventual) => eventual.copies.nodes(EventualState::Serving).collect(),
             None => self.shards[shard].log.members().voters,
         }
     }
@@ -300,7 +300,7 @@ impl Worker {
     }
 
     /// Founds a shard whose only replica is here; as this `copy` if it is an eventual one.
-    pub(crate) fn found_shard(&mut self, shard: ShardId, copy: Option<CopyName>) {
+    pub(crate) fn found_shard(&mut self, shard: ShardId, copy: Option<ReplicaName>) {
         let voters = vec![self.links.node];
         self.shards.replica(shard).phase = Phase::Opening { voters, founds: true, copy };
         self.turn.effects.push(Effect::OpenTable { shard });

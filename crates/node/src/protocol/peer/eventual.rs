@@ -16,7 +16,7 @@
 use crate::protocol::peer::delivery::Delivery;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
-use quorate_data::eventual::{CopyId, Digests, VersionVector};
+use quorate_data::eventual::{Digests, ReplicaId, VersionVector};
 use quorate_data::reads::Reads;
 use std::sync::Arc;
 
@@ -25,24 +25,24 @@ pub(crate) type Batch = Arc<Vec<u8>>;
 
 /// See the module. `copy` is the sender.
 #[derive(Debug, PartialEq)]
-pub(crate) enum CopyMessage {
+pub(crate) enum EventualMessage {
     /// The sender wants all batches that it lacks, but those of the copies that it `hears` itself.
     Subscribe {
-        copy: CopyId,
+        copy: ReplicaId,
         round: u64,
-        hears: Vec<CopyId>,
+        hears: Vec<ReplicaId>,
         seen: VersionVector,
     },
     /// The next ones; none to confirm a subscription. With `is_all`, no others are there at the moment.
     Batches {
-        copy: CopyId,
+        copy: ReplicaId,
         round: u64,
         is_all: bool,
         batches: Vec<Batch>,
     },
     /// The sender has this on disk, and is done with so many bytes of a round.
     Has {
-        copy: CopyId,
+        copy: ReplicaId,
         round: u64,
         bytes: u64,
         seen: VersionVector,
@@ -72,12 +72,12 @@ pub(crate) enum CopyMessage {
     },
     /// What the sender has of some keys.
     Compare {
-        copy: CopyId,
+        copy: ReplicaId,
         check: u64,
         digests: Box<Digests>,
     },
     Compared {
-        copy: CopyId,
+        copy: ReplicaId,
         check: u64,
         same: bool,
     },
@@ -88,7 +88,7 @@ pub(crate) enum CopyMessage {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct CacheReport {
     /// Its author.
-    pub(crate) copy: CopyId,
+    pub(crate) copy: ReplicaId,
     /// The author evicts for all replicas that get this.
     pub(crate) evicts: bool,
     /// The author is catching up, and no replica is to evict meanwhile.
@@ -98,7 +98,7 @@ pub(crate) struct CacheReport {
     pub(crate) reads: Reads,
 }
 
-impl CopyMessage {
+impl EventualMessage {
     /// Bytes of users' data that it carries, roughly.
     pub(super) fn content_bytes(&self) -> usize {
         match self {
@@ -238,7 +238,7 @@ impl CopyMessage {
     }
 }
 
-fn copy(reader: &mut Reader<'_>) -> Option<CopyId> {
+fn copy(reader: &mut Reader<'_>) -> Option<ReplicaId> {
     reader.varint()?.try_into().ok()
 }
 

@@ -1,6 +1,6 @@
 //! What a message batch says, in a word for each message: the labels of the simulator's diagrams.
 
-use super::eventual::CopyMessage;
+use super::eventual::EventualMessage;
 use super::message::{Body, PeerMessage};
 use super::{Address, next};
 use quorate_base::codec::Reader;
@@ -68,7 +68,7 @@ fn says(message: &PeerMessage) -> Option<Says> {
         PeerMessage::Request(_) => Says::Request,
         PeerMessage::Answer { .. } => Says::Answer,
         PeerMessage::Chunk(_) => Says::Snapshot,
-        PeerMessage::Copies(CopyMessage::Batches { batches, .. }) if !batches.is_empty() => {
+        PeerMessage::Copies(EventualMessage::Batches { batches, .. }) if !batches.is_empty() => {
             Says::Changes
         }
         _ => return None,

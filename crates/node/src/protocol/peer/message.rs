@@ -67,7 +67,7 @@ use crate::protocol::message::{
     SwapReady, UnnamedReads,
 };
 use crate::protocol::peer::delivery::Delivery;
-use crate::protocol::peer::eventual::CopyMessage;
+use crate::protocol::peer::eventual::EventualMessage;
 use crate::protocol::peer::placement::{Order, Report};
 use crate::protocol::peer::{MESSAGE_BATCH_BYTES_MAX, placement};
 use crate::protocol::plan::{Part, Plan, Replies};
@@ -233,7 +233,7 @@ pub(crate) enum PeerMessage {
     /// An archiver has begun a moment.
     Moment(Moment),
     /// About an eventual shard.
-    Copies(CopyMessage),
+    Copies(EventualMessage),
 }
 
 /// A request on its way to the leader of its shard.
@@ -707,7 +707,7 @@ impl PeerMessage {
                 Self::Taken { shard: shard.transpose().ok()? }
             }
             23 => Self::GoesOn,
-            40 => Self::Copies(CopyMessage::decode(&mut reader)?),
+            40 => Self::Copies(EventualMessage::decode(&mut reader)?),
             BUSY => Self::Busy,
             MOMENT => Self::Moment(Moment {
                 time: reader.varint()?,

@@ -18,7 +18,7 @@ use quorate_base::{Index, ShardId, mutation};
 use quorate_data::Keyspace;
 use quorate_data::disk::REQUESTS_KEY;
 use quorate_data::table::{Checkpoint, Flush, TableOp};
-use quorate_log::CopyName;
+use quorate_log::ReplicaName;
 use std::collections::VecDeque;
 
 impl Worker {
@@ -132,8 +132,8 @@ impl Worker {
         let slot = &mut self.shards[shard];
         let is_old = chunk.mark.applied <= slot.log.commit() && !slot.log.is_lost();
         // A copy takes a table only when it begins.
-        let old =
-            is_old || slot.log.copy().is_some_and(|it| !slot.log.is_lost() || it == CopyName::NONE);
+        let old = is_old
+            || slot.log.copy().is_some_and(|it| !slot.log.is_lost() || it == ReplicaName::NONE);
         if chunk.number == 0 {
             // A stopping node would drop its table for a transfer that it may not finish.
             let keeps_table = self.stopping && !slot.log.is_lost();

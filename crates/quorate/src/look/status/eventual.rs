@@ -6,8 +6,8 @@ use crate::look::text::{Cell, Line, Style, age, bytes, cell, duration, short, ta
 use crate::look::verdict::LAG_MS_MAX;
 use quorate_base::ids::NodeId;
 use quorate_base::{ShardId, SpaceId};
-use quorate_node::cluster::replica_sets::CopyState;
-use quorate_node::status::{CopyStatus, EventualShardStatus, ListedCopyStatus};
+use quorate_node::cluster::replica_sets::EventualState;
+use quorate_node::status::{EventualShardStatus, EventualStatus, ListedReplicaStatus};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A line for each eventual space.
@@ -17,7 +17,7 @@ pub(super) fn spaces(survey: &Survey) -> Vec<Line> {
         let own = || listed.iter().filter(move |shard| shard.space == space);
         let serving = || own().map(|shard| shard.servers().count());
         let (least, most) = (serving().min().unwrap_or(0), serving().max().unwrap_or(0));
-        let retired = own().flat_map(|shard| shard.nodes(CopyState::Retired)).count() as u64;
+        let retired = own().flat_map(|shard| shard.nodes(EventualState::Retired)).count() as u64;
         let is_own = |shard| survey.eventual_shard(shard).is_some_and(|it| it.space == space);
         let moves = survey.map().into_iter().flat_map(|map| &map.moves);
         let moving = moves.filter(|it| is_own(it.from) || is_own(it.to)).count() as u64;
@@ -51,7 +51,7 @@ pub(super) fn spaces(survey: &Survey) -> Vec<Line> {
 }
 
 /// The copies of a shard count much the same things, so of each shard the greatest figure is taken.
-fn sum_of_shards(survey: &Survey, space: SpaceId, of: fn(&CopyStatus) -> u64) -> u64 {
+fn sum_of_shards(survey: &Survey, space: SpaceId, of: fn(&EventualStatus) -> u64) -> u64 {
     let mut most: BTreeMap<ShardId, u64> = BTreeMap::new();
     for told in survey.copies().filter(|told| told.shard.space == space) {
         let most = most.entry(told.shard.shard).or_default();
@@ -90,8 +90,8 @@ pub(super) fn copies(
     listed: &EventualShardStatus,
     lacks: &BTreeMap<(ShardId, NodeId), Lack>,
 ) -> Cell {
-    let serves = |copy: &ListedCopyStatus| copy.state == CopyState::Serving.name();
-    let part = |copy: &ListedCopyStatus| {
+    let serves = |copy: &ListedReplicaStatus| copy.state == EventualState::Serving.name();
+    let part = |copy: &ListedReplicaStatus| {
         let changes = lacks.get(&(listed.shard, copy.node)).map_or(0, |lack| lack.changes);
         format!(
             "{}:{}",

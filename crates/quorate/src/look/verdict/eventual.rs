@@ -7,7 +7,7 @@ use crate::look::survey::Survey;
 use crate::look::text::{age, bytes, count};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
-use quorate_node::cluster::replica_sets::CopyState;
+use quorate_node::cluster::replica_sets::EventualState;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A copy that lacks a change for longer is behind. Under load each always lacks some.
@@ -89,7 +89,8 @@ fn retired(survey: &Survey) -> Vec<Problem> {
                       by itself";
         Problem::new(Degraded, &[node], what, advice)
     };
-    let nodes = survey.eventual_shards().iter().flat_map(|listed| listed.nodes(CopyState::Retired));
+    let nodes =
+        survey.eventual_shards().iter().flat_map(|listed| listed.nodes(EventualState::Retired));
     tally(nodes).map(problem).collect()
 }
 

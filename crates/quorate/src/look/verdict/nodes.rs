@@ -6,7 +6,7 @@ use crate::look::survey::Survey;
 use crate::look::text::{age, count};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
-use quorate_node::cluster::replica_sets::CopyState;
+use quorate_node::cluster::replica_sets::EventualState;
 use quorate_node::status::{CertificateStatus, NodeStatus, PauseStatus, ReplicaState, ShardStatus};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -100,7 +100,7 @@ fn being_made(survey: &Survey) -> BTreeSet<(ShardId, NodeId)> {
         new.extend(learners.map(|lag| (led.shard.shard, lag.node)));
     }
     for listed in survey.eventual_shards() {
-        new.extend(listed.nodes(CopyState::Joining).map(|node| (listed.shard, node)));
+        new.extend(listed.nodes(EventualState::Joining).map(|node| (listed.shard, node)));
     }
     new
 }

@@ -5,13 +5,13 @@
 
 use super::Metrics;
 use quorate_base::ids::NodeId;
-use quorate_node::cluster::replica_sets::CopyState;
-use quorate_node::status::{CopyStatus, NodeStatus, OtherCopyStatus};
+use quorate_node::cluster::replica_sets::EventualState;
+use quorate_node::status::{EventualStatus, NodeStatus, PeerReplicaStatus};
 use std::collections::BTreeMap;
 use std::ops::Add;
 
 /// The copies of a node by the names of their spaces, with the eventual spaces of which it has none.
-type Spaces<'a> = BTreeMap<&'a str, Vec<&'a CopyStatus>>;
+type Spaces<'a> = BTreeMap<&'a str, Vec<&'a EventualStatus>>;
 
 /// How the figures of two shards become one.
 type Join = fn(f64, f64) -> f64;
@@ -27,14 +27,14 @@ pub(super) fn all(status: &NodeStatus, out: &mut Metrics) {
     let help = "Eventual shards of which no copy is in reach.";
     out.gauge("eventual_shards_without_copy", help, status.without_copy());
     let listed = status.eventual_shards().iter();
-    let retired = listed.flat_map(|shard| shard.nodes(CopyState::Retired)).count();
+    let retired = listed.flat_map(|shard| shard.nodes(EventualState::Retired)).count();
     out.gauge("eventual_retired_copies", "Copies in the cluster that nobody waits for.", retired);
     of_spaces(&spaces, out);
     of_peers(&spaces, out);
 }
 
 fn of_spaces(spaces: &Spaces<'_>, out: &mut Metrics) {
-    let mut family = |name, help, join: Join, of: fn(&CopyStatus) -> f64| {
+    let mut family = |name, help, join: Join, of: fn(&EventualStatus) -> f64| {
         out.family(name, "gauge", help);
         for (space, copies) in spaces {
             out.sample(name, &[("space", space)], copies.iter().map(|it| of(it)).fold(0.0, join));
@@ -58,13 +58,13 @@ fn of_spaces(spaces: &Spaces<'_>, out: &mut Metrics) {
 }
 
 fn of_peers(spaces: &Spaces<'_>, out: &mut Metrics) {
-    let mut peers: BTreeMap<(&str, NodeId), Vec<&OtherCopyStatus>> = BTreeMap::new();
+    let mut peers: BTreeMap<(&str, NodeId), Vec<&PeerReplicaStatus>> = BTreeMap::new();
     for (space, copies) in spaces {
         for other in copies.iter().flat_map(|copy| &copy.others).filter(|other| other.serves()) {
             peers.entry((space, other.node)).or_default().push(other);
         }
     }
-    let mut family = |name, help, join: Join, of: fn(&OtherCopyStatus) -> f64| {
+    let mut family = |name, help, join: Join, of: fn(&PeerReplicaStatus) -> f64| {
         out.family(name, "gauge", help);
         for ((space, peer), others) in &peers {
             let value = others.iter().map(|other| of(other)).fold(0.0, join);
