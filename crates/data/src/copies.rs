@@ -116,13 +116,13 @@ fn wait(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 impl Db {
     /// The time that commands see on what shards have copied: none of these is ahead of it.
-    pub fn time_of_copies(copied: &BTreeMap<ShardId, Vec<u8>>, now: Millis) -> Millis {
+    pub fn time_of_read_set(copied: &BTreeMap<ShardId, Vec<u8>>, now: Millis) -> Millis {
         let times = copied.values().filter_map(|copied| copied.first_chunk());
         times.map(|time| Millis::from_le_bytes(*time)).fold(now, Millis::max)
     }
 
     /// A database of what shards have copied, where it is `now`. `None` if the copies make no sense.
-    pub fn of_copies(
+    pub fn of_read_set(
         map: &SpaceMap,
         copied: &BTreeMap<ShardId, Vec<u8>>,
         now: Millis,
@@ -146,7 +146,7 @@ impl Db {
     }
 
     /// Has copies of keys of this shard as well: none yet.
-    pub fn add_copies_of(&mut self, shard: ShardId, now: Millis) {
+    pub fn add_read_set_shard(&mut self, shard: ShardId, now: Millis) {
         if self.get(shard).is_none() {
             let mut keyspace = Keyspace::new(shard, self.map().seed(), Box::new(NoTable));
             keyspace.begin_batch(2, now);
@@ -231,8 +231,8 @@ mod tests {
             copied.insert(shard, reply[start..reply.len() - 2].to_vec());
         }
         h.db.pin(None);
-        let now = Db::time_of_copies(&copied, h.now);
-        let mut db = Db::of_copies(h.db.map(), &copied, now).unwrap();
+        let now = Db::time_of_read_set(&copied, h.now);
+        let mut db = Db::of_read_set(h.db.map(), &copied, now).unwrap();
         let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let reply = run_in(&mut db, now, &args);
         for (shard, effects) in db.into_effects() {
@@ -332,8 +332,8 @@ mod tests {
             let reply = h.run_args(&[b"keys|copy", b"h"]);
             let start = reply.iter().position(|&byte| byte == b'\n').unwrap() + 1;
             let copied = BTreeMap::from([(0, reply[start..reply.len() - 2].to_vec())]);
-            let now = Db::time_of_copies(&copied, h.now);
-            let mut db = Db::of_copies(h.db.map(), &copied, now).unwrap();
+            let now = Db::time_of_read_set(&copied, h.now);
+            let mut db = Db::of_read_set(h.db.map(), &copied, now).unwrap();
             for line in lines {
                 let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
                 run_in(&mut db, now, &args);

@@ -280,14 +280,14 @@ impl Worker {
         let now = self.turn.now.mono;
         let Some((meta, meta_home)) = self.meta_home() else { return };
         let Some(to) = self.cluster.dynamic.as_ref().and_then(|d| d.meta_leader) else { return };
-        let of_copies = self.copies_to_report(shard);
+        let of_read_set = self.copies_to_report(shard);
         let Some(slot) = self.shards.logs.get_mut(shard).filter(|_| shard != meta) else {
             return;
         };
         let commands = slot.commands;
         let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
         let reported = &mut replica.reported;
-        if !slot.log.is_leader() && of_copies.is_none() {
+        if !slot.log.is_leader() && of_read_set.is_none() {
             replica.meter.restart(commands, now);
             return *reported = None;
         }
@@ -300,7 +300,7 @@ impl Worker {
             Some((all * u128::from(keys) / u128::from(held)).max(1) as u64)
         });
         let bytes = bytes.unwrap_or(0);
-        let (term, epoch, members) = match of_copies {
+        let (term, epoch, members) = match of_read_set {
             Some((epoch, members)) => (epoch, epoch, members),
             None => (slot.log.term(), slot.log.members_index(), slot.log.members()),
         };

@@ -310,7 +310,7 @@ impl Worker {
             Ok(copied) => copied,
             Err(refusal) => return end(refusal),
         };
-        let Some(mut executed) = self.execute_on_copies(&mut transaction.what, copied) else {
+        let Some(mut executed) = self.execute_on_read_set(&mut transaction.what, copied) else {
             return end(replies::error(INVALID));
         };
         let division = &mut transaction.what.division;
@@ -469,7 +469,7 @@ impl Worker {
 
     /// Executes commands as if the worker had nothing but these copies. `None` if they make no
     /// sense.
-    fn execute_on_copies(
+    fn execute_on_read_set(
         &mut self,
         what: &mut TransactionRequest,
         copied: Copied,
@@ -477,12 +477,12 @@ impl Worker {
         let turn = &mut self.turn;
         let chance = || Chance {
             time_us: turn.tell_time_us(),
-            now: Db::time_of_copies(&copied.items, turn.now.wall),
+            now: Db::time_of_read_set(&copied.items, turn.now.wall),
             seed: turn.prng.next_u64(),
         };
         let chance = *what.division.whole.as_mut()?.chance.get_or_insert_with(chance);
         let (now, whole) = (chance.now, what.division.whole.as_ref()?);
-        let mut copies = Db::of_copies(self.shards.db.map(), &copied.items, now)?;
+        let mut copies = Db::of_read_set(self.shards.db.map(), &copied.items, now)?;
         copies.want_events(self.shards.db.wanted_events());
         copies.keep_expired(self.redis_sync.source().is_some());
         let keys = self.keys_of_whole(whole);
@@ -592,19 +592,19 @@ impl Worker {
     }
 
     /// Whether commands execute on copies of keys.
-    pub(crate) fn has_copies(&self) -> bool {
+    pub(crate) fn has_read_set(&self) -> bool {
         self.cluster.transactions.beside.is_some()
     }
 
     /// Whether a script may go on with this command. Keys that were not copied are noted, to be
     /// copied as well, and absent until then: what the script does counts only when it has all.
-    pub(crate) fn find_copies(&mut self, spec: &Spec, args: &[&[u8]]) -> bool {
+    pub(crate) fn extend_read_set(&mut self, spec: &Spec, args: &[&[u8]]) -> bool {
         self.note_referred();
         let beside = self.cluster.transactions.beside.as_mut().expect("copies are at hand");
         for key in keys_of(spec, args) {
             if !beside.keys.contains(&key) {
                 let shard = self.shards.db.map().place(&key).shard;
-                self.shards.db.add_copies_of(shard, beside.now);
+                self.shards.db.add_read_set_shard(shard, beside.now);
                 beside.wanted.insert(key);
             }
         }
@@ -613,14 +613,14 @@ impl Worker {
     }
 
     /// A script begins, perhaps on copies.
-    pub(crate) fn begin_script_on_copies(&mut self) {
+    pub(crate) fn begin_script_on_read_set(&mut self) {
         if let Some(beside) = &mut self.cluster.transactions.beside {
             beside.begin_script();
         }
     }
 
     /// A script was ended that executed on copies, if there are any: nothing that it did is kept.
-    pub(crate) fn take_back_script_on_copies(&mut self) {
+    pub(crate) fn roll_back_script_on_read_set(&mut self) {
         if let Some(beside) = &mut self.cluster.transactions.beside {
             beside.take_script_back();
         }

@@ -106,7 +106,8 @@ impl Worker {
         let merging = merging_of(self, spec, args);
         let is_copy =
             |shard: &&ShardId| self.shards.get(**shard).is_some_and(|it| it.log.copy().is_some());
-        if !matches!(merging, Some(Merging::NeedsAgreement | Merging::Refused)) || self.has_copies()
+        if !matches!(merging, Some(Merging::NeedsAgreement | Merging::Refused))
+            || self.has_read_set()
         {
             return Ok(());
         }
