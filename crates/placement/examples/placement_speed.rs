@@ -1,14 +1,14 @@
-//! Measures planning: time and memory of a round in a large cluster, and how many rounds it takes
-//! to come to rest after nodes were lost, added or drained.
+//! Measures the planner on a large cluster: time and memory per round, and the number of rounds to
+//! converge after nodes are lost, added or drained.
 //!
 //! `cargo run --release -p quorate-placement --example placement_speed [NODES [SHARDS [CASE]]]`
 //!
-//! Each case is a line of `name=value` pairs. A *round* is a plan of which all moves end and all
-//! copies catch up before the next: how long that takes depends on the data, so rounds and moves are
-//! counted, and only the planning is timed. `cargo xtask bench placement` runs this and reports it.
+//! Each case prints a line of `name=value` pairs. In a *round*, all moves of a plan finish and all
+//! replicas catch up. How long that takes depends on the data, so rounds and moves are counted and
+//! only planning is timed. `cargo xtask bench placement` runs this example.
 
 use quorate_base::ids::NodeId;
-use quorate_placement::testing::World;
+use quorate_placement::model::World;
 use quorate_placement::{Action, Limits, plan};
 use std::error::Error;
 
@@ -26,7 +26,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let case = args.next();
     let empty = resident_bytes()?;
     let mut cluster = build(nodes, shards);
-    // Before anything else, while memory that was used before cannot be used again.
+    // Measured first, while the allocator has no freed memory to reuse.
     let full = resident_bytes()?;
     drop(plan(&cluster.state, &cluster.limits)?);
     let mib = |bytes: f64| bytes / f64::from(1 << 20);
@@ -46,7 +46,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// What happens to the cluster at rest; with its number of nodes.
+/// A change to the converged cluster, given its number of nodes.
 type Change = fn(&mut World, usize);
 
 const CASES: [(&str, Change); 5] = [
@@ -77,22 +77,22 @@ fn lose(world: &mut World, nodes: &[NodeId]) {
     world.wait(world.limits.repair_after_ms);
 }
 
-/// Shards of three replicas, nearly at rest.
+/// Builds a nearly balanced cluster with three replicas per shard.
 fn build(nodes: usize, shards: u32) -> World {
     let names: Vec<String> = (0..ZONES).map(|zone| format!("z{zone}")).collect();
     let zones: Vec<(&str, &str, usize)> =
         names.iter().map(|name| ("eu", &**name, nodes / ZONES)).collect();
     let mut world = World::new(&zones);
     world.limits = Limits { shards_max: usize::MAX, ..Limits::default() };
-    // A space has a shard a slot at most.
+    // A space has at most one shard per slot.
     let spaces = shards.div_ceil(10_000);
     for at in 0..spaces {
         let space = world.space(3);
         let count = shards / spaces + u32::from(at < shards % spaces);
         for shard in 0..count {
             let slot = |at: u32| (u64::from(at) * 16_384 / u64::from(count)) as u16;
-            let seats = seats((at * 10_000 + shard) as usize, nodes / ZONES);
-            world.shard(space, (slot(shard), slot(shard + 1) - 1), &seats);
+            let voters = voters((at * 10_000 + shard) as usize, nodes / ZONES);
+            world.shard(space, (slot(shard), slot(shard + 1) - 1), &voters);
         }
         world.fill(space, |_| SLOT);
     }
@@ -100,9 +100,9 @@ fn build(nodes: usize, shards: u32) -> World {
     world
 }
 
-/// Three nodes in three zones of `size` nodes each, evenly, and so that shards that share a node
-/// share few others.
-fn seats(shard: usize, size: usize) -> [NodeId; 3] {
+/// Picks three nodes in three zones of `size` nodes each. The spread is even, and shards that share
+/// one node rarely share another.
+fn voters(shard: usize, size: usize) -> [NodeId; 3] {
     let block = shard / (ZONES * size);
     [0, 1, 2].map(|nth| {
         let zone = (shard + nth) % ZONES;
@@ -111,14 +111,14 @@ fn seats(shard: usize, size: usize) -> [NodeId; 3] {
     })
 }
 
-/// What one case came to.
+/// The results of one case.
 #[derive(Default)]
 struct Found {
     rounds: usize,
     copies: usize,
     transfers: usize,
     moves: usize,
-    /// Shards that nothing can be done for: too many of their replicas were lost.
+    /// Shards that lost too many replicas to be repaired.
     hindered: usize,
     ms: Vec<f64>,
 }
@@ -136,7 +136,7 @@ fn run(mut world: World) -> Result<String, Box<dyn Error>> {
     ))
 }
 
-/// Rounds until nothing is left to do.
+/// Runs rounds until the plan is empty.
 fn settle(world: &mut World) -> Result<Found, Box<dyn Error>> {
     let mut found = Found::default();
     while found.rounds < ROUNDS_MAX {
@@ -158,14 +158,14 @@ fn settle(world: &mut World) -> Result<Found, Box<dyn Error>> {
     Err(format!("not at rest after {ROUNDS_MAX} rounds").into())
 }
 
-/// Milliseconds that this thread has run: other programs do not count.
+/// Returns the CPU time of this thread.
 fn cpu_ms() -> Result<f64, Box<dyn Error>> {
     let stat = std::fs::read_to_string("/proc/thread-self/schedstat")?;
     let ns: f64 = stat.split(' ').next().ok_or("schedstat is empty")?.parse()?;
     Ok(ns / 1e6)
 }
 
-/// A figure of this process, in bytes.
+/// Reads a field of `/proc/self/status`, in bytes.
 fn status(name: &str) -> Result<f64, Box<dyn Error>> {
     let status = std::fs::read_to_string("/proc/self/status")?;
     let line = status.lines().find_map(|line| line.strip_prefix(name)).ok_or("no such figure")?;
@@ -173,13 +173,13 @@ fn status(name: &str) -> Result<f64, Box<dyn Error>> {
     Ok(kib * 1024.0)
 }
 
-/// Resident memory now; the greatest so far is forgotten.
+/// Returns the resident memory and resets its peak.
 fn resident_bytes() -> Result<f64, Box<dyn Error>> {
     std::fs::write("/proc/self/clear_refs", "5")?;
     status("VmRSS")
 }
 
-/// The greatest resident memory since.
+/// Returns the peak resident memory since the last reset.
 fn peak_bytes() -> Result<f64, Box<dyn Error>> {
     status("VmHWM")
 }

@@ -1,17 +1,17 @@
-//! Nodes get their share: of leaders and the load that comes with them, of replicas, bytes and load.
+//! Balancing: evens out leaders (by count and load) and replicas (by count, bytes and load).
 //!
-//! With `F(n, m)` what node `n` has of measure `m`, `w(n)` its weight and `M(m)` the mean, let
+//! With `F(n, m)` the total of measure `m` on node `n`, `w(n)` its weight and `M(m)` the mean, let
 //!
 //! ```text
 //! P = Σ over nodes and measures of  F(n, m)² / (w(n) · M(m)²)
 //! ```
 //!
-//! which is least when everyone has its share. A move is made between two nodes that differ by
-//! more than the band in some measure, and only if it makes `P` smaller. There are two such sums,
-//! one for replicas and one for leaders. Nothing that balances replicas spreads them worse, and
-//! moving leaders moves no replica; so each move makes (crowding, `P` of replicas, `P` of leaders)
-//! smaller in lexical order, and as there are finitely many placements, balancing ends. The band
-//! is the hysteresis: what came to rest stays, until two nodes differ by more than it again.
+//! which is minimal when every node has its share. A move is planned only if two nodes differ by
+//! more than the band in some measure and the move lowers `P`. Replicas and leaders each have their
+//! own `P`. Balancing replicas never worsens their spread, and a leadership transfer moves no
+//! replica. Each move therefore lowers (crowding, `P` of replicas, `P` of leaders)
+//! lexicographically, and as there are finitely many placements, balancing terminates. The band
+//! provides hysteresis.
 
 use crate::moves::{Action, Urgency};
 use crate::planner::{HOLDS, LEADS, Planner, leader_weights_of, weights_of};
@@ -19,13 +19,13 @@ use crate::text::bytes;
 
 /// Nodes of a zone that are considered for each replica that moves, the emptiest first.
 const CANDIDATES_MAX: usize = 4;
-/// Movable shards of a node that are looked at before the best one found is taken.
+/// Movable shards of a node that are examined before the best one so far is chosen.
 const SHARDS_MAX: usize = 64;
-/// Less is no improvement: sums of large numbers are not exact.
+/// Smaller changes of `P` may be rounding errors.
 const IMPROVEMENT_MIN: f64 = 1e-9;
 
 impl Planner<'_> {
-    /// Brings leaders into the region that their space wants, where a replica is there.
+    /// Transfers leaderships to the space's preferred region, if the shard has a replica there.
     pub(crate) fn prefer_leaders(&mut self) {
         for shard in 0..self.state.shards.len() {
             if !self.is_movable(shard) {
@@ -46,11 +46,11 @@ impl Planner<'_> {
                 .admit(shard, Urgency::Leader)
                 .and_then(|()| self.admit_transfers_of(leader))
                 .and_then(|()| self.admit_transfers_of(to));
-            if let Err(hindrance) = admitted {
-                self.hinder(shard, Urgency::Leader, hindrance);
+            if let Err(obstacle) = admitted {
+                self.record_obstacle(shard, Urgency::Leader, obstacle);
                 continue;
             }
-            let why = if self.realm(shard).follows_load {
+            let why = if self.rules_of(shard).follows_load {
                 format!("most of its {} requests/s come from", self.shard(shard).load)
             } else {
                 format!("space {} wants its leaders in", self.space(shard).name)
@@ -58,7 +58,7 @@ impl Planner<'_> {
             let reason = format!(
                 "{why} region {}, and {} leads from region {}",
                 self.regions[region],
-                self.called(leader),
+                self.node_label(leader),
                 self.regions[self.sites[leader].region]
             );
             let action = Action::Transfer { from: self.id(leader), to: self.id(to) };
@@ -73,8 +73,8 @@ impl Planner<'_> {
             self.balance_leaders(measure, &led);
         }
         let held = self.by_site(|_, _, _| true);
-        // A node gives away as few at a time as it may receive: so all give alike, and none gives
-        // so much before the others do that it has to be filled again.
+        // A node sheds no more replicas at a time than it may receive. Otherwise one node could
+        // shed too many before the others start, and would have to be refilled.
         let mut open = vec![self.limits.copies_per_node_max; self.sites.len()];
         for measure in 0..HOLDS {
             self.balance_replicas(measure, &held, &mut open);
@@ -94,14 +94,14 @@ impl Planner<'_> {
             while let Some((shard, to)) = self.best_transfer(measure, band, from, led.of(from)) {
                 let shares = [self.sites[from].leads[measure], self.sites[to].leads[measure]];
                 let what = ["leaders", "requests/s to leaders"][measure];
-                let reason = self.unevenness(from, to, shares.map(whole), what, band);
+                let reason = self.balance_reason(from, to, shares.map(whole), what, band);
                 let action = Action::Transfer { from: self.id(from), to: self.id(to) };
                 self.issue(shard, Urgency::Balance, action, reason);
             }
         }
     }
 
-    /// The hand-over from `from` that helps most.
+    /// Returns the leadership transfer away from `from` that lowers `P` most.
     fn best_transfer(
         &self,
         measure: usize,
@@ -178,7 +178,7 @@ impl Planner<'_> {
                     1 => (shares.map(|bytes_held| bytes(bytes_held as u64)), "of data"),
                     _ => (shares.map(whole), "requests/s to shards it holds"),
                 };
-                let reason = self.unevenness(from, to, shares, what, band);
+                let reason = self.balance_reason(from, to, shares, what, band);
                 let instead_of = Some(self.id(from));
                 let action = Action::AddReplica { node: self.id(to), instead_of };
                 self.issue(shard, Urgency::Balance, action, reason);
@@ -186,7 +186,7 @@ impl Planner<'_> {
         }
     }
 
-    /// The copy from `from` to another node that helps most.
+    /// Returns the replica move away from `from` that lowers `P` most.
     fn best_replica(
         &self,
         measure: usize,
@@ -195,12 +195,12 @@ impl Planner<'_> {
         held: &[u32],
         zones: &[Vec<usize>],
     ) -> Option<(usize, usize)> {
-        // A zone's nodes that are little fuller than its emptiest, which may be busy: then it is
-        // better to wait than to make another one full that would have to give again.
+        // Consider only nodes that are nearly as empty as the emptiest of their zone. If those are
+        // busy, waiting is better than overfilling another node.
         let mut open = Vec::new();
         for (zone, sites) in zones.iter().enumerate() {
-            let roomy = sites.iter().filter(|site| self.sites[**site].free >= self.mean_bytes());
-            let shares = roomy.map(|site| self.held(*site, measure));
+            let fitting = sites.iter().filter(|site| self.sites[**site].free >= self.mean_bytes());
+            let shares = fitting.map(|site| self.held(*site, measure));
             let most = shares.fold(f64::INFINITY, f64::min) + band / 2.0;
             let fit = sites.iter().rev().copied().filter(|site| {
                 let share = self.held(*site, measure);
@@ -217,7 +217,7 @@ impl Planner<'_> {
             return None;
         }
         let mut best: Option<(f64, usize, usize)> = None;
-        let mut looked_at = 0;
+        let mut examined = 0;
         for shard in held.iter().map(|shard| *shard as usize) {
             if !self.may_leave(shard, from) {
                 continue;
@@ -227,7 +227,7 @@ impl Planner<'_> {
                     continue;
                 }
                 for to in sites.iter().copied() {
-                    if self.holds(shard, to) || !self.has_room(shard, to) {
+                    if self.holds(shard, to) || !self.has_free_space(shard, to) {
                         continue;
                     }
                     let (a, b) = (&self.sites[from], &self.sites[to]);
@@ -242,25 +242,24 @@ impl Planner<'_> {
                     }
                 }
             }
-            looked_at += 1;
-            if best.is_some() && looked_at >= SHARDS_MAX {
+            examined += 1;
+            if best.is_some() && examined >= SHARDS_MAX {
                 break;
             }
         }
         best.map(|(_, shard, to)| (shard, to))
     }
 
-    /// Whether a replica of `shard` may go from `from` to a node of `zone` without being crowded
-    /// more.
+    /// Whether moving a replica of `shard` from `from` to `zone` is allowed and adds no crowding.
     fn may_go(&self, shard: usize, from: usize, zone: usize) -> bool {
         let (from_zone, from_region) = (self.sites[from].zone, self.sites[from].region);
         let region = self.zones[zone].region;
         if zone == from_zone {
             return true;
         }
-        // With the others as they are, only what is met in the old and the new place counts.
+        // The other replicas stay, so only the pairs at the old and the new location matter.
         let (mut old, mut new) = ((0, 0), (0, 0));
-        let leaders = self.realm(shard).leaders;
+        let leaders = self.rules_of(shard).leaders;
         let mut is_led_elsewhere = false;
         for (site, _) in self.members(shard).filter(|(site, _)| *site != from) {
             let at = &self.sites[site];
@@ -273,11 +272,11 @@ impl Planner<'_> {
         }
         let lacks = |region| leaders.is_some_and(|leaders| leaders != region) && !is_led_elsewhere;
         let (old, new) = ((old.0, lacks(from_region), old.1), (new.0, lacks(region), new.1));
-        self.realm(shard).allowed[region] && new <= old
+        self.rules_of(shard).allowed[region] && new <= old
     }
 
-    /// Whether a replica of `shard` may be moved away from `site` for balance. Leaders stay,
-    /// because they would have to hand over first; where there is only one replica, it leads.
+    /// Whether balancing may move the replica of `shard` off `site`. A leader stays, as it would
+    /// need a leadership transfer first, unless it is the only replica.
     fn may_leave(&self, shard: usize, site: usize) -> bool {
         self.is_movable(shard)
             && (self.leader(shard) != Some(site) || self.shard(shard).replicas.len() == 1)
@@ -291,7 +290,7 @@ impl Planner<'_> {
 
     // --- both --------------------------------------------------------------------------------------
 
-    /// Whether nothing speaks against moving a shard or its leader only because it is better.
+    /// Whether the shard or its leader may be moved merely as an optimisation.
     pub(crate) fn is_movable(&self, shard: usize) -> bool {
         !self.busy[shard]
             && !self.troubled[shard]
@@ -299,7 +298,7 @@ impl Planner<'_> {
             && self.leader(shard).is_some()
     }
 
-    /// Nodes that may be given something, those with the largest share first.
+    /// Returns the nodes that accept replicas, largest share first.
     fn by_share(&self, share: impl Fn(&Self, usize) -> f64) -> Vec<usize> {
         let mut sites: Vec<(u64, usize)> = (0..self.sites.len())
             .filter(|site| self.sites[*site].takes)
@@ -309,7 +308,7 @@ impl Planner<'_> {
         sites.into_iter().map(|(_, site)| site).collect()
     }
 
-    /// The shards with a voter on each node that `counts`.
+    /// Groups shards by the nodes of those voters for which `counts` is true.
     fn by_site(&self, counts: impl Fn(&Self, usize, usize) -> bool) -> BySite {
         let each = |visit: &mut dyn FnMut(usize, usize)| {
             for shard in 0..self.state.shards.len() {
@@ -334,7 +333,7 @@ impl Planner<'_> {
         BySite { starts, shards }
     }
 
-    fn unevenness(
+    fn balance_reason(
         &self,
         from: usize,
         to: usize,
@@ -349,16 +348,16 @@ impl Planner<'_> {
         };
         format!(
             "{} has {much} {what}{} and {} has {little}{}: they may differ by {:.0} % of the mean",
-            self.called(from),
+            self.node_label(from),
             weigh(from),
-            self.called(to),
+            self.node_label(to),
             weigh(to),
             100.0 * band
         )
     }
 }
 
-/// Shards by node, in one piece.
+/// Shards by node, in one flat array.
 struct BySite {
     starts: Vec<u32>,
     shards: Vec<u32>,
@@ -370,8 +369,8 @@ impl BySite {
     }
 }
 
-/// By how much `P` changes when `weights` go from one node to another, each given with its sums
-/// and its weight.
+/// Returns the change in `P` when `weights` move between two nodes, each given as its totals and
+/// its weight.
 fn change_of<const N: usize>(
     weights: &[f64; N],
     (from, from_weight): (&[f64; N], f64),

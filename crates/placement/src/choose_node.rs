@@ -1,23 +1,23 @@
-//! Which node takes a new replica.
+//! Chooses the node for a new replica.
 //!
-//! Zones first: of those that the space may be in, the ones where the replicas end up spread best.
-//! In them, the emptiest node that has room and no replica of the shard. Bounds come last and
-//! change nothing about the choice: if the nodes that fit best are busy, the shard waits for them,
-//! because a replica put elsewhere meanwhile would have to move again.
+//! Among the allowed zones that give the best spread, the emptiest node wins that has enough free
+//! space and no replica of the shard. Concurrency limits do not affect the choice of zone: if the
+//! best nodes are busy, the shard waits, because a replica placed elsewhere would have to move
+//! again.
 
-use crate::obstacle::{Hindrance, Refusal, ZoneRefusal};
+use crate::obstacle::{Obstacle, Refusal, ZoneRefusal};
 use crate::planner::{Crowding, Planner};
 
 impl Planner<'_> {
-    /// A node for a replica of `shard` beside those at `kept`, where they are crowded less than
-    /// `below`, if that is given.
-    pub(crate) fn seat(
+    /// Chooses a node for a replica of `shard` in addition to those at `kept`. If `below` is given,
+    /// the resulting crowding must be lower.
+    pub(crate) fn choose_node(
         &self,
         shard: usize,
         kept: &[usize],
         below: Option<Crowding>,
-    ) -> Result<usize, Hindrance> {
-        let allowed = &self.realm(shard).allowed;
+    ) -> Result<usize, Obstacle> {
+        let allowed = &self.rules_of(shard).allowed;
         let mut zones: Vec<(Crowding, usize)> = (0..self.zones.len())
             .filter(|zone| allowed[self.zones[*zone].region])
             .filter(|zone| !self.zones[*zone].emptiest.is_empty())
@@ -29,10 +29,9 @@ impl Planner<'_> {
             // The emptiest of each zone; busy ones only if there is no other.
             let mut best: Option<(bool, u64, usize)> = None;
             for (_, zone) in alike {
-                let fitting = self.zones[*zone]
-                    .emptiest
-                    .iter()
-                    .filter(|(_, site)| self.has_room(shard, *site) && !self.holds(shard, *site));
+                let fitting = self.zones[*zone].emptiest.iter().filter(|(_, site)| {
+                    self.has_free_space(shard, *site) && !self.holds(shard, *site)
+                });
                 for (key, site) in fitting {
                     let is_busy = self.admit_copies_of(*site).is_err();
                     let found = (is_busy, *key, *site);
@@ -46,7 +45,7 @@ impl Planner<'_> {
                 return self.admit_copies_of(site).map(|()| site);
             }
         }
-        Err(Hindrance::NoSeat { zones: self.refusals_if_watched(shard, below.is_some()) })
+        Err(Obstacle::NoEligibleNode { zones: self.refusals_if_watched(shard, below.is_some()) })
     }
 
     /// Whether a node has a replica of `shard`.
@@ -54,13 +53,13 @@ impl Planner<'_> {
         self.members(shard).any(|(at, _)| at == site)
     }
 
-    /// Whether a copy of `shard` fits on a node, and leaves something.
-    pub(crate) fn has_room(&self, shard: usize, site: usize) -> bool {
+    /// Whether the node has more free space than a replica of `shard` needs.
+    pub(crate) fn has_free_space(&self, shard: usize, site: usize) -> bool {
         self.sites[site].free > self.shard(shard).bytes
     }
 
-    /// Why no zone has a place, if somebody wants to know. `strict` if it had to be a better one
-    /// than now.
+    /// Returns why each zone was rejected, if this shard is being explained. `strict` means that
+    /// the zone had to improve the spread.
     pub(crate) fn refusals_if_watched(&self, shard: usize, strict: bool) -> Vec<ZoneRefusal> {
         if self.watched == Some(shard) { self.refusals(shard, strict) } else { Vec::new() }
     }
@@ -71,10 +70,10 @@ impl Planner<'_> {
             .filter_map(|at| {
                 let zone = &self.zones[at];
                 let mut free = zone.emptiest.iter().map(|(_, site)| *site).peekable();
-                let why = if !self.realm(shard).allowed[zone.region] {
+                let why = if !self.rules_of(shard).allowed[zone.region] {
                     Refusal::RegionNotAllowed
                 } else if free.peek().is_none() {
-                    Refusal::NoneTakes
+                    Refusal::NoUsableNode
                 } else {
                     let others: Vec<usize> =
                         free.filter(|site| !self.holds(shard, *site)).collect();
@@ -82,7 +81,7 @@ impl Planner<'_> {
                     match most {
                         None => Refusal::AllHold,
                         Some(free) if free <= self.shard(shard).bytes => {
-                            Refusal::NoRoom { needs: self.shard(shard).bytes, free }
+                            Refusal::NoFreeSpace { needs: self.shard(shard).bytes, free }
                         }
                         Some(_) if strict => Refusal::NoBetter,
                         Some(_) => return None,

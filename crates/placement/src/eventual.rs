@@ -1,20 +1,20 @@
-//! Where the copies of eventual shards live. They need no quorum, so the rules are few:
+//! Placement of eventual shards. They need no quorum, so the rules are few:
 //!
 //! | order | a shard has | step |
 //! |---:|---|---|
-//! | 1 | no copy at all: their nodes were forgotten | it is founded anew |
-//! | 2 | a new copy on a node that is gone, drained or in the wrong region | that is given up |
-//! | 3 | too few copies that may stay | one is added |
-//! | 4 | enough of them, and one that may not | that leaves |
-//! | 5 | too many | the worst leaves |
-//! | 6 | a copy for which there is a better node | one is added there, and rule 5 follows |
+//! | 1 | no replica, as all their nodes were forgotten | recreate the shard |
+//! | 2 | a joining replica on a node that is gone, draining or in a wrong region | remove it |
+//! | 3 | too few replicas that may stay | add one |
+//! | 4 | enough of them, and one that may not stay | remove it |
+//! | 5 | too many | remove the worst |
+//! | 6 | a replica for which there is a better node | add one there; rule 5 follows |
 //!
-//! A node is better if fewer copies of the shard are in its region, then in its zone, then if it has fewer
-//! copies of all shards, by weight. Rule 6 moves one copy of all at a time, and each move lessens one of
-//! these without raising those before it: so planning comes to rest.
+//! Nodes are ranked by the shard's replicas in their region, then in their zone, then by their own
+//! replicas per unit of weight. Rule 6 moves one replica at a time in the whole cluster. Each move
+//! lowers this tuple lexicographically, so planning converges.
 //!
-//! A copy whose node is gone is never removed here: it may have writes that nobody else has. After
-//! [`Limits::repair_after_ms`] another one is added beside it.
+//! A serving replica on an unreachable node is never removed here: it may hold writes that no other
+//! replica has. After [`Limits::repair_after_ms`] an additional replica is created.
 
 use crate::limits::Limits;
 use crate::moves::{Cause, Stuck};
@@ -23,58 +23,58 @@ use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use std::collections::BTreeMap;
 
-/// A copy of fewer bytes costs next to nothing: nodes take any number at once.
+/// Smaller replicas are cheap to copy, so a node may receive any number at once.
 const SMALL_BYTES: u64 = 1 << 20;
 
-/// The copies of one shard.
+/// The replicas of one eventual shard.
 #[derive(Clone, Debug, Default)]
 pub struct EventualShard {
-    /// Whose.
+    /// The shard's id.
     pub shard: ShardId,
-    /// Its place in [`State::spaces`].
+    /// The index of its space in [`State::spaces`].
     pub space: usize,
-    /// What a copy takes.
+    /// The size of one replica.
     pub bytes: u64,
-    /// The nodes of those that serve.
+    /// Nodes whose replica serves requests.
     pub serving: Vec<NodeId>,
-    /// Of those that are still getting the data.
+    /// Nodes whose replica is still receiving the data.
     pub joining: Vec<NodeId>,
-    /// Of those that leave or were retired. They get no other one meanwhile.
+    /// Nodes whose replica is leaving or retired. They cannot get another one yet.
     pub leaving: Vec<NodeId>,
-    /// It hands keys over or gets some, which begins anew with other copies.
+    /// The shard is the source or target of a migration, which restarts if its replicas change.
     pub is_busy: bool,
 }
 
-/// What is to happen to the copies of a shard.
+/// A change to the replicas of an eventual shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventualStep {
-    /// This node begins the shard anew, empty.
+    /// Recreate the shard, empty, on this node.
     Found(NodeId),
-    /// This node gets a copy.
+    /// Add a replica on this node.
     Add(NodeId),
-    /// The copy of this node leaves.
+    /// Remove the replica on this node.
     Remove(NodeId),
 }
 
-/// What to do now.
+/// The result of [`plan_eventual`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EventualPlan {
     /// At most one for each shard.
     pub steps: Vec<(ShardId, EventualStep)>,
-    /// Copies that have to leave their nodes, and for which there is no other place.
+    /// Replicas that must leave their nodes but have nowhere to go.
     pub stuck: Vec<Stuck>,
 }
 
-/// Plans for these shards; [`State::shards`] are not looked at.
+/// Plans the next steps for `sets`. Ignores [`State::shards`].
 pub fn plan_eventual(state: &State, sets: &[EventualShard], limits: &Limits) -> EventualPlan {
     let mut planner =
         Planner { state, limits, counts: BTreeMap::new(), plan: EventualPlan::default() };
     for set in sets {
-        set.serving.iter().for_each(|node| planner.count(*node).copies += 1);
+        set.serving.iter().for_each(|node| planner.count(*node).replicas += 1);
         set.joining.iter().for_each(|node| planner.note_added(set, *node));
     }
     for set in sets {
-        if let Some(step) = planner.mend(set) {
+        if let Some(step) = planner.repair(set) {
             planner.plan.steps.push((set.shard, step));
         }
     }
@@ -95,17 +95,18 @@ struct Planner<'a> {
 
 #[derive(Clone, Copy, Default)]
 struct Count {
-    copies: u64,
-    /// Those of them that are being copied, and are not small.
+    replicas: u64,
+    /// Joining replicas of at least [`SMALL_BYTES`].
     coming: u32,
     coming_bytes: u64,
 }
 
-/// How bad a node is for a copy: others of the shard in its region, in its zone, and its share of all copies.
+/// A node's rank, lower being better: the shard's other replicas in its region and in its zone,
+/// then its replicas per unit of weight.
 type Crowding = (usize, usize, u64);
 
 impl<'a> Planner<'a> {
-    fn mend(&mut self, set: &EventualShard) -> Option<EventualStep> {
+    fn repair(&mut self, set: &EventualShard) -> Option<EventualStep> {
         let space = &self.state.spaces[set.space];
         if set.serving.is_empty() {
             let is_over = set.joining.is_empty() && set.leaving.is_empty();
@@ -135,7 +136,7 @@ impl<'a> Planner<'a> {
             self.note_added(set, node.id);
             return Some(EventualStep::Add(node.id));
         }
-        // Those that stay have the data before another one goes, and can take what only that one has.
+        // Before a replica leaves, the others must have the data and be able to receive its writes.
         if !set.joining.is_empty() || staying.iter().all(|node| node.health != Health::Alive) {
             return None;
         }
@@ -143,7 +144,7 @@ impl<'a> Planner<'a> {
         let are_here = staying.iter().all(|node| node.health == Health::Alive);
         let surplus = || self.worst(&staying).filter(|_| are_here && staying.len() > wanted);
         let node = unwanted.or_else(|| surplus().map(|(_, node)| node))?;
-        self.count(node.id).copies -= 1;
+        self.count(node.id).replicas -= 1;
         Some(EventualStep::Remove(node.id))
     }
 
@@ -157,17 +158,18 @@ impl<'a> Planner<'a> {
         }
         // The least crowded node may displace no replica while a node in a fuller region does.
         let displaces_one = |new: &&Node| {
-            // As rule 5 will see it: the new one counts.
+            // Include the new replica, as rule 5 will.
             let all = [&nodes[..], &[*new]].concat();
             let crowding = self.crowding(new, &all, 1);
             nodes.iter().any(|old| self.crowding(old, &all, 0) > crowding)
         };
-        let roomy = self.candidates(set).filter(|node| self.has_room(set, node));
-        let best = roomy.filter(displaces_one).min_by_key(|node| self.crowding(node, &nodes, 1))?;
+        let fitting = self.candidates(set).filter(|node| self.has_free_space(set, node));
+        let best =
+            fitting.filter(displaces_one).min_by_key(|node| self.crowding(node, &nodes, 1))?;
         Some(EventualStep::Add(best.id))
     }
 
-    /// Why the copy on a node does not count among those that a shard wants.
+    /// Returns why a replica on `node` does not count towards the replication factor.
     fn cause(&self, space: &Space, node: &Node) -> Option<Cause> {
         match node.health {
             Health::Gone { since } if self.state.now >= since + self.limits.repair_after_ms => {
@@ -180,10 +182,10 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The best node for a further copy beside `others`.
+    /// Returns the best node for a replica in addition to `others`.
     fn best(&self, set: &EventualShard, others: &[&Node]) -> Option<&'a Node> {
-        let roomy = self.candidates(set).filter(|node| self.has_room(set, node));
-        roomy.min_by_key(|node| self.crowding(node, others, 1))
+        let fitting = self.candidates(set).filter(|node| self.has_free_space(set, node));
+        fitting.min_by_key(|node| self.crowding(node, others, 1))
     }
 
     fn worst(&self, nodes: &[&'a Node]) -> Option<(Crowding, &'a Node)> {
@@ -202,21 +204,21 @@ impl<'a> Planner<'a> {
         })
     }
 
-    fn has_room(&self, set: &EventualShard, node: &Node) -> bool {
+    fn has_free_space(&self, set: &EventualShard, node: &Node) -> bool {
         let all = node.used_bytes.saturating_add(node.available_bytes);
         let reserve = (all as f64 * self.limits.disk_reserve_share) as u64;
         let coming = self.counts.get(&node.id).map_or(0, |count| count.coming_bytes);
         node.available_bytes >= reserve + coming + set.bytes
     }
 
-    /// Of a node among `all`, if it had `more` copies.
+    /// Ranks `node` among `all`, as if it had `more` additional replicas.
     fn crowding(&self, node: &Node, all: &[&Node], more: u64) -> Crowding {
         let region =
             || all.iter().filter(|other| other.id != node.id && other.region == node.region);
-        // What has no zone fails alone.
+        // A node without a zone is its own failure domain.
         let zone = region().filter(|other| !node.zone.is_empty() && other.zone == node.zone);
-        let copies = self.counts.get(&node.id).map_or(0, |count| count.copies) + more;
-        (region().count(), zone.count(), (copies << 32) / u64::from(node.weight.max(1)))
+        let replicas = self.counts.get(&node.id).map_or(0, |count| count.replicas) + more;
+        (region().count(), zone.count(), (replicas << 32) / u64::from(node.weight.max(1)))
     }
 
     fn nodes(&self, ids: &[NodeId]) -> impl Iterator<Item = &'a Node> {
@@ -229,7 +231,7 @@ impl<'a> Planner<'a> {
 
     fn note_added(&mut self, set: &EventualShard, node: NodeId) {
         let count = self.count(node);
-        count.copies += 1;
+        count.replicas += 1;
         count.coming += u32::from(set.bytes >= SMALL_BYTES);
         count.coming_bytes += set.bytes;
     }
@@ -284,7 +286,7 @@ mod tests {
             .collect()
     }
 
-    /// Carries plans out until there is nothing more to do.
+    /// Applies plans until one is empty.
     fn rest(state: &State, sets: &mut [EventualShard]) -> EventualPlan {
         for _ in 0..1_000 {
             let plan = plan_eventual(state, sets, &Limits::default());
@@ -305,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn each_region_gets_a_copy_and_its_nodes_share_them() {
+    fn each_region_gets_a_replica_and_its_nodes_share_them() {
         let (state, mut sets) = (state(&["eu", "eu", "us", "us", "ap"], 3), founded(8));
         rest(&state, &mut sets);
         let held = |node| sets.iter().filter(|set| set.serving.contains(&node)).count();
@@ -325,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_is_gone_gets_company_and_stays() {
+    fn an_unreachable_replica_is_kept_and_another_is_added() {
         let (mut state, mut sets) = (state(&["eu", "us", "us"], 2), founded(1));
         rest(&state, &mut sets);
         state.nodes[0].health = Health::Gone { since: state.now - 1 };
@@ -340,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_stays_on_a_drained_node_while_there_is_no_other() {
+    fn a_replica_stays_on_a_draining_node_without_an_alternative() {
         let (mut state, mut sets) = (state(&["eu", "us"], 2), founded(3));
         rest(&state, &mut sets);
         state.nodes[1].draining = true;
@@ -353,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn planning_comes_to_rest_with_as_many_copies_as_can_be() {
+    fn planning_converges_to_the_replication_factor() {
         for seed in 0..300 {
             let mut prng = Prng::new(seed);
             let regions = (0..2 + prng.below(7)).map(|_| ["a", "b", "c"][prng.below(3) as usize]);

@@ -1,8 +1,8 @@
-//! Why a shard is where it is, what is wrong with that, and what happens next.
+//! Explains a shard's placement, its problems and its next move.
 
 use crate::limits::Limits;
 use crate::moves::{Action, Move, Urgency};
-use crate::obstacle::Hindrance;
+use crate::obstacle::Obstacle;
 use crate::planner::Planner;
 use crate::state::{Health, Invalid, LeaderPreference, Name, Role, Shard, State};
 use crate::text::{bytes, named, seconds};
@@ -10,7 +10,7 @@ use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use std::fmt;
 
-/// What [`crate::explain`] found. Displayed, it is a text of several lines.
+/// The result of [`crate::explain`]. Displays as several lines of text.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Explanation {
     /// The shard.
@@ -23,28 +23,28 @@ pub struct Explanation {
     pub bytes: u64,
     /// Requests per second.
     pub load: u64,
-    /// How many voters it wants.
+    /// The configured number of voters.
     pub wanted: usize,
     /// Its replicas.
     pub replicas: Vec<Placed>,
-    /// Why they are there.
+    /// The rules behind the placement.
     pub because: Vec<String>,
-    /// What is wrong or could be better and does not happen now, the most urgent first.
+    /// Changes that are due but blocked, most urgent first.
     pub problems: Vec<Problem>,
     /// What happens next.
     pub next: Next,
 }
 
-/// A replica and what is to be known about its node.
+/// A replica and the state of its node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Placed {
-    /// Where it is.
+    /// The node's id.
     pub node: NodeId,
-    /// The node's name, region and zone; empty if it is not known any more.
+    /// The node's name; empty if the node is unknown.
     pub name: Name,
-    /// See `name`.
+    /// The node's region; empty if the node is unknown.
     pub region: Name,
-    /// See `name`.
+    /// The node's zone; empty if the node is unknown.
     pub zone: Name,
     /// Whether it votes.
     pub votes: bool,
@@ -54,35 +54,34 @@ pub struct Placed {
     pub caught_up: bool,
     /// What is wrong with it.
     pub faults: Vec<String>,
-    /// How full its node is: replicas, bytes and load, each in percent of the mean.
+    /// The node's replicas, bytes and load per unit of weight, each in percent of the mean.
     pub fullness_percent: [f64; 3],
 }
 
-/// Something that should be otherwise, and what keeps it from being so.
+/// A change that is due but blocked.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Problem {
-    /// What.
+    /// Why the change is due.
     pub urgency: Urgency,
-    /// What hinders it.
-    pub hindrance: Hindrance,
+    /// What blocks it.
+    pub obstacle: Obstacle,
 }
 
 /// What happens next to a shard.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Next {
-    /// Nothing: it is where it should be.
+    /// Nothing: the shard is correctly placed.
     Nothing,
     /// Nothing, until [`Explanation::problems`] are solved.
     Hindered,
-    /// This was begun.
+    /// This move is in progress.
     UnderWay(Action),
-    /// This will be done in the next round.
+    /// This move starts in the next round.
     Move(Move),
-    /// It will be taken in by its left neighbour.
+    /// The shard will be merged into its left neighbour.
     MergedInto(ShardId),
 }
 
-/// See [`crate::explain`]; `None` if there is no such shard.
 pub(crate) fn explain(
     state: &State,
     limits: &Limits,
@@ -91,7 +90,7 @@ pub(crate) fn explain(
     let at = state.shards.binary_search_by_key(&shard, |shard| shard.id).ok();
     let mut planner = Planner::new(state, limits, at)?;
     let Some(at) = at else { return Ok(None) };
-    // What nodes have before anything is planned is what the shard is where it is for.
+    // Describe the nodes before planning changes their totals.
     let (replicas, because) = (planner.placed(at), planner.because(at));
     planner.run();
     let planned = planner.moves().iter().find(|planned| concerns(planned, shard)).cloned();
@@ -99,7 +98,7 @@ pub(crate) fn explain(
     let mut notes = std::mem::take(&mut planner.notes);
     notes.sort_by_key(|(urgency, _)| *urgency);
     let problems: Vec<Problem> =
-        notes.into_iter().map(|(urgency, hindrance)| Problem { urgency, hindrance }).collect();
+        notes.into_iter().map(|(urgency, obstacle)| Problem { urgency, obstacle }).collect();
     let next = match (planned, found.under_way) {
         (Some(planned), _) if planned.shard == shard => Next::Move(planned),
         (Some(planned), _) => Next::MergedInto(planned.shard),
@@ -192,7 +191,7 @@ impl Planner<'_> {
         faults
     }
 
-    /// The rules that led to where the replicas are, with their figures.
+    /// Describes the rules behind the shard's placement.
     fn because(&self, shard: usize) -> Vec<String> {
         let (of, space) = (self.shard(shard), self.space(shard));
         let mut because = Vec::new();
@@ -233,7 +232,7 @@ impl Planner<'_> {
                 let (leads, mean) = (self.sites[site].leads[0], self.lead_means[0]);
                 format!(
                     "{} leads it and {leads:.0} in all, of {mean:.1} on average",
-                    self.called(site)
+                    self.node_label(site)
                 )
             },
         );
@@ -264,7 +263,7 @@ impl fmt::Display for Explanation {
         if !self.problems.is_empty() {
             writeln!(f, "what is wrong")?;
             for problem in &self.problems {
-                writeln!(f, "  {}: {}", problem.urgency, problem.hindrance)?;
+                writeln!(f, "  {}: {}", problem.urgency, problem.obstacle)?;
             }
         }
         write!(f, "next: {}", self.next)

@@ -1,4 +1,4 @@
-//! What an operator may set, with defaults that suit most.
+//! The planner's settings and their defaults.
 
 use crate::state::Invalid;
 use quorate_base::Millis;
@@ -11,38 +11,38 @@ pub const MOVING_SHARDS_MIN: usize = 4;
 pub struct Limits {
     /// How long a node must be gone before its replicas are replaced.
     pub repair_after_ms: Millis,
-    /// Copies of shards that a node receives or, as leader, sends at one time.
+    /// Shard snapshots that a node may send or receive concurrently.
     pub copies_per_node_max: u32,
-    /// Hand-overs of leadership that a node takes part in at one time.
+    /// Leadership transfers that a node may take part in concurrently.
     pub transfers_per_node_max: u32,
-    /// Share of all shards that are changed at one time (but [`MOVING_SHARDS_MIN`] always may).
-    /// What is not urgent, from spreading on, may use half of it.
+    /// Share of all shards that may change concurrently, but at least [`MOVING_SHARDS_MIN`].
+    /// Non-urgent moves ([`crate::Urgency::Spread`] and later) may use half of it.
     pub moving_shards_share: f64,
-    /// Share of all bytes, each shard's counted once, that are copied at one time. One copy may
-    /// always go, and so may [`Self::moving_bytes_min`].
+    /// Share of all bytes, counting each shard once, that may be in flight. One shard is always
+    /// allowed, and so is [`Self::moving_bytes_min`].
     pub moving_bytes_share: f64,
-    /// So many bytes may be copied at one time, however few there are.
+    /// Bytes that may be in flight however little data the cluster has.
     pub moving_bytes_min: u64,
-    /// Share of a disk that a copy must leave free.
+    /// Share of a disk that a new replica must leave free.
     pub disk_reserve_share: f64,
-    /// By how much of the mean two nodes may differ in replicas, leaders and bytes.
+    /// Allowed difference between two nodes in replicas, leaders and bytes, as a share of the mean.
     pub balance_band: f64,
-    /// By how much of the mean two nodes may differ in load, which is never still.
+    /// Allowed difference in load, which fluctuates, as a share of the mean.
     pub load_band: f64,
-    /// Means of bytes per weight are taken to be at least this, so that little data is not moved
-    /// about because of few bytes.
+    /// Lower bound on the mean bytes per unit of weight, so that tiny differences in a nearly empty
+    /// cluster cause no moves.
     pub bytes_floor: u64,
-    /// The same for requests per second.
+    /// Lower bound on the mean requests per second, for the same reason.
     pub load_floor: u64,
     /// A shard with more bytes is split.
     pub split_bytes: u64,
     /// A shard with more requests per second is split.
     pub split_load: u64,
-    /// Neighbours that have no more bytes together are merged.
+    /// Neighbours are merged only if their combined size is at most this.
     pub merge_bytes: u64,
-    /// And no more requests per second.
+    /// Neighbours are merged only if their combined requests per second are at most this.
     pub merge_load: u64,
-    /// All shards there may be.
+    /// The maximum number of shards in the cluster.
     pub shards_max: usize,
 }
 
@@ -70,7 +70,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Checks that planning with these comes to rest.
+    /// Checks that planning converges with these limits.
     pub fn check(&self) -> Result<(), Invalid> {
         let rules = [
             (self.copies_per_node_max > 0, "copies_per_node_max is 0: nothing would ever move"),

@@ -1,26 +1,25 @@
-//! What comes out of a planning round: moves, in the order of their urgency, each with its reason.
+//! The planner's output: moves in order of urgency, each with its reason.
 
 use quorate_base::ids::NodeId;
 use quorate_base::{ShardId, SpaceId};
 use std::fmt;
 
-/// What to do now, the most urgent first, and what has to wait.
+/// The moves to start now, and counts of the shards that are blocked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// At most one for each shard; all of them may be carried out at the same time.
+    /// Most urgent first, at most one per shard. All may run concurrently.
     pub moves: Vec<Move>,
-    /// Shards that are being changed, with these moves.
+    /// Shards that are changing, including by these moves.
     pub moving: usize,
-    /// Shards that want something and wait for a bound, a copy or a time to pass.
+    /// Shards whose next move waits for a limit, a replica to catch up or a timeout.
     pub waiting: usize,
-    /// Shards that want something that is not possible as things are.
+    /// Shards whose next move is impossible in the current cluster.
     pub hindered: usize,
     /// Replicas that have to leave their node and cannot, ascending by node and space.
     pub stuck: Vec<Stuck>,
 }
 
-/// Replicas of a space that have to leave a node, though no other one can take them: so it stays
-/// until somebody changes something.
+/// Replicas of a space that must leave a node but have nowhere to go. An operator has to intervene.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stuck {
     /// The node.
@@ -31,7 +30,7 @@ pub struct Stuck {
     pub replicas: usize,
     /// Why they have to leave it.
     pub cause: Cause,
-    /// There are other nodes for them, and none of these has room on its disk.
+    /// Other nodes are eligible, but none has enough free disk space.
     pub lacks_room: bool,
 }
 
@@ -40,78 +39,78 @@ pub struct Stuck {
 pub enum Cause {
     /// The node is gone.
     Gone,
-    /// The space may not be in its region.
+    /// The space does not allow the node's region.
     Region,
-    /// The node is to be emptied.
+    /// The node is draining.
     Drain,
 }
 
 impl Plan {
-    /// Whether nothing is being changed, nothing waits, and nothing is to be done.
+    /// Whether no shard is changing or waiting to change.
     pub fn is_at_rest(&self) -> bool {
         self.moving == 0 && self.waiting == 0
     }
 }
 
-/// One step for one shard. It counts only for the epoch it was planned for.
+/// One step for one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Move {
-    /// Whose.
+    /// The shard to change.
     pub shard: ShardId,
-    /// The shard's epoch that it was planned for: with any other it must not be carried out.
+    /// The shard's epoch at planning time. The move must not run in any other epoch.
     pub epoch: u64,
-    /// What.
+    /// The change.
     pub action: Action,
-    /// How urgent.
+    /// The category of the reason.
     pub urgency: Urgency,
-    /// Why, for a person, with figures.
+    /// A human-readable reason, with figures.
     pub reason: String,
 }
 
-/// What can be done to a shard.
+/// A change to a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// A new replica that learns and does not vote yet.
+    /// Adds a learner.
     AddReplica {
-        /// Where.
+        /// The learner's node.
         node: NodeId,
-        /// The voter whose seat it will take; to be kept as [`crate::Role::Learner`]'s.
+        /// The voter that it will replace. The caller records it in [`crate::Role::Learner`].
         instead_of: Option<NodeId>,
     },
-    /// A learner that has caught up becomes a voter.
+    /// Promotes a caught-up learner to voter.
     Promote {
-        /// Which.
+        /// The learner's node.
         node: NodeId,
     },
-    /// A learner that has caught up takes the seat of a voter, whose replica goes: one joint
-    /// change, so that the number of voters is never even in between. If `old` leads, which only
-    /// happens when it is the only voter, leadership passes to `new` when the change is done.
+    /// Replaces a voter with a caught-up learner by joint consensus, so the number of voters is
+    /// never even in between. `old` leads only if it is the sole voter; leadership then passes to
+    /// `new` when the change completes.
     Replace {
         /// The voter.
         old: NodeId,
         /// The learner.
         new: NodeId,
     },
-    /// Leadership goes from one voter to another.
+    /// Transfers leadership to another voter.
     Transfer {
-        /// Who leads.
+        /// The current leader.
         from: NodeId,
-        /// Who shall.
+        /// The new leader.
         to: NodeId,
     },
-    /// A replica goes that is not needed any more.
+    /// Removes a replica.
     Remove {
-        /// Which.
+        /// The replica's node.
         node: NodeId,
     },
-    /// One shard becomes two, on the same nodes.
+    /// Splits the shard in two, on the same nodes.
     Split {
-        /// The first slot of the new one.
+        /// The first slot of the new shard.
         at: u16,
     },
-    /// The shard takes in its right neighbour, whose replicas and leader are where its own are.
+    /// Absorbs the right neighbour, which has its replicas and leader on the same nodes.
     Merge {
-        /// The neighbour, which ends.
+        /// The neighbour, which ceases to exist.
         with: ShardId,
     },
 }
@@ -119,19 +118,19 @@ pub enum Action {
 /// Why a move is made, the most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Urgency {
-    /// One more failure and the shard stops.
+    /// One more failure would make the shard unavailable.
     QuorumAtRisk,
-    /// There are fewer replicas than asked for.
+    /// The shard has too few replicas.
     UnderReplicated,
-    /// Data is in a region that it may not be in (because the rules changed).
+    /// A replica is in a region that its space no longer allows.
     Residency,
-    /// A node is to be emptied.
+    /// A replica is on a draining node.
     Drain,
-    /// There are more replicas than asked for.
+    /// The shard has too many replicas.
     Surplus,
-    /// A learner that was added for a lesser reason has caught up, or is not needed any more.
+    /// A learner added for a less urgent reason has caught up or is no longer needed.
     Finish,
-    /// Replicas share a zone, or a region, without need.
+    /// Replicas needlessly share a zone or region.
     Spread,
     /// The shard is too big or too hot.
     Split,
@@ -144,8 +143,8 @@ pub enum Urgency {
 }
 
 impl Urgency {
-    /// Whether it can wait, so that only half of the bounds are open to it.
-    pub(crate) fn is_patient(self) -> bool {
+    /// Whether the move is non-urgent, and so may use only half of the cluster-wide limits.
+    pub(crate) fn is_deferrable(self) -> bool {
         self >= Self::Spread
     }
 }

@@ -1,4 +1,4 @@
-//! Why something that should be done is not done now.
+//! Reasons why a move that is due cannot start.
 
 use crate::moves::Action;
 use crate::state::Name;
@@ -7,136 +7,136 @@ use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use std::fmt;
 
-/// What keeps a shard's next step from being taken.
+/// What blocks a shard's next move.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Hindrance {
-    /// The last move has not ended.
+pub enum Obstacle {
+    /// The previous move is still in progress.
     UnderWay(Action),
-    /// A learner is still being filled.
+    /// A replica is still catching up.
     Copying {
-        /// Where.
+        /// The replica's node.
         node: NodeId,
     },
-    /// A node may come back.
+    /// An unreachable node may still come back.
     MayReturn {
-        /// Which.
+        /// The unreachable node.
         node: NodeId,
         /// How long it has been gone.
         gone_ms: Millis,
         /// When its replicas are replaced.
         after_ms: Millis,
     },
-    /// A node takes part in as much as it may.
+    /// A node is at its limit of concurrent moves.
     NodeBusy {
-        /// Which.
+        /// The busy node.
         node: NodeId,
-        /// Its copies or hand-overs of leadership.
+        /// Its snapshots or leadership transfers in flight.
         moves: u32,
-        /// Their bound.
+        /// The limit.
         max: u32,
     },
-    /// As many shards are being changed as may be.
+    /// The cluster is at its limit of concurrently changing shards.
     ShardsMoving {
-        /// How many.
+        /// Shards that are changing.
         moving: usize,
-        /// Their bound, at this urgency.
+        /// The limit at this urgency.
         max: usize,
     },
-    /// As many bytes are being copied as may be.
+    /// The cluster is at its limit of bytes in flight.
     BytesMoving {
-        /// How many.
+        /// Bytes in flight.
         moving: u64,
-        /// What would come to them.
+        /// Bytes that this move would add.
         more: u64,
-        /// Their bound, at this urgency.
+        /// The limit at this urgency.
         max: u64,
     },
     /// The number of voters would stay even until a second replica has caught up.
     WouldBeEven {
         /// Voters now.
         voters: usize,
-        /// Voters asked for.
+        /// The replication factor.
         wanted: usize,
-        /// Why each zone has no place for that one.
+        /// Why each zone cannot take the second replica.
         zones: Vec<ZoneRefusal>,
     },
-    /// Too few voters are alive to agree to anything.
+    /// Too few voters are alive to commit a change.
     QuorumLost {
-        /// How many are alive.
+        /// Live voters.
         alive: usize,
-        /// Of how many.
+        /// All voters.
         voters: usize,
     },
-    /// Nobody is known to lead; the voters that are alive will elect somebody.
+    /// No leader is known; the live voters will elect one.
     NoLeader,
-    /// No other voter is alive and has all that the leader has.
+    /// No other voter is alive and caught up.
     NoSuccessor {
-        /// Who leads.
+        /// The current leader.
         leader: NodeId,
     },
-    /// Without this voter the others could not agree, or healthy replicas would be too few.
+    /// Removing this voter would leave no quorum or too few healthy replicas.
     Needed {
-        /// Which.
+        /// The voter's node.
         node: NodeId,
         /// Voters that would be left.
         voters: usize,
-        /// How many of them are alive and have all.
+        /// How many of them are alive and caught up.
         sound: usize,
-        /// How many are wanted.
+        /// The replication factor.
         wanted: usize,
     },
     /// No node can take a replica.
-    NoSeat {
+    NoEligibleNode {
         /// Why not, zone by zone; only [`crate::explain`] fills it in.
         zones: Vec<ZoneRefusal>,
     },
     /// A shard of one slot cannot be split.
     OneSlot,
-    /// It is not known what it has since keys left it or came to it.
+    /// The shard's size and load are unknown after a recent migration.
     Unsettled,
-    /// An earlier split has moved next to nothing out of it.
+    /// An earlier split moved almost nothing out of the shard.
     Lumped,
-    /// There are as many shards as may be.
+    /// The cluster has the maximum number of shards.
     ShardsMax {
-        /// How many.
+        /// The limit.
         max: usize,
     },
 }
 
-/// Why a zone has no place for a replica.
+/// A zone that cannot take a replica.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ZoneRefusal {
     /// The zone.
     pub zone: Name,
     /// Its region.
     pub region: Name,
-    /// Why.
+    /// The reason.
     pub why: Refusal,
 }
 
 /// Why no node of a zone takes a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The space may not be in its region.
+    /// The space does not allow the zone's region.
     RegionNotAllowed,
     /// Its nodes are gone, are draining, or have no weight.
-    NoneTakes,
-    /// All nodes that would take one have one.
+    NoUsableNode,
+    /// Every eligible node already has a replica of the shard.
     AllHold,
-    /// None that would take one has enough room.
-    NoRoom {
-        /// Bytes that the copy needs.
+    /// No eligible node has enough free space.
+    NoFreeSpace {
+        /// Bytes that the replica needs.
         needs: u64,
-        /// Bytes that the emptiest could still take.
+        /// The most free bytes on any eligible node.
         free: u64,
     },
-    /// There is room, but the replicas would be spread no better.
+    /// A replica in this zone would not improve the spread.
     NoBetter,
 }
 
-impl Hindrance {
-    /// Whether it passes by itself.
-    pub fn passes(&self) -> bool {
+impl Obstacle {
+    /// Whether the obstacle clears without intervention.
+    pub fn is_transient(&self) -> bool {
         matches!(
             self,
             Self::UnderWay(_)
@@ -149,7 +149,7 @@ impl Hindrance {
     }
 }
 
-impl fmt::Display for Hindrance {
+impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::UnderWay(action) => write!(f, "waits for a move under way: {action}"),
@@ -182,7 +182,7 @@ impl fmt::Display for Hindrance {
                      and {wanted} are wanted",
                     voters + 1
                 )?;
-                // That all nodes have one already is what one thinks of first.
+                // Omit the obvious reason, that every node already has a replica.
                 let mut others = zones.iter().filter(|zone| zone.why != Refusal::AllHold);
                 others.try_for_each(|zone| write!(f, "; {zone}"))
             }
@@ -202,7 +202,7 @@ impl fmt::Display for Hindrance {
                 "without node {node} only {sound} of {voters} voters would be alive and have all \
                  entries, of {wanted} wanted"
             ),
-            Self::NoSeat { zones } => {
+            Self::NoEligibleNode { zones } => {
                 f.write_str("no node can take a replica")?;
                 for (at, zone) in zones.iter().enumerate() {
                     write!(f, "{}{zone}", if at == 0 { ": " } else { "; " })?;
@@ -230,11 +230,11 @@ impl fmt::Display for ZoneRefusal {
             Refusal::RegionNotAllowed => {
                 write!(f, "zone {zone} is in region {region}, which the space does not allow")
             }
-            Refusal::NoneTakes => {
+            Refusal::NoUsableNode => {
                 write!(f, "zone {zone} has no node that is alive and not draining")
             }
             Refusal::AllHold => write!(f, "every node of zone {zone} that could has a replica"),
-            Refusal::NoRoom { needs, free } => write!(
+            Refusal::NoFreeSpace { needs, free } => write!(
                 f,
                 "zone {zone} has no node with room ({} needed, {} free at most)",
                 bytes(*needs),

@@ -1,30 +1,29 @@
-//! One planning round: what every rule looks at and takes from.
+//! The state of one planning round, shared by all rules.
 //!
-//! [`Planner::new`] turns the state into dense indexes once; the rules then read it, and
-//! [`Planner::issue`] keeps the sums and bounds right with each move that they make, so that the
-//! next decision already sees the last one. Sums are *projected*: a replica that is being added
-//! counts where it will be, one that is to go does not count, and so no round repeats what an
-//! earlier one began.
+//! [`Planner::new`] builds dense indexes of the state. [`Planner::issue`] updates the totals and
+//! in-flight counts with each move, so every decision sees the earlier ones. Totals are
+//! *projected*: an incoming replica already counts and an outgoing one does not, so no round
+//! repeats a move that is in progress.
 //!
-//! Memory beside the state: about 8 bytes for each replica, 16 for each shard, and a few hundred
-//! for each node; 4.4 MiB for 1,000 nodes and 100,000 shards of three replicas.
+//! Memory in addition to the state: about 8 bytes per replica, 16 per shard and a few hundred per
+//! node; 4.4 MiB for 1,000 nodes and 100,000 shards of three replicas.
 
 mod bounds;
 mod index;
 
 use crate::limits::Limits;
 use crate::moves::{Action, Move, Plan, Stuck, Urgency};
-use crate::obstacle::Hindrance;
+use crate::obstacle::Obstacle;
 use crate::state::{Invalid, Name, Replica, Shard, Space, State};
 use quorate_base::ids::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What replicas are weighed by: their number, bytes, and load.
+/// The number of measures for replicas: count, bytes and load.
 pub(crate) const HOLDS: usize = 3;
-/// What leaders are weighed by: their number and load.
+/// The number of measures for leaders: count and load.
 pub(crate) const LEADS: usize = 2;
 
-/// A node as planning sees it.
+/// The planner's view of a node.
 #[derive(Debug)]
 pub(crate) struct Site {
     pub(crate) id: NodeId,
@@ -32,22 +31,22 @@ pub(crate) struct Site {
     pub(crate) region: usize,
     pub(crate) weight: f64,
     pub(crate) alive: bool,
-    /// Gone for so long that its replicas are replaced.
+    /// Unreachable, and its replicas are due for replacement.
     pub(crate) given_up: bool,
     pub(crate) draining: bool,
-    /// It gave away what it led, and is not to be given it back.
+    /// See [`crate::Node::resigned`].
     pub(crate) resigned: bool,
-    /// Whether it may be given something.
+    /// Whether it accepts new replicas and leaderships.
     pub(crate) takes: bool,
     /// Bytes that may still be copied to it.
     pub(crate) free: u64,
-    /// Copies it receives or sends.
+    /// Snapshots that it is sending or receiving.
     pub(crate) copies: u32,
-    /// Hand-overs of leadership it takes part in.
+    /// Leadership transfers that it takes part in.
     pub(crate) transfers: u32,
-    /// What its replicas add up to.
+    /// Totals of its replicas, by measure.
     pub(crate) holds: [f64; HOLDS],
-    /// What the shards it leads add up to.
+    /// Totals of the shards that it leads, by measure.
     pub(crate) leads: [f64; LEADS],
 }
 
@@ -56,25 +55,25 @@ pub(crate) struct Site {
 pub(crate) struct Zone {
     pub(crate) name: Name,
     pub(crate) region: usize,
-    /// Nodes that may be given something, the emptiest first. The first part of the key is
-    /// [`Planner::fullness`], whose bits order like the number because it is never negative.
+    /// Nodes that accept replicas, emptiest first. The key starts with the bits of
+    /// [`Planner::fullness`], which sort like the number because it is never negative.
     pub(crate) emptiest: BTreeSet<(u64, usize)>,
 }
 
-/// A space as planning sees it.
+/// The planner's view of a space.
 #[derive(Debug)]
-pub(crate) struct Realm {
+pub(crate) struct SpaceRules {
     /// By region.
     pub(crate) allowed: Vec<bool>,
     pub(crate) wanted: usize,
-    /// The region its leaders should be in, if that is the same for all.
+    /// The preferred leader region, if it is the same for all shards.
     pub(crate) leaders: Option<usize>,
     pub(crate) follows_load: bool,
-    /// The least crowding there can be.
+    /// A lower bound on the crowding of its shards.
     pub(crate) ideal: Crowding,
 }
 
-/// How badly replicas are spread; the first part that differs decides.
+/// How badly replicas are spread. Compared lexicographically.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Crowding {
     /// Pairs of replicas in the same zone.
@@ -89,32 +88,30 @@ pub(crate) struct Crowding {
 pub(crate) struct Planner<'a> {
     pub(crate) state: &'a State,
     pub(crate) limits: &'a Limits,
-    /// As in the state; behind them one that is nowhere, and those that have replicas and are not
-    /// in the state.
+    /// The state's nodes, then a placeholder, then unknown nodes that still have replicas.
     pub(crate) sites: Vec<Site>,
     unknown: BTreeMap<NodeId, usize>,
-    /// The last one is for nodes that are nowhere.
+    /// The last zone is for unknown nodes.
     pub(crate) zones: Vec<Zone>,
     pub(crate) regions: Vec<Name>,
-    pub(crate) realms: Vec<Realm>,
-    /// The sites of each shard's replicas, in their order, and where each shard's begin.
-    seats: Vec<u32>,
+    pub(crate) space_rules: Vec<SpaceRules>,
+    /// The sites of all replicas, shard by shard; `starts` has each shard's offset.
+    replica_sites: Vec<u32>,
     starts: Vec<u32>,
     /// By shard: its space.
-    realm_of: Vec<u32>,
+    space_index: Vec<u32>,
     /// Shards in the order of spaces and slots.
     pub(crate) in_order: Vec<u32>,
-    /// What a weight of 1 has on average, at least the floor.
+    /// Mean totals per unit of weight, raised to the floors in [`Limits`].
     pub(crate) hold_means: [f64; HOLDS],
     pub(crate) lead_means: [f64; LEADS],
-    /// Shards that nothing more may be planned for in this round.
+    /// Shards that get no further move in this round.
     pub(crate) busy: Vec<bool>,
-    /// Shards whose replicas are kept where they are because they are about to be merged, or hand
-    /// keys over.
+    /// Shards whose replicas stay in place for a merge or a migration.
     pub(crate) frozen: Vec<bool>,
-    /// Shards that want something more urgent already: what comes later leaves them alone.
+    /// Shards with a more urgent problem, which later rules skip.
     pub(crate) troubled: Vec<bool>,
-    /// Shards counted among those that wait or are hindered.
+    /// Shards already counted in [`Plan::waiting`] or [`Plan::hindered`].
     counted: Vec<bool>,
     moving_shards: usize,
     handing_over: usize,
@@ -125,8 +122,8 @@ pub(crate) struct Planner<'a> {
     pub(crate) stuck: Vec<Stuck>,
     /// The shard to be explained.
     pub(crate) watched: Option<usize>,
-    /// What was found about it, in the order of urgency.
-    pub(crate) notes: Vec<(Urgency, Hindrance)>,
+    /// The obstacles found for `watched`.
+    pub(crate) notes: Vec<(Urgency, Obstacle)>,
 }
 
 impl<'a> Planner<'a> {
@@ -144,10 +141,10 @@ impl<'a> Planner<'a> {
             unknown: BTreeMap::new(),
             zones: Vec::new(),
             regions: Vec::new(),
-            realms: Vec::new(),
-            seats: Vec::with_capacity(state.shards.len() * 3),
+            space_rules: Vec::new(),
+            replica_sites: Vec::with_capacity(state.shards.len() * 3),
             starts: Vec::with_capacity(state.shards.len() + 1),
-            realm_of: Vec::with_capacity(state.shards.len()),
+            space_index: Vec::with_capacity(state.shards.len()),
             in_order: Vec::new(),
             hold_means: [0.0; HOLDS],
             lead_means: [0.0; LEADS],
@@ -164,9 +161,9 @@ impl<'a> Planner<'a> {
             watched,
             notes: Vec::new(),
         };
-        planner.place_nodes();
-        planner.seat_replicas();
-        planner.know_spaces();
+        planner.index_nodes();
+        planner.index_replicas();
+        planner.index_spaces();
         planner.put_in_order()?;
         planner.add_up();
         Ok(planner)
@@ -182,16 +179,16 @@ impl<'a> Planner<'a> {
         &self.plan.moves
     }
 
-    // --- looking -----------------------------------------------------------------------------------
+    // --- queries -----------------------------------------------------------------------------------
 
-    fn seat_range(&self, shard: usize) -> std::ops::Range<usize> {
+    fn replica_range(&self, shard: usize) -> std::ops::Range<usize> {
         self.starts[shard] as usize..self.starts[shard + 1] as usize
     }
 
     /// A shard's replicas and the sites they are at.
     pub(crate) fn members(&self, shard: usize) -> impl Iterator<Item = (usize, &'a Replica)> {
-        let seats = self.seats[self.seat_range(shard)].iter();
-        seats.map(|seat| *seat as usize).zip(&self.state.shards[shard].replicas)
+        let replica_sites = self.replica_sites[self.replica_range(shard)].iter();
+        replica_sites.map(|site| *site as usize).zip(&self.state.shards[shard].replicas)
     }
 
     pub(crate) fn shard(&self, shard: usize) -> &'a Shard {
@@ -199,18 +196,18 @@ impl<'a> Planner<'a> {
     }
 
     pub(crate) fn space(&self, shard: usize) -> &'a Space {
-        &self.state.spaces[self.realm_of[shard] as usize]
+        &self.state.spaces[self.space_index[shard] as usize]
     }
 
-    pub(crate) fn realm(&self, shard: usize) -> &Realm {
-        &self.realms[self.realm_of[shard] as usize]
+    pub(crate) fn rules_of(&self, shard: usize) -> &SpaceRules {
+        &self.space_rules[self.space_index[shard] as usize]
     }
 
     pub(crate) fn is_allowed(&self, shard: usize, site: usize) -> bool {
-        self.realm(shard).allowed[self.sites[site].region]
+        self.rules_of(shard).allowed[self.sites[site].region]
     }
 
-    /// Where a shard's leader is, if it is alive.
+    /// Returns the site of the shard's leader, if it is alive.
     pub(crate) fn leader(&self, shard: usize) -> Option<usize> {
         let site = self.site_of(self.shard(shard).leader?);
         self.sites[site].alive.then_some(site)
@@ -228,16 +225,16 @@ impl<'a> Planner<'a> {
 
     /// The region that a shard's leader should be in.
     pub(crate) fn leader_region(&self, shard: usize) -> Option<usize> {
-        let realm = self.realm(shard);
-        if realm.follows_load {
+        let rules = self.rules_of(shard);
+        if rules.follows_load {
             let origin = self.shard(shard).origin.as_ref()?;
             return self.regions.iter().position(|region| region == origin);
         }
-        realm.leaders
+        rules.leaders
     }
 
-    /// A node as reasons call it.
-    pub(crate) fn called(&self, site: usize) -> String {
+    /// Formats a node for messages.
+    pub(crate) fn node_label(&self, site: usize) -> String {
         match self.state.nodes.get(site) {
             Some(node) => format!("node {} ({})", node.id, node.name),
             None => format!("node {} (not known any more)", self.id(site)),
@@ -248,22 +245,22 @@ impl<'a> Planner<'a> {
         self.sites[site].id
     }
 
-    /// How `sites` are spread.
+    /// Returns the crowding of replicas at `sites`.
     pub(crate) fn crowding(&self, shard: usize, sites: &[usize]) -> Crowding {
         let mut crowding = Crowding::default();
         for (at, site) in sites.iter().enumerate() {
             crowding = self.crowd(crowding, &sites[..at], self.sites[*site].zone);
         }
         let is_there = |region| sites.iter().any(|site| self.sites[*site].region == region);
-        crowding.no_leader = self.realm(shard).leaders.is_some_and(|region| !is_there(region));
+        crowding.no_leader = self.rules_of(shard).leaders.is_some_and(|region| !is_there(region));
         crowding
     }
 
-    /// The same with one more replica in `zone`.
+    /// Returns the crowding of replicas at `sites` plus one in `zone`.
     pub(crate) fn crowding_with(&self, shard: usize, sites: &[usize], zone: usize) -> Crowding {
         let mut crowding = self.crowd(self.crowding(shard, sites), sites, zone);
         let region = self.zones[zone].region;
-        crowding.no_leader &= self.realm(shard).leaders != Some(region);
+        crowding.no_leader &= self.rules_of(shard).leaders != Some(region);
         crowding
     }
 
@@ -280,7 +277,7 @@ impl<'a> Planner<'a> {
 
     // --- deciding ----------------------------------------------------------------------------------
 
-    /// Makes a move.
+    /// Adds a move to the plan and updates the projected totals.
     pub(crate) fn issue(&mut self, at: usize, urgency: Urgency, action: Action, reason: String) {
         assert!(!self.busy[at], "a second move for shard {} in one round", self.shard(at).id);
         let shard = self.shard(at);
@@ -325,30 +322,30 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Notes that a shard wants something and does not get it now.
-    pub(crate) fn hinder(&mut self, shard: usize, urgency: Urgency, hindrance: Hindrance) {
-        // What does not pass and is no danger must not keep a shard from being balanced.
-        self.troubled[shard] |= hindrance.passes() || !urgency.is_patient();
+    /// Records that a shard's next move is blocked.
+    pub(crate) fn record_obstacle(&mut self, shard: usize, urgency: Urgency, obstacle: Obstacle) {
+        // A permanent obstacle to a non-urgent move must not exclude the shard from balancing.
+        self.troubled[shard] |= obstacle.is_transient() || !urgency.is_deferrable();
         if !self.counted[shard] {
             self.counted[shard] = true;
-            if hindrance.passes() {
+            if obstacle.is_transient() {
                 self.plan.waiting += 1;
             } else {
                 self.plan.hindered += 1;
             }
         }
         if self.watched == Some(shard) {
-            self.notes.push((urgency, hindrance));
+            self.notes.push((urgency, obstacle));
         }
     }
 }
 
-/// What a replica weighs.
+/// Returns a replica's contribution to each measure.
 pub(crate) fn weights_of(shard: &Shard) -> [f64; HOLDS] {
     [1.0, shard.bytes as f64, shard.load as f64]
 }
 
-/// What leading weighs.
+/// Returns a leader's contribution to each measure.
 pub(crate) fn leader_weights_of(shard: &Shard) -> [f64; LEADS] {
     [1.0, shard.load as f64]
 }

@@ -1,36 +1,36 @@
-//! Replicas: as many as asked for, where they may be, spread, and away from nodes that are gone or
-//! are to be emptied.
+//! Repair: keeps each shard at its replication factor, in allowed regions, spread over zones, and
+//! off nodes that are gone or draining.
 //!
-//! Each shard is looked at by itself and gets its next step. What an earlier step was for is seen
-//! in the state alone (a learner names the voter whose seat it is to take), so a new leader of the
-//! meta group goes on where the last one stopped.
+//! Each shard gets its next step independently. The purpose of an earlier step is visible in the
+//! state (a learner names the voter that it will replace), so a new leader of the meta group
+//! resumes where the previous one stopped.
 //!
 //! | rule | how |
 //! |---|---|
-//! | nothing without a quorum | a change of members is committed by a majority of the voters that are alive |
-//! | add before remove | a voter goes only when a learner that has caught up takes its seat, or when there are more than asked for |
-//! | odd numbers | a seat changes hands in one joint change, also where there are fewer than asked for; two replicas that are missing are promoted one right after the other, unless clients wait for the shard |
-//! | leaders first | a leader hands over before its replica goes, and at once if its node drains |
+//! | nothing without a quorum | a membership change needs a live majority of the voters |
+//! | add before remove | a voter is removed only if a caught-up learner replaces it or it is surplus |
+//! | odd numbers | a replacement is one joint change, even in an under-replicated shard; two missing replicas are promoted back to back, unless clients are waiting for the shard |
+//! | leaders first | leadership is transferred before the leader's replica is removed, and at once if its node is draining |
 
 mod words;
 
 use crate::moves::{Action, Cause, Stuck, Urgency};
-use crate::obstacle::Hindrance;
+use crate::obstacle::Obstacle;
 use crate::planner::{Crowding, Planner};
 use crate::state::Role;
 use quorate_base::ids::NodeId;
 use std::cmp::Reverse;
 
-/// The next step of a shard, or what keeps it from being taken.
-type Step = Result<Option<(Action, String)>, Hindrance>;
+/// A shard's next move with its reason, or the obstacle to it.
+type Step = Result<Option<(Action, String)>, Obstacle>;
 
-/// A shard's replicas by what is wrong with them.
-struct Look {
+/// A shard's replicas, classified by health.
+struct Diagnosis {
     /// Sites of all voters.
     voters: Vec<usize>,
-    /// Those that have to go: the worst first, the leader last among its like.
-    doomed: Vec<(Cause, usize)>,
-    /// Voters whose node is there.
+    /// Voters that must leave, most urgent first; within a cause, the leader is last.
+    leaving: Vec<(Cause, usize)>,
+    /// The number of reachable voters.
     alive: usize,
     /// Sites of voters that are alive and have all entries.
     sound: Vec<usize>,
@@ -40,10 +40,10 @@ struct Look {
     wanted: usize,
 }
 
-impl Look {
+impl Diagnosis {
     /// Sites of voters that stay.
     fn kept(&self) -> Vec<usize> {
-        let stays = |site: &usize| !self.doomed.iter().any(|(_, doomed)| doomed == site);
+        let stays = |site: &usize| !self.leaving.iter().any(|(_, leaving)| leaving == site);
         self.voters.iter().copied().filter(stays).collect()
     }
 
@@ -61,8 +61,8 @@ impl Look {
 }
 
 impl Planner<'_> {
-    /// Takes the next step of every shard whose replicas are not as they should be.
-    pub(crate) fn mend(&mut self) {
+    /// Plans the next step of every shard that needs repair.
+    pub(crate) fn repair(&mut self) {
         let mut wanting: Vec<(Urgency, bool, bool, usize)> = Vec::new();
         for shard in 0..self.state.shards.len() {
             if let Some((urgency, is_led_well)) = self.want(shard) {
@@ -73,38 +73,38 @@ impl Planner<'_> {
         wanting.sort_unstable();
         for (urgency, _, _, shard) in wanting {
             if let Some(action) = self.shard(shard).under_way {
-                self.hinder(shard, urgency, Hindrance::UnderWay(action));
+                self.record_obstacle(shard, urgency, Obstacle::UnderWay(action));
                 continue;
             }
             if self.busy[shard] {
-                // Its left neighbour takes it in.
+                // It is being merged into its left neighbour.
                 continue;
             }
             match self.step(shard, urgency) {
                 Ok(Some((action, reason))) => self.issue(shard, urgency, action, reason),
                 Ok(None) => {}
-                Err(hindrance) => {
-                    if matches!(hindrance, Hindrance::NoSeat { .. }) {
+                Err(obstacle) => {
+                    if matches!(obstacle, Obstacle::NoEligibleNode { .. }) {
                         self.note_stuck(shard);
                     }
-                    self.hinder(shard, urgency, hindrance);
+                    self.record_obstacle(shard, urgency, obstacle);
                 }
             }
         }
     }
 
-    /// Notes the replicas of a shard that have to go, for which there is no seat.
+    /// Records the shard's replicas that must leave but have nowhere to go.
     fn note_stuck(&mut self, shard: usize) {
-        let look = self.look(shard);
-        // One that is being filled takes a seat later, and so may a node that returns.
-        if look.learners.iter().any(|(site, ..)| self.sites[*site].takes)
-            || self.may_find_seat(shard)
+        let diagnosis = self.diagnose(shard);
+        // A learner or a returning node may still replace them.
+        if diagnosis.learners.iter().any(|(site, ..)| self.sites[*site].takes)
+            || self.eligible_node_may_return(shard)
         {
             return;
         }
         let space = self.shard(shard).space;
         let known = |(_, site): &&(Cause, usize)| *site < self.state.nodes.len();
-        for &(cause, site) in look.doomed.iter().filter(known) {
+        for &(cause, site) in diagnosis.leaving.iter().filter(known) {
             let node = self.id(site);
             let place = self.stuck.binary_search_by_key(&(node, space), |s| (s.node, s.space));
             match place {
@@ -113,7 +113,7 @@ impl Planner<'_> {
                     let mut zones = 0..self.zones.len() - 1;
                     let lacks_room = zones.any(|zone| {
                         let region = self.zones[zone].region;
-                        self.realm(shard).allowed[region] && self.has_free_node(shard, zone)
+                        self.rules_of(shard).allowed[region] && self.has_free_node(shard, zone)
                     });
                     let stuck = Stuck { node, space, replicas: 1, cause, lacks_room };
                     self.stuck.insert(at, stuck);
@@ -122,10 +122,10 @@ impl Planner<'_> {
         }
     }
 
-    /// What a shard wants, without allocating: nearly all of them want nothing. The second part is
-    /// whether its leader may stay where it is.
+    /// Returns the urgency of the shard's repair, if it needs one, and whether its leader may stay.
+    /// Does not allocate, as nearly all shards need nothing.
     fn want(&self, shard: usize) -> Option<(Urgency, bool)> {
-        let wanted = self.realm(shard).wanted;
+        let wanted = self.rules_of(shard).wanted;
         let (mut voters, mut alive, mut learners) = (0, 0, 0);
         let (mut given_up, mut misplaced, mut draining) = (0, 0, 0);
         for (site, replica) in self.members(shard) {
@@ -133,12 +133,12 @@ impl Planner<'_> {
                 learners += 1;
                 continue;
             }
-            let doom = self.doom(shard, site);
+            let cause = self.cause_to_leave(shard, site);
             voters += 1;
             alive += usize::from(self.sites[site].alive);
-            given_up += usize::from(doom == Some(Cause::Gone));
-            misplaced += usize::from(doom == Some(Cause::Region));
-            draining += usize::from(doom == Some(Cause::Drain));
+            given_up += usize::from(cause == Some(Cause::Gone));
+            misplaced += usize::from(cause == Some(Cause::Region));
+            draining += usize::from(cause == Some(Cause::Drain));
         }
         let lacks = voters - given_up < wanted;
         let urgency = if alive < majority(voters)
@@ -156,7 +156,7 @@ impl Planner<'_> {
         } else if learners > 0 {
             Urgency::Finish
         } else if alive < voters {
-            // Its node may come back: nothing is done, but explained.
+            // The node may come back. No move results, but `explain` reports the wait.
             Urgency::UnderReplicated
         } else if !self.frozen[shard] && self.is_crowded(shard) {
             Urgency::Spread
@@ -164,11 +164,11 @@ impl Planner<'_> {
             return None;
         };
         let leader = self.leader(shard);
-        Some((urgency, leader.is_none_or(|site| self.doom(shard, site).is_none())))
+        Some((urgency, leader.is_none_or(|site| self.cause_to_leave(shard, site).is_none())))
     }
 
     fn is_crowded(&self, shard: usize) -> bool {
-        let ideal = self.realm(shard).ideal;
+        let ideal = self.rules_of(shard).ideal;
         let mut sites = [0; 8];
         let mut count = 0;
         for (site, _) in self.members(shard) {
@@ -182,8 +182,8 @@ impl Planner<'_> {
         worse_than(self.crowding(shard, &sites[..count]), ideal)
     }
 
-    /// Why the voter at `site` has to go.
-    fn doom(&self, shard: usize, site: usize) -> Option<Cause> {
+    /// Returns why the voter at `site` must leave, if it must.
+    fn cause_to_leave(&self, shard: usize, site: usize) -> Option<Cause> {
         let at = &self.sites[site];
         if at.given_up {
             Some(Cause::Gone)
@@ -198,145 +198,151 @@ impl Planner<'_> {
         }
     }
 
-    fn look(&self, shard: usize) -> Look {
+    fn diagnose(&self, shard: usize) -> Diagnosis {
         let leader = self.leader(shard);
-        let mut look = Look {
+        let mut diagnosis = Diagnosis {
             voters: Vec::new(),
-            doomed: Vec::new(),
+            leaving: Vec::new(),
             alive: 0,
             sound: Vec::new(),
             learners: Vec::new(),
             leader,
-            wanted: self.realm(shard).wanted,
+            wanted: self.rules_of(shard).wanted,
         };
         for (site, replica) in self.members(shard) {
             if let Role::Learner { instead_of } = replica.role {
-                look.learners.push((site, instead_of, replica.caught_up));
+                diagnosis.learners.push((site, instead_of, replica.caught_up));
                 continue;
             }
-            look.voters.push(site);
-            look.doomed.extend(self.doom(shard, site).map(|doom| (doom, site)));
+            diagnosis.voters.push(site);
+            diagnosis.leaving.extend(self.cause_to_leave(shard, site).map(|cause| (cause, site)));
             if self.sites[site].alive {
-                look.alive += 1;
+                diagnosis.alive += 1;
                 if replica.caught_up {
-                    look.sound.push(site);
+                    diagnosis.sound.push(site);
                 }
             }
         }
-        look.doomed.sort_unstable_by_key(|(doom, site)| (*doom, Some(*site) == leader, *site));
-        look
+        diagnosis
+            .leaving
+            .sort_unstable_by_key(|(cause, site)| (*cause, Some(*site) == leader, *site));
+        diagnosis
     }
 
     fn step(&self, shard: usize, urgency: Urgency) -> Step {
-        let look = self.look(shard);
-        let count = look.voters.len();
-        if !look.has_quorum() {
-            return Err(Hindrance::QuorumLost { alive: look.alive, voters: count });
+        let diagnosis = self.diagnose(shard);
+        let count = diagnosis.voters.len();
+        if !diagnosis.has_quorum() {
+            return Err(Obstacle::QuorumLost { alive: diagnosis.alive, voters: count });
         }
-        if look.leader.is_none() {
-            return Err(Hindrance::NoLeader);
+        if diagnosis.leader.is_none() {
+            return Err(Obstacle::NoLeader);
         }
-        if let Some(step) = self.give_up_learner(shard, &look) {
+        if let Some(step) = self.give_up_learner(shard, &diagnosis) {
             self.admit(shard, urgency)?;
             return Ok(Some(step));
         }
-        if count < look.wanted {
-            self.fill(shard, urgency, &look)
-        } else if count > look.wanted {
-            self.thin_out(shard, urgency, &look)
-        } else if let Some((learner, instead_of)) = look.caught_up().next() {
-            self.seat_learner(shard, urgency, &look, learner, instead_of)
-        } else if let Some((learner, ..)) = look.learners.first() {
-            // The copy goes on meanwhile.
-            match self.lead_elsewhere(shard, &look) {
+        if count < diagnosis.wanted {
+            self.fill(shard, urgency, &diagnosis)
+        } else if count > diagnosis.wanted {
+            self.remove_surplus(shard, urgency, &diagnosis)
+        } else if let Some((learner, instead_of)) = diagnosis.caught_up().next() {
+            self.swap_in_learner(shard, urgency, &diagnosis, learner, instead_of)
+        } else if let Some((learner, ..)) = diagnosis.learners.first() {
+            // Leadership can move while the learner catches up.
+            match self.lead_elsewhere(shard, &diagnosis) {
                 Some(step) => step,
                 None => Err(self.copying(*learner)),
             }
-        } else if !look.doomed.is_empty() {
-            self.replace(shard, urgency, &look)
-        } else if look.alive < count {
-            Err(self.may_return(&look))
+        } else if !diagnosis.leaving.is_empty() {
+            self.replace(shard, urgency, &diagnosis)
+        } else if diagnosis.alive < count {
+            Err(self.may_return(&diagnosis))
         } else {
-            self.spread(shard, urgency, &look)
+            self.spread(shard, urgency, &diagnosis)
         }
     }
 
-    /// A learner that cannot become what it was added for. It holds nothing that counts, so it
-    /// goes at once.
-    fn give_up_learner(&self, shard: usize, look: &Look) -> Option<(Action, String)> {
-        let (site, why) = look.learners.iter().find_map(|(site, instead_of, _)| {
+    /// Removes a learner that can no longer serve its purpose. No quorum depends on it, so there is
+    /// no delay.
+    fn give_up_learner(&self, shard: usize, diagnosis: &Diagnosis) -> Option<(Action, String)> {
+        let (site, why) = diagnosis.learners.iter().find_map(|(site, instead_of, _)| {
             let at = &self.sites[*site];
             let replaces = instead_of.map(|node| self.site_of(node));
-            let is_wanted = look.voters.len() < look.wanted
-                || !look.doomed.is_empty()
-                || replaces.is_some_and(|old| look.voters.contains(&old));
+            let is_wanted = diagnosis.voters.len() < diagnosis.wanted
+                || !diagnosis.leaving.is_empty()
+                || replaces.is_some_and(|old| diagnosis.voters.contains(&old));
             let why = if !at.alive {
                 "cannot be reached, and has nothing that counts yet"
             } else if !self.is_allowed(shard, *site) {
                 "is in a region that the space does not allow any more"
             } else if at.draining {
                 "is to be emptied"
-            } else if !is_wanted || look.voters.len() > look.wanted {
+            } else if !is_wanted || diagnosis.voters.len() > diagnosis.wanted {
                 "is not needed any more"
             } else {
                 return None;
             };
             Some((*site, why))
         })?;
-        let text = format!("the learner on {} {why}", self.called(site));
+        let text = format!("the learner on {} {why}", self.node_label(site));
         Some((Action::Remove { node: self.id(site) }, text))
     }
 
-    /// Fewer voters than asked for.
-    fn fill(&self, shard: usize, urgency: Urgency, look: &Look) -> Step {
-        let (count, wanted) = (look.voters.len(), look.wanted);
-        let ready = look.caught_up().count();
-        if let Some((site, _)) = look.caught_up().next() {
+    /// Adds or promotes a replica of a shard with too few voters.
+    fn fill(&self, shard: usize, urgency: Urgency, diagnosis: &Diagnosis) -> Step {
+        let (count, wanted) = (diagnosis.voters.len(), diagnosis.wanted);
+        let ready = diagnosis.caught_up().count();
+        if let Some((site, _)) = diagnosis.caught_up().next() {
             let may_vote = count.is_multiple_of(2)
                 || count + 1 == wanted
                 || ready > 1
                 || self.shard(shard).awaited;
-            let sound = look.sound.len() + 1;
+            let sound = diagnosis.sound.len() + 1;
             if may_vote && sound >= majority(count + 1) {
                 self.admit(shard, urgency)?;
                 let text = format!(
                     "{} of {wanted} replicas vote, and the one on {} has caught up",
                     count,
-                    self.called(site)
+                    self.node_label(site)
                 );
                 return Ok(Some((Action::Promote { node: self.id(site) }, text)));
             }
         }
-        if count + look.learners.len() >= wanted {
-            let filling = look.learners.iter().find(|(.., ready)| !ready);
+        if count + diagnosis.learners.len() >= wanted {
+            let filling = diagnosis.learners.iter().find(|(.., ready)| !ready);
             return Err(match filling {
                 Some((site, ..)) => self.copying(*site),
-                None => self.needed(look, look.leader.expect("checked before"), count + 1),
+                None => {
+                    self.needed(diagnosis, diagnosis.leader.expect("checked before"), count + 1)
+                }
             });
         }
-        let mut kept = look.kept();
-        kept.extend(look.learners.iter().map(|(site, ..)| *site));
-        let found = self.admit_copy(shard, urgency).and_then(|()| self.seat(shard, &kept, None));
-        let site = match (found, look.caught_up().next()) {
-            (Err(Hindrance::NoSeat { zones }), Some((learner, old))) => {
-                // It cannot vote as one more, but it can instead of one that has to go.
-                if !look.doomed.is_empty() && !self.may_find_seat(shard) {
-                    return self.seat_learner(shard, urgency, look, learner, old);
+        let mut kept = diagnosis.kept();
+        kept.extend(diagnosis.learners.iter().map(|(site, ..)| *site));
+        let found =
+            self.admit_copy(shard, urgency).and_then(|()| self.choose_node(shard, &kept, None));
+        let site = match (found, diagnosis.caught_up().next()) {
+            (Err(Obstacle::NoEligibleNode { zones }), Some((learner, old))) => {
+                // The learner cannot become an additional voter, but can replace one that must
+                // leave.
+                if !diagnosis.leaving.is_empty() && !self.eligible_node_may_return(shard) {
+                    return self.swap_in_learner(shard, urgency, diagnosis, learner, old);
                 }
-                return Err(Hindrance::WouldBeEven { voters: count, wanted, zones });
+                return Err(Obstacle::WouldBeEven { voters: count, wanted, zones });
             }
             (found, _) => found?,
         };
         let text = format!(
             "{count} of {wanted} replicas vote, {} of them are alive; {}",
-            look.alive,
-            self.praise(&kept, site)
+            diagnosis.alive,
+            self.choice_reason(&kept, site)
         );
         Ok(Some((Action::AddReplica { node: self.id(site), instead_of: None }, text)))
     }
 
-    /// Whether a node that could take a replica is out of reach, and may return.
-    fn may_find_seat(&self, shard: usize) -> bool {
+    /// Whether an eligible node is unreachable but may return.
+    fn eligible_node_may_return(&self, shard: usize) -> bool {
         let may_return = |site: &usize| {
             let at = &self.sites[*site];
             !at.alive && !at.given_up && !at.draining && at.weight > 0.0
@@ -345,120 +351,132 @@ impl Planner<'_> {
         sites.any(|site| self.is_allowed(shard, site) && !self.holds(shard, site))
     }
 
-    /// More voters than asked for: the worst goes.
-    fn thin_out(&self, shard: usize, urgency: Urgency, look: &Look) -> Step {
+    /// Removes the worst voter of a shard that has too many.
+    fn remove_surplus(&self, shard: usize, urgency: Urgency, diagnosis: &Diagnosis) -> Step {
         self.admit(shard, urgency)?;
-        let count = look.voters.len();
-        let mut order = look.voters.clone();
+        let count = diagnosis.voters.len();
+        let mut order = diagnosis.voters.clone();
         order.sort_by_cached_key(|site| {
-            let doom = look.doomed.iter().find(|(_, doomed)| doomed == site);
-            let others: Vec<usize> = look.voters.iter().copied().filter(|o| o != site).collect();
+            let cause = diagnosis.leaving.iter().find(|(_, leaving)| leaving == site);
+            let others: Vec<usize> =
+                diagnosis.voters.iter().copied().filter(|o| o != site).collect();
             let badness = (
-                doom.map(|(doom, _)| Reverse(*doom)),
+                cause.map(|(cause, _)| Reverse(*cause)),
                 !self.sites[*site].alive,
-                !look.sound.contains(site),
-                // A hand-over would only prolong an even number.
-                count.is_multiple_of(2) && Some(*site) != look.leader,
+                !diagnosis.sound.contains(site),
+                // A leadership transfer would keep the number of voters even for longer.
+                count.is_multiple_of(2) && Some(*site) != diagnosis.leader,
                 Reverse(self.crowding(shard, &others)),
-                Some(*site) != look.leader,
+                Some(*site) != diagnosis.leader,
                 self.fullness(*site).to_bits(),
                 *site,
             );
             Reverse(badness)
         });
-        // The leader goes first of all, and not between two removals when the number is even.
-        let (going, staying) = order.split_at(count - look.wanted);
-        if let Some(leader) = look.leader.filter(|leader| going.contains(leader)) {
+        // Transfer leadership first, not between two removals while the number of voters is even.
+        let (going, staying) = order.split_at(count - diagnosis.wanted);
+        if let Some(leader) = diagnosis.leader.filter(|leader| going.contains(leader)) {
             let why = "its replica there is one too many";
-            if let Some(to) = self.successor(shard, look, leader, |site| staying.contains(&site)) {
-                return self.hand_over(shard, leader, to, why);
+            if let Some(to) =
+                self.successor(shard, diagnosis, leader, |site| staying.contains(&site))
+            {
+                return self.transfer_leadership(shard, leader, to, why);
             }
             if going[0] == leader {
-                let to = self.successor(shard, look, leader, |_| true);
-                let to = to.ok_or(Hindrance::NoSuccessor { leader: self.id(leader) })?;
-                return self.hand_over(shard, leader, to, why);
+                let to = self.successor(shard, diagnosis, leader, |_| true);
+                let to = to.ok_or(Obstacle::NoSuccessor { leader: self.id(leader) })?;
+                return self.transfer_leadership(shard, leader, to, why);
             }
         }
         let worst = going[0];
-        let sound = look.sound.iter().filter(|site| **site != worst).count();
-        let is_sound = look.sound.contains(&worst);
-        if sound < majority(count - 1) || (is_sound && sound < look.wanted) {
-            return Err(self.needed(look, worst, count - 1));
+        let sound = diagnosis.sound.iter().filter(|site| **site != worst).count();
+        let is_sound = diagnosis.sound.contains(&worst);
+        if sound < majority(count - 1) || (is_sound && sound < diagnosis.wanted) {
+            return Err(self.needed(diagnosis, worst, count - 1));
         }
         let text = format!(
             "{count} replicas vote and {} are wanted; {} is the one to go: {}",
-            look.wanted,
-            self.called(worst),
-            self.blame(shard, look, worst)
+            diagnosis.wanted,
+            self.node_label(worst),
+            self.removal_reason(shard, diagnosis, worst)
         );
         Ok(Some((Action::Remove { node: self.id(worst) }, text)))
     }
 
-    /// As many voters as asked for, and a learner that has caught up.
-    fn seat_learner(
+    /// Replaces a voter with a caught-up learner.
+    fn swap_in_learner(
         &self,
         shard: usize,
         urgency: Urgency,
-        look: &Look,
+        diagnosis: &Diagnosis,
         learner: usize,
         instead_of: Option<NodeId>,
     ) -> Step {
         let meant = instead_of.map(|node| self.site_of(node));
-        let doomed = |site: &usize| look.doomed.iter().any(|(_, doomed)| doomed == site);
-        let old = match (meant, look.doomed.first()) {
-            (Some(site), _) if doomed(&site) => site,
+        let leaving = |site: &usize| diagnosis.leaving.iter().any(|(_, leaving)| leaving == site);
+        let old = match (meant, diagnosis.leaving.first()) {
+            (Some(site), _) if leaving(&site) => site,
             (_, Some((_, site))) => *site,
             (Some(site), None) => site,
             (None, None) => unreachable!("learners without a purpose were given up"),
         };
         self.admit(shard, urgency)?;
-        if Some(old) == look.leader && look.voters.len() > 1 {
-            let to = self.successor(shard, look, old, |_| true);
-            let to = to.ok_or(Hindrance::NoSuccessor { leader: self.id(old) })?;
-            return self.hand_over(shard, old, to, "its replica there is about to be replaced");
+        if Some(old) == diagnosis.leader && diagnosis.voters.len() > 1 {
+            let to = self.successor(shard, diagnosis, old, |_| true);
+            let to = to.ok_or(Obstacle::NoSuccessor { leader: self.id(old) })?;
+            return self.transfer_leadership(
+                shard,
+                old,
+                to,
+                "its replica there is about to be replaced",
+            );
         }
-        let sound = look.sound.iter().filter(|site| **site != old).count() + 1;
-        if sound < majority(look.voters.len()) {
-            return Err(self.needed(look, old, look.voters.len()));
+        let sound = diagnosis.sound.iter().filter(|site| **site != old).count() + 1;
+        if sound < majority(diagnosis.voters.len()) {
+            return Err(self.needed(diagnosis, old, diagnosis.voters.len()));
         }
         let text = format!(
             "the replica on {} has caught up and takes the seat of {}: {}",
-            self.called(learner),
-            self.called(old),
-            self.blame(shard, look, old)
+            self.node_label(learner),
+            self.node_label(old),
+            self.removal_reason(shard, diagnosis, old)
         );
         Ok(Some((Action::Replace { old: self.id(old), new: self.id(learner) }, text)))
     }
 
-    /// A voter has to go, and nobody is there to take its seat yet.
-    fn replace(&self, shard: usize, urgency: Urgency, look: &Look) -> Step {
-        let (doom, old) = look.doomed[0];
-        // A replica that is gone is more urgent than where the leader is.
-        if doom != Cause::Gone
-            && let Some(step) = self.lead_elsewhere(shard, look)
+    /// Adds a learner to replace a voter that must leave.
+    fn replace(&self, shard: usize, urgency: Urgency, diagnosis: &Diagnosis) -> Step {
+        let (cause, old) = diagnosis.leaving[0];
+        // Replacing an unreachable replica is more urgent than moving the leader.
+        if cause != Cause::Gone
+            && let Some(step) = self.lead_elsewhere(shard, diagnosis)
         {
             return step;
         }
-        let kept = look.kept();
+        let kept = diagnosis.kept();
         self.admit_copy(shard, urgency)?;
-        let site = self.seat(shard, &kept, None)?;
-        let text = format!("{}; {}", self.blame(shard, look, old), self.praise(&kept, site));
+        let site = self.choose_node(shard, &kept, None)?;
+        let text = format!(
+            "{}; {}",
+            self.removal_reason(shard, diagnosis, old),
+            self.choice_reason(&kept, site)
+        );
         let action = Action::AddReplica { node: self.id(site), instead_of: Some(self.id(old)) };
         Ok(Some((action, text)))
     }
 
-    /// All is well but for where the replicas are.
-    fn spread(&self, shard: usize, urgency: Urgency, look: &Look) -> Step {
-        let now = self.crowding(shard, &look.voters);
+    /// Improves the spread of an otherwise healthy shard.
+    fn spread(&self, shard: usize, urgency: Urgency, diagnosis: &Diagnosis) -> Step {
+        let now = self.crowding(shard, &diagnosis.voters);
         let (mut best, mut could_be) = (None, false);
-        for old in &look.voters {
-            let kept: Vec<usize> = look.voters.iter().copied().filter(|o| o != old).collect();
+        for old in &diagnosis.voters {
+            let kept: Vec<usize> = diagnosis.voters.iter().copied().filter(|o| o != old).collect();
             for zone in 0..self.zones.len() - 1 {
                 let crowding = self.crowding_with(shard, &kept, zone);
-                if crowding >= now || !self.realm(shard).allowed[self.zones[zone].region] {
+                if crowding >= now || !self.rules_of(shard).allowed[self.zones[zone].region] {
                     continue;
                 }
-                let found = (crowding, Some(*old) == look.leader, *old);
+                let found = (crowding, Some(*old) == diagnosis.leader, *old);
                 if best.is_none_or(|best| found < best) {
                     could_be |= self.has_free_node(shard, zone);
                     if self.has_place(shard, zone) {
@@ -472,14 +490,14 @@ impl Planner<'_> {
                 return Ok(None);
             }
             let zones = self.refusals_if_watched(shard, true);
-            return Err(Hindrance::NoSeat { zones });
+            return Err(Obstacle::NoEligibleNode { zones });
         };
         self.admit_copy(shard, urgency)?;
-        let kept: Vec<usize> = look.voters.iter().copied().filter(|o| *o != old).collect();
-        let site = self.seat(shard, &kept, Some(now))?;
+        let kept: Vec<usize> = diagnosis.voters.iter().copied().filter(|o| *o != old).collect();
+        let site = self.choose_node(shard, &kept, Some(now))?;
         let text = format!(
             "{} replicas in {}, and {} of them would be in {}: {}",
-            self.in_zone(&look.voters, old),
+            self.in_zone(&diagnosis.voters, old),
             self.place(old),
             self.in_zone(&kept, site) + 1,
             self.place(site),
@@ -498,59 +516,65 @@ impl Planner<'_> {
     /// Whether a zone could take a replica of `shard`, now or when it is less busy.
     fn has_place(&self, shard: usize, zone: usize) -> bool {
         let mut sites = self.zones[zone].emptiest.iter();
-        sites.any(|(_, site)| self.has_room(shard, *site) && !self.holds(shard, *site))
+        sites.any(|(_, site)| self.has_free_space(shard, *site) && !self.holds(shard, *site))
     }
 
-    /// Whether it could if it had room.
+    /// Whether a zone has an eligible node, ignoring free space.
     fn has_free_node(&self, shard: usize, zone: usize) -> bool {
         self.zones[zone].emptiest.iter().any(|(_, site)| !self.holds(shard, *site))
     }
 
     // --- leaders -----------------------------------------------------------------------------------
 
-    /// The leader leaves a node that it has to leave, if there is a better one.
-    fn lead_elsewhere(&self, shard: usize, look: &Look) -> Option<Step> {
-        let leader = look.leader?;
-        let (doom, _) = look.doomed.iter().find(|(_, site)| *site == leader)?;
-        let stays = |site| self.doom(shard, site).is_none();
-        let to = self.successor(shard, look, leader, stays)?;
-        let why = match doom {
+    /// Transfers leadership off a node that the shard must leave, if there is a successor.
+    fn lead_elsewhere(&self, shard: usize, diagnosis: &Diagnosis) -> Option<Step> {
+        let leader = diagnosis.leader?;
+        let (cause, _) = diagnosis.leaving.iter().find(|(_, site)| *site == leader)?;
+        let stays = |site| self.cause_to_leave(shard, site).is_none();
+        let to = self.successor(shard, diagnosis, leader, stays)?;
+        let why = match cause {
             Cause::Region => "the space does not allow its region any more",
             Cause::Drain | Cause::Gone => "it is to be emptied, leaders first",
         };
-        Some(self.hand_over(shard, leader, to, why))
+        Some(self.transfer_leadership(shard, leader, to, why))
     }
 
-    fn hand_over(&self, shard: usize, from: usize, to: usize, why: &str) -> Step {
+    fn transfer_leadership(&self, shard: usize, from: usize, to: usize, why: &str) -> Step {
         self.admit(shard, Urgency::Drain)?;
         self.admit_transfers_of(from)?;
         self.admit_transfers_of(to)?;
-        let text = format!("{} leads: {why}", self.called(from));
+        let text = format!("{} leads: {why}", self.node_label(from));
         Ok(Some((Action::Transfer { from: self.id(from), to: self.id(to) }, text)))
     }
 
-    /// The voter that should lead instead of `from`, of those that `may`: best one that stays, in
-    /// the region that the space wants, with the fewest leaders.
+    /// Chooses the next leader among the voters that `may` accepts. Prefers one that stays, then
+    /// the preferred region, then the fewest leaderships.
     fn successor(
         &self,
         shard: usize,
-        look: &Look,
+        diagnosis: &Diagnosis,
         from: usize,
         may: impl Fn(usize) -> bool,
     ) -> Option<usize> {
         let region = self.leader_region(shard);
-        let others = look.sound.iter().copied().filter(|site| *site != from && may(*site));
+        let others = diagnosis.sound.iter().copied().filter(|site| *site != from && may(*site));
         others.min_by_key(|site| {
             let at = &self.sites[*site];
             let leads = at.leads[0] / at.weight.max(1.0);
             let is_elsewhere = region.is_some_and(|region| region != at.region);
             let is_unfit = !at.takes || at.resigned;
-            (self.doom(shard, *site), is_unfit, is_elsewhere, leads.max(0.0).to_bits(), *site)
+            (
+                self.cause_to_leave(shard, *site),
+                is_unfit,
+                is_elsewhere,
+                leads.max(0.0).to_bits(),
+                *site,
+            )
         })
     }
 }
 
-/// Whether any part of it could be better; each part of `ideal` is a bound by itself.
+/// Whether any component exceeds its lower bound in `ideal`.
 fn worse_than(crowding: Crowding, ideal: Crowding) -> bool {
     crowding.zone_pairs > ideal.zone_pairs
         || crowding.no_leader

@@ -1,24 +1,23 @@
-//! Shards of the right size: big and hot ones are split, small neighbours are merged.
+//! Splits big or hot shards and merges small neighbours.
 //!
-//! Merging needs both shards' replicas and leaders in the same places, so a pair is brought
-//! together first: replicas of the one move, seat by seat, to where the other's are. Meanwhile
-//! both are *frozen*: neither is moved for a better balance or spread, which would undo it. Pairs
-//! are chosen anew each round in the same order, so a pair that is brought together stays one. What a
-//! merge makes is at most half of what would be split again ([`crate::Limits::check`]).
+//! A merge needs both shards' replicas and leaders on the same nodes, so the pair is colocated
+//! first, one replica at a time. Meanwhile both shards are *frozen*: balancing and spreading skip
+//! them. Every round chooses pairs in the same order, so a pair persists until it is merged. A
+//! merged shard is at most half the split threshold ([`crate::Limits::check`]).
 //!
-//! A merge takes splits back: only shards are merged that are parts of one which the space began with,
-//! those with the fewest slots first. So its shards are as even in the end as they were.
+//! Merges only undo splits: both shards must lie within one of the space's initial shards, and the
+//! pairs with the fewest slots go first. The space thus returns to its initial even layout.
 
 use crate::moves::{Action, Urgency};
-use crate::obstacle::Hindrance;
+use crate::obstacle::Obstacle;
 use crate::planner::Planner;
 use crate::state::Role;
 use crate::text::bytes;
 use quorate_base::ids::NodeId;
 use quorate_base::limits::SLOTS;
 
-/// A hot shard is split if it has more than this part of what a node has on average. Smaller ones can
-/// be spread as they are.
+/// A hot shard is split only if its load exceeds the mean load per node divided by this. Smaller
+/// shards can be balanced without a split.
 const PARTS_OF_NODE: u128 = 4;
 
 /// Two neighbours to be merged.
@@ -34,7 +33,7 @@ pub(crate) struct Pair {
 impl Planner<'_> {
     // --- split -------------------------------------------------------------------------------------
 
-    /// Splits what is too big or too hot.
+    /// Splits the shards that are too big or too hot.
     pub(crate) fn split(&mut self) {
         let mut shards = self.state.shards.len();
         let load: u128 = self.state.shards.iter().map(|shard| u128::from(shard.load)).sum();
@@ -47,8 +46,8 @@ impl Planner<'_> {
             if !(is_big || is_hot) || self.busy[at] || self.troubled[at] {
                 continue;
             }
-            if let Err(hindrance) = self.admit_split(at, shards) {
-                self.hinder(at, Urgency::Split, hindrance);
+            if let Err(obstacle) = self.admit_split(at, shards) {
+                self.record_obstacle(at, Urgency::Split, obstacle);
                 continue;
             }
             let reason = if is_big {
@@ -68,21 +67,21 @@ impl Planner<'_> {
         }
     }
 
-    fn admit_split(&self, shard: usize, shards: usize) -> Result<(), Hindrance> {
+    fn admit_split(&self, shard: usize, shards: usize) -> Result<(), Obstacle> {
         if self.shard(shard).slots() == 1 {
-            return Err(Hindrance::OneSlot);
+            return Err(Obstacle::OneSlot);
         }
         if self.shard(shard).unsettled {
-            return Err(Hindrance::Unsettled);
+            return Err(Obstacle::Unsettled);
         }
         if self.shard(shard).lumped {
-            return Err(Hindrance::Lumped);
+            return Err(Obstacle::Lumped);
         }
         if shards >= self.limits.shards_max {
-            return Err(Hindrance::ShardsMax { max: self.limits.shards_max });
+            return Err(Obstacle::ShardsMax { max: self.limits.shards_max });
         }
         if self.leader(shard).is_none() {
-            return Err(Hindrance::NoLeader);
+            return Err(Obstacle::NoLeader);
         }
         self.admit(shard, Urgency::Split)
     }
@@ -154,7 +153,7 @@ impl Planner<'_> {
         self.future(left) == self.future(right)
     }
 
-    /// Where a shard's voters will be after what has begun.
+    /// Returns the sites of the shard's voters once the moves in progress complete.
     fn future(&self, shard: usize) -> Vec<usize> {
         let mut leaving: Vec<NodeId> = Vec::new();
         let mut sites: Vec<usize> = self.members(shard).map(|(site, _)| site).collect();
@@ -173,7 +172,7 @@ impl Planner<'_> {
         sites
     }
 
-    /// Two small neighbours as a pair, if one can come to where the other is.
+    /// Pairs two small neighbours if one of them can move to the other's nodes.
     fn pair(&self, left: usize, right: usize) -> Option<Pair> {
         if !self.is_whole(left) || !self.is_whole(right) {
             return None;
@@ -181,7 +180,9 @@ impl Planner<'_> {
         let can_come = |comes: usize, stays: usize| {
             let there = self.future(comes);
             let missing = self.future(stays).into_iter().filter(|site| !there.contains(site));
-            missing.into_iter().all(|site| self.sites[site].takes && self.has_room(comes, site))
+            missing
+                .into_iter()
+                .all(|site| self.sites[site].takes && self.has_free_space(comes, site))
         };
         if can_come(right, left) {
             Some(Pair { left, right, stays: left, comes: right })
@@ -192,43 +193,44 @@ impl Planner<'_> {
         }
     }
 
-    /// Whether a shard has all its voters, on nodes where they may stay, and is only being moved
-    /// if at all.
+    /// Whether a shard has a leader and all its voters, on nodes where they may stay, and is not
+    /// being split or merged.
     fn is_whole(&self, shard: usize) -> bool {
         let under_way = self.shard(shard).under_way;
         if matches!(under_way, Some(Action::Split { .. } | Action::Merge { .. })) {
             return false;
         }
         let voters = || self.members(shard).filter(|(_, replica)| replica.votes());
-        voters().count() == self.realm(shard).wanted
+        voters().count() == self.rules_of(shard).wanted
             && self.leader(shard).is_some()
             && voters().all(|(site, _)| {
                 self.sites[site].alive && !self.sites[site].draining && self.is_allowed(shard, site)
             })
     }
 
-    /// Brings pairs together, and merges those that are.
+    /// Colocates pairs, and merges those that are colocated.
     pub(crate) fn merge(&mut self, pairs: &[Pair]) {
         for pair in pairs {
             let shards = [pair.left, pair.right];
             if shards.iter().any(|shard| self.busy[*shard] || self.troubled[*shard]) {
                 continue;
             }
-            if let Err((shard, hindrance)) = self.merge_step(pair) {
-                self.hinder(shard, Urgency::Merge, hindrance);
+            if let Err((shard, obstacle)) = self.merge_step(pair) {
+                self.record_obstacle(shard, Urgency::Merge, obstacle);
             }
         }
     }
 
-    fn merge_step(&mut self, pair: &Pair) -> Result<(), (usize, Hindrance)> {
+    fn merge_step(&mut self, pair: &Pair) -> Result<(), (usize, Obstacle)> {
         let Pair { left, right, stays, comes } = *pair;
-        self.admit(comes, Urgency::Merge).map_err(|hindrance| (comes, hindrance))?;
-        let reason = self.smallness(pair);
+        self.admit(comes, Urgency::Merge).map_err(|obstacle| (comes, obstacle))?;
+        let reason = self.merge_reason(pair);
         let (here, there) = (self.future(comes), self.future(stays));
         let leader = self.leader(comes);
         let missing = || there.iter().copied().filter(|site| !here.contains(site));
         let extra = || here.iter().copied().filter(|site| !there.contains(site));
-        // Within a zone, so that replicas stay spread; the leader, which has to hand over, last.
+        // Prefer moves within a zone, to keep the spread. The leader needs a transfer and goes
+        // last.
         let next = missing().flat_map(|new| extra().map(move |old| (new, old)));
         let next = next.min_by_key(|(new, old)| {
             let (new, old_site) = (&self.sites[*new], &self.sites[*old]);
@@ -237,10 +239,10 @@ impl Planner<'_> {
         if let Some((new, old)) = next {
             let admitted =
                 self.admit_copy(comes, Urgency::Merge).and_then(|()| self.admit_copies_of(new));
-            admitted.map_err(|hindrance| (comes, hindrance))?;
-            // Room was there when the pair was chosen, and other copies may have taken it since.
-            if !self.has_room(comes, new) {
-                return Err((comes, Hindrance::NoSeat { zones: Vec::new() }));
+            admitted.map_err(|obstacle| (comes, obstacle))?;
+            // Other moves may have used the free space since the pair was chosen.
+            if !self.has_free_space(comes, new) {
+                return Err((comes, Obstacle::NoEligibleNode { zones: Vec::new() }));
             }
             let instead_of = Some(self.id(old));
             let action = Action::AddReplica { node: self.id(new), instead_of };
@@ -252,15 +254,15 @@ impl Planner<'_> {
             if !caught_up(shard) {
                 let behind = self.members(shard).find(|(_, replica)| !replica.caught_up);
                 let (site, _) = behind.expect("not all have caught up");
-                let hindrance = Hindrance::Copying { node: self.id(site) };
-                return Err((shard, hindrance));
+                let obstacle = Obstacle::Copying { node: self.id(site) };
+                return Err((shard, obstacle));
             }
         }
         let leaders = self.leader(comes).zip(self.leader(stays));
         let (from, to) = leaders.expect("both were whole when they were paired");
         if from != to {
             let admitted = self.admit_transfers_of(from).and_then(|()| self.admit_transfers_of(to));
-            admitted.map_err(|hindrance| (comes, hindrance))?;
+            admitted.map_err(|obstacle| (comes, obstacle))?;
             let action = Action::Transfer { from: self.id(from), to: self.id(to) };
             self.issue(comes, Urgency::Merge, action, format!("{reason}; leaders come together"));
             return Ok(());
@@ -271,7 +273,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn smallness(&self, pair: &Pair) -> String {
+    fn merge_reason(&self, pair: &Pair) -> String {
         let (left, right) = (self.shard(pair.left), self.shard(pair.right));
         format!(
             "shards {} and {} have {} and {} requests/s together; up to {} and {} they are merged",

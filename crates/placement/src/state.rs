@@ -1,8 +1,7 @@
-//! What is observed: the input of a planning round.
+//! The observed cluster state: the input of a planning round.
 //!
-//! Plain values without references between them, so that whoever gathers them (from the meta
-//! group's table and the nodes' reports) can build them piece by piece. Lists are ascending by
-//! id; [`State::check`] says what else must hold.
+//! These are plain values without references, so the caller can assemble them from the cluster map
+//! and the nodes' reports. Lists are sorted by id; [`State::check`] has the other invariants.
 
 use quorate_base::ids::NodeId;
 use quorate_base::limits::SLOTS;
@@ -12,13 +11,13 @@ use std::sync::Arc;
 
 use crate::moves::Action;
 
-/// A name that many values share.
+/// A name that is cheap to clone.
 pub type Name = Arc<str>;
 
-/// Everything that a planning round looks at.
+/// The input of a planning round.
 #[derive(Clone, Debug, Default)]
 pub struct State {
-    /// Monotonic time of whoever plans, on the same clock as [`Health::Gone`].
+    /// The caller's monotonic time, on the same clock as [`Health::Gone`].
     pub now: Millis,
     /// All nodes that hold data or may, ascending by id. Gateways are not among them.
     pub nodes: Vec<Node>,
@@ -33,19 +32,18 @@ pub struct State {
 pub struct Node {
     /// Its id, not 0.
     pub id: NodeId,
-    /// What people call it.
+    /// The display name.
     pub name: Name,
-    /// Where it is, for residency.
+    /// The region, for residency.
     pub region: Name,
-    /// What fails together with it; zones of different regions are different though they may
-    /// share a name.
+    /// The failure domain. Zones with the same name in different regions are distinct.
     pub zone: Name,
-    /// Whether it is there.
+    /// Whether the node is reachable.
     pub health: Health,
-    /// Whether it is to be emptied. It keeps serving what it has until that is elsewhere.
+    /// Whether the node is draining. It serves its replicas until they have moved.
     pub draining: bool,
-    /// Whether it gave away by itself what it led, of late: its disk is slow, or it stops. It leads
-    /// again only where nobody else can, until that is forgotten.
+    /// Whether the node recently gave up its leaderships, because its disk is slow or it is
+    /// shutting down. It is chosen as leader only if no other node can lead.
     pub resigned: bool,
     /// Its share of replicas, leaders, bytes and load, relative to the other nodes'. With 0 it
     /// is given nothing.
@@ -56,16 +54,16 @@ pub struct Node {
     pub available_bytes: u64,
 }
 
-/// Whether a node is there.
+/// Whether a node is reachable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
-    /// It reports.
+    /// The node sends reports.
     Alive,
-    /// It cannot be reached. It counts against every quorum from the first moment, and is
-    /// replaced after [`crate::Limits::repair_after_ms`], or at once if it is to be emptied.
+    /// The node is unreachable. It counts against quorums immediately. Its replicas are replaced
+    /// after [`crate::Limits::repair_after_ms`], or at once if it is draining.
     Gone {
-        /// When it was last heard of. Whoever takes over planning, with another clock, starts
-        /// anew with its own time: later than true is safe, earlier is not.
+        /// When it was last heard from. A new meta leader has a different clock and restarts from
+        /// its own time: too late a value is safe, too early is not.
         since: Millis,
     },
 }
@@ -75,9 +73,9 @@ pub enum Health {
 pub struct Space {
     /// Its id.
     pub id: SpaceId,
-    /// What people call it.
+    /// The display name.
     pub name: Name,
-    /// How many voters each of its shards wants.
+    /// The replication factor: voters per shard.
     pub replicas: u8,
     /// Regions that its data may be in; empty means all.
     pub regions: Vec<Name>,
@@ -107,13 +105,13 @@ pub struct Shard {
     pub space: SpaceId,
     /// First slot.
     pub first: u16,
-    /// Last slot, which belongs to it.
+    /// Last slot, inclusive.
     pub last: u16,
     /// Grows with each change of its slots or replicas; a move names the epoch it was planned for.
     pub epoch: u64,
     /// Its replicas, at most one on a node.
     pub replicas: Vec<Replica>,
-    /// Who leads, as far as known.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
     /// Bytes of one replica.
     pub bytes: u64,
@@ -121,34 +119,33 @@ pub struct Shard {
     pub load: u64,
     /// The region that most requests come from.
     pub origin: Option<Name>,
-    /// Where a split would make halves that are most alike: the first slot of the second. Without it
-    /// a split halves the slots.
+    /// The most even split point, as the first slot of the second half. Without it, a split halves
+    /// the slot range.
     pub cut: Option<u16>,
-    /// Keys left it or came to it so lately that [`Shard::bytes`] and [`Shard::load`] may be what it
-    /// had before.
+    /// [`Shard::bytes`] and [`Shard::load`] may be stale because of a recent migration.
     pub unsettled: bool,
-    /// Most of it lies in one slot, so far as an earlier split has shown: another one would not help.
+    /// An earlier split showed that one slot dominates the shard, so another would not help.
     pub lumped: bool,
-    /// It may be merged if it is small: whoever gathers the state knows whether it was so for long.
+    /// Whether a merge is allowed. The caller tracks if the shard has been small for long enough.
     pub may_merge: bool,
-    /// The move that was begun and is not over. Whoever carries moves out ends each of them, done
-    /// or given up; until then nothing is planned for the shard.
+    /// The move in progress. Nothing else is planned for the shard until the caller completes or
+    /// aborts it.
     pub under_way: Option<Action>,
-    /// It hands keys over to another shard, for a split, a merge or a space that comes or goes.
+    /// The shard is the source of a migration: a split, a merge, or creating or dropping a space.
     pub handing_over: bool,
-    /// Clients wait until most of its replicas are there. One that has caught up votes at once, though
-    /// the number of voters may stay even until a node returns.
+    /// Clients are waiting for a majority of its replicas. A caught-up learner is promoted at once,
+    /// although the number of voters may then stay even until a node returns.
     pub awaited: bool,
 }
 
-/// A copy of a shard.
+/// A replica of a shard.
 #[derive(Clone, Debug)]
 pub struct Replica {
-    /// Where it is.
+    /// The node that holds it.
     pub node: NodeId,
     /// Whether it votes.
     pub role: Role,
-    /// Whether it has nearly all that the leader has, as the leader sees it.
+    /// Whether it has nearly all log entries, according to the leader.
     pub caught_up: bool,
 }
 
@@ -157,9 +154,9 @@ pub struct Replica {
 pub enum Role {
     /// It counts in quorums.
     Voter,
-    /// It only follows, until it is promoted.
+    /// It receives the log but does not vote until promoted.
     Learner {
-        /// The voter whose seat it is to take, as the move that added it said.
+        /// The voter that it will replace, from [`Action::AddReplica`].
         instead_of: Option<NodeId>,
     },
 }
@@ -183,7 +180,7 @@ impl Shard {
     }
 }
 
-/// Why a state or limits cannot be planned for.
+/// An invalid [`State`] or [`crate::Limits`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Invalid(pub(crate) String);
 
@@ -196,8 +193,8 @@ impl fmt::Display for Invalid {
 impl std::error::Error for Invalid {}
 
 impl State {
-    /// Checks what planning relies on. What only matters between shards of a space, that their
-    /// slots do not overlap, is checked when they are put in order.
+    /// Checks the invariants that planning relies on. Overlapping slot ranges are detected later,
+    /// when the planner sorts the shards.
     pub fn check(&self) -> Result<(), Invalid> {
         let invalid = |text: String| Err(Invalid(text));
         if self.nodes.first().is_some_and(|node| node.id == 0) {
@@ -243,17 +240,17 @@ impl State {
         }
     }
 
-    /// The node called `id`.
+    /// Returns the node with this id.
     pub fn node(&self, id: NodeId) -> Option<&Node> {
         self.nodes.binary_search_by_key(&id, |node| node.id).ok().map(|at| &self.nodes[at])
     }
 
-    /// The space called `id`.
+    /// Returns the space with this id.
     pub fn space(&self, id: SpaceId) -> Option<&Space> {
         self.spaces.binary_search_by_key(&id, |space| space.id).ok().map(|at| &self.spaces[at])
     }
 
-    /// The shard called `id`.
+    /// Returns the shard with this id.
     pub fn shard(&self, id: ShardId) -> Option<&Shard> {
         self.shards.binary_search_by_key(&id, |shard| shard.id).ok().map(|at| &self.shards[at])
     }

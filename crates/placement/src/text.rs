@@ -1,8 +1,8 @@
-//! Figures as people read them.
+//! Formats names and numbers for messages.
 
 use quorate_base::Millis;
 
-/// The name of a zone or region; nodes that were given none are all in the same one.
+/// Formats a zone or region name, which may be empty.
 pub(crate) fn named(name: &str) -> &str {
     if name.is_empty() { "(none)" } else { name }
 }

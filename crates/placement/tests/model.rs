@@ -1,14 +1,14 @@
-//! Random clusters in a small model that carries moves out one by one, in any order and not always
-//! successfully, while nodes die, return, join and drain and rules and load change.
+//! Property tests on random clusters. Moves complete or abort in any order while nodes fail,
+//! return, join and drain, and while settings and load change.
 //!
-//! [`World::begin`] asserts of each plan, at the moment it was made: residency, one replica a node,
-//! room, quorums, healthy replicas, and all bounds on what is in flight. Here is what must hold over
-//! time: planning comes to rest in a bounded number of rounds, and what rests is as good as can be.
+//! [`World::begin`] asserts the safety of each plan: residency, one replica per node, free space,
+//! quorums, healthy replicas and concurrency limits. These tests add liveness: planning converges
+//! in a bounded number of rounds, to a placement that no single move improves.
 
 use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence;
 use quorate_base::ids::NodeId;
-use quorate_placement::testing::World;
+use quorate_placement::model::World;
 use quorate_placement::{Health, LeaderPreference, Node, Shard, explain, plan};
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ struct SpaceShape {
 #[derive(Clone, Debug)]
 enum Event {
     Plan,
-    /// The move of a shard ends; the second says whether it is given up.
+    /// A shard's move ends; `true` aborts it.
     End(usize, bool),
     CatchUp(usize),
     FallBehind(usize, usize),
@@ -153,8 +153,8 @@ fn build(shape: &Shape) -> World {
         for shard in 0..of.shards {
             let slot = |at: u32| (at * 16_384 / of.shards) as u16;
             let on = |n: usize| nodes[(shard as usize / 3 + n) % nodes.len()];
-            let seats: Vec<NodeId> = (0..replicas).map(on).collect();
-            world.shard(id, (slot(shard), slot(shard + 1) - 1), &seats);
+            let voters: Vec<NodeId> = (0..replicas).map(on).collect();
+            world.shard(id, (slot(shard), slot(shard + 1) - 1), &voters);
         }
         fill(&mut world, at, of.bytes, of.load, of.hot_slot);
     }
@@ -186,7 +186,7 @@ fn apply(world: &mut World, event: &Event) {
             world.begin(&plan);
         }
         Event::End(at, fails) if shards > 0 => {
-            // Of those with a move under way.
+            // Pick among the shards with a move in progress.
             let busy: Vec<usize> =
                 (0..shards).filter(|at| world.state.shards[*at].under_way.is_some()).collect();
             if let Some(at) = pick(&busy, *at) {
@@ -241,8 +241,8 @@ fn apply(world: &mut World, event: &Event) {
     world.elect();
 }
 
-/// Lets all that is under way end, and plans until nothing is left to do.
-fn calm_down(world: &mut World) -> usize {
+/// Completes the moves in progress and plans until the cluster converges.
+fn converge(world: &mut World) -> usize {
     let mut at = 0;
     while at < world.state.shards.len() {
         let shards = world.state.shards.len();
@@ -270,8 +270,7 @@ fn calm_down(world: &mut World) -> usize {
     unreachable!("the loop ends by returning or failing")
 }
 
-/// Asserts that the number of voters is even for one step at most, from the first round on in which
-/// it was not.
+/// Asserts that once the number of voters has been odd, it is never even for two steps in a row.
 fn check_even(world: &World, shard: &Shard, even: &mut BTreeMap<u32, usize>, round: usize) {
     let wanted = world.state.space(shard.space).expect("known").replicas;
     let voters = shard.voters().count();
@@ -283,7 +282,7 @@ fn check_even(world: &World, shard: &Shard, even: &mut BTreeMap<u32, usize>, rou
     }
 }
 
-/// What must be true of a state at rest.
+/// Asserts the invariants of a converged cluster.
 fn check_rest(world: &World) {
     let planned = plan(&world.state, &world.limits).expect("a valid state");
     assert_eq!(planned.moves, [], "a plan of a state at rest is empty");
@@ -301,7 +300,7 @@ fn check_rest(world: &World) {
             .expect("a valid state")
             .expect("a shard that there is");
         let faults = faults(world, shard);
-        let explained = explanation.problems.iter().any(|problem| !problem.hindrance.passes());
+        let explained = explanation.problems.iter().any(|problem| !problem.obstacle.is_transient());
         assert!(
             faults.is_empty() || explained,
             "shard {} rests although {faults:?}, and does not say why:\n{explanation}",
@@ -310,7 +309,7 @@ fn check_rest(world: &World) {
     }
 }
 
-/// What is not as it should be with a shard, and could be better by one change.
+/// Returns the shard's faults that a single change could fix.
 fn faults(world: &World, shard: &Shard) -> Vec<String> {
     let mut faults = Vec::new();
     let space = world.state.space(shard.space).expect("known");
@@ -383,7 +382,7 @@ proptest! {
         for event in &events {
             apply(&mut world, event);
         }
-        calm_down(&mut world);
+        converge(&mut world);
         check_rest(&world);
     }
 
@@ -392,7 +391,7 @@ proptest! {
     fn a_healthy_cluster_ends_balanced(
         zones in proptest::collection::vec(1usize..4, 3..6),
         shards in 1u32..60,
-        seats in any::<u64>(),
+        seed in any::<u64>(),
     ) {
         let names: Vec<String> = (0..zones.len()).map(|zone| format!("z{zone}")).collect();
         let zones: Vec<(&str, &str, usize)> =
@@ -400,7 +399,7 @@ proptest! {
         let mut world = World::new(&zones);
         let space = world.space(3);
         let nodes = world.state.nodes.len() as u64;
-        let mut prng = quorate_base::Prng::new(seats);
+        let mut prng = quorate_base::Prng::new(seed);
         for at in 0..shards {
             let mut on: Vec<NodeId> = Vec::new();
             while on.len() < 3 {
@@ -412,9 +411,9 @@ proptest! {
             let slot = |at: u32| (at * 16_384 / shards) as u16;
             world.shard(space, (slot(at), slot(at + 1) - 1), &on);
         }
-        calm_down(&mut world);
+        converge(&mut world);
         check_rest(&world);
-        // Between zones the sizes of the zones decide.
+        // Compare only within a zone: across zones, the shares depend on the zones' sizes.
         let held = |id: NodeId| {
             world.state.shards.iter().filter(|s| s.voters().any(|voter| voter == id)).count()
         };

@@ -1,8 +1,8 @@
-//! Each rule by itself, on small clusters.
+//! Tests each placement rule in isolation, on small clusters.
 
-use quorate_placement::testing::World;
+use quorate_placement::model::World;
 use quorate_placement::{
-    Action, Cause, Hindrance, LeaderPreference, Limits, Move, Next, Refusal, Role, Stuck, Urgency,
+    Action, Cause, LeaderPreference, Limits, Move, Next, Obstacle, Refusal, Role, Stuck, Urgency,
     explain, plan,
 };
 
@@ -27,10 +27,10 @@ fn none(world: &World) {
     assert_eq!(plan.moves, [], "nothing is to be done");
 }
 
-fn hindrances(world: &World, shard: u32) -> Vec<Hindrance> {
+fn obstacles(world: &World, shard: u32) -> Vec<Obstacle> {
     let explanation = explain(&world.state, &world.limits, shard).expect("a valid state");
     let explanation = explanation.expect("a shard that there is");
-    explanation.problems.into_iter().map(|problem| problem.hindrance).collect()
+    explanation.problems.into_iter().map(|problem| problem.obstacle).collect()
 }
 
 /// A shard of three replicas in three zones of two nodes each.
@@ -54,8 +54,8 @@ fn a_node_that_is_gone_is_replaced_after_the_set_time_and_not_earlier() {
     world.lose(3);
     world.wait(5 * MINUTE - 1);
     none(&world);
-    let waits = Hindrance::MayReturn { node: 3, gone_ms: 5 * MINUTE - 1, after_ms: 5 * MINUTE };
-    assert_eq!(hindrances(&world, 0), [waits]);
+    let waits = Obstacle::MayReturn { node: 3, gone_ms: 5 * MINUTE - 1, after_ms: 5 * MINUTE };
+    assert_eq!(obstacles(&world, 0), [waits]);
     world.wait(1);
     let planned = only(&world);
     assert_eq!(planned.action, Action::AddReplica { node: 4, instead_of: Some(3) });
@@ -76,14 +76,14 @@ fn a_node_that_is_gone_and_to_be_emptied_is_not_waited_for() {
 }
 
 #[test]
-fn the_new_replica_takes_the_seat_of_the_old_in_one_step_once_it_has_caught_up() {
+fn a_caught_up_learner_replaces_the_voter_in_one_step() {
     let mut world = one_shard();
     world.lose(3);
     world.wait(5 * MINUTE);
     world.begin(&plan(&world.state, &world.limits).unwrap());
     world.end(0, false);
     none(&world);
-    assert_eq!(hindrances(&world, 0), [Hindrance::Copying { node: 4 }]);
+    assert_eq!(obstacles(&world, 0), [Obstacle::Copying { node: 4 }]);
     world.catch_up();
     assert_eq!(only(&world).action, Action::Replace { old: 3, new: 4 });
 }
@@ -127,11 +127,11 @@ fn without_a_quorum_nothing_is_planned_and_it_says_so() {
     world.lose(5);
     world.wait(60 * MINUTE);
     none(&world);
-    assert_eq!(hindrances(&world, 0), [Hindrance::QuorumLost { alive: 1, voters: 3 }]);
+    assert_eq!(obstacles(&world, 0), [Obstacle::QuorumLost { alive: 1, voters: 3 }]);
 }
 
 #[test]
-fn a_node_that_is_not_known_any_more_counts_as_gone_for_good() {
+fn an_unknown_node_counts_as_permanently_gone() {
     let mut world = one_shard();
     world.state.nodes.retain(|node| node.id != 3);
     let planned = only(&world);
@@ -157,7 +157,7 @@ fn nothing_is_planned_for_a_shard_with_a_move_under_way() {
     world.begin(&plan(&world.state, &world.limits).unwrap());
     none(&world);
     let action = Action::AddReplica { node: 4, instead_of: Some(3) };
-    assert_eq!(hindrances(&world, 0), [Hindrance::UnderWay(action)]);
+    assert_eq!(obstacles(&world, 0), [Obstacle::UnderWay(action)]);
 }
 
 // --- numbers of voters ------------------------------------------------------------------------------
@@ -188,12 +188,11 @@ fn a_second_replica_waits_for_a_third_before_it_votes() {
     world.shard(space, ALL, &[1]);
     world.round();
     none(&world);
-    let [hindrance @ Hindrance::WouldBeEven { voters: 1, wanted: 3, .. }] =
-        &hindrances(&world, 0)[..]
+    let [obstacle @ Obstacle::WouldBeEven { voters: 1, wanted: 3, .. }] = &obstacles(&world, 0)[..]
     else {
-        panic!("{:?}", hindrances(&world, 0));
+        panic!("{:?}", obstacles(&world, 0));
     };
-    assert!(hindrance.to_string().ends_with("and 3 are wanted"), "{hindrance}");
+    assert!(obstacle.to_string().ends_with("and 3 are wanted"), "{obstacle}");
     world.join("eu", "c");
     assert_eq!(only(&world).action, Action::AddReplica { node: 3, instead_of: None });
 }
@@ -247,25 +246,25 @@ fn a_healthy_voter_is_not_removed_while_another_may_not_come_back() {
     let mut world = three_zones(2);
     let space = world.space(3);
     let shard = world.shard(space, ALL, &[1, 3, 5, 6]);
-    // Those that are left would be three, but one of them has not caught up.
-    world.at_mut(shard).replicas[1].caught_up = false;
+    // Three voters would remain, but one of them has not caught up.
+    world.shard_mut(shard).replicas[1].caught_up = false;
     let planned = only(&world);
     assert_eq!(planned.action, Action::Remove { node: 3 }, "not one that has everything");
 }
 
 #[test]
-fn a_seat_does_not_change_hands_if_those_left_would_not_be_a_majority() {
+fn a_voter_is_not_replaced_without_a_healthy_majority() {
     let mut world = one_shard();
     world.node_mut(3).draining = true;
     world.round();
     assert_eq!(only(&world).action, Action::Replace { old: 3, new: 4 });
-    // Node 5 goes, and node 1 alone has all: with node 4 that is still a majority of three.
+    // Without node 5, node 1 is the only caught-up voter that stays. With node 4 it is a majority.
     world.lose(5);
     assert_eq!(only(&world).action, Action::Replace { old: 3, new: 4 });
-    world.at_mut(0).replicas[0].caught_up = false;
+    world.shard_mut(0).replicas[0].caught_up = false;
     none(&world);
-    let needed = Hindrance::Needed { node: 3, voters: 3, sound: 0, wanted: 3 };
-    assert_eq!(hindrances(&world, 0), [needed]);
+    let needed = Obstacle::Needed { node: 3, voters: 3, sound: 0, wanted: 3 };
+    assert_eq!(obstacles(&world, 0), [needed]);
 }
 
 #[test]
@@ -283,7 +282,7 @@ fn the_only_replica_is_replaced_though_it_leads() {
 }
 
 #[test]
-fn replicas_that_must_leave_and_cannot_are_told_until_there_is_a_node_with_room() {
+fn stuck_replicas_are_reported_until_a_node_has_free_space() {
     let stuck = |world: &World| plan(&world.state, &world.limits).expect("a valid state").stuck;
     let mut world = three_zones(1);
     let space = world.space(3);
@@ -292,16 +291,16 @@ fn replicas_that_must_leave_and_cannot_are_told_until_there_is_a_node_with_room(
     assert_eq!(stuck(&world), []);
     world.node_mut(3).draining = true;
     world.settle(100);
-    let told = Stuck { node: 3, space, replicas: 4, cause: Cause::Drain, lacks_room: false };
-    assert_eq!(stuck(&world), std::slice::from_ref(&told));
-    // Neither has a node that is gone anywhere to go to.
+    let reported = Stuck { node: 3, space, replicas: 4, cause: Cause::Drain, lacks_room: false };
+    assert_eq!(stuck(&world), std::slice::from_ref(&reported));
+    // The replicas of an unreachable node are stuck too.
     world.lose(3);
-    assert_eq!(stuck(&world), [Stuck { cause: Cause::Gone, ..told.clone() }]);
+    assert_eq!(stuck(&world), [Stuck { cause: Cause::Gone, ..reported.clone() }]);
     world.come_back(3);
     let new = world.join("eu", "d");
     let free = std::mem::take(&mut world.node_mut(new).available_bytes);
-    assert_eq!(stuck(&world), [Stuck { lacks_room: true, ..told }]);
-    // One that may return is waited for.
+    assert_eq!(stuck(&world), [Stuck { lacks_room: true, ..reported }]);
+    // They are not stuck while an eligible node may return.
     world.node_mut(new).available_bytes = free;
     world.lose(new);
     assert_eq!(stuck(&world), []);
@@ -312,7 +311,7 @@ fn replicas_that_must_leave_and_cannot_are_told_until_there_is_a_node_with_room(
 }
 
 #[test]
-fn what_can_take_a_seat_later_is_not_stuck() {
+fn a_replica_with_a_pending_replacement_is_not_stuck() {
     let mut world = World::new(&[("eu", "a", 2)]);
     let space = world.space(3);
     world.shard(space, ALL, &[1]);
@@ -347,15 +346,15 @@ fn a_replica_is_never_put_where_the_space_may_not_be_even_if_it_is_lost_otherwis
     world.lose(2);
     world.wait(60 * MINUTE);
     none(&world);
-    let found = hindrances(&world, 0);
-    let Hindrance::NoSeat { zones } = &found[0] else { panic!("{found:?}") };
+    let found = obstacles(&world, 0);
+    let Obstacle::NoEligibleNode { zones } = &found[0] else { panic!("{found:?}") };
     let refusals: Vec<(&str, &str, Refusal)> =
         zones.iter().map(|zone| (&*zone.region, &*zone.zone, zone.why)).collect();
     assert_eq!(
         refusals,
         [
             ("eu", "a", Refusal::AllHold),
-            ("eu", "b", Refusal::NoneTakes),
+            ("eu", "b", Refusal::NoUsableNode),
             ("eu", "c", Refusal::AllHold),
             ("us", "a", Refusal::RegionNotAllowed),
             ("us", "b", Refusal::RegionNotAllowed),
@@ -412,7 +411,7 @@ fn either_of_two_nodes_can_be_emptied() {
         world.shard(space, ALL, &[1]);
         world.settle(10);
         assert_eq!(world.state.shards[0].replicas.len(), 2, "the other has a copy, too");
-        assert!(matches!(hindrances(&world, 0)[..], [Hindrance::WouldBeEven { .. }]));
+        assert!(matches!(obstacles(&world, 0)[..], [Obstacle::WouldBeEven { .. }]));
         world.node_mut(drained).draining = true;
         world.settle(10);
         let replicas = &world.state.shards[0].replicas;
@@ -518,7 +517,7 @@ fn leaders_follow_the_load() {
     world.state.spaces[0].leader = LeaderPreference::FollowLoad;
     let shard = world.shard(space, ALL, &[1, 2, 3]);
     none(&world);
-    world.at_mut(shard).origin = Some("ap".into());
+    world.shard_mut(shard).origin = Some("ap".into());
     assert_eq!(only(&world).action, Action::Transfer { from: 1, to: 3 });
 }
 
@@ -537,7 +536,7 @@ fn leaders_are_balanced_without_moving_replicas() {
 }
 
 #[test]
-fn who_gave_its_leaders_away_is_not_given_them_back() {
+fn a_resigned_node_gets_no_leaderships() {
     let mut world = three_zones(1);
     let space = world.space(3);
     world.shards(space, 30);
@@ -546,7 +545,7 @@ fn who_gave_its_leaders_away_is_not_given_them_back() {
     }
     world.node_mut(1).resigned = true;
     none(&world);
-    // Where nobody else could lead it does.
+    // The resigned node leads if no other can.
     world.node_mut(2).draining = true;
     world.node_mut(3).draining = true;
     let leads = |action: &Action| matches!(action, Action::Transfer { to: 1, .. });
@@ -626,7 +625,7 @@ fn load_is_balanced_within_its_band_and_noise_moves_nothing() {
     let loads = [1, 2, 3, 4].map(load);
     let mean = loads.iter().sum::<u64>() / 4;
     let spread = loads.iter().max().unwrap() - loads.iter().min().unwrap();
-    // Each shard counts as one as well, so the loads are not as near as they could be.
+    // Shard counts are balanced too, so the loads are not as even as they could be.
     assert!(spread <= mean / 3, "{loads:?}");
     let mut prng = quorate_base::Prng::new(1);
     let calm = world.state.clone();
@@ -643,7 +642,7 @@ fn load_is_balanced_within_its_band_and_noise_moves_nothing() {
 
 #[test]
 fn balancing_never_crowds() {
-    // Zone c is small: its nodes stay fuller than the others rather than two replicas sharing one.
+    // Zone c is small. Its node stays fuller so that no two replicas share a zone.
     let mut world = World::new(&[("eu", "a", 3), ("eu", "b", 3), ("eu", "c", 1)]);
     let space = world.space(3);
     world.shards(space, 30);
@@ -656,19 +655,19 @@ fn balancing_never_crowds() {
 #[test]
 fn a_big_shard_is_split_in_the_middle_and_a_hot_one_where_its_halves_are_alike() {
     let mut world = one_shard();
-    world.at_mut(0).bytes = 513 * MIB;
+    world.shard_mut(0).bytes = 513 * MIB;
     let planned = only(&world);
     assert_eq!((planned.action, planned.urgency), (Action::Split { at: 8192 }, Urgency::Split));
     assert!(planned.reason.contains("513.0 MiB of data, and 512.0 MiB may be"));
-    let shard = world.at_mut(0);
+    let shard = world.shard_mut(0);
     (shard.bytes, shard.load, shard.cut) = (0, 20_001, Some(3));
     assert_eq!(only(&world).action, Action::Split { at: 3 });
-    world.at_mut(0).cut = Some(0);
+    world.shard_mut(0).cut = Some(0);
     assert_eq!(only(&world).action, Action::Split { at: 8192 }, "a half without slots is none");
 }
 
 #[test]
-fn shards_that_hand_keys_over_hold_splits_back_and_no_repairs() {
+fn migrations_delay_splits_but_not_repairs() {
     let mut world = three_zones(1);
     let space = world.space(3);
     for first in [0, 4096, 8192, 12_288] {
@@ -681,7 +680,7 @@ fn shards_that_hand_keys_over_hold_splits_back_and_no_repairs() {
         (shard.bytes, shard.handing_over) = (256 * MIB, true);
     }
     none(&world);
-    world.at_mut(0).replicas.pop();
+    world.shard_mut(0).replicas.pop();
     let moves = moves(&world);
     assert_eq!(moves.len(), 1);
     assert_eq!((moves[0].shard, moves[0].urgency), (0, Urgency::QuorumAtRisk));
@@ -692,9 +691,9 @@ fn a_shard_of_one_slot_cannot_be_split_and_says_so() {
     let mut world = three_zones(1);
     let space = world.space(3);
     world.shard(space, (7, 7), &[1, 2, 3]);
-    world.at_mut(0).load = 1_000_000;
+    world.shard_mut(0).load = 1_000_000;
     none(&world);
-    assert_eq!(hindrances(&world, 0), [Hindrance::OneSlot]);
+    assert_eq!(obstacles(&world, 0), [Obstacle::OneSlot]);
 }
 
 #[test]
@@ -721,7 +720,7 @@ fn small_neighbours_come_together_and_are_merged() {
     let (_, moves) = world.settle(20);
     assert_eq!(world.state.shards.len(), 1);
     assert_eq!(world.state.shards[0].slots(), 16_384);
-    // Seats change hands within their zones, so the replicas stay spread.
+    // Replicas move within their zones, so they stay spread.
     let came: Vec<Action> = moves
         .iter()
         .map(|planned| planned.action)
@@ -756,8 +755,8 @@ fn shards_are_merged_to_what_they_were_before_they_were_split() {
     for slots in halves.into_iter().chain([(12_800, 13_311), (13_312, 16_383)]) {
         world.shard(space, slots, &[1, 2, 3]);
     }
-    // One half is still hot: what lies around it stays as well.
-    world.at_mut(1).load = 10_000;
+    // One half is still hot, so it is not merged with its sibling.
+    world.shard_mut(1).load = 10_000;
     world.settle(100);
     let ranges = |world: &World| {
         let mut ranges: Vec<u16> = world.state.shards.iter().map(|s| s.first).collect();
@@ -765,7 +764,7 @@ fn shards_are_merged_to_what_they_were_before_they_were_split() {
         ranges
     };
     assert_eq!(ranges(&world), [0, 2048, 4096, 8192, 12_288]);
-    world.at_mut(1).load = 0;
+    world.shard_mut(1).load = 0;
     world.settle(100);
     assert_eq!(ranges(&world), [0, 4096, 8192, 12_288]);
 }
@@ -777,18 +776,18 @@ fn a_split_that_would_not_help_is_not_made() {
     for shard in 0..16 {
         world.shard(space, (shard * 1024, shard * 1024 + 1023), &[1, 2, 3]);
     }
-    // As many shards as these can be spread over three nodes.
+    // This many equally hot shards can be balanced over three nodes.
     world.state.shards.iter_mut().for_each(|shard| shard.load = 30_000);
     assert!(!world.round().iter().any(|m| m.urgency == Urgency::Split));
-    world.at_mut(3).load = 300_000;
-    world.at_mut(3).lumped = true;
+    world.shard_mut(3).load = 300_000;
+    world.shard_mut(3).lumped = true;
     assert!(!world.round().iter().any(|m| m.urgency == Urgency::Split));
-    assert!(hindrances(&world, 3).contains(&Hindrance::Lumped));
-    world.at_mut(3).lumped = false;
-    world.at_mut(3).unsettled = true;
+    assert!(obstacles(&world, 3).contains(&Obstacle::Lumped));
+    world.shard_mut(3).lumped = false;
+    world.shard_mut(3).unsettled = true;
     assert!(!world.round().iter().any(|m| m.urgency == Urgency::Split));
-    assert!(hindrances(&world, 3).contains(&Hindrance::Unsettled));
-    world.at_mut(3).unsettled = false;
+    assert!(obstacles(&world, 3).contains(&Obstacle::Unsettled));
+    world.shard_mut(3).unsettled = false;
     assert!(world.round().iter().any(|m| m.shard == 3 && m.urgency == Urgency::Split));
 }
 
@@ -875,7 +874,7 @@ fn the_most_urgent_comes_first() {
     let misplaced = world.shard(space, (20, 29), &[5, 9, 13]);
     let lacking = world.shard(five, (0, 9), &[1, 3, 5, 6, 9]);
     let at_risk = world.shard(space, (30, 39), &[3, 5, 9]);
-    // Others, so that spreading, which may use half of the bound, may begin.
+    // More shards raise the limit, of which spreading may use only half.
     for at in 100..105 {
         world.shard(space, (at, at), &[1, 5, 9]);
     }
@@ -895,7 +894,7 @@ fn the_most_urgent_comes_first() {
 }
 
 #[test]
-fn what_is_not_urgent_leaves_half_of_the_bounds_to_what_is() {
+fn non_urgent_moves_use_only_half_of_the_limits() {
     let mut world = World::new(&[("eu", "a", 1), ("eu", "b", 1)]);
     let space = world.space(1);
     world.limits.copies_per_node_max = 100;
@@ -962,10 +961,10 @@ fn wrong_input_is_refused_with_what_is_wrong() {
         (&|w| w.state.nodes.reverse(), "node 5 does not come after 6"),
         (&|w| w.state.nodes[0].id = 0, "node 0 is no node"),
         (&|w| w.state.spaces[0].replicas = 0, "space s0 wants no replica at all"),
-        (&|w| w.at_mut(0).space = 9, "shard 0: its space 9 is not known"),
-        (&|w| w.at_mut(0).last = 16_384, "shard 0: slots 0 to 16384 are no range"),
-        (&|w| w.at_mut(0).replicas[1].node = 1, "shard 0: two replicas on node 1"),
-        (&|w| w.at_mut(0).leader = Some(2), "shard 0: node 2 leads and does not vote"),
+        (&|w| w.shard_mut(0).space = 9, "shard 0: its space 9 is not known"),
+        (&|w| w.shard_mut(0).last = 16_384, "shard 0: slots 0 to 16384 are no range"),
+        (&|w| w.shard_mut(0).replicas[1].node = 1, "shard 0: two replicas on node 1"),
+        (&|w| w.shard_mut(0).leader = Some(2), "shard 0: node 2 leads and does not vote"),
         (
             &|w| {
                 w.shard(0, (16_383, 16_383), &[1, 3, 5]);
@@ -981,8 +980,8 @@ fn wrong_input_is_refused_with_what_is_wrong() {
         assert_eq!(refused(change), expected);
     }
     let no_voter = refused(&|w| {
-        w.at_mut(0).leader = None;
-        for replica in &mut w.at_mut(0).replicas {
+        w.shard_mut(0).leader = None;
+        for replica in &mut w.shard_mut(0).replicas {
             replica.role = Role::Learner { instead_of: None };
         }
     });

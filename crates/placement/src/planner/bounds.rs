@@ -1,9 +1,9 @@
-//! What nodes have, as it will be after what has begun; what is in flight; and whether more may be.
+//! Projected totals per node, moves in flight, and admission of further moves.
 
 use super::{HOLDS, Planner, add, leader_weights_of, weights_of};
 use crate::limits::MOVING_SHARDS_MIN;
 use crate::moves::{Action, Urgency};
-use crate::obstacle::Hindrance;
+use crate::obstacle::Obstacle;
 use crate::state::{Replica, Role, Shard};
 use quorate_base::ids::NodeId;
 
@@ -39,8 +39,8 @@ impl Planner<'_> {
         let (holds, leads) = (weights_of(shard), leader_weights_of(shard));
         let leader = shard.leader.map(|leader| self.site_of(leader));
         self.bytes = self.bytes.saturating_add(shard.bytes);
-        for (replica, site) in shard.replicas.iter().zip(self.seat_range(at)) {
-            let site = self.seats[site] as usize;
+        for (replica, site) in shard.replicas.iter().zip(self.replica_range(at)) {
+            let site = self.replica_sites[site] as usize;
             if !is_leaving(shard, replica.node) {
                 add(&mut self.sites[site].holds, &holds, 1.0);
             }
@@ -79,8 +79,8 @@ impl Planner<'_> {
         self.moving_shards += usize::from(self.is_moving(at));
     }
 
-    /// A copy of a shard to a node: it needs its room, and while the shard has a quorum, it
-    /// counts towards the bounds.
+    /// Reserves space on `to` for a replica. While the shard has a quorum, the snapshot also counts
+    /// towards the limits.
     pub(super) fn count_copy(&mut self, shard: usize, to: usize) {
         let bytes = self.shard(shard).bytes;
         self.sites[to].free = self.sites[to].free.saturating_sub(bytes);
@@ -91,25 +91,25 @@ impl Planner<'_> {
         }
     }
 
-    /// How full a node is, all measures together: 1 for each that is at the mean.
+    /// Returns the sum of a node's measures, each relative to its mean.
     pub(crate) fn fullness(&self, site: usize) -> f64 {
         let site = &self.sites[site];
         let share = |measure: usize| site.holds[measure] / self.hold_means[measure];
-        // Sums that were added to and taken from may end a hair below zero.
+        // Rounding can leave a total slightly below zero.
         ((0..HOLDS).map(share).sum::<f64>() / site.weight.max(1.0)).max(0.0)
     }
 
     // --- bounds ------------------------------------------------------------------------------------
 
-    /// Whether a shard is being changed, so that it counts towards the bounds. One with voters to
-    /// spare, and an even number of them, is on its way to fewer. Learners that wait for others, or
-    /// for a leader and a quorum, may do so for long and must not keep other shards from being changed.
+    /// Whether a shard counts towards the limit of changing shards. A surplus, even number of
+    /// voters counts, as another removal follows. Learners that wait for a second learner, a leader
+    /// or a quorum do not: they may wait for long and must not block other shards.
     pub(super) fn is_moving(&self, at: usize) -> bool {
         let shard = self.shard(at);
         if shard.under_way.is_some() || !self.has_quorum(at) {
             return shard.under_way.is_some();
         }
-        let (wanted, voters) = (self.realm(at).wanted, shard.voters().count());
+        let (wanted, voters) = (self.rules_of(at).wanted, shard.voters().count());
         let learners = shard.replicas.len() - voters;
         let is_between = voters.is_multiple_of(2) && wanted % 2 == 1;
         let waits = |replica: &Replica| {
@@ -122,7 +122,7 @@ impl Planner<'_> {
     }
 
     /// Whether one more shard may be changed.
-    pub(crate) fn admit(&self, shard: usize, urgency: Urgency) -> Result<(), Hindrance> {
+    pub(crate) fn admit(&self, shard: usize, urgency: Urgency) -> Result<(), Obstacle> {
         if self.is_moving(shard) {
             return Ok(());
         }
@@ -130,16 +130,16 @@ impl Planner<'_> {
         if moving < max {
             return Ok(());
         }
-        Err(Hindrance::ShardsMoving { moving, max })
+        Err(Obstacle::ShardsMoving { moving, max })
     }
 
-    /// How many shards are being changed. Those that hand keys over do not count against what is
-    /// urgent: they wait for the replicas of the shards that get them.
+    /// Returns the number of changing shards. Migration sources do not count against urgent moves,
+    /// because they wait for the replicas of their targets.
     fn changing(&self, urgency: Urgency) -> usize {
-        self.moving_shards + if urgency.is_patient() { self.handing_over } else { 0 }
+        self.moving_shards + if urgency.is_deferrable() { self.handing_over } else { 0 }
     }
 
-    /// Whether no shard that is not moving yet may be changed at this urgency.
+    /// Whether the limit of changing shards is reached at this urgency.
     pub(crate) fn is_full(&self, urgency: Urgency) -> bool {
         self.changing(urgency) >= self.moving_shards_max(urgency)
     }
@@ -152,41 +152,41 @@ impl Planner<'_> {
     fn moving_shards_max(&self, urgency: Urgency) -> usize {
         let share = (self.limits.moving_shards_share * self.state.shards.len() as f64) as usize;
         let max = share.max(MOVING_SHARDS_MIN);
-        if urgency.is_patient() { max / 2 } else { max }
+        if urgency.is_deferrable() { max / 2 } else { max }
     }
 
-    /// Whether a copy of a shard may begin, as far as the whole and its sender are concerned.
-    pub(crate) fn admit_copy(&self, shard: usize, urgency: Urgency) -> Result<(), Hindrance> {
+    /// Checks that the cluster-wide limits and the sender allow another snapshot.
+    pub(crate) fn admit_copy(&self, shard: usize, urgency: Urgency) -> Result<(), Obstacle> {
         self.admit(shard, urgency)?;
         let more = self.shard(shard).bytes;
         let share = (self.limits.moving_bytes_share * self.bytes as f64) as u64;
         let share = share.max(self.limits.moving_bytes_min);
-        let max = if urgency.is_patient() { share / 2 } else { share };
+        let max = if urgency.is_deferrable() { share / 2 } else { share };
         if self.moving_bytes > 0 && self.moving_bytes.saturating_add(more) > max {
-            return Err(Hindrance::BytesMoving { moving: self.moving_bytes, more, max });
+            return Err(Obstacle::BytesMoving { moving: self.moving_bytes, more, max });
         }
         match self.leader(shard) {
             Some(leader) => self.admit_copies_of(leader),
-            None => Err(Hindrance::NoLeader),
+            None => Err(Obstacle::NoLeader),
         }
     }
 
-    /// Whether a node may take part in one more copy.
-    pub(crate) fn admit_copies_of(&self, site: usize) -> Result<(), Hindrance> {
+    /// Checks that a node may send or receive another snapshot.
+    pub(crate) fn admit_copies_of(&self, site: usize) -> Result<(), Obstacle> {
         let (moves, max) = (self.sites[site].copies, self.limits.copies_per_node_max);
         if moves < max {
             return Ok(());
         }
-        Err(Hindrance::NodeBusy { node: self.id(site), moves, max })
+        Err(Obstacle::NodeBusy { node: self.id(site), moves, max })
     }
 
-    /// Whether a node may take part in one more hand-over.
-    pub(crate) fn admit_transfers_of(&self, site: usize) -> Result<(), Hindrance> {
+    /// Checks that a node may take part in another leadership transfer.
+    pub(crate) fn admit_transfers_of(&self, site: usize) -> Result<(), Obstacle> {
         let (moves, max) = (self.sites[site].transfers, self.limits.transfers_per_node_max);
         if moves < max {
             return Ok(());
         }
-        Err(Hindrance::NodeBusy { node: self.id(site), moves, max })
+        Err(Obstacle::NodeBusy { node: self.id(site), moves, max })
     }
 }
 

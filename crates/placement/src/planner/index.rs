@@ -1,12 +1,12 @@
-//! The state as dense indexes: nodes, zones, regions, spaces, the seats of shards, their order.
+//! Builds dense indexes of nodes, zones, regions, spaces, replicas and shards.
 
-use super::{Crowding, HOLDS, LEADS, Planner, Realm, Site, Zone};
+use super::{Crowding, HOLDS, LEADS, Planner, Site, SpaceRules, Zone};
 use crate::state::{Health, Invalid, LeaderPreference, Name};
 use quorate_base::ids::NodeId;
 use std::collections::BTreeSet;
 
 impl Planner<'_> {
-    pub(super) fn place_nodes(&mut self) {
+    pub(super) fn index_nodes(&mut self) {
         let state = self.state;
         let (mut regions, mut zones) = (BTreeSet::new(), BTreeSet::new());
         for node in &state.nodes {
@@ -15,7 +15,7 @@ impl Planner<'_> {
         }
         let regions: Vec<&Name> = regions.into_iter().collect();
         let zones: Vec<(&Name, &Name)> = zones.into_iter().collect();
-        // Only ratios matter; the lightest node is what the floors of means are for.
+        // Only ratios matter. The floors of the means apply to the lightest node.
         let weights = state.nodes.iter().map(|node| node.weight);
         let lightest = weights.filter(|weight| *weight > 0).min().map_or(1.0, f64::from);
         for node in &state.nodes {
@@ -31,7 +31,7 @@ impl Planner<'_> {
                 region: regions.binary_search(&&node.region).expect("collected above"),
                 weight: f64::from(node.weight) / lightest,
                 alive: gone_ms.is_none(),
-                // Whoever empties a node that is away does not expect it back.
+                // An operator who drains an unreachable node does not expect it back.
                 given_up: gone_ms
                     .is_some_and(|ms| ms >= self.limits.repair_after_ms || node.draining),
                 draining: node.draining,
@@ -44,7 +44,7 @@ impl Planner<'_> {
                 leads: [0.0; LEADS],
             });
         }
-        self.sites.push(nowhere(0, zones.len(), regions.len()));
+        self.sites.push(unknown_site(0, zones.len(), regions.len()));
         let region_of = |name: &Name| regions.binary_search(&name).expect("collected above");
         self.zones = zones
             .iter()
@@ -60,7 +60,7 @@ impl Planner<'_> {
         self.regions.push("nowhere".into());
     }
 
-    pub(super) fn seat_replicas(&mut self) {
+    pub(super) fn index_replicas(&mut self) {
         let state = self.state;
         self.starts.push(0);
         for shard in &state.shards {
@@ -69,21 +69,21 @@ impl Planner<'_> {
                 if self.sites[site].id != replica.node {
                     site = self.sites.len();
                     self.unknown.insert(replica.node, site);
-                    self.sites.push(nowhere(
+                    self.sites.push(unknown_site(
                         replica.node,
                         self.zones.len() - 1,
                         self.regions.len() - 1,
                     ));
                 }
-                self.seats.push(site as u32);
+                self.replica_sites.push(site as u32);
             }
-            self.starts.push(self.seats.len() as u32);
-            let realm = state.spaces.binary_search_by_key(&shard.space, |space| space.id);
-            self.realm_of.push(realm.expect("the state was checked") as u32);
+            self.starts.push(self.replica_sites.len() as u32);
+            let space = state.spaces.binary_search_by_key(&shard.space, |space| space.id);
+            self.space_index.push(space.expect("the state was checked") as u32);
         }
     }
 
-    /// The site of a node; the one that is nowhere for a node that nothing is known of.
+    /// Returns the site of a node, or the placeholder if the node is entirely unknown.
     pub(crate) fn site_of(&self, node: NodeId) -> usize {
         let nodes = &self.state.nodes;
         nodes
@@ -91,7 +91,7 @@ impl Planner<'_> {
             .unwrap_or_else(|_| self.unknown.get(&node).copied().unwrap_or(nodes.len()))
     }
 
-    pub(super) fn know_spaces(&mut self) {
+    pub(super) fn index_spaces(&mut self) {
         for space in &self.state.spaces {
             let allowed: Vec<bool> = (0..self.regions.len() - 1)
                 .map(|at| space.regions.is_empty() || space.regions.contains(&self.regions[at]))
@@ -105,7 +105,7 @@ impl Planner<'_> {
                 LeaderPreference::Anywhere | LeaderPreference::FollowLoad => None,
             };
             let ideal = self.ideal(&allowed, usize::from(space.replicas));
-            self.realms.push(Realm {
+            self.space_rules.push(SpaceRules {
                 allowed,
                 wanted: usize::from(space.replicas),
                 leaders,
@@ -115,11 +115,11 @@ impl Planner<'_> {
         }
     }
 
-    /// The least pairs there can be, zones and regions each taken by themselves.
+    /// Returns the minimum crowding, computed for zones and regions independently.
     fn ideal(&self, allowed: &[bool], wanted: usize) -> Crowding {
         let mut by_zone = vec![0; self.zones.len()];
         let mut by_region = vec![0; self.regions.len()];
-        // Those without weight are given nothing, and keep what they have.
+        // Nodes of weight 0 count: they get no new replicas but keep their current ones.
         let stays = |site: &&Site| site.alive && !site.draining && allowed[site.region];
         for site in self.sites.iter().filter(stays) {
             by_zone[site.zone] += 1;
@@ -148,8 +148,8 @@ impl Planner<'_> {
     }
 }
 
-/// A node that is not in the state: gone for good.
-fn nowhere(id: NodeId, zone: usize, region: usize) -> Site {
+/// Returns the site of a node that is not in the state, and so is permanently gone.
+fn unknown_site(id: NodeId, zone: usize, region: usize) -> Site {
     Site {
         id,
         zone,
@@ -168,10 +168,11 @@ fn nowhere(id: NodeId, zone: usize, region: usize) -> Site {
     }
 }
 
-/// The least pairs in the same group when `wanted` are put into groups of these sizes.
+/// Returns the minimum number of pairs that share a group when `wanted` items are distributed over
+/// groups of these sizes.
 fn pairs_at_least(sizes: &[usize], wanted: usize) -> usize {
     let (mut pairs, mut left, mut layer) = (0, wanted, 0);
-    // In each layer every group that is larger takes one more, which meets `layer` others.
+    // In each layer, every group with capacity left takes one item, forming `layer` new pairs.
     while left > 0 {
         let larger = sizes.iter().filter(|size| **size > layer).count();
         if larger == 0 {

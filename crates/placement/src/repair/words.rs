@@ -1,26 +1,26 @@
-//! Reasons and hindrances of mending, in words with figures.
+//! Builds the reasons and obstacles of repair moves.
 
-use super::Look;
+use super::Diagnosis;
 use crate::moves::Cause;
-use crate::obstacle::Hindrance;
+use crate::obstacle::Obstacle;
 use crate::planner::Planner;
 use crate::state::Health;
 use crate::text::{named, seconds};
 
 impl Planner<'_> {
-    pub(super) fn copying(&self, site: usize) -> Hindrance {
-        Hindrance::Copying { node: self.id(site) }
+    pub(super) fn copying(&self, site: usize) -> Obstacle {
+        Obstacle::Copying { node: self.id(site) }
     }
 
-    pub(super) fn needed(&self, look: &Look, site: usize, voters: usize) -> Hindrance {
-        let sound = look.sound.iter().filter(|other| **other != site).count();
-        Hindrance::Needed { node: self.id(site), voters, sound, wanted: look.wanted }
+    pub(super) fn needed(&self, diagnosis: &Diagnosis, site: usize, voters: usize) -> Obstacle {
+        let sound = diagnosis.sound.iter().filter(|other| **other != site).count();
+        Obstacle::Needed { node: self.id(site), voters, sound, wanted: diagnosis.wanted }
     }
 
-    pub(super) fn may_return(&self, look: &Look) -> Hindrance {
-        let gone = look.voters.iter().find(|site| !self.sites[**site].alive);
+    pub(super) fn may_return(&self, diagnosis: &Diagnosis) -> Obstacle {
+        let gone = diagnosis.voters.iter().find(|site| !self.sites[**site].alive);
         let site = *gone.expect("fewer are alive than vote");
-        Hindrance::MayReturn {
+        Obstacle::MayReturn {
             node: self.id(site),
             gone_ms: self.gone_ms(site).unwrap_or(0),
             after_ms: self.limits.repair_after_ms,
@@ -34,11 +34,17 @@ impl Planner<'_> {
         }
     }
 
-    /// Why the voter at `site` is the one that goes.
-    pub(super) fn blame(&self, shard: usize, look: &Look, site: usize) -> String {
-        let name = self.called(site);
-        let doom = look.doomed.iter().find(|(_, doomed)| *doomed == site).map(|(doom, _)| *doom);
-        match doom {
+    /// Describes why the voter at `site` is removed.
+    pub(super) fn removal_reason(
+        &self,
+        shard: usize,
+        diagnosis: &Diagnosis,
+        site: usize,
+    ) -> String {
+        let name = self.node_label(site);
+        let cause =
+            diagnosis.leaving.iter().find(|(_, leaving)| *leaving == site).map(|(cause, _)| *cause);
+        match cause {
             Some(Cause::Gone) => {
                 let gone = self.gone_ms(site).map_or("for good".into(), |ms| {
                     let after = seconds(self.limits.repair_after_ms);
@@ -48,9 +54,12 @@ impl Planner<'_> {
                         false => format!("for {gone} (replaced after {after})"),
                     }
                 });
-                let (alive, voters) = (look.alive, look.voters.len());
-                let risk =
-                    if look.is_at_risk() { ", and one failure more would stop it" } else { "" };
+                let (alive, voters) = (diagnosis.alive, diagnosis.voters.len());
+                let risk = if diagnosis.is_at_risk() {
+                    ", and one failure more would stop it"
+                } else {
+                    ""
+                };
                 format!("{name} has been gone {gone}; {alive} of {voters} voters are alive{risk}")
             }
             Some(Cause::Region) => format!(
@@ -67,13 +76,13 @@ impl Planner<'_> {
                 "{name} is {}, and shares {} with {} others",
                 self.fullness_text(site),
                 self.place(site),
-                self.in_zone(&look.voters, site).saturating_sub(1)
+                self.in_zone(&diagnosis.voters, site).saturating_sub(1)
             ),
         }
     }
 
-    /// Why a new replica goes to `site`.
-    pub(super) fn praise(&self, kept: &[usize], site: usize) -> String {
+    /// Describes why `site` gets the new replica.
+    pub(super) fn choice_reason(&self, kept: &[usize], site: usize) -> String {
         let others = self.in_zone(kept, site);
         let shared = match others {
             0 => "which has none of the others".to_owned(),
@@ -81,13 +90,13 @@ impl Planner<'_> {
         };
         format!(
             "{} in {} takes it, {shared}; it is {}",
-            self.called(site),
+            self.node_label(site),
             self.place(site),
             self.fullness_text(site)
         )
     }
 
-    /// How full a node is beside the mean.
+    /// Describes how full a node is relative to the mean.
     pub(crate) fn fullness_text(&self, site: usize) -> String {
         let percent = 100.0 * self.fullness(site) / crate::planner::HOLDS as f64;
         format!("at {percent:.0} % of the mean")

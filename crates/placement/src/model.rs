@@ -1,9 +1,9 @@
-//! A small model of a cluster that carries moves out, for tests and measurements.
+//! An in-memory cluster that executes plans, for what-if questions, tests and benchmarks.
 //!
-//! It knows nothing of the planner but the types of its interface. A move is begun, and later ends,
-//! done or given up; in between, nodes may die, come back, join and drain. What the planner
-//! promises of its moves is checked before they are begun ([`World::begin`]), by rules written down
-//! once more here.
+//! The model is deterministic and does no I/O. A move starts, and later completes or is aborted; in
+//! between, nodes may fail, recover, join and drain. [`World::begin`] and [`World::round`] assert
+//! the planner's guarantees with an independent implementation of the rules. Only strong shards are
+//! modelled. Methods panic if given an unknown id.
 
 use crate::{
     Action, Health, LeaderPreference, Limits, Move, Name, Node, Plan, Replica, Role, Shard, Space,
@@ -13,24 +13,24 @@ use quorate_base::ids::NodeId;
 use quorate_base::limits::SLOTS;
 use quorate_base::{Millis, Prng, ShardId, SpaceId};
 
-/// Disk space of a node, if nothing else is said.
+/// The default disk size of a node.
 const DISK_BYTES: u64 = 1 << 40;
 
-/// A cluster, and what is in its slots.
+/// A modelled cluster and the contents of its slots.
 #[derive(Clone, Debug)]
 pub struct World {
-    /// What a planner sees.
+    /// The planner's input.
     pub state: State,
-    /// What it keeps to.
+    /// The planner's settings.
     pub limits: Limits,
-    /// By space: bytes and load of the slots before each slot.
+    /// By space: prefix sums of bytes and load over the slots.
     contents: Vec<Vec<(u64, u64)>>,
     next_shard: ShardId,
     next_node: NodeId,
 }
 
 impl World {
-    /// Nodes 1, 2, … in zones, given as region, zone and number of nodes.
+    /// Creates a cluster from `(region, zone, number of nodes)`. Node ids start at 1.
     pub fn new(zones: &[(&str, &str, usize)]) -> Self {
         let (state, limits) = (State::default(), Limits::default());
         let mut world = Self { state, limits, contents: Vec::new(), next_shard: 0, next_node: 1 };
@@ -43,7 +43,7 @@ impl World {
         world
     }
 
-    /// One more node, with the next id.
+    /// Adds a node and returns its id.
     pub fn join(&mut self, region: &str, zone: &str) -> NodeId {
         let id = self.next_node;
         self.next_node += 1;
@@ -62,7 +62,8 @@ impl World {
         id
     }
 
-    /// One more space whose shards each have `replicas`; its slots are empty.
+    /// Adds an empty space with the given replication factor. Its shards are not merged unless
+    /// [`Space::shards_min`] is lowered.
     pub fn space(&mut self, replicas: u8) -> SpaceId {
         let id = self.state.spaces.len() as SpaceId;
         self.state.spaces.push(Space {
@@ -77,7 +78,7 @@ impl World {
         id
     }
 
-    /// Says what each slot of a space has: bytes and load.
+    /// Sets the bytes and load of each slot of a space.
     pub fn fill(&mut self, space: SpaceId, of: impl Fn(u16) -> (u64, u64)) {
         let mut sum = (0, 0);
         let contents = &mut self.contents[usize::from(space)];
@@ -92,7 +93,7 @@ impl World {
         }
     }
 
-    /// A shard with voters on `nodes`, the first of which leads.
+    /// Adds a shard with voters on `nodes`, led by the first.
     pub fn shard(&mut self, space: SpaceId, slots: (u16, u16), nodes: &[NodeId]) -> ShardId {
         let id = self.next_shard;
         self.next_shard += 1;
@@ -120,8 +121,7 @@ impl World {
         id
     }
 
-    /// `count` shards of a space over all slots, evenly on the nodes that are there, one zone after
-    /// the other.
+    /// Divides a space into `count` shards and assigns them to nodes round-robin across zones.
     pub fn shards(&mut self, space: SpaceId, count: u32) {
         let mut nodes: Vec<(usize, Name, NodeId)> = Vec::new();
         for node in &self.state.nodes {
@@ -133,13 +133,13 @@ impl World {
         for at in 0..count {
             let slot = |at: u32| (u64::from(at) * u64::from(SLOTS) / u64::from(count)) as u16;
             let on = |n: usize| nodes[(at as usize * replicas + n) % nodes.len()].2;
-            let mut seats: Vec<NodeId> = (0..replicas).map(on).collect();
-            seats.rotate_left(at as usize * replicas / nodes.len() % replicas);
-            self.shard(space, (slot(at), slot(at + 1) - 1), &seats);
+            let mut voters: Vec<NodeId> = (0..replicas).map(on).collect();
+            voters.rotate_left(at as usize * replicas / nodes.len() % replicas);
+            self.shard(space, (slot(at), slot(at + 1) - 1), &voters);
         }
     }
 
-    /// Puts the disk figures of all nodes right.
+    /// Recomputes every node's disk usage from its replicas.
     pub fn account(&mut self) {
         let mut used = vec![0; self.state.nodes.len()];
         for shard in &self.state.shards {
@@ -164,33 +164,33 @@ impl World {
         (shard.bytes, shard.load) = (to.0 - from.0, to.1 - from.1);
     }
 
-    // --- what happens ------------------------------------------------------------------------------
+    // --- events ------------------------------------------------------------------------------------
 
-    /// A node cannot be reached any more.
+    /// Makes a node unreachable.
     pub fn lose(&mut self, node: NodeId) {
         let now = self.state.now;
         self.node_mut(node).health = Health::Gone { since: now };
         self.elect();
     }
 
-    /// A node is there again.
+    /// Makes a node reachable again.
     pub fn come_back(&mut self, node: NodeId) {
         self.node_mut(node).health = Health::Alive;
         self.elect();
     }
 
-    /// A node that is gone is struck off.
+    /// Removes an unreachable node from the cluster.
     pub fn forget(&mut self, node: NodeId) {
         assert!(!self.is_alive(node), "only nodes that are gone are forgotten");
         self.state.nodes.retain(|known| known.id != node);
     }
 
-    /// Lets time pass.
+    /// Advances the clock.
     pub fn wait(&mut self, ms: Millis) {
         self.state.now += ms;
     }
 
-    /// Where a leader is missing, a voter that has all entries takes over, if there is a majority.
+    /// Elects a caught-up voter in each leaderless shard that has a quorum.
     pub fn elect(&mut self) {
         for at in 0..self.state.shards.len() {
             let shard = &self.state.shards[at];
@@ -209,14 +209,14 @@ impl World {
         }
     }
 
-    /// All learners and followers that can be reached get what they lack.
+    /// Marks the reachable replicas of every shard with a live leader as caught up.
     pub fn catch_up(&mut self) {
         for at in 0..self.state.shards.len() {
             self.catch_up_shard(at);
         }
     }
 
-    /// Those of one shard.
+    /// Like [`Self::catch_up`], for the shard at index `at`.
     pub fn catch_up_shard(&mut self, at: usize) {
         if self.state.shards[at].leader.is_none_or(|leader| !self.is_alive(leader)) {
             return;
@@ -229,17 +229,17 @@ impl World {
         }
     }
 
-    /// Begins the moves of a plan, after checking each and all of them against what is promised.
+    /// Starts the moves of a plan. Panics if they violate a guarantee.
     pub fn begin(&mut self, plan: &Plan) {
         self.check_bounds(plan);
         for planned in &plan.moves {
             self.check(planned);
-            self.at_mut(planned.shard).under_way = Some(planned.action);
+            self.shard_mut(planned.shard).under_way = Some(planned.action);
         }
     }
 
-    /// Ends the move that is under way for the shard at `at`: gives it up, or carries it out if
-    /// that is still possible.
+    /// Ends the move of the shard at index `at`. It is applied unless `give_up` is set or it has
+    /// become impossible.
     pub fn end(&mut self, at: usize, give_up: bool) {
         let Some(action) = self.state.shards[at].under_way.take() else { return };
         if give_up || !self.can(at, action) {
@@ -316,7 +316,7 @@ impl World {
         self.weigh(if other < at { at - 1 } else { at });
     }
 
-    /// One round in a world where all goes well: plan, carry out, catch up. Returns the moves.
+    /// Plans, checks and applies one round without failures. Returns its moves.
     pub fn round(&mut self) -> Vec<Move> {
         let plan = crate::plan(&self.state, &self.limits).expect("a world is valid");
         self.check_bounds(&plan);
@@ -325,10 +325,10 @@ impl World {
         plan.moves
     }
 
-    /// Carries out what a plan says and gives learners all they lack, without checking anything.
+    /// Applies a plan without asserting its guarantees, and lets all replicas catch up.
     pub fn carry_out(&mut self, plan: &Plan) {
         for planned in &plan.moves {
-            self.at_mut(planned.shard).under_way = Some(planned.action);
+            self.shard_mut(planned.shard).under_way = Some(planned.action);
         }
         for planned in &plan.moves {
             if let Some(at) = self.position(planned.shard) {
@@ -340,7 +340,8 @@ impl World {
         self.wait(1000);
     }
 
-    /// Rounds until nothing is left to do, at most `max`; with all moves made.
+    /// Runs checked rounds until the cluster converges, and returns their number and all moves.
+    /// Panics after `max` rounds.
     pub fn settle(&mut self, max: usize) -> (usize, Vec<Move>) {
         let mut all = Vec::new();
         for round in 0..max {
@@ -363,9 +364,9 @@ impl World {
         }
     }
 
-    // --- what must hold ----------------------------------------------------------------------------
+    // --- invariants --------------------------------------------------------------------------------
 
-    /// Whether a move can still be carried out: what its executor looks at before it begins.
+    /// Whether the preconditions of a move still hold.
     fn can(&self, at: usize, action: Action) -> bool {
         let shard = &self.state.shards[at];
         let Some(leader) = shard.leader.filter(|leader| self.is_alive(*leader)) else {
@@ -405,7 +406,7 @@ impl World {
         }
     }
 
-    /// Asserts what is promised of a single move.
+    /// Asserts the guarantees of a single move.
     fn check(&self, planned: &Move) {
         let at = self.position(planned.shard).expect("a plan is about shards that there are");
         let shard = &self.state.shards[at];
@@ -441,8 +442,8 @@ impl World {
         }
     }
 
-    /// Whether a change of voters leaves a majority that is alive and has all entries, no fewer
-    /// healthy replicas than before or than asked for, and can be committed.
+    /// Whether a membership change can commit, keeps a healthy majority, and does not take the
+    /// number of healthy voters below the replication factor.
     fn is_safe(&self, shard: &Shard, action: &Action) -> bool {
         let sound = |node: NodeId| {
             let mut replicas = shard.replicas.iter().filter(|r| r.node == node && r.caught_up);
@@ -468,13 +469,13 @@ impl World {
                     && healthy(&after) >= wanted.min(healthy(&before))))
     }
 
-    /// Asserts the bounds on what is in flight, and that nodes have room for all of it.
+    /// Asserts the concurrency limits, and that nodes have space for incoming replicas.
     fn check_bounds(&self, plan: &Plan) {
         let limits = &self.limits;
         let mut after = self.clone();
         let mut touched = Vec::new();
         for planned in &plan.moves {
-            let shard = after.at_mut(planned.shard);
+            let shard = after.shard_mut(planned.shard);
             assert_eq!(shard.under_way, None, "two moves for one shard: {planned}");
             shard.under_way = Some(planned.action);
             match planned.action {
@@ -512,7 +513,7 @@ impl World {
         }
     }
 
-    /// Bytes that are being copied, and by node its copies and hand-overs of leadership.
+    /// Returns the bytes in flight, and each node's snapshots and leadership transfers.
     fn in_flight(&self) -> (u64, Vec<u32>, Vec<u32>) {
         let (mut bytes, nodes) = (0, self.state.nodes.len());
         let (mut copies, mut transfers) = (vec![0; nodes], vec![0; nodes]);
@@ -541,7 +542,7 @@ impl World {
         (bytes, copies, transfers)
     }
 
-    /// Bytes that copies will bring which have not begun to arrive.
+    /// Returns the bytes of replicas that are being added to `node` but use no space yet.
     fn incoming(&self, node: NodeId) -> u64 {
         let comes = |shard: &&Shard| match shard.under_way {
             Some(Action::AddReplica { node: to, .. }) => to == node,
@@ -550,7 +551,7 @@ impl World {
         self.state.shards.iter().filter(comes).map(|shard| shard.bytes).sum()
     }
 
-    // --- looking -----------------------------------------------------------------------------------
+    // --- queries -----------------------------------------------------------------------------------
 
     /// Whether a shard is being changed.
     pub fn is_moving(&self, shard: &Shard) -> bool {
@@ -563,7 +564,7 @@ impl World {
         if shard.leader.is_none_or(|leader| !self.is_alive(leader)) || !self.has_quorum(shard) {
             return false;
         }
-        // Such a learner waits for a second one.
+        // A parked learner waits for a second one, to keep the number of voters odd.
         let waits = |replica: &&Replica| {
             let is_meant = replica.role != Role::Learner { instead_of: None };
             replica.caught_up && !is_meant && voters < wanted && !is_even
@@ -583,7 +584,7 @@ impl World {
         self.state.node(node).is_some_and(|node| node.health == Health::Alive)
     }
 
-    /// Whether a shard may be on a node.
+    /// Whether the shard's space allows the node's region.
     pub fn is_allowed(&self, shard: &Shard, node: NodeId) -> bool {
         let space = self.space_of(shard.space);
         let region = |node: &Node| space.regions.is_empty() || space.regions.contains(&node.region);
@@ -598,14 +599,14 @@ impl World {
         self.state.node(node).expect("a node of this world")
     }
 
-    /// The node called `id`, to change it.
+    /// Returns the node with this id.
     pub fn node_mut(&mut self, id: NodeId) -> &mut Node {
         let at = self.node_at(id).expect("a node of this world");
         &mut self.state.nodes[at]
     }
 
-    /// The shard called `id`, to change it.
-    pub fn at_mut(&mut self, id: ShardId) -> &mut Shard {
+    /// Returns the shard with this id.
+    pub fn shard_mut(&mut self, id: ShardId) -> &mut Shard {
         let at = self.position(id).expect("a shard of this world");
         &mut self.state.shards[at]
     }
