@@ -1,17 +1,16 @@
-//! What can be seen of agreement from outside the nodes.
+//! Checks the safety of consensus from outside the nodes.
 //!
-//! Two entries of a shard with the same index and term are the same entry, whoever writes it to
-//! its journal (Raft's log matching). And what a flush says it contains is committed, because a
-//! flush leaves a worker only then; so is what a replica's journal holds up to the commit index it
-//! knows. At each index these name the same term, and terms grow with the index.
+//! Two entries of a shard with the same index and term must be identical on every node (Raft's log
+//! matching). An entry counts as committed once a flush contains it, because workers flush only
+//! committed entries, or once it is at or below a replica's commit index. All replicas must agree
+//! on the term of a committed index, and terms never decrease along the log.
 //!
-//! The only voter of a shard needs nobody to lead, and begins before its term is durable. A crash
-//! may leave nothing of that, and then it uses the term again. It has told nobody of it: messages
-//! wait until the term is durable (`crates/log/src/raft.rs`). So where shards may have one voter,
-//! an entry may give way to another if the same node wrote both, in different lives, nobody else
-//! had the first, and it was never committed.
+//! There is one exception. A shard's only voter starts leading before its term is durable, and may
+//! reuse that term after a crash. No peer has seen it, because messages wait until the term is
+//! durable (`crates/log/src/raft.rs`). So if shards can have a single voter, a restarted node may
+//! replace an uncommitted entry that no other node has written.
 //!
-//! None of this holds for eventual shards, where each copy has a log of its own.
+//! Eventual shards are exempt: each of their replicas has its own log.
 
 use crate::shape::Shape;
 use quorate_base::hash::checksum;
@@ -21,14 +20,14 @@ use quorate_log::{Body, Record};
 use quorate_node::ReplicaView;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// See the module.
+/// The log entries and leaders observed so far.
 #[derive(Debug)]
 pub(crate) struct Agreement {
     shards: BTreeMap<ShardId, Shard>,
     nodes: usize,
     /// Some shards may have one voter at some time.
     single_voters: bool,
-    /// All eventual shards there ever were.
+    /// Every eventual shard that has ever existed.
     eventual: BTreeSet<ShardId>,
 }
 
@@ -40,23 +39,21 @@ struct Shard {
     agreed: BTreeMap<Index, Term>,
     /// By node: the terms of the entries in its journal that are not known to be committed.
     journals: Vec<BTreeMap<Index, Term>>,
-    /// By node: up to where the last snapshot goes that its table got; `Index::MAX` while one
-    /// comes.
+    /// By node: the last index of its latest snapshot; `Index::MAX` during installation.
     snapshots: Vec<Index>,
-    /// Who led in a term.
+    /// The leader of each term.
     leaders: HashMap<Term, usize>,
 }
 
-/// An entry in journals.
+/// An entry that was written to at least one journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Written {
     checksum: u64,
-    /// The node that wrote it, and in which of its lives; none if several did.
+    /// The node and incarnation that wrote the entry; `None` if several nodes did.
     by: Option<(usize, u32)>,
 }
 
 impl Agreement {
-    /// Nothing seen yet.
     pub(crate) fn new(shape: &Shape) -> Self {
         let single_voters = shape.nodes == 1 || shape.grows;
         Self {
@@ -67,7 +64,7 @@ impl Agreement {
         }
     }
 
-    /// A cluster map has these shards for eventual ones.
+    /// Records the eventual shards of a cluster map.
     pub(crate) fn note_eventual(&mut self, shards: impl Iterator<Item = ShardId>) {
         self.eventual.extend(shards);
     }
@@ -84,7 +81,7 @@ impl Agreement {
         self.shards.entry(shard).or_insert_with(new)
     }
 
-    /// A node writes these to its journal, in this one of its lives.
+    /// Checks the records that incarnation `life` of a node appends to its journal.
     pub(crate) fn on_persist(
         &mut self,
         node: usize,
@@ -110,7 +107,7 @@ impl Agreement {
             };
             let journal = &mut shard.journals[node];
             journal.split_off(&entry.index);
-            // What a snapshot replaces may be written again for the sake of the journal's segments.
+            // Entries covered by a snapshot may be rewritten to free journal segments.
             if entry.index > shard.snapshots[node] {
                 journal.insert(entry.index, entry.term);
             }
@@ -139,16 +136,16 @@ impl Agreement {
         Ok(())
     }
 
-    /// A node flushes a shard.
+    /// Checks the checkpoint of a flush against the committed entries.
     pub(crate) fn on_flush(&mut self, node: usize, flush: &Flush) -> Result<(), String> {
         if self.is_eventual(flush.shard) {
             return Ok(());
         }
         let (index, term) = (flush.mark.applied, flush.mark.term);
         let shard = self.shard(flush.shard);
-        // The parts of a snapshot have no mark before the last one.
+        // Only the last part of a snapshot has a checkpoint.
         if flush.clear || index == 0 || shard.snapshots[node] == Index::MAX {
-            // What the journal has does not belong to what the table gets.
+            // The snapshot supersedes the journal's entries.
             shard.journals[node].clear();
             shard.snapshots[node] = if index == 0 { Index::MAX } else { index };
         }
@@ -158,8 +155,7 @@ impl Agreement {
         self.agree(node, flush.shard, index, term)
     }
 
-    /// How a replica stands, at any moment: what it holds up to `commit` is committed, and nobody
-    /// else leads in a term in which it does.
+    /// Checks a replica's entries up to its commit index, and that its term has at most one leader.
     pub(crate) fn on_view(&mut self, node: usize, view: &ReplicaView) -> Result<(), String> {
         if view.copy.is_some() {
             return Ok(());

@@ -1,37 +1,35 @@
-//! Draws from a generator, in the shapes that the simulator needs.
+//! Random distributions.
 
 use quorate_base::Prng;
 
 /// Parts in a million.
 pub(crate) const MILLION: u64 = 1_000_000;
 
-/// True with a probability of so many parts in a million.
+/// Returns true with a probability of `parts` per million.
 pub(crate) fn ppm(prng: &mut Prng, parts: u64) -> bool {
     parts > 0 && prng.below(MILLION) < parts
 }
 
-/// A number from `low` to `high`, both included, each as likely.
+/// Draws uniformly from `low..=high`.
 pub(crate) fn between(prng: &mut Prng, low: u64, high: u64) -> u64 {
     low + prng.below(high.saturating_sub(low) + 1)
 }
 
-/// A number from `low` to `high` whose logarithm is uniform: every order of magnitude is as
-/// likely. `low` must not be 0.
+/// Draws log-uniformly from `low..=high`. `low` must not be 0.
 pub(crate) fn magnitude(prng: &mut Prng, low: u64, high: u64) -> u64 {
-    // Whole doublings and a linear part within: no float function whose last bit may differ
-    // between machines.
+    // Integer arithmetic only: floating-point functions may differ between machines.
     let doublings = u64::from((high / low).max(1).ilog2());
     let base = low << prng.below(doublings + 1);
     (base + prng.below(base)).min(high)
 }
 
-/// One of `choices`.
+/// Picks one of `choices`.
 pub(crate) fn one<T: Copy>(prng: &mut Prng, choices: &[T]) -> T {
     choices[prng.below(choices.len() as u64) as usize]
 }
 
-/// A generator of its own for the part of the world called `part`, so that what one part draws
-/// does not change what another does.
+/// Returns an independent generator for one part of the simulation, so that its draws do not affect
+/// the other parts.
 pub(crate) fn part(seed: u64, part: u64) -> Prng {
     Prng::new(seed ^ part.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(23))
 }

@@ -1,4 +1,4 @@
-//! The clients' side: connections to random nodes, and one pipeline under way on each.
+//! Simulated clients. Each connects to a random node and has one pipeline in flight.
 
 use crate::chance::{between, ppm};
 use crate::load::{FinalView, Finale, Load};
@@ -9,10 +9,10 @@ use quorate_node::ConnId;
 use quorate_resp::{Decoder, ReplyDecoder};
 use std::ops::ControlFlow;
 
-/// How long a client waits before it looks for a node again.
+/// The longest delay before a client reconnects.
 const RECONNECT: Micros = 50 * MILLISECOND;
 
-/// Where clients move on by themselves, they do after so many of a million pipelines.
+/// The chance per pipeline that a roaming client switches nodes.
 const MOVES_PPM: u64 = 30_000;
 
 /// What a client sends to a node.
@@ -20,7 +20,7 @@ const MOVES_PPM: u64 = 30_000;
 pub(crate) enum ToNode {
     Connect,
     Bytes(Vec<u8>),
-    /// It will send no more, and still reads.
+    /// Half-close: the client stops sending but still reads.
     Ended,
     Leave,
 }
@@ -33,7 +33,7 @@ pub(crate) enum ToClient {
     Closed,
 }
 
-/// Where a client is.
+/// The state of a client's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Away,
@@ -51,29 +51,29 @@ struct Client {
     sent_at: Micros,
     replies: ReplyDecoder,
     patience_us: Micros,
-    /// The look that counts.
+    /// The id of the current wake-up; earlier ones are ignored.
     look: u64,
-    /// When the last bytes arrive, each way.
+    /// The latest arrival time in each direction.
     last_us: [Micros; 2],
-    /// It has said that it understands redirects, and awaits the answer.
+    /// The client has opted in to redirects and awaits the reply.
     greets: bool,
-    /// Where it was told to go.
+    /// The target of the last redirect.
     next: Option<usize>,
 }
 
-/// What a client wants done.
+/// An action that a client asks the world to perform.
 #[derive(Debug)]
 pub(crate) enum Wish {
     /// Send this to a node.
     Send { node: usize, conn: ConnId, what: ToNode, at: Micros },
-    /// Look again.
+    /// Wake the client up.
     Look { at: Micros, look: u64 },
 }
 
-/// See the module.
+/// All clients of a run, and the load that drives them.
 pub(crate) struct Clients {
     pub(crate) load: Box<dyn Load>,
-    /// The load's clients, and one more for the last reads.
+    /// The load's clients, and one more for the final reads.
     all: Vec<Client>,
     finale: Option<Finale>,
     prng: Prng,
@@ -81,16 +81,16 @@ pub(crate) struct Clients {
     last_look: u64,
     one_way_us: Micros,
     think_us: Micros,
-    /// Clients go to the node that leads a key when they are told of it (`MOVED`).
+    /// Clients follow `MOVED` redirects.
     follow: bool,
     pub(crate) moved: u64,
-    /// Those of an eventual space are answered where they are, and would all stay with the first node.
+    /// Clients of an eventual space roam; otherwise they would all stay with the first node.
     moves_ppm: u64,
-    /// No client begins anything new.
+    /// Clients send no new requests.
     pub(crate) stopping: bool,
-    /// A sequential load is to make its last checks.
+    /// A sequential load should make its final checks.
     pub(crate) is_ending: bool,
-    /// The run is judged, and they make the backup that follows it.
+    /// The run has been checked, and the clients are making the final backup.
     pub(crate) are_backing_up: bool,
     pub(crate) requests: u64,
     pub(crate) replies: u64,
@@ -98,7 +98,6 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    /// The clients that `load` plays.
     pub(crate) fn new(load: Box<dyn Load>, shape: &Shape, mut prng: Prng) -> Self {
         let client = |prng: &mut Prng| Client {
             state: State::Away,
@@ -134,50 +133,48 @@ impl Clients {
         }
     }
 
-    /// How many clients the load plays.
+    /// Returns the number of the load's clients.
     pub(crate) fn len(&self) -> usize {
         self.all.len() - 1
     }
 
-    /// The load's clients are done: one more begins to read what it needs in the end. Returns its
-    /// number.
+    /// Starts the client that makes the final reads, and returns its number.
     pub(crate) fn begin_finale(&mut self, now: Micros) -> usize {
         self.finale = Some(Finale::new(&*self.load, now));
         self.len()
     }
 
-    /// What was read in the end, once all is.
+    /// Returns the final reads once all are answered.
     pub(crate) fn final_view(&self) -> Option<&FinalView> {
         self.finale.as_ref().filter(|finale| finale.is_done()).map(Finale::view)
     }
 
-    /// How many of the last reads are answered.
+    /// Returns the number of final reads answered so far.
     pub(crate) fn final_reads(&self) -> usize {
         self.finale.as_ref().map_or(0, |finale| finale.view().answers.len())
     }
 
-    /// True if this client begins nothing new.
     fn is_stopping(&self, client: usize) -> bool {
         self.stopping && client < self.len()
     }
 
-    /// Who still waits for a reply, and since when.
+    /// Returns the clients that await a reply, with the times of their requests.
     pub(crate) fn waiting(&self) -> impl Iterator<Item = (usize, Micros)> + '_ {
         let waits = |(n, c): (usize, &Client)| (c.open_requests > 0).then_some((n, c.sent_at));
         self.all.iter().enumerate().filter_map(waits)
     }
 
-    /// The node that a client has last sent something to, and when.
+    /// Returns the node and time of a client's last request.
     pub(crate) fn last_request(&self, client: usize) -> (usize, Micros) {
         (self.all[client].node, self.all[client].sent_at)
     }
 
-    /// Whose connection this is.
+    /// Whether `conn` is the client's current connection.
     pub(crate) fn is_at(&self, client: usize, conn: ConnId) -> bool {
         self.all.get(client).is_some_and(|it| it.conn == conn && it.state != State::Away)
     }
 
-    /// The client looks at what it could do.
+    /// Wakes a client to connect, time out or send its next request.
     pub(crate) fn look(
         &mut self,
         client: usize,
@@ -243,7 +240,7 @@ impl Clients {
         wishes.push(self.wake_at(client, now + self.all[client].patience_us));
     }
 
-    /// The client hangs up and goes elsewhere.
+    /// Closes the connection and schedules a reconnect.
     fn give_up(&mut self, client: usize, now: Micros) -> Vec<Wish> {
         let leave = self.send(client, now, ToNode::Leave);
         let mut wishes = vec![leave];
@@ -265,7 +262,7 @@ impl Clients {
         vec![self.wake_at(client, at)]
     }
 
-    /// Something reached the client from the node of this connection.
+    /// Handles an event from the node at the other end of `conn`.
     pub(crate) fn receive(
         &mut self,
         client: usize,
@@ -303,7 +300,7 @@ impl Clients {
                 match &mut self.finale {
                     _ if greets => {}
                     Some(finale) if client + 1 == self.all.len() => {
-                        // What is no reply shows in that the last reads never end.
+                        // A malformed reply surfaces as a timeout of the final reads.
                         let _ = finale.reply(now, &bytes);
                     }
                     _ => self.load.reply(client, now, &bytes),
@@ -326,7 +323,7 @@ impl Clients {
         }
     }
 
-    /// When something that a node sends to the client now arrives.
+    /// Returns the arrival time of data sent to the client now.
     pub(crate) fn arrival(&mut self, client: usize, now: Micros) -> Micros {
         let way = between(&mut self.prng, self.one_way_us / 2 + 1, self.one_way_us + 1);
         let last = &mut self.all[client].last_us[1];
@@ -356,7 +353,7 @@ fn moved_to(bytes: &[u8]) -> Option<usize> {
     node.checked_sub(1)
 }
 
-/// How many requests some bytes are; clients send them whole.
+/// Counts the requests in `bytes`, which must all be complete.
 fn count_requests(bytes: &[u8]) -> u64 {
     let mut requests = 0;
     let count = |_: &[&[u8]]| {
@@ -367,11 +364,11 @@ fn count_requests(bytes: &[u8]) -> u64 {
     requests
 }
 
-/// How many replies these bytes complete, and how many errors are among them.
+/// Counts the replies that `bytes` complete, and the errors among them.
 fn count_replies(decoder: &mut ReplyDecoder, bytes: &[u8]) -> (u64, u64) {
     let (mut replies, mut errors) = (0, 0);
     decoder.feed(bytes);
-    // The load says what is no reply.
+    // The load reports malformed replies.
     while let Ok(Some(reply)) = decoder.next_bytes() {
         replies += u64::from(reply[0] != b'>');
         errors += u64::from(reply[0] == b'-');

@@ -1,43 +1,43 @@
-//! A node's two clocks, as far from the truth as a fault makes them.
+//! Simulated clocks and their faults.
 //!
-//! The monotonic clock begins at 0 with the process, runs at its own rate and never goes back. The
-//! wall clock runs at the same rate and may jump. While a host pauses its virtual machine the monotonic
-//! clock stands still, and the wall clock is right again afterwards.
+//! The monotonic clock starts at 0 with the process, runs at its own rate and never goes back. The
+//! wall clock runs at the same rate and may jump. While a virtual machine is paused its monotonic
+//! clock stops, but its wall clock is correct afterwards.
 
 use crate::chance::MILLION;
 use crate::queue::{Micros, SECOND};
 use quorate_node::Time;
 
-/// The wall clock of a world that begins: a fixed moment in 2023, in microseconds.
+/// The wall-clock time at which every simulation starts (in 2023), in microseconds.
 pub(crate) const EPOCH: u64 = 1_700_000_000_000_000;
 
-/// See the module.
+/// The monotonic clock and the wall clock of a machine.
 #[derive(Clone, Debug)]
 pub(crate) struct Clock {
-    /// A moment, what both clocks showed then, and how fast they run since, in parts in a million.
+    /// A reference time, both readings at that time, and the rate since, in parts per million.
     at: Micros,
     mono: Micros,
     wall: Micros,
     rate: u64,
-    /// The monotonic clock stands still until then.
+    /// When the stopped monotonic clock resumes.
     stands_until: Micros,
     /// When the wall clock was set back last.
     set_back_at: Option<Micros>,
 }
 
 impl Clock {
-    /// A right clock.
+    /// Creates an accurate clock.
     pub(crate) fn new() -> Self {
         Self { at: 0, mono: 0, wall: EPOCH, rate: MILLION, stands_until: 0, set_back_at: None }
     }
 
-    /// Both clocks at `now`.
+    /// Reads both clocks.
     pub(crate) fn read(&self, now: Micros) -> Time {
         let (mono, wall) = self.micros(now);
         Time::from_us(wall, mono)
     }
 
-    /// When the monotonic clock will show `mono` milliseconds; the next moment if it already does.
+    /// Returns when the monotonic clock reaches `mono_ms`, at least a microsecond from now.
     pub(crate) fn when(&self, now: Micros, mono_ms: u64) -> Micros {
         let wanted = mono_ms.saturating_mul(1_000);
         let passed = wanted.saturating_sub(self.mono);
@@ -46,17 +46,17 @@ impl Clock {
             .at
             .max(self.stands_until)
             .saturating_add(u64::try_from(true_us).unwrap_or(u64::MAX));
-        // Division rounds down, and the clock must have got there.
+        // Compensate for the divisions, which round down.
         (at.saturating_add(2)).max(now + 1)
     }
 
-    /// From now on the clocks run fast (positive) or slow by so many parts in a million.
+    /// Sets the drift in parts per million; positive is fast.
     pub(crate) fn drift(&mut self, now: Micros, parts: i64) {
         self.settle(now);
         self.rate = MILLION.saturating_add_signed(parts);
     }
 
-    /// The wall clock jumps.
+    /// Steps the wall clock.
     pub(crate) fn jump(&mut self, now: Micros, by_us: i64) {
         self.settle(now);
         self.wall = self.wall.saturating_add_signed(by_us);
@@ -65,25 +65,25 @@ impl Clock {
         }
     }
 
-    /// Both clocks leap ahead.
+    /// Steps both clocks forward.
     pub(crate) fn leap(&mut self, now: Micros, by_us: Micros) {
         self.settle(now);
         (self.mono, self.wall) = (self.mono + by_us, self.wall + by_us);
     }
 
-    /// The monotonic clock stands still for a while.
+    /// Stops the monotonic clock for a while.
     pub(crate) fn stand_still(&mut self, now: Micros, for_us: Micros) {
         self.settle(now);
         self.stands_until = self.stands_until.max(now + for_us);
     }
 
-    /// Whether a clock stood still, or still does, about the time at which the wall clock is set back
-    /// by `by_us`. One would hide the other: no node could notice, and none promises to.
+    /// Whether the monotonic clock is stopped or was within the last second. Setting the wall clock
+    /// back then would mask the pause, which no node can detect.
     pub(crate) fn stood_still_lately(&self, now: Micros) -> bool {
         self.stands_until > 0 && now < self.stands_until + SECOND
     }
 
-    /// The same the other way round.
+    /// Whether the wall clock was set back within the last second, which would mask a pause.
     pub(crate) fn was_set_back_lately(&self, now: Micros) -> bool {
         self.set_back_at.is_some_and(|at| now < at + SECOND)
     }
@@ -93,7 +93,7 @@ impl Clock {
         self.set_back_at.is_some()
     }
 
-    /// A process starts, and with it the monotonic clock.
+    /// Resets the monotonic clock for a new process.
     pub(crate) fn restart(&mut self, now: Micros) {
         self.settle(now);
         (self.mono, self.stands_until) = (0, 0);
@@ -136,7 +136,7 @@ mod tests {
     fn a_paused_machine_counts_only_by_its_wall_clock() {
         let mut clock = Clock::new();
         clock.stand_still(1_000_000, 5_000_000);
-        // Something else happens to it meanwhile.
+        // Another fault hits during the pause.
         clock.drift(2_000_000, 0);
         let time = clock.read(7_000_000);
         assert_eq!((time.mono, time.wall), (2_000, EPOCH / 1_000 + 7_000));

@@ -1,7 +1,7 @@
 //! Which load a seed runs in an eventual space, and the settings and faults that go with it.
 //!
-//! Only the checker of `merges` knows which writes a lost disk may take along. The other loads lose no
-//! disk, so their checks have no exceptions.
+//! Only the checker of `merges` knows which writes may vanish with a lost disk. The other loads
+//! lose no disk, so their checks have no exceptions.
 
 use crate::chance::{between, magnitude, one, part, ppm};
 use crate::fault::{Fault, Kind, Planned};
@@ -20,11 +20,11 @@ const WARM_UP_US: Micros = 6 * SECOND;
 /// What the clients of an eventual space do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventualLoad {
-    /// Concurrent writes of all types, judged by the merge rules.
+    /// Concurrent writes of all types, checked against the CRDT merge rules.
     Merges,
     /// `MSET`, `DEL` and transactions over strong and eventual shards.
     Multikey,
-    /// The same with `FLUSHDB` and `FLUSHALL`.
+    /// Like `Multikey`, plus `FLUSHDB` and `FLUSHALL`.
     Flushes,
     /// More keys than the size limit allows, under this policy.
     Cache(Eviction),
@@ -96,7 +96,8 @@ impl EventualLoad {
         }
     }
 
-    /// Without a warm-up the first partition often finds one replica, and keys that are still strong.
+    /// Draws the warm-up time. Without one, the first partition often comes while there is only one
+    /// replica and the keys are still in the strong space.
     pub(crate) fn draw_warm_up(self, seed: u64, shape: &Shape) -> Micros {
         let warms_up = match self {
             Self::Merges => shape.kinds.contains(&Kind::Rot),
@@ -134,7 +135,7 @@ impl EventualLoad {
     }
 }
 
-/// One node's clock is wrong again and again.
+/// Draws repeated steps of one node's clock.
 fn draw_clock_steps(prng: &mut Prng, shape: &Shape, end: Micros) -> Vec<Planned> {
     let (node, mut steps) = (prng.below(shape.nodes as u64) as usize, Vec::new());
     let mut at = SETUP_US + prng.below(SECOND);

@@ -1,4 +1,4 @@
-//! What goes wrong, when: a plain list, so that a run can be repeated with less of it.
+//! The fault schedule. It is a plain list, so that a failing run can be shrunk.
 
 use crate::chance::{between, magnitude, one, part, ppm};
 use crate::queue::{MILLISECOND, Micros, SECOND};
@@ -8,16 +8,16 @@ use quorate_base::Prng;
 use std::fmt;
 use std::str::FromStr;
 
-/// A kind of fault, as users choose them.
+/// A category of faults that users can select.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// Processes are killed, machines lose power; both come back.
     Crash,
-    /// Processes stop for a while and go on, as after SIGSTOP.
+    /// Processes pause and resume, as with SIGSTOP.
     Pause,
     /// Nodes cannot reach each other: full, partial, one way, flapping.
     Partition,
-    /// Packets are lost, doubled, reordered, damaged, or late.
+    /// Packets are lost, duplicated, reordered, corrupted or delayed.
     Network,
     /// Wall clocks jump; clocks run fast or slow.
     Clock,
@@ -27,9 +27,9 @@ pub enum Kind {
     Disk,
     /// Bits flip in journals and stores, on a minority of the nodes.
     Rot,
-    /// Machines stand still for a while, and some of their clocks with them.
+    /// Machines are suspended, sometimes with their monotonic clocks.
     Sleep,
-    /// Several of these in a row, aimed at the protocols' weak moments (`targeted`).
+    /// Fault sequences aimed at the protocols' weak points (`targeted`).
     Targeted,
     /// Nodes reach each other only through one that has missed the last writes (`partial`).
     Partial,
@@ -51,8 +51,8 @@ impl Kind {
         Self::Partial,
     ];
 
-    /// Whether a cluster of so many nodes can meet it; one that grows begins with a single node, whose
-    /// data nobody could repair.
+    /// Whether this kind applies to a cluster of this size. A growing cluster starts as a single
+    /// node, which could not repair bit rot.
     pub fn can_happen(self, nodes: usize, grows: bool) -> bool {
         match self {
             Self::Partition | Self::Network => nodes > 1,
@@ -63,7 +63,7 @@ impl Kind {
         }
     }
 
-    /// Its name on the command line.
+    /// Returns the name used on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::Crash => "crash",
@@ -92,68 +92,68 @@ impl FromStr for Kind {
     }
 }
 
-/// One thing that goes wrong. Nodes are counted from 0; times are in microseconds.
+/// A fault. Nodes are numbered from 0; times are in microseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// A process is killed; what it wrote stays in the machine's memory and reaches the disk.
+    /// A process is killed. Its unsynced writes still reach the disk.
     Kill {
-        /// Which node.
+        /// The affected node.
         node: usize,
-        /// Until it starts again.
+        /// The downtime.
         down_us: Micros,
     },
-    /// Machines lose power: of what was not synced, each sector is kept, lost or torn.
+    /// Machines lose power. Each unsynced sector is kept, lost or torn.
     PowerLoss {
-        /// Which nodes.
+        /// The affected nodes.
         nodes: Vec<usize>,
-        /// Until they start again.
+        /// The downtime.
         down_us: Micros,
     },
-    /// A process stops and goes on.
+    /// A process pauses and resumes.
     Pause {
-        /// Which node.
+        /// The affected node.
         node: usize,
-        /// For how long.
+        /// The duration.
         for_us: Micros,
     },
-    /// A machine stands still and goes on.
+    /// A machine is suspended and resumes.
     Sleep {
-        /// Which node's.
+        /// The affected node.
         node: usize,
-        /// For how long.
+        /// The duration.
         for_us: Micros,
-        /// By the clock that nodes go by no time passes: it is a virtual machine, and its host paused
-        /// it. Otherwise it was suspended: the clock counts that, and only timers do not.
+        /// The monotonic clock stops, as in a paused virtual machine. Otherwise only timers stop,
+        /// as in a system suspend.
         uncounted: bool,
     },
     /// Packets from the first to the second node of each pair do not arrive.
     Cut {
         /// Directed pairs.
         pairs: Vec<(usize, usize)>,
-        /// For how long.
+        /// The duration.
         for_us: Micros,
     },
-    /// All nodes but one reach only that one.
+    /// All links are cut except those of one node.
     Star {
-        /// Which one.
+        /// The node that keeps its links.
         hub: usize,
-        /// For how long.
+        /// The duration.
         for_us: Micros,
     },
-    /// The same, on and off.
+    /// Links are repeatedly cut and healed.
     Flap {
         /// Directed pairs.
         pairs: Vec<(usize, usize)>,
         /// How long each state lasts.
         period_us: Micros,
-        /// How often it is off and on.
+        /// The number of cycles.
         times: u32,
     },
-    /// All links lose, double, reorder or damage some packets.
+    /// All links lose, duplicate, reorder or corrupt some packets.
     Noise {
-        /// What happens to them.
+        /// The probability of each effect.
         noise: Noise,
-        /// For how long.
+        /// The duration.
         for_us: Micros,
     },
     /// Packets between two nodes take longer, both ways.
@@ -162,132 +162,131 @@ pub enum Fault {
         a: usize,
         /// The other.
         b: usize,
-        /// By how much.
+        /// The added latency.
         extra_us: Micros,
-        /// For how long.
+        /// The duration.
         for_us: Micros,
     },
     /// A wall clock jumps.
     ClockJump {
-        /// Whose.
+        /// The affected node.
         node: usize,
-        /// By how much; back if negative.
+        /// The step; negative is backwards.
         by_us: i64,
     },
     /// A wall clock is wrong for a while, and is then corrected.
     ClockStep {
-        /// Whose.
+        /// The affected node.
         node: usize,
-        /// By how much; behind if negative.
+        /// The offset; negative is behind.
         by_us: i64,
-        /// For how long.
+        /// The duration.
         for_us: Micros,
     },
     /// All wall clocks leap ahead together.
     TimePasses {
-        /// By how much.
+        /// The time skipped.
         by_us: Micros,
     },
-    /// So do the monotonic clocks, and every timer that would have run out meanwhile does.
+    /// All wall and monotonic clocks leap ahead, so timers fire too.
     TimersRunOut {
-        /// By how much.
+        /// The time skipped.
         by_us: Micros,
     },
     /// A clock runs fast or slow from now on.
     ClockDrift {
-        /// Whose.
+        /// The affected node.
         node: usize,
-        /// By so many parts in a million; slow if negative.
+        /// The drift in parts per million; negative is slow.
         parts: i64,
     },
     /// Turns of a node's workers are late.
     SlowLoop {
-        /// Which node.
+        /// The affected node.
         node: usize,
-        /// By how much at most.
+        /// The longest delay.
         by_us: Micros,
-        /// For how long.
+        /// The duration.
         for_us: Micros,
     },
-    /// Nothing that a disk does ends before this does.
+    /// A disk completes no operation for a while.
     DiskStall {
-        /// Whose.
+        /// The affected node.
         node: usize,
-        /// For how long.
+        /// The duration.
         for_us: Micros,
     },
-    /// Syncs take so many times as long.
+    /// A disk slows down.
     DiskSlow {
-        /// Whose.
+        /// The affected node.
         node: usize,
-        /// How many.
+        /// The factor applied to its latency.
         factor: u64,
-        /// For how long.
+        /// The duration.
         for_us: Micros,
     },
-    /// A disk takes no new bytes.
+    /// A disk runs out of space.
     DiskFull {
-        /// Whose.
+        /// The affected node.
         node: usize,
-        /// Nor any in place of others, because files share blocks.
+        /// Overwrites fail too, as on a copy-on-write file system.
         shares_blocks: bool,
-        /// For how long.
+        /// The duration.
         for_us: Micros,
     },
-    /// The disk's next operation fails half done, and the node with it.
+    /// The next disk operation fails halfway, which stops the node.
     SyncError {
-        /// Whose.
+        /// The affected node.
         node: usize,
-        /// Until it starts again.
+        /// The downtime.
         down_us: Micros,
     },
     /// A node crashes, and meanwhile a bit of its synced journal flips.
     RotJournal {
-        /// Whose.
+        /// The affected node.
         node: usize,
         /// Decides which bit.
         seed: u64,
-        /// Until it starts again.
+        /// The downtime.
         down_us: Micros,
     },
-    /// A pair of a table is damaged.
+    /// A key-value pair of a table is corrupted.
     RotStore {
-        /// Whose.
+        /// The affected node.
         node: usize,
-        /// Decides which.
+        /// Selects the pair.
         seed: u64,
-        /// The node crashes at that moment and starts again so much later; 0: it runs on, and may
-        /// read the pair.
+        /// The node crashes and is down this long. With 0 it keeps running, and may read the pair.
         down_us: Micros,
     },
 }
 
-/// What happens to packets, each in so many of a million.
+/// Probabilities of packet faults, in parts per million.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Noise {
-    /// Lost for good, and whatever follows with them.
+    /// The packet is lost permanently, which breaks the stream.
     pub lose: u64,
-    /// Lost once and sent again: late, and all that follows too.
+    /// The packet is retransmitted, which also delays later ones.
     pub resend: u64,
-    /// Arriving twice.
+    /// The packet arrives twice.
     pub double: u64,
-    /// Overtaken by what follows.
+    /// Later packets overtake it.
     pub reorder: u64,
-    /// Arriving with a flipped bit.
+    /// One of its bits flips.
     pub damage: u64,
 }
 
-/// A fault and its moment.
+/// A scheduled fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Planned {
-    /// When.
+    /// The start time.
     pub at: Micros,
-    /// What.
+    /// The fault.
     pub fault: Fault,
 }
 
 impl Fault {
-    /// What counters call it.
+    /// Returns the fault's name in statistics.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Kill { .. } => "kill",
@@ -394,7 +393,7 @@ impl fmt::Display for Planned {
 
 /// Draws the faults of a run that lasts until `end`.
 pub(crate) fn schedule(seed: u64, shape: &Shape, end: Micros) -> Vec<Planned> {
-    // Apart, so that the others are what they are without it.
+    // Some kinds have their own generators, so that they do not change the other draws.
     let mut kinds = shape.kinds.clone();
     kinds.retain(|kind| kind.can_happen(shape.nodes, shape.grows));
     let is_partial = kinds.pop_if(|last| *last == Kind::Partial).is_some();
@@ -459,7 +458,7 @@ pub(crate) fn draw(prng: &mut Prng, kind: Kind, shape: &Shape) -> Fault {
         Kind::Partition => draw_partition(prng, shape, for_us),
         Kind::Network => draw_network(prng, shape, for_us),
         Kind::Clock if prng.below(2) == 0 => {
-            // Up to more than sessions of requests may be idle.
+            // The range exceeds the idle timeout of request sessions.
             let by_us = magnitude(prng, MILLISECOND, 1_000 * SECOND) as i64;
             Fault::ClockJump { node, by_us: if prng.below(2) == 0 { by_us } else { -by_us } }
         }
@@ -490,7 +489,7 @@ pub(crate) fn draw(prng: &mut Prng, kind: Kind, shape: &Shape) -> Fault {
     }
 }
 
-/// How far clocks may run fast or slow: within what leases allow for.
+/// The largest clock drift, which leases must tolerate.
 const DRIFT_PARTS_MAX: u64 = 50_000;
 
 fn draw_partition(prng: &mut Prng, shape: &Shape, for_us: Micros) -> Fault {

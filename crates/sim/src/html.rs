@@ -1,6 +1,5 @@
-//! Pages that need nothing but a browser, and among them that of a seed. Of a failed run it shows the
-//! promise that was broken, the faults that were enough, and the end; of another one what somebody
-//! asks for.
+//! Self-contained HTML pages. The page of a failed seed shows the violation, the shrunk fault
+//! schedule and the last events; that of a passing seed shows a chosen part of the run.
 
 pub(crate) mod diagram;
 
@@ -10,15 +9,15 @@ use diagram::{Arrow, Band, Diagram, Drawn, Mark, Party, Tone};
 use quorate_node::peer::{Gist, Says};
 use std::collections::BTreeSet;
 
-/// Notes shown: more could not be told apart.
+/// The most notes shown; more would be unreadable.
 const NOTES_MAX: usize = 600;
-/// Faults shown before those, the last of them: they may have come long before a promise was broken.
+/// The most earlier faults shown. A fault may come long before the violation that it causes.
 const FAULTS_MAX: usize = 100;
-/// How many of the notes shown of a sound run come before the moment that is asked for.
+/// Notes shown before the focus of a passing run.
 const BEFORE: usize = 100;
 
-/// The page of a run, which this command repeats. Of one that kept its promises it shows what
-/// happened from the focus of its story on; there is none if that was not to be told.
+/// Renders the page of a run that `command` reproduces. Returns `None` for a passing run without a
+/// recorded story.
 pub fn page(outcome: &Outcome, command: &str) -> Option<String> {
     let (verdict, body) = match (&outcome.failure, &outcome.story) {
         (Some(failure), _) => ("breaks a promise", failed(outcome, failure, command)),
@@ -29,7 +28,7 @@ pub fn page(outcome: &Outcome, command: &str) -> Option<String> {
     Some(document(&format!("seed {seed}"), &format!("<h1>Seed {seed} {verdict}</h1>{body}")))
 }
 
-/// A whole page around some HTML.
+/// Wraps `body` in a complete HTML document.
 pub(crate) fn document(title: &str, body: &str) -> String {
     format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"/><meta name=\"viewport\" \
@@ -89,7 +88,7 @@ fn cluster(outcome: &Outcome) -> String {
 }
 
 impl Failure {
-    /// The last things that happened before the promise was seen to be broken, the oldest first.
+    /// Returns the last events before the violation was detected, oldest first.
     pub fn last_notes(&self, count: usize) -> impl Iterator<Item = &Note> {
         let mut notes: Vec<&Note> =
             self.story.notes.iter().rev().filter(|note| says(note)).take(count).collect();
@@ -98,14 +97,14 @@ impl Failure {
     }
 }
 
-/// Frames without a message batch that arrived tell nothing.
+/// Whether a note is worth showing. Empty frames that arrived intact are not.
 fn says(note: &Note) -> bool {
     let idle = |bytes: usize| bytes <= FRAME_HEAD_BYTES;
     !matches!(&note.what, Told::Packet { arrives: Some(_), bytes, damaged: false, .. } if idle(*bytes))
 }
 
 fn draw(outcome: &Outcome, notes: &[&Note]) -> String {
-    // A copy of a node runs on one more machine.
+    // A cloned node runs on an extra machine.
     let machines = outcome.shape.nodes + usize::from(outcome.shape.copies);
     let lanes: Vec<Party> = (0..machines).map(Party::Node).collect();
     let marks = |note: &&Note| {
@@ -160,7 +159,7 @@ fn summary(gists: &[Gist]) -> Option<(String, Tone)> {
     })
 }
 
-/// Text as HTML.
+/// Escapes text for HTML.
 pub(crate) fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
@@ -228,7 +227,7 @@ mod tests {
         }
     }
 
-    /// The names of all elements, or where the page is not well-formed.
+    /// Returns the names of all elements, or an error if the page is malformed.
     fn elements(page: &str) -> Result<Vec<String>, String> {
         let (mut open, mut all) = (Vec::new(), Vec::new());
         let body = page.strip_prefix("<!doctype html>").ok_or("no doctype")?;
@@ -259,7 +258,7 @@ mod tests {
         let page = page(&outcome(), "quorate sim --seed 7 --grow").unwrap();
         let elements = elements(&page).unwrap_or_else(|problem| panic!("{problem}\n{page}"));
         assert!(elements.iter().any(|name| name == "svg"));
-        // Three lanes and three packets; the one that says nothing is left out.
+        // Three lanes and three packets; the empty frame is omitted.
         assert_eq!(page.matches("class=\"lane\"").count(), 3);
         assert_eq!(page.split("class=\"fine\"").last().unwrap().matches("\"arrow ").count(), 3);
         for text in [

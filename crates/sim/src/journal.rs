@@ -1,8 +1,7 @@
-//! A node's journal process: the production journal on a simulated disk, driven as `crates/quorate`
-//! drives it.
+//! Runs the production journal and its driver on a simulated disk.
 //!
-//! What is appended is written when that begins and synced when it ends, so a crash in between leaves
-//! each of its sectors to its fate.
+//! An append is written when it starts and synced when it ends, so a crash in between may keep,
+//! lose or tear each of its sectors.
 
 use crate::queue::Micros;
 use crate::shape::Knobs;
@@ -13,34 +12,34 @@ use quorate_node::status::JournalFacts;
 use quorate_storage::journal::{Disk, Journal, JournalError, MemoryDisk};
 use std::collections::BTreeMap;
 
-/// What the process is asked. Only the store waits for a sync.
+/// A request to the journal. Only the store waits for a sync.
 pub(crate) type Request = quorate_drivers::journal::Request<()>;
 
-/// What the process says.
+/// A notification from the journal.
 pub(crate) type Notice = quorate_drivers::journal::Notice<()>;
 
-/// Segments kept to be used again.
+/// Segments kept for reuse.
 pub(crate) const SEGMENTS_PREPARED: usize = 4;
 
-/// How long the disk takes.
+/// The disk's latency.
 pub(crate) trait Pace {
-    /// Microseconds until something that begins now and writes so many bytes is done.
+    /// Returns the duration of a write that starts now.
     fn journal_us(&mut self, bytes: usize, sync: bool) -> Micros;
 }
 
-/// See the module.
+/// The simulated journal thread of a node.
 #[derive(Debug)]
 pub(crate) struct JournalProcess {
     journal: Journal<MemoryDisk>,
     driver: JournalDriver<()>,
-    /// The append under way ends then.
+    /// When the append in progress completes.
     appending: Option<Micros>,
     appended_bytes: u64,
     syncs: Histogram,
 }
 
 impl JournalProcess {
-    /// Serves `journal`; the tables contain `durable`.
+    /// Creates the process. `durable` has the durable index of each shard's table.
     pub(crate) fn new(
         journal: Journal<MemoryDisk>,
         durable: BTreeMap<ShardId, Index>,
@@ -56,17 +55,17 @@ impl JournalProcess {
         Self { journal, driver, appending: None, appended_bytes: 0, syncs: Histogram::default() }
     }
 
-    /// Takes a request; [`JournalProcess::run`] serves it.
+    /// Queues a request for [`JournalProcess::run`].
     pub(crate) fn ask(&mut self, now: Micros, request: Request) {
         self.driver.ask(now, request);
     }
 
-    /// When [`JournalProcess::run`] is wanted next.
+    /// Returns when [`JournalProcess::run`] is next due.
     pub(crate) fn next_at(&self, now: Micros) -> Micros {
         self.appending.unwrap_or_else(|| self.driver.wait().until.max(now))
     }
 
-    /// Does what is due. An error ends the node.
+    /// Performs the work that is due. An error is fatal to the node.
     pub(crate) fn run(
         &mut self,
         now: Micros,
@@ -97,7 +96,7 @@ impl JournalProcess {
         Ok(())
     }
 
-    /// What it has done; of late is what came after the `earlier` syncs.
+    /// Returns statistics. Recent latency covers the syncs since `earlier`.
     pub(crate) fn facts(&self, earlier: &Histogram) -> JournalFacts {
         JournalFacts {
             bytes: self.journal.bytes(),
@@ -107,28 +106,27 @@ impl JournalProcess {
         }
     }
 
-    /// The disk beneath.
     pub(crate) fn disk_mut(&mut self) -> &mut MemoryDisk {
         self.journal.disk_mut()
     }
 
-    /// What is left when the process is gone.
+    /// Ends the process and returns its disk.
     pub(crate) fn into_disk(self) -> MemoryDisk {
         self.journal.into_disk()
     }
 }
 
-/// What a disk has room for.
+/// Which writes a disk has space for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Room {
     #[default]
     Everything,
-    /// What is written in place of something.
+    /// Overwrites only.
     InPlace,
     Nothing,
 }
 
-/// Makes a disk full, or gives it room without end.
+/// Makes a disk full or unlimited.
 pub(crate) fn set_room(disk: &mut MemoryDisk, room: Room) {
     let used: u64 = disk.list().map_or(0, |all| all.iter().map(|(_, bytes)| bytes).sum());
     disk.capacity_bytes = if room == Room::Everything { 0 } else { used.max(1) };

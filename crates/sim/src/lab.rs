@@ -1,17 +1,17 @@
-//! The classic problems of distributed systems as experiments on a [stage](crate::manual).
+//! Classic problems of distributed systems, as experiments on a [manual cluster](crate::manual).
 //!
-//! An experiment breaks something and tells what the nodes did about it. Whatever it says of a run
-//! comes from that run: from the replies of its clients, the messages between its nodes, and the
-//! events of their replicas. The same [`Settings`] give the same [`Report`].
+//! An experiment injects faults and narrates how the nodes respond. Every statement about a run is
+//! derived from its replies, messages and replica events. The same [`Settings`] give the same
+//! [`Report`].
 //!
 //! ```text
-//! lab/settings.rs  what can be changed     lab/bench.rs    a stage with clients and a record
-//! lab/report.rs    what comes out          lab/calls.rs    commands and how they ended
-//! lab/html.rs      … as a page             lab/record.rs   what happened, and what of it is drawn
-//! lab/words.rs     numbers in sentences    lab/leaders.rs  changes of leader, in words
+//! lab/settings.rs  user options        lab/bench.rs    the cluster, its clients and a record
+//! lab/report.rs    the result          lab/calls.rs    commands and their outcomes
+//! lab/html.rs      the report as HTML  lab/record.rs   recorded events, and which are drawn
+//! lab/words.rs     text formatting     lab/leaders.rs  narration of leader changes
 //! ```
 //!
-//! Each other file there is one experiment. Text may have `code` between backticks.
+//! Every other file in `lab/` is one experiment. Text may have `code` between backticks.
 
 mod bench;
 mod calls;
@@ -37,7 +37,7 @@ pub use settings::{Settings, Who};
 
 use std::ops::RangeInclusive;
 
-/// All experiments, in an order in which each builds on those before.
+/// All experiments. Each builds on the previous ones.
 pub const EXPERIMENTS: [&Experiment; 9] = [
     &crash::EXPERIMENT,
     &election::EXPERIMENT,
@@ -50,20 +50,20 @@ pub const EXPERIMENTS: [&Experiment; 9] = [
     &sharding::EXPERIMENT,
 ];
 
-/// One problem, ready to be run.
+/// A runnable experiment.
 #[derive(Debug)]
 pub struct Experiment {
-    /// What it is called on the command line.
+    /// The name on the command line.
     pub name: &'static str,
-    /// What it is about, in a line.
+    /// A one-line summary.
     pub title: &'static str,
     /// The problem, and what to watch.
     pub watch: &'static str,
-    /// The options that change it, beside `--seed`.
+    /// The options it accepts besides `--seed`.
     pub options: &'static [&'static str],
     /// Options worth trying, each with the question that it answers.
     pub variations: &'static [(&'static str, &'static str)],
-    /// With how many nodes it makes sense.
+    /// The supported cluster sizes.
     nodes: RangeInclusive<usize>,
     play: fn(&Settings) -> Result<Report, Error>,
 }
@@ -71,14 +71,14 @@ pub struct Experiment {
 /// Why an experiment has no report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// The settings make no sense for it.
+    /// The settings are invalid for this experiment.
     Settings(String),
-    /// The nodes did what they must not, so that it could not go on.
+    /// The cluster misbehaved, so the experiment could not continue.
     Stopped(String),
 }
 
 impl Experiment {
-    /// Runs it.
+    /// Validates the settings and runs the experiment.
     pub fn run(&self, settings: &Settings) -> Result<Report, Error> {
         settings.check(self).map_err(Error::Settings)?;
         (self.play)(settings)

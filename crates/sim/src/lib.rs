@@ -1,26 +1,33 @@
 //! The simulator: whole clusters in one thread, with simulated time, network and disks.
 //!
-//! A run is decided by one number, its seed: the cluster's shape, its knobs, which faults happen
-//! when, and every delay. The same seed gives the same run, event by event, which the hash of
-//! its trace shows. The nodes are the production code from the worker down to the journal;
-//! simulated are the event loops around the workers, the clocks, the disks below the journal, the
-//! tables of the store, and the network below the links.
+//! A seed determines the whole run: the cluster's shape and knobs, the fault schedule, and every
+//! delay. The same seed replays the same events, as the trace hash confirms. Nodes run production
+//! code from the worker down to the journal. Event loops, clocks, disks, the store's tables and the
+//! network are simulated. `docs/internals/simulator.md` lists the rare paths and planted bugs.
 //!
 //! ```text
-//! run.rs      a seed from beginning to end; what it says; a smaller schedule that still fails
-//! world.rs    the loop                    fault.rs    what goes wrong, when
-//! machine.rs  clock, disks, process       shape.rs    what a seed decides before it begins
-//! journal.rs  store.rs  table.rs          client.rs   connections and pipelines
-//! net.rs      packets                     load.rs     what clients say and check
-//! agree.rs    what replicas agree on      html.rs     a run as a picture
-//! trace.rs    hash and story              targeted.rs faults at the protocols' weak moments
-//! manual.rs    a world without a plan      partial.rs  one node between all others
-//! lab.rs      experiments on a stage      long_partitions.rs    long partitions of eventual spaces
-//! eventual.rs the load of an eventual space, and the faults that go with it
+//! run.rs              runs a seed, and shrinks the fault schedule of a failure
+//! shape.rs            the cluster's configuration, drawn from the seed
+//! eventual.rs         the load, settings and faults of a run with an eventual space
+//! world.rs            the event loop (queue.rs: pending events; chance.rs: distributions)
+//! machine.rs          a machine and its process (clock.rs, journal.rs, store.rs, table.rs)
+//! net.rs              packets between nodes
+//! client.rs           client connections and pipelines
+//! fault.rs            the fault schedule
+//! targeted.rs         fault sequences aimed at the protocols' weak points
+//! partial.rs          partial partitions
+//! long_partitions.rs  long partitions of eventual spaces
+//! load.rs             workloads
+//! check.rs            linearizability and CRDT checkers
+//! agree.rs            log matching and election safety
+//! trace.rs            the trace hash, and the readable event log (the story)
+//! html.rs             a run as a space-time diagram
+//! manual.rs           a simulated cluster that the caller drives
+//! lab.rs              narrated experiments on such a cluster
 //! ```
 //!
-//! This crate reads no clock, starts no thread and opens no file; whoever calls it may run many
-//! seeds side by side.
+//! This crate reads no clock, starts no thread and opens no file, so callers can run many seeds in
+//! parallel.
 
 mod agree;
 mod chance;

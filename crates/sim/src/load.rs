@@ -1,20 +1,19 @@
-//! Workloads for simulated clients that speak RESP2 to a cluster, and judge its answers.
+//! Workloads: they generate the requests of simulated clients and check the replies.
 //!
-//! A [`Load`] is asked for requests and told what came back; it has no sockets and no clock. The
-//! driver calls, for each of [`Load::clients`] and in any order between clients:
+//! A [`Load`] has no sockets and no clock. The driver calls these methods for each of its clients,
+//! interleaved in any order:
 //!
 //! ```text
-//! next(client)          whenever the client is connected: what to send now. None: nothing now (it
-//!                       thinks, or waits for replies); ask again later
-//! reply(client, bytes)  what the server sent, in any cut
-//! disconnected(client)  the connection is gone, whoever ended it; next() goes on with a new one,
-//!                       to any node. A driver that finds a client waiting too long ends its
-//!                       connection.
+//! next(client)          returns the bytes that a connected client sends now; None while it
+//!                       pauses or awaits replies
+//! reply(client, bytes)  delivers bytes from the server, split anywhere
+//! disconnected(client)  reports that either side closed the connection, as the driver does
+//!                       after a timeout; next() continues on a new one, to any node
 //! ```
 //!
-//! When the run is over and the cluster healthy, the driver executes [`Load::final_requests`]
-//! through a connection of its own ([`Finale`] helps) and hands the replies to [`Load::finish`]. Whatever was not
-//! answered by then counts as unknown.
+//! When the run is over and the cluster is healthy, the driver executes [`Load::final_requests`] on
+//! a separate connection (see [`Finale`]) and passes the replies to [`Load::finish`]. Operations
+//! still unanswered then count as unknown.
 //!
 //! Keys are few, so that clients contend, and are replaced by fresh ones after
 //! [`Options::operations_per_key`] operations, so that histories stay short enough to check. Written
@@ -45,80 +44,80 @@ use quorate_base::prng::Prng;
 use quorate_resp::Value;
 use std::fmt;
 
-/// What clients do and whether they are answered right.
+/// A workload and its checker.
 pub trait Load {
-    /// How many clients there are, numbered from 0.
+    /// Returns the number of clients, which are numbered from 0.
     fn clients(&self) -> usize;
 
-    /// What a connected client sends now: whole requests, more than one if it pipelines.
+    /// Returns the complete requests that a connected client sends now.
     fn next(&mut self, client: usize, now_us: u64, prng: &mut Prng) -> Option<Vec<u8>>;
 
-    /// Bytes that arrived at a client.
+    /// Handles bytes that a client received.
     fn reply(&mut self, client: usize, now_us: u64, bytes: &[u8]);
 
-    /// A client's connection is gone.
+    /// Handles the loss of a client's connection.
     fn disconnected(&mut self, client: usize, now_us: u64);
 
-    /// This load, if it has only one command under way at a time.
+    /// Returns this load if it has only one command in flight at a time.
     fn sequential(&mut self) -> Option<&mut dyn Sequential> {
         None
     }
 
-    /// The reads, each one request with one reply, that [`Load::finish`] needs.
+    /// Returns the reads that [`Load::finish`] needs, each one request with one reply.
     fn final_requests(&self) -> Vec<Vec<u8>>;
 
-    /// Judges the whole run. Called once, at its end.
+    /// Checks the whole run. Called once, at its end.
     fn finish(&mut self, view: &FinalView) -> Result<(), Violation>;
 
-    /// An answer that was wrong by itself. From then on no client sends anything, so the driver may
-    /// end the run; [`Load::finish`] reports it too.
+    /// Returns a violation found during the run. Clients then stop sending, so the driver may end
+    /// the run; [`Load::finish`] reports it too.
     fn violation(&self) -> Option<&Violation>;
 
-    /// What happened so far.
+    /// Returns the operation counts so far.
     fn tally(&self) -> Tally;
 }
 
-/// A load that sends one command at a time. Its clients never give up a connection, because a command
-/// that was given up could be executed at any later time.
+/// A load that sends one command at a time. Its clients never time out, because an abandoned
+/// command could execute at any later time.
 pub trait Sequential {
-    /// Tells the load the state of the cluster.
+    /// Reports the cluster's state to the load.
     fn observe(&mut self, now_us: u64, conditions: Conditions);
 
     /// Whether a client waits for a reply. The driver cannot count: `SUBSCRIBE` has several or none.
     fn awaits_reply(&self, client: usize) -> bool;
 
-    /// Whether it has made its last checks.
+    /// Whether the final checks are complete.
     fn is_done(&self) -> bool;
 }
 
 /// What a [`Sequential`] load knows of the cluster beyond its replies.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Conditions {
-    /// No fault lasts, and all nodes run and are linked.
+    /// No fault is active, and all nodes are running and connected.
     pub is_healthy: bool,
     /// When a process last ended, in µs. A removed node closes its connections without any fault.
     pub last_exit_us: u64,
     /// The oldest and the newest version of users, functions and settings among the running nodes.
     pub definitions: (u64, u64),
-    /// The load is to make its last checks.
+    /// The load should make its final checks.
     pub is_ending: bool,
 }
 
 /// The replies to [`Load::final_requests`].
 #[derive(Clone, Debug, Default)]
 pub struct FinalView {
-    /// Each request with the whole of its reply, in the order in which they were asked for.
+    /// Each request with its complete reply, in the order sent.
     pub answers: Vec<(Vec<u8>, Vec<u8>)>,
     /// When the first was sent, in µs.
     pub began_us: u64,
     /// When the last was answered, in µs.
     pub ended_us: u64,
-    /// What the writes to an eventual space were exposed to.
+    /// Events that weaken the guarantees of an eventual space.
     pub mishaps: Mishaps,
 }
 
 impl FinalView {
-    /// The reply to the request at this place; an error if it is missing or no result.
+    /// Returns the reply to request `at`. Fails if it is missing, malformed or an error.
     fn answer(&self, at: usize, request: &[u8]) -> Result<Value, Violation> {
         let shown = request.escape_ascii();
         let (_, bytes) = self
@@ -136,10 +135,10 @@ impl FinalView {
     }
 }
 
-/// A promise that was broken, in words.
+/// A violated guarantee.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which load, which key, which answers.
+    /// A description with the load, key and replies.
     pub what: String,
 }
 
@@ -162,11 +161,11 @@ impl std::error::Error for Violation {}
 pub struct Tally {
     /// Operations that were executed.
     pub acknowledged: u64,
-    /// Operations that were not executed for sure.
+    /// Operations that were definitely not executed.
     pub refused: u64,
     /// Operations whose outcome is unknown.
     pub unknown: u64,
-    /// Outcomes that were asked for and learnt.
+    /// Unknown outcomes that a query resolved.
     pub outcomes: u64,
     /// Keys that were checked, by [`Load::finish`].
     pub keys: u64,
@@ -174,7 +173,7 @@ pub struct Tally {
     pub undecided: u64,
 }
 
-/// The shape of a load.
+/// The parameters of a load.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// How many clients.
@@ -183,19 +182,20 @@ pub struct Options {
     pub keys: usize,
     /// After how many operations a key is replaced by a fresh one.
     pub operations_per_key: u64,
-    /// How many requests a client sends at once at most.
+    /// The maximum pipeline depth.
     pub pipeline_max: u64,
     /// The longest pause of a client between replies and the next request, in µs; half of the time
     /// there is none.
     pub pause_max_us: u64,
-    /// How wrong clocks make expiry at most, in µs; see [`crate::check::Expiring`].
+    /// The largest clock error for expiry, in µs; see [`crate::check::Expiring`].
     pub tolerance_us: u64,
     /// The most bytes that one write has in `blobs`.
     pub blob_bytes_max: u64,
     /// Whether clients ask for unknown outcomes, by QUORATE OUTCOME (not in `queues`, `waits`,
     /// `groups`, `scans` and `mixed`).
     pub ask_outcomes: bool,
-    /// Whether walks by cursors that name a space are complete, as they are where spaces stay.
+    /// Whether scans with cursors that encode a space's rank must be complete. True if spaces do
+    /// not change.
     pub ranked_walks: bool,
     /// The bound on each key's search.
     pub search: crate::check::Search,
@@ -239,10 +239,11 @@ pub const NAMES: [&str; 17] = [
     "equivalence",
 ];
 
-/// Those whose last reads give something else later.
+/// The loads whose final reads depend on the time.
 pub(crate) const TIMED: [&str; 3] = ["expiry", "groups", "backups"];
 
-/// The clients of an eventual space, which is promised other things than the loads of [`by_name`] check.
+/// Creates a load for an eventual space, whose guarantees differ from those that the loads of
+/// [`by_name`] check.
 pub(crate) fn of_eventual_space(
     load: EventualLoad,
     faults: &[Planned],
@@ -264,7 +265,7 @@ fn play<P: players::Play + 'static>(play: P, options: &Options) -> Box<dyn Load>
     Box::new(players::Players::new(play, options))
 }
 
-/// Makes a load; `None` if there is none of this name.
+/// Creates a load, or returns `None` if the name is unknown.
 ///
 /// | name | what clients do | what is checked |
 /// |---|---|---|
@@ -279,10 +280,10 @@ fn play<P: players::Play + 'static>(play: P, options: &Options) -> Box<dyn Load>
 /// | `queues` | RPUSH, BLPOP of one or two keys | every element comes out once, in order |
 /// | `waits` | as `queues`, the keys in different shards | the same |
 /// | `groups` | XADD; XREADGROUP, waiting or not, XAUTOCLAIM, XACK | every entry is delivered once, and pending until acknowledged |
-/// | `scans` | SET DEL, walks by SCAN | a walk has each key that is there all the time, and none that is not |
+/// | `scans` | SET DEL, full SCANs | a scan returns every key present throughout, and none absent throughout |
 /// | `mixed` | all types, keys of its own for each client | each reply against a model |
-/// | `outcomes` | RPUSH LRANGE; after UNKNOWN, QUORATE OUTCOME | as `lists`, with the outcomes told |
-/// | `backups` | amounts from account to account, an archiver | each cut, started again, has the same sum |
+/// | `outcomes` | RPUSH LRANGE; after UNKNOWN, QUORATE OUTCOME | as `lists`, with the reported outcomes |
+/// | `backups` | transfers between accounts, an archiver | each restored cut has the same sum |
 /// | `blobs` | SET APPEND GET, RPUSH LRANGE, RENAME; some values are big | linearizable; every byte |
 /// | `equivalence` | any command of the command table, one at a time | replies, messages and data against a standalone node |
 pub fn by_name(name: &str, options: Options) -> Option<Box<dyn Load>> {
@@ -313,8 +314,8 @@ pub fn by_name(name: &str, options: Options) -> Option<Box<dyn Load>> {
     })
 }
 
-/// The load `backups` for a cluster on which another load has ended. One of its cuts is restored, and
-/// must also answer these reads with these replies. [`Tally::keys`] says how many cuts it has.
+/// Creates a `backups` load to run after another load. One consistent cut is restored and must
+/// reproduce the replies in `left`. [`Tally::keys`] counts the cuts.
 pub(crate) fn backup_after(clients: usize, left: Vec<(Vec<u8>, Vec<u8>)>) -> Box<dyn Load> {
     let options = Options { clients, ..Options::default() };
     Box::new(players::Players::new(backups::Backups::after(left), &options))

@@ -1,11 +1,11 @@
-//! Long partitions, for clusters with an eventual space: both sides go on, and come to differ much.
+//! Long partitions for eventual spaces, during which both sides accept writes and diverge.
 //!
-//! In half of them the links break and come back one by one, so that changes take detours, and a node without a
-//! copy has to turn from one side to the other. In some, nodes lose power with changes that the other side lacks.
+//! In half of them links fail and heal one by one, so that changes are relayed and a node without a
+//! replica has to switch sides. In some, nodes lose power while holding unreplicated changes.
 //!
-//! Days would take too long event by event. So in some partitions all wall clocks leap ahead together, which is
-//! what keys that expire and the names of batches go by. In two seeds of five the monotonic clocks leap as well,
-//! in several steps, so that timers run out, and also those that were set because of that.
+//! Simulating days event by event would be too slow. Instead, some partitions advance all wall
+//! clocks at once, which affects expiry and batch ids. In two seeds out of five the monotonic
+//! clocks advance too, in several steps, so that chains of timers fire.
 
 use crate::chance::{between, magnitude, part, ppm};
 use crate::fault::{Fault, Kind, Planned};
@@ -13,16 +13,16 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::shape::Shape;
 use quorate_base::Prng;
 
-/// Nothing goes wrong before: the first nodes join, and the space is made.
+/// The fault-free time in which the first nodes join and the space is created.
 pub(crate) const SETUP_US: Micros = 2 * SECOND;
 
 const HOUR: Micros = 3_600 * SECOND;
 
-/// In how many steps days pass for timers, and how far these are apart.
+/// The number of steps in which monotonic clocks advance, and their interval.
 const STEPS: u64 = 6;
 const STEP_US: Micros = 150 * MILLISECOND;
 
-/// Draws such faults for a run that lasts until `end`.
+/// Draws long partitions for a run that lasts until `end`.
 pub(crate) fn schedule(seed: u64, shape: &Shape, end: Micros) -> Vec<Planned> {
     let (prng, has_timers) = (&mut part(seed, 72), matches!(seed % 5, 2 | 4));
     let mut planned = Vec::new();
@@ -46,7 +46,7 @@ pub(crate) fn schedule(seed: u64, shape: &Shape, end: Micros) -> Vec<Planned> {
     planned
 }
 
-/// One node is alone, and the others are together or on two or three sides.
+/// Isolates one node and divides the others into up to three groups.
 fn draw_cuts(
     prng: &mut Prng,
     shape: &Shape,
@@ -68,14 +68,15 @@ fn draw_cuts(
     pairs.filter(|(a, b)| a < b).map(cut).collect()
 }
 
-/// Up to thirty days pass in the middle of a partition.
+/// Skips up to thirty days in the middle of a partition.
 fn draw_days(prng: &mut Prng, (at, for_us): (Micros, Micros)) -> impl Iterator<Item = Planned> {
     let (at, by_us) = (at + for_us / 3, magnitude(prng, HOUR, 30 * 24 * HOUR / STEPS));
     (0..STEPS)
         .map(move |step| Planned { at: at + step * STEP_US, fault: Fault::TimersRunOut { by_us } })
 }
 
-/// A node loses power in the second half of a partition; where disks fail, with writes that are not synced.
+/// Cuts a node's power in the second half of a partition. If disk faults are enabled, stalls its
+/// disk first to leave unsynced writes.
 fn draw_power_loss(prng: &mut Prng, shape: &Shape, (at, for_us): (Micros, Micros)) -> Vec<Planned> {
     let node = prng.below(shape.nodes as u64) as usize;
     let (at, stall_us) = (at + between(prng, for_us / 2, for_us), 800 * MILLISECOND);

@@ -21,20 +21,20 @@ use quorate_storage::journal::{Journal, JournalError, MemoryDisk, Options, Recov
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// For so long timers run at most, before it is looked at the clock again.
+/// The longest that a timer sleeps before the clock is read again.
 const TIMER_US_MAX: Micros = SECOND;
 
-/// What reaches a worker.
+/// An event queued for a worker.
 #[derive(Debug)]
 pub(crate) enum Input {
-    /// By this client; at this address, if it matters.
+    /// The connection, the client, and optionally the local address.
     Connected(ConnId, usize, Option<String>),
     Received(ConnId, Vec<u8>),
     Ended(ConnId),
     Disconnected(ConnId),
-    /// What only the outside knows of the node.
+    /// The runtime's part of the node's status.
     Observed(JobId, Box<Outside>),
-    /// The outside answers a client.
+    /// The runtime's reply to a client.
     Controlled {
         conn: ConnId,
         slot: u64,
@@ -48,33 +48,33 @@ pub(crate) enum Input {
     DiskFree(u64),
     ReserveUsed(bool),
     Throttled(bool),
-    /// In this session.
+    /// The peer and the session.
     PeerUp(NodeId, u64),
     PeerDown(NodeId),
     Peer(NodeId, Vec<u8>),
     Tick,
     Shutdown,
-    /// The cluster map is to be changed.
+    /// A request to change the cluster map.
     Change(u64, Box<Change>),
-    /// Another node knows this cluster map.
+    /// A cluster map from another node.
     Map(Box<ClusterMap>),
-    /// A stretch of a table was read ahead.
+    /// A read-ahead has completed.
     WasRead(WasRead),
     /// A shard gets an empty table.
     TableOpened(ShardId, SimTable),
 }
 
-/// A worker and what waits for it.
+/// A worker and its inbox.
 pub(crate) struct Slot {
     pub(crate) worker: Worker,
     pub(crate) inbox: VecDeque<Input>,
-    /// A turn is planned, and what the clock showed when it was.
+    /// If a turn is scheduled, the clock reading at the time of scheduling.
     pub(crate) turn: Option<quorate_node::Time>,
     /// When a tick is planned.
     pub(crate) tick_at: Option<Micros>,
     /// A tick waits in the inbox.
     pub(crate) ticks: bool,
-    /// The links that the worker was told are up, with their sessions.
+    /// The links reported to the worker as up, with their sessions.
     pub(crate) sessions: BTreeMap<NodeId, u64>,
 }
 
@@ -83,21 +83,20 @@ pub(crate) struct Process {
     pub(crate) slots: Vec<Slot>,
     pub(crate) journal: JournalProcess,
     pub(crate) store: StoreProcess,
-    /// When they are planned to be run.
+    /// When the journal and the store are scheduled to run.
     pub(crate) journal_at: Option<Micros>,
     pub(crate) store_at: Option<Micros>,
     /// Clients by connection, with the worker that serves them.
     pub(crate) conns: BTreeMap<ConnId, (usize, WorkerId)>,
     pub(crate) next_worker: WorkerId,
-    /// Where nodes come and go. Machines wait for its answers.
+    /// `None` in a static cluster. Callers are identified by machine index.
     pub(crate) membership: Option<MembershipDriver<usize>>,
     /// When the last message from one worker to another arrives.
     mail: BTreeMap<(WorkerId, WorkerId), Micros>,
 }
 
 impl Process {
-    /// When a message between two workers arrives that is meant to at `at`: not before an earlier
-    /// one.
+    /// Returns the arrival time of a message between workers: `at`, or later to keep FIFO order.
     pub(crate) fn mail_arrival(&mut self, from: WorkerId, to: WorkerId, at: Micros) -> Micros {
         let last = self.mail.entry((from, to)).or_default();
         *last = at.max(*last);
@@ -108,7 +107,7 @@ impl Process {
 /// How a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// Killed: the machine goes on, and writes what it was given.
+    /// The process is killed; unsynced writes still reach the disk.
     Killed,
     /// The machine loses power.
     PowerLoss,
@@ -124,38 +123,38 @@ pub(crate) struct DiskFault {
     pub(crate) busy_until: Micros,
 }
 
-/// See the module.
+/// A simulated machine.
 pub(crate) struct Machine {
     pub(crate) index: usize,
     pub(crate) clock: Clock,
     pub(crate) prng: Prng,
     pub(crate) process: Option<Process>,
-    /// Counts processes: what is meant for an earlier one is dropped.
+    /// The process's incarnation. Events for an earlier one are dropped.
     pub(crate) life: u32,
     pub(crate) paused_until: Micros,
-    /// If the whole machine stands still, since when.
+    /// When the machine was suspended, if it was.
     pub(crate) asleep_since: Option<Micros>,
     pub(crate) slow_us: Micros,
     pub(crate) slow_until: Micros,
     pub(crate) disk_fault: DiskFault,
     pub(crate) room: Room,
-    /// Its durable state was damaged, and it is not known that it has repaired itself.
+    /// Durable state was corrupted and is not yet known to be repaired.
     pub(crate) damaged: bool,
-    /// Since when it can answer for an eventual space by itself (`world/promptness.rs`).
+    /// Since when the node can serve the eventual space locally (`world/promptness.rs`).
     pub(crate) able_since: Option<Micros>,
-    /// What its release can do.
+    /// The feature level of its release.
     pub(crate) level: u32,
-    /// The newest cluster map on its disk, where nodes come and go and this one was let in.
+    /// The cluster map on disk; `None` in a static cluster and before joining.
     pub(crate) map: Option<ClusterMap>,
     /// It was removed from the cluster.
     pub(crate) removed: bool,
-    /// Which processes the nodes are, where there are copies of them.
+    /// Process identities, used to detect cloned nodes.
     pub(crate) starts: Starts,
     /// A start is planned.
     pub(crate) starting: bool,
-    /// A start looks for damage in tables; otherwise it shows when it is read.
+    /// Table corruption is detected at startup, rather than on a read.
     notices_damage: bool,
-    /// The journal is to rot before the next start.
+    /// The seed for corrupting the journal before the next start.
     pub(crate) rot: Option<u64>,
     sync_us: Micros,
     disk: MemoryDisk,
@@ -192,7 +191,7 @@ impl Machine {
         }
     }
 
-    /// Another machine with the same on its disks, on which nothing runs.
+    /// Clones a stopped machine with its disks.
     pub(crate) fn copy(&self) -> Self {
         assert!(self.process.is_none(), "a backup is made of a node that does not run");
         Self {
@@ -222,7 +221,7 @@ impl Machine {
         }
     }
 
-    /// Whether it last met that node as the process that runs there.
+    /// Whether this node has met the current process of `other`.
     pub(crate) fn has_met(&self, other: &Self) -> bool {
         let met = self.starts.met().get(&other.id()).map(|process| process.start);
         met.is_some() && met == other.starts.own().last().copied()
@@ -233,15 +232,15 @@ impl Machine {
         self.index as NodeId + 1
     }
 
-    /// When something happens that was planned for `at`, at which the machine stands still. Timers have
-    /// not counted on while it slept.
+    /// Returns the new time of an event that fell due during a pause. Timers do not advance while
+    /// the machine is suspended.
     pub(crate) fn goes_on_at(&self, at: Micros, is_timer: bool) -> Micros {
         let slept = self.asleep_since.filter(|_| is_timer);
         let left = slept.map_or(0, |since| at.saturating_sub(since).min(TIMER_US_MAX));
         self.paused_until + left
     }
 
-    /// Ends the process; the disks keep what they keep.
+    /// Ends the process. A power loss may lose or tear unsynced writes.
     pub(crate) fn stop(&mut self, end: End) {
         let Some(process) = self.process.take() else { return };
         self.life += 1;
@@ -258,8 +257,8 @@ impl Machine {
         });
     }
 
-    /// Damages a pair of a table or many; false if there is none. A later start may notice it, or
-    /// leave it to whoever reads.
+    /// Corrupts one or more pairs of a table, to be detected at startup or on a read. Returns false
+    /// if the table is empty.
     pub(crate) fn damage_table(&mut self, seed: u64) -> bool {
         let running = self.process.as_ref().map(|process| process.store.tables().len());
         let tables = running.unwrap_or(self.tables.len()) as u64;
@@ -277,7 +276,7 @@ impl Machine {
         self.process.iter().flat_map(|process| process.store.tables()).any(SimTable::is_damaged)
     }
 
-    /// Makes the disks full, or gives them room.
+    /// Fills or frees the disks.
     pub(crate) fn set_room(&mut self, room: Room) {
         self.room = room;
         let is_full = self.is_full();
@@ -291,7 +290,7 @@ impl Machine {
         self.room != Room::Everything
     }
 
-    /// The disk's next operation fails.
+    /// Makes the next disk operation fail.
     pub(crate) fn fail_disk(&mut self) {
         if let Some(process) = &mut self.process {
             let disk = process.journal.disk_mut();
@@ -299,14 +298,14 @@ impl Machine {
         }
     }
 
-    /// No operation of the disk fails any more, also not the next one.
+    /// Cancels a pending disk failure.
     pub(crate) fn mend_disk(&mut self) {
         if let Some(process) = &mut self.process {
             process.journal.disk_mut().fail_at = 0;
         }
     }
 
-    /// Starts the node from what its disks hold; says in words what it found.
+    /// Starts the node from its disks, and appends recovery notes to `found`.
     pub(crate) fn start(
         &mut self,
         now: Micros,
@@ -371,7 +370,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Opens the journal, or another one if it is rotten.
+    /// Opens the journal, or replaces it if it is corrupt.
     fn open_journal(
         &mut self,
         shape: &Shape,
@@ -385,7 +384,7 @@ impl Machine {
             id: 0x51 + self.id(),
         };
         let mut disk = std::mem::take(&mut self.disk);
-        // Whoever starts a node on a full disk makes room first.
+        // An operator would free space before starting a node.
         journal::set_room(&mut disk, Room::Everything);
         if let Some(seed) = self.rot.take()
             && !rot(&mut disk, &options, seed)
@@ -414,8 +413,8 @@ impl Machine {
     }
 }
 
-/// Flips a bit in what was synced, if one can be found whose damage is told from a torn tail: the
-/// very last frames have nothing after them that vouches for them, and are not promised.
+/// Flips a bit in synced data, and returns false if it finds none suitable. Corruption of the last
+/// frames is excluded, because it cannot be distinguished from a torn tail.
 fn rot(disk: &mut MemoryDisk, options: &Options, seed: u64) -> bool {
     const TRIES: usize = 20;
     let mut prng = Prng::new(seed);
@@ -434,7 +433,7 @@ fn rot(disk: &mut MemoryDisk, options: &Options, seed: u64) -> bool {
         }
         let bit = prng.below(used as u64 * 8);
         bytes[(bit / 8) as usize] ^= 1 << (bit % 8);
-        // Where the code takes a damaged frame for a good one, there are as many frames as before.
+        // A bug that accepts a corrupt frame leaves the count unchanged, so that case is kept.
         let hides = frames(&damaged).is_ok_and(|left| left < all);
         if !hides {
             *disk = damaged;
@@ -455,7 +454,7 @@ impl DiskFault {
     }
 }
 
-/// How long a machine's disks take, from now on.
+/// The current latency of a machine's disks.
 pub(crate) struct Pace<'a> {
     pub(crate) now: Micros,
     pub(crate) prng: &'a mut Prng,
@@ -464,7 +463,6 @@ pub(crate) struct Pace<'a> {
 }
 
 impl Machine {
-    /// The process and how long its disks take.
     pub(crate) fn process_and_pace(&mut self, now: Micros) -> Option<(&mut Process, Pace<'_>)> {
         let pace =
             Pace { now, prng: &mut self.prng, fault: &mut self.disk_fault, sync_us: self.sync_us };

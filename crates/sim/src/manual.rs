@@ -1,20 +1,19 @@
-//! A stage: the simulated world, run by its caller instead of by a seed's plan.
+//! Manual simulation: the caller drives the cluster, instead of a seeded schedule.
 //!
-//! The nodes are the production code with production timing. Nothing goes wrong unless the caller
-//! says so, time passes only when it says so, and its clients say what it wants. The same [`Setup`]
-//! and the same calls give the same run. `quorate lab` plays its experiments on one, and
-//! `quorate demo` paces one by the real clock.
+//! Nodes run production code with production timing. The caller injects every fault, advances time
+//! and sends all requests. The same [`Setup`] and the same calls give the same run. `quorate lab`
+//! runs its experiments this way, and `quorate demo` paces a cluster in real time.
 //!
 //! ```text
-//! manual/setup.rs    what the cluster looks like
+//! manual/setup.rs    the cluster's configuration
 //! manual/clients.rs  connections, requests and replies
-//! manual/faults.rs   what can be broken and mended
-//! manual/cluster.rs  joins, spaces, and who leads what
-//! manual/runtime.rs  what a node's other threads would see and answer
+//! manual/faults.rs   injecting and healing faults
+//! manual/cluster.rs  joins, spaces, replicas and leaders
+//! manual/runtime.rs  a stand-in for the runtime around the workers
 //! ```
 //!
-//! Nodes are numbered from 0; a node's id is its number plus one. A stage keeps no history of what
-//! the nodes write, so it can run for days, and leaves it to its caller to judge their replies.
+//! Nodes are numbered from 0; a node's id is its number plus one. No history of writes is kept, so
+//! a cluster can run for days. Checking the replies is up to the caller.
 
 mod clients;
 mod cluster;
@@ -34,11 +33,11 @@ use quorate_node::{Effect, ShardEvent, WorkerId};
 use quorate_resp::Value;
 use std::collections::VecDeque;
 
-/// Events that nobody has taken.
-/// At the bound: the oldest is forgotten.
+/// Events that the caller has not taken.
+/// At the bound: the oldest is dropped.
 const EVENTS_MAX: usize = 1_024;
 
-/// See the module.
+/// A simulated cluster that its caller drives.
 pub struct ManualCluster {
     world: World,
     clients: clients::Connections,
@@ -48,36 +47,36 @@ pub struct ManualCluster {
     events: VecDeque<Event>,
 }
 
-/// Something that a node would write to its log.
+/// An event that a real node would log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Event {
-    /// When.
+    /// The simulated time.
     pub at: Micros,
-    /// Which node.
+    /// The reporting node.
     pub node: usize,
-    /// What.
+    /// The event.
     pub what: Happened,
 }
 
 /// See [`Event`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Happened {
-    /// Something became of a shard.
+    /// An event of a shard.
     Shard(ShardEvent),
-    /// In words.
+    /// A free-text notice.
     Notice(String),
     /// A link came up or broke.
     Link {
         /// The node at the other end.
         peer: usize,
-        /// Whether there is one now.
+        /// Whether the link is now up.
         up: bool,
     },
     /// The answer to [`ManualCluster::change`].
     Changed(Value),
 }
 
-/// What the world tells its stage.
+/// A notification from the world to the manual cluster.
 #[derive(Debug)]
 pub(crate) enum Cue {
     Started { node: usize },
@@ -120,7 +119,7 @@ impl ManualCluster {
         Ok(stage)
     }
 
-    /// How many nodes there are, spare ones included.
+    /// Returns the number of nodes, including spares.
     pub fn nodes(&self) -> usize {
         self.nodes.len()
     }
@@ -130,23 +129,24 @@ impl ManualCluster {
         self.world.now
     }
 
-    /// When something happens next, unless the caller does something first.
+    /// Returns the time of the next scheduled event.
     pub fn next_at(&self) -> Micros {
         let own = self.outside.next_at().min(self.joining.next_at());
         self.world.queue.next_at().map_or(own, |at| at.min(own))
     }
 
-    /// Lets so much time pass.
+    /// Advances time by `us`.
     pub fn run_for(&mut self, us: Micros) {
         self.run_until(self.now().saturating_add(us));
     }
 
-    /// Lets time pass until `end`.
+    /// Advances time to `end`.
     pub fn run_until(&mut self, end: Micros) {
         while self.step(end) {}
     }
 
-    /// Lets the next thing happen, if that is by `end`. Otherwise it is `end`, and this returns false.
+    /// Processes the next event if it is due by `end`. Otherwise advances to `end` and returns
+    /// false.
     pub fn step(&mut self, end: Micros) -> bool {
         let at = self.next_at();
         if at > end || self.failure().is_some() {
@@ -172,7 +172,8 @@ impl ManualCluster {
         true
     }
 
-    /// Lets time pass until `is_done`, which is asked every millisecond; false if that takes too long.
+    /// Runs until `is_done`, which is polled every millisecond. Returns false on timeout or
+    /// failure.
     pub fn wait_for(
         &mut self,
         patience_us: Micros,
@@ -188,12 +189,12 @@ impl ManualCluster {
         true
     }
 
-    /// What a node did that must not be. Nothing happens from then on.
+    /// Returns the violation that stopped the simulation, if any.
     pub fn failure(&self) -> Option<&str> {
         self.world.violation.as_deref()
     }
 
-    /// What the nodes have told since this was last called.
+    /// Returns the events since the last call.
     pub fn take_events(&mut self) -> Vec<Event> {
         self.events.drain(..).collect()
     }
@@ -203,20 +204,20 @@ impl ManualCluster {
         self.world.trace.tell(self.world.now, || what);
     }
 
-    /// The story so far, if one is kept. Another one begins, and with it another hash.
+    /// Takes the story, if one is kept, and starts a new story and trace hash.
     pub fn take_story(&mut self) -> Option<Story> {
         let story = self.world.trace.take_story()?;
         self.world.trace = Trace::with_story();
         Some(story)
     }
 
-    /// A hash over everything that happened.
+    /// Returns the hash of all events so far.
     pub fn trace_hash(&self) -> u64 {
         self.world.trace.hash()
     }
 
     fn take_cues(&mut self) {
-        // What is done about one may bring others.
+        // Handling a cue may produce more.
         while let Some(cues) = self.world.cues.as_mut().filter(|cues| !cues.is_empty()) {
             for cue in std::mem::take(cues) {
                 self.on_cue(cue);
@@ -231,7 +232,7 @@ impl ManualCluster {
                 self.outside.on_linked(node, peer);
                 self.note(node, Happened::Link { peer, up: true });
             }
-            // A process that ends tells nobody of its links.
+            // A dead process logs nothing.
             Cue::Unlinked { node, .. } if self.world.machines[node].process.is_none() => {}
             Cue::Unlinked { node, peer, by_peer } => {
                 self.outside.on_unlinked(node, peer, by_peer);

@@ -1,12 +1,12 @@
-//! The network between the nodes: for each pair a stream in each direction, sessions over it, and
-//! what may happen to a packet.
+//! The simulated network: a stream in each direction between each pair of nodes, sessions on top,
+//! and packet faults.
 //!
-//! A packet is one frame of a link, or a segment of a long one. It takes the latency of the two
-//! regions and some jitter, and as in TCP it does not overtake what was sent before, unless a fault
-//! has it do so. Packets over a cut link are lost, or wait for it to heal, as a run's shape decides.
+//! A packet is one frame of a link, or a segment of a long frame. Its delay is the latency between
+//! the regions plus jitter. As in TCP, packets arrive in order, unless a fault reorders them.
+//! Depending on the seed, a cut link drops packets or holds them until it heals.
 //!
-//! The node with the lower number dials. [`Payload::Dial`] asks, [`Payload::Accept`] answers, and
-//! [`Payload::Reset`] tells that there is no such session (any more).
+//! The node with the lower number connects with [`Payload::Dial`], and its peer replies with
+//! [`Payload::Accept`]. [`Payload::Reset`] reports a closed or unknown session.
 
 use crate::chance::{between, ppm};
 use crate::fault::Noise;
@@ -18,10 +18,10 @@ use quorate_node::peer_session::Link;
 use quorate_node::process_identity::Greeting;
 use std::collections::VecDeque;
 
-/// What a lost packet is late by when it is sent again.
+/// The delay of a retransmission.
 const RESEND: Micros = 200 * MILLISECOND;
 
-/// What takes longer to carry arrives in segments: as over TCP, the link is not silent meanwhile.
+/// Frames that take longer to transmit are segmented, so that the link does not seem silent.
 const SEGMENT: Micros = 100 * MILLISECOND;
 
 /// The first and the longest pause between two attempts to connect.
@@ -52,11 +52,11 @@ pub(crate) struct Packet {
 pub(crate) struct End {
     pub(crate) link: Link,
     pub(crate) session: u64,
-    /// Where there are copies: how far both ends are in telling who they are.
+    /// The identity handshake, in runs with cloned nodes.
     pub(crate) greeting: Option<Greeting>,
-    /// The workers know.
+    /// The link has been reported to the workers as up.
     pub(crate) up: bool,
-    /// When the link is to be looked at.
+    /// When the link's timer fires.
     pub(crate) wake_at: Option<Micros>,
 }
 
@@ -65,11 +65,11 @@ pub(crate) struct End {
 struct Lane {
     cuts: u32,
     extra_us: Micros,
-    /// When all that was sent so far is on its way.
+    /// When all queued bytes will have been transmitted.
     free_us: Micros,
-    /// When the last packet that keeps the order arrives.
+    /// When the last in-order packet arrives.
     last_us: Micros,
-    /// What waits for the link to heal.
+    /// Packets held until the link heals.
     held: VecDeque<Packet>,
     /// This end's session with the other node.
     end: Option<End>,
@@ -78,7 +78,7 @@ struct Lane {
     backoff_us: Micros,
 }
 
-/// See the module.
+/// The links between all machines.
 #[derive(Debug)]
 pub(crate) struct Net {
     nodes: usize,
@@ -98,9 +98,8 @@ pub(crate) struct Net {
 }
 
 impl Net {
-    /// The network of a cluster.
     pub(crate) fn new(shape: &Shape, mut prng: Prng) -> Self {
-        // Copies are where the first node is.
+        // Clones run in the first node's region.
         let nodes = shape.nodes + usize::from(shape.copies);
         let region = |node: usize| shape.regions[node % shape.nodes];
         let pairs = (0..nodes * nodes).map(|i| (region(i / nodes), region(i % nodes)));
@@ -125,7 +124,7 @@ impl Net {
         if self.link_bytes_us == 0 { usize::MAX } else { (self.link_bytes_us * SEGMENT) as usize }
     }
 
-    /// Sends a packet: what arrives, and when.
+    /// Sends a packet, and appends the resulting deliveries to `arrivals`.
     pub(crate) fn send(
         &mut self,
         now: Micros,
@@ -175,7 +174,7 @@ impl Net {
         arrivals.push((at, packet));
     }
 
-    /// A packet arrives, unless its way is cut.
+    /// Returns an arriving packet, unless a cut drops or holds it.
     pub(crate) fn arrive(&mut self, packet: Packet) -> Option<Packet> {
         let lane = &mut self.lanes[packet.from * self.nodes + packet.to];
         if lane.cuts == 0 && lane.held.is_empty() {
@@ -189,7 +188,7 @@ impl Net {
         None
     }
 
-    /// A new session.
+    /// Allocates a session id.
     pub(crate) fn new_session(&mut self) -> u64 {
         self.last_session += 1;
         self.last_session
@@ -200,18 +199,18 @@ impl Net {
         &mut self.lanes[node * self.nodes + peer].end
     }
 
-    /// The same, to look at.
+    /// Like [`Self::end`], but read-only.
     pub(crate) fn end_of(&self, node: usize, peer: usize) -> Option<&End> {
         self.lanes[node * self.nodes + peer].end.as_ref()
     }
 
-    /// Whether `node` is to plan an attempt to connect to `peer`; then it has.
+    /// Marks a dial as scheduled. Returns false if one already is, or a session exists.
     pub(crate) fn begins_dialing(&mut self, node: usize, peer: usize) -> bool {
         let lane = &mut self.lanes[node * self.nodes + peer];
         lane.end.is_none() && !std::mem::replace(&mut lane.dialing, true)
     }
 
-    /// The planned attempt has come; false if it is not needed.
+    /// Clears the scheduled dial, and returns whether it is still needed.
     pub(crate) fn dials(&mut self, node: usize, peer: usize) -> bool {
         let lane = &mut self.lanes[node * self.nodes + peer];
         lane.dialing = false;
@@ -227,7 +226,7 @@ impl Net {
         wait / 2 + self.prng.below(wait / 2 + 1) + round_trip
     }
 
-    /// A session came up.
+    /// Resets the backoff once a session is up.
     pub(crate) fn connected(&mut self, node: usize, peer: usize) {
         self.lanes[node * self.nodes + peer].backoff_us = 0;
     }
@@ -249,17 +248,17 @@ impl Net {
         self.lanes[from * self.nodes + to].cuts > 0
     }
 
-    /// Packets over a cut link are lost, whatever the seed says.
+    /// Makes cut links drop packets, regardless of the seed.
     pub(crate) fn drop_at_cuts(&mut self) {
         self.cuts_drop = true;
     }
 
-    /// By how much a link is slower than it should be.
+    /// Returns a link's added latency.
     pub(crate) fn extra_us(&self, a: usize, b: usize) -> Micros {
         self.lanes[a * self.nodes + b].extra_us
     }
 
-    /// Ends a cut; what waited arrives soon, in order.
+    /// Heals a cut. Held packets arrive soon, in order.
     pub(crate) fn mend(
         &mut self,
         now: Micros,
@@ -276,7 +275,7 @@ impl Net {
         }
     }
 
-    /// Makes a link slower by so much, or faster again.
+    /// Adds to a link's latency; `extra_us` may be negative.
     pub(crate) fn slow(&mut self, a: usize, b: usize, extra_us: i64) {
         for lane in [a * self.nodes + b, b * self.nodes + a] {
             let lane = &mut self.lanes[lane];
@@ -284,12 +283,10 @@ impl Net {
         }
     }
 
-    /// Noise begins.
     pub(crate) fn begin_noise(&mut self, noise: Noise) {
         self.noise.push(noise);
     }
 
-    /// Noise ends.
     pub(crate) fn end_noise(&mut self, noise: Noise) {
         if let Some(at) = self.noise.iter().position(|n| *n == noise) {
             self.noise.remove(at);

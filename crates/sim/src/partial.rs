@@ -1,14 +1,14 @@
-//! Partial partitions: no node reaches a majority but one, and that one has missed the last writes.
+//! Partial partitions: only one node, the hub, reaches a quorum, and its log is stale.
 //!
 //! ```text
 //!   a ─ b           a   b            a     b
 //!   │ ╳ │   hub     │   │               ╲ ╱          star: all reach the hub only
 //!   c ─ d           c   d            c ─ hub ─ d     chain: the hub is in the middle
-//!   the hub is cut off, and      first all are alone for a moment: a leader that is left would
-//!   the others go on writing     tell the hub what it has missed
+//!   the hub is cut off, and      first all are isolated briefly: a surviving leader would
+//!   the others keep writing      bring the hub up to date
 //! ```
 //!
-//! By Raft's rule no shard has a leader until this ends; by Paxos' rule the hub leads.
+//! With Raft elections no shard has a leader until the partition heals; with Paxos the hub leads.
 
 use crate::chance::{between, magnitude, one, ppm};
 use crate::fault::{Fault, Planned};
@@ -19,7 +19,7 @@ use quorate_base::Prng;
 /// With fewer nodes the old leader and the hub are a majority.
 pub(crate) const NODES_MIN: usize = 4;
 
-/// Draws such faults for a run that lasts until `end`.
+/// Draws partial partitions for a run that lasts until `end`.
 pub(crate) fn schedule(prng: &mut Prng, shape: &Shape, end: Micros) -> Vec<Planned> {
     let mut planned = Vec::new();
     let mut at = between(prng, SECOND, 3 * SECOND);

@@ -1,5 +1,4 @@
-//! What is going to happen, in the order of simulated time; what is due at the same moment happens
-//! in the order in which it was planned.
+//! The event queue. Events are ordered by simulated time, then by insertion.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -13,11 +12,11 @@ pub const SECOND: Micros = 1_000_000;
 /// A millisecond.
 pub const MILLISECOND: Micros = 1_000;
 
-/// Things to come.
+/// Pending events.
 #[derive(Debug)]
 pub(crate) struct Queue<T> {
-    /// When, in which turn of planning, and where in `things`: small, because a heap moves its
-    /// elements a lot.
+    /// Time, sequence number and index into `things`. Kept small, because the heap moves its
+    /// elements often.
     heap: BinaryHeap<Reverse<(Micros, u64, usize)>>,
     planned: u64,
     things: Vec<Option<T>>,
@@ -25,12 +24,11 @@ pub(crate) struct Queue<T> {
 }
 
 impl<T> Queue<T> {
-    /// Nothing to come.
     pub(crate) fn new() -> Self {
         Self { heap: BinaryHeap::new(), planned: 0, things: Vec::new(), free: Vec::new() }
     }
 
-    /// Plans `what` for the moment `at`.
+    /// Schedules `what` for the time `at`.
     pub(crate) fn push(&mut self, at: Micros, what: T) {
         let place = self.free.pop().unwrap_or_else(|| {
             self.things.push(None);
@@ -41,14 +39,14 @@ impl<T> Queue<T> {
         self.heap.push(Reverse((at, self.planned, place)));
     }
 
-    /// What comes next, with its time.
+    /// Removes the next event and returns it with its time.
     pub(crate) fn pop(&mut self) -> Option<(Micros, T)> {
         let Reverse((at, _, place)) = self.heap.pop()?;
         self.free.push(place);
         Some((at, self.things[place].take().expect("it was put there when it was planned")))
     }
 
-    /// When something comes next.
+    /// Returns the time of the next event.
     pub(crate) fn next_at(&self) -> Option<Micros> {
         self.heap.peek().map(|Reverse((at, ..))| *at)
     }

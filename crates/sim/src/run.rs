@@ -1,4 +1,4 @@
-//! One seed from beginning to end.
+//! Runs one seed, and shrinks its fault schedule if it fails.
 
 use crate::EventualLoad;
 use crate::chance::{between, magnitude, one, part};
@@ -14,7 +14,7 @@ use quorate_node::WorkerId;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// What to run. What is `None`, each seed decides.
+/// The options of a run. The seed chooses every value that is `None`.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Nodes, up to [`crate::NODES_MAX`].
@@ -25,19 +25,20 @@ pub struct Options {
     pub shards: Option<u32>,
     /// Clients.
     pub clients: Option<usize>,
-    /// Simulated time with faults. Some more follows, in which everything must settle.
+    /// The length of the fault phase. A fault-free phase follows, in which the cluster must
+    /// recover.
     pub faults_us: Micros,
-    /// Which faults may happen; each seed takes some of them.
+    /// The allowed kinds of faults. Each seed enables a subset.
     pub kinds: Vec<Kind>,
-    /// Each seed takes all of them.
+    /// Enable all of `kinds` in every seed.
     pub all_kinds: bool,
-    /// The cluster begins as one node; others join, are emptied, and leave.
+    /// The cluster starts as one node; others join, are drained, and leave.
     pub grows: bool,
-    /// In one that grows, shards are split and merged as well, and spaces come and go.
+    /// A growing cluster also splits and merges shards, and creates and drops spaces.
     pub reshapes: bool,
-    /// Copies of nodes are started beside them, in a cluster whose nodes are fixed.
+    /// Clones of nodes are started next to the originals, in a static cluster.
     pub copies: bool,
-    /// The clients' keys are in an eventual space, in a cluster that grows. They have a load of their own.
+    /// Clients use an eventual space in a growing cluster, with their own loads.
     pub eventual: bool,
     /// How shards elect their leaders.
     pub elections: Option<ElectionRule>,
@@ -45,9 +46,9 @@ pub struct Options {
     pub load: Option<&'static str>,
     /// How often a failing run is repeated with fewer faults.
     pub shrink_max: usize,
-    /// A run that keeps its promises is told as well.
+    /// Record a story even if the run passes.
     pub tells: bool,
-    /// Around which moment; that of its last fault if none is given.
+    /// The time that the story centres on; by default that of the last fault.
     pub focus: Option<Micros>,
 }
 
@@ -74,7 +75,7 @@ impl Default for Options {
     }
 }
 
-/// What a run did.
+/// The statistics of one or more runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// Simulated time.
@@ -95,17 +96,16 @@ pub struct Stats {
     pub packets_damaged: u64,
     /// Faults by name.
     pub faults: BTreeMap<&'static str, u64>,
-    /// By how shards elect their leaders: the replies to clients during star partitions, and how many of
-    /// them were errors.
+    /// By election rule: the replies during star partitions, and the errors among them.
     pub stars: BTreeMap<&'static str, (u64, u64)>,
-    /// The rare paths that the nodes came by.
+    /// The rare paths that the nodes reached.
     pub reached: Reached,
     /// How the workload's operations ended.
     pub tally: Tally,
 }
 
 impl Stats {
-    /// Adds what another run did.
+    /// Adds the statistics of another run.
     pub fn add(&mut self, other: &Self) {
         self.simulated_us += other.simulated_us;
         self.events += other.events;
@@ -132,7 +132,7 @@ impl Stats {
     }
 }
 
-/// What a seed gave.
+/// The result of a seed.
 #[derive(Clone, Debug)]
 pub struct Outcome {
     /// The seed.
@@ -141,24 +141,24 @@ pub struct Outcome {
     pub shape: Shape,
     /// A hash over everything that happened.
     pub trace_hash: u64,
-    /// What it did.
+    /// The run's statistics.
     pub stats: Stats,
-    /// The promise that was broken.
+    /// The violation, if any.
     pub failure: Option<Failure>,
-    /// Where all were kept: the part of the run around its focus, if it was to be told.
+    /// The events around the focus of a passing run, if requested.
     pub story: Option<Story>,
 }
 
-/// A run that broke a promise.
+/// A run that violated a guarantee.
 #[derive(Clone, Debug)]
 pub struct Failure {
-    /// Which promise, and how.
+    /// The original violation.
     pub what: String,
-    /// The faults that are enough to break one, as far as tried.
+    /// The smallest failing fault schedule found.
     pub faults: Vec<Planned>,
     /// How many faults the seed had planned.
     pub faults_planned: usize,
-    /// Which promise these faults break.
+    /// The violation under the shrunk schedule.
     pub shrunk_what: String,
     /// The last part of the run with these faults.
     pub story: Story,
@@ -166,7 +166,7 @@ pub struct Failure {
     pub ended_us: Micros,
 }
 
-/// Runs a seed. If it breaks a promise, looks for a smaller schedule that does and tells its story.
+/// Runs a seed. On failure, shrinks the fault schedule and records the story of the shrunk run.
 pub fn run_seed(seed: u64, options: &Options) -> Outcome {
     // Databases and users need a cluster that nodes can join.
     let grows = options.grows || options.load == Some("equivalence");
@@ -204,8 +204,8 @@ fn run_once(
 ) -> Run {
     let load = make_load(seed, shape, &faults, options);
     let mut world = World::new(seed, shape.clone(), faults, load, trace);
-    // An assertion of the node is a broken promise like any other. The world is not used
-    // afterwards but for what it has counted.
+    // A failed assertion is a violation too. After a panic only the world's counters and trace are
+    // read.
     let ended = catch_unwind(AssertUnwindSafe(|| {
         world.run(shape.warm_up_us() + options.faults_us);
         world.restore_backup(match shape.eventual_load() {
@@ -242,14 +242,14 @@ fn run_once(
 
 /// The name of a seed's workload.
 fn draw_load(seed: u64, shape: &Shape, options: &Options) -> &'static str {
-    // How wrong a clock may be is unbounded when it jumps: expiry can then be at any time.
+    // With clock jumps the error is unbounded, so a key could expire at any time.
     let fits = |name: &&str| *name != "expiry" || !shape.kinds.contains(&Kind::Clock);
     let apart =
         ["spans", "together", "waits", "groups", "scans", "blobs", "backups", "equivalence"];
     let drawable = load::NAMES.into_iter().filter(|name| !apart.contains(name));
     let names: Vec<&str> = drawable.filter(fits).collect();
     let drawn = match one(&mut part(seed, 5), &names) {
-        // A draw of its own, so that all other seeds do what they did before there were spans.
+        // Separate generators, so that adding a load does not change unrelated seeds.
         "transfers" if part(seed, 9).below(2) == 0 => "spans",
         "counters" if part(seed, 10).below(2) == 0 => "together",
         "queues" if part(seed, 12).below(2) == 0 => "waits",
@@ -266,7 +266,7 @@ fn draw_load(seed: u64, shape: &Shape, options: &Options) -> &'static str {
 /// The workload of a seed.
 fn make_load(seed: u64, shape: &Shape, faults: &[Planned], options: &Options) -> Box<dyn Load> {
     let mut prng = part(seed, 5);
-    // The first draw is that of the load.
+    // Skip the draw that chose the load.
     prng.next_u64();
     let load_options = load::Options {
         clients: shape.clients,
@@ -324,7 +324,8 @@ fn explain(
     }
 }
 
-/// Removes halves, quarters and so on of `faults` as long as the rest fails, within so many tries.
+/// Removes halves, quarters and so on of `faults` while the rest still fails, in at most
+/// `tries_max` runs.
 fn shrink(
     mut faults: Vec<Planned>,
     tries_max: usize,

@@ -1,4 +1,4 @@
-//! What a seed decides before anything happens: the cluster's shape and its knobs.
+//! The configuration that a seed draws before the run: the cluster's shape and knobs.
 
 use crate::chance::{between, magnitude, one, part, ppm};
 use crate::manual::Site;
@@ -18,10 +18,10 @@ use quorate_node::config::{
 use quorate_node::{Config, Durability, WorkerId};
 use std::collections::BTreeSet;
 
-/// The most nodes of a cluster here.
+/// The largest simulated cluster.
 pub const NODES_MAX: usize = 7;
 
-/// What nodes call their release. A seed's run must not change with the real one.
+/// The version that nodes report. It is fixed, so that a release does not change a seed's run.
 pub(crate) const VERSION: &str = "0.0.0";
 
 /// Pieces of long messages that a link carries in one round trip (`node/src/links/pieces.rs`).
@@ -31,7 +31,7 @@ const PIECES_PER_ROUND_TRIP: u64 = 16;
 /// shards grow faster than their snapshots are sent, and no deadline for placement can be met.
 const LONG_BYTES_PER_SECOND_MIN: u64 = 100_000;
 
-/// Of each shard of a growing cluster.
+/// Replicas per shard in a growing cluster.
 const REPLICAS: u8 = 3;
 
 /// Keys the place hash of all nodes.
@@ -42,51 +42,50 @@ const PLACE_SEED: u64 = 7;
 pub struct Shape {
     /// How many nodes.
     pub nodes: usize,
-    /// The first node is the whole cluster until others have joined; so many nodes come in all.
+    /// The cluster starts as one node and grows to `nodes`.
     pub grows: bool,
-    /// Shards are split and merged, and spaces come and go.
+    /// Shards are split and merged, and spaces are created and dropped.
     pub reshapes: bool,
-    /// Copies of nodes are started beside them.
+    /// Clones of nodes are started next to the originals.
     pub copies: bool,
-    /// In one that grows, the space that has the clients' keys, if that is an eventual one.
+    /// The eventual space that holds the clients' keys, if any. Requires `grows`.
     pub eventual: Option<EventualSpace>,
-    /// In one that grows, the node that holds no data, if there is one.
+    /// The node that holds no data, if any. Requires `grows`.
     pub gateway: Option<usize>,
-    /// In one that grows, the zone of each node.
+    /// The zone of each node in a growing cluster.
     pub zones: Vec<usize>,
-    /// What the nodes can do that the cluster begins with. If that is less than [`LEVEL`] they are
-    /// upgraded one after the other.
+    /// The initial feature level. If it is below [`LEVEL`], a rolling upgrade follows.
     pub level: u32,
-    /// In one that grows, clients follow redirects to the node that leads a key.
+    /// Clients follow `MOVED` redirects. Requires `grows`.
     pub follows: bool,
     /// Workers of each node.
     pub workers: WorkerId,
-    /// Shards of the only space.
+    /// Shards of the default space.
     pub shards: u32,
-    /// What the space promises.
+    /// Whether the default space has relaxed durability.
     pub relaxed: bool,
-    /// What reads rest on.
+    /// How a leader confirms its leadership for reads.
     pub reads: Proof,
     /// How shards elect their leaders.
     pub elections: ElectionRule,
     /// The region of each node.
     pub regions: Vec<usize>,
-    /// One way between two regions, in microseconds.
+    /// The one-way latency between each pair of regions.
     pub latency_us: Vec<Vec<Micros>>,
     /// Clients.
     pub clients: usize,
     pub(crate) knobs: Knobs,
     pub(crate) kinds: Vec<Kind>,
-    /// On a stage, what the nodes and their regions are called.
+    /// The node and region names of a manual cluster.
     pub(crate) sites: Vec<Site>,
 }
 
-/// How an eventual space begins.
+/// The initial configuration of an eventual space.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventualSpace {
     /// Its shards.
     pub shards: u32,
-    /// The copies of each.
+    /// Replicas per shard.
     pub copies: u8,
     /// What its clients do.
     pub load: EventualLoad,
@@ -94,7 +93,7 @@ pub struct EventualSpace {
     pub warm_up_us: Micros,
 }
 
-/// How large and how fast things are.
+/// Sizes, thresholds and latencies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Knobs {
     pub(crate) flush_bytes: usize,
@@ -102,45 +101,44 @@ pub(crate) struct Knobs {
     pub(crate) memory_bytes: u64,
     pub(crate) segment_bytes: u64,
     pub(crate) tail_bytes_max: u64,
-    /// Writes wait while what the tables lack takes more than this in the journal.
+    /// Writes are throttled while the journal holds more unflushed bytes than this.
     pub(crate) throttle_bytes: u64,
-    /// A sync of the journal.
+    /// The mean latency of a journal sync.
     pub(crate) sync_us: Micros,
-    /// Between something that reaches a worker and its turn, at most.
+    /// The longest delay between an input and the worker's turn.
     pub(crate) loop_us: Micros,
-    /// Between two workers of a node, at most; 0: at once.
+    /// The longest delay of a message between workers; 0 is immediate.
     pub(crate) mail_us: Micros,
-    /// A worker takes only some of what waits, in so many of a million turns.
+    /// The chance that a turn handles only part of the inbox.
     pub(crate) partial_ppm: u64,
     /// How far a packet's delay varies, in thousandths.
     pub(crate) jitter: u64,
-    /// What a link carries in a microsecond; 0: as much as there is.
+    /// Link bandwidth in bytes per microsecond; 0 is unlimited.
     pub(crate) link_bytes_us: u64,
-    /// A client and its node, one way.
+    /// The one-way latency between a client and its node.
     pub(crate) client_us: Micros,
-    /// Between a client's reply and its next request, at most.
+    /// The longest pause between a reply and the client's next request.
     pub(crate) think_us: Micros,
-    /// A worker's turn goes by what the clock showed when it was due, not when it began.
+    /// A turn uses the clock reading from when it was scheduled, not from when it starts.
     pub(crate) stale_turns: bool,
-    /// What a log spends on entries for a follower that is behind.
+    /// Bytes of log entries retained for a lagging follower.
     pub(crate) retained_bytes: usize,
-    /// Shards with more bytes or requests a second are split, where shards change; 0: none.
+    /// The size and the request rate at which a shard splits; 0 disables each.
     pub(crate) shard_bytes_max: u64,
     pub(crate) shard_load_max: u64,
-    /// Over how long their load is measured.
+    /// The window over which the request rate is measured.
     pub(crate) load_window_ms: Millis,
-    /// How much they hand over to each other in one piece: often so little that most collections go
-    /// in several.
+    /// The size of a migration piece, often so small that most collections need several.
     pub(crate) piece_bytes: usize,
     pub(crate) load_pairs: usize,
-    /// What goes in pieces into logs and to other nodes: often nearly everything.
+    /// Longer log entries and messages are split into pieces. Often that is nearly all.
     pub(crate) long_bytes: usize,
-    /// What a copy keeps for others before it has them retired.
+    /// The backlog that an eventual replica keeps for its peers before they are retired.
     pub(crate) backlog_bytes: u64,
 }
 
 impl Shape {
-    /// What `seed` decides where `options` leave it open.
+    /// Draws the values that `options` leaves open.
     pub(crate) fn draw(seed: u64, options: &Options) -> Self {
         if options.eventual {
             return Self::draw_eventual(seed, options);
@@ -153,10 +151,10 @@ impl Shape {
         let mut kinds = kinds;
         if options.grows {
             nodes = options.nodes.unwrap_or(nodes.max(4)).clamp(2, NODES_MAX);
-            // While one node has everything nobody could repair it.
+            // A single node could not repair bit rot.
             kinds.retain(|kind| *kind != Kind::Rot);
         }
-        // What relaxed durability may lose in a crash, no checker could tell from a fault of ours.
+        // The checkers cannot distinguish the losses that relaxed durability allows from bugs.
         let loses_memory = |kind: &Kind| {
             matches!(kind, Kind::Crash | Kind::Disk | Kind::Rot | Kind::Targeted | Kind::Partial)
         };
@@ -174,7 +172,7 @@ impl Shape {
             eventual: None,
             gateway: options.grows.then(|| draw_gateway(seed, nodes)).flatten(),
             zones: draw_zones(seed, nodes),
-            // An upgraded node may be killed, which costs what relaxed durability may lose.
+            // An upgrade may kill a node, which loses writes under relaxed durability.
             level: if options.grows && !relaxed { draw_level(seed) } else { LEVEL },
             follows: options.grows && ppm(&mut part(seed, 17), 300_000),
             workers,
@@ -186,7 +184,7 @@ impl Shape {
             latency_us: draw_latency(&mut prng, regions_count),
             clients: options.clients.unwrap_or(between(&mut prng, 2, 8) as usize).max(1),
             knobs: Knobs {
-                // Of 0 and so small that the loads reach it.
+                // Either disabled or small enough for the loads to reach.
                 shard_bytes_max: one(&mut sizing, &[0, 4 << 10, 16 << 10, 64 << 10]) * reshapes,
                 shard_load_max: one(&mut sizing, &[0, 100, 300, 1_000]) * reshapes,
                 load_window_ms: between(&mut sizing, 200, 1_000),
@@ -248,7 +246,7 @@ impl Shape {
         self.eventual.as_ref().map(|space| space.load)
     }
 
-    /// Links that carry only so much, and pieces in which several MiB get along.
+    /// Limits link bandwidth, and picks piece sizes that suit values of several MiB.
     pub(crate) fn fit_big_values(&mut self, seed: u64) {
         let mut prng = part(seed, 29);
         self.knobs.link_bytes_us = one(&mut prng, &[0, 30, 100, 1_000]);
@@ -257,7 +255,7 @@ impl Shape {
         self.knobs.load_pairs = one(&mut prng, &[LOAD_PAIRS, 100]);
     }
 
-    /// Plain clients that hardly pause, and nodes that know every command from the start.
+    /// Configures the `equivalence` load: no redirects, short pauses, and the newest feature level.
     /// Only a healthy cluster must deliver every message, so some seeds have no faults.
     pub(crate) fn fit_one_stream(&mut self, seed: u64, options: &Options) {
         if !options.all_kinds && ppm(&mut part(seed, 92), 200_000) {
@@ -277,7 +275,7 @@ impl Shape {
         (self.nodes - 1) / 2
     }
 
-    /// Each node with each other.
+    /// Returns all ordered pairs of distinct nodes.
     pub(crate) fn pairs(&self) -> impl Iterator<Item = (usize, usize)> + use<> {
         let nodes = self.nodes;
         (0..nodes).flat_map(move |a| (0..nodes).map(move |b| (a, b))).filter(|(a, b)| a != b)
@@ -294,7 +292,7 @@ impl Shape {
         }
     }
 
-    /// What a node says of itself that can do what came with `level`.
+    /// Returns a node's entry in the cluster map, at feature level `level`.
     pub(crate) fn member(&self, node: usize, level: u32) -> Member {
         let numbered = Member {
             name: format!("node-{}", node + 1),
@@ -310,7 +308,7 @@ impl Shape {
             return numbered;
         };
         let version = self.version().into();
-        // Nodes that clients reach on one host are on one host.
+        // The peer address uses the host of the client address.
         let peer_address = match client_address.rsplit_once(':') {
             Some((host, _)) => format!("{host}:{}", 7_379 + node),
             None => numbered.peer_address.clone(),
@@ -319,12 +317,12 @@ impl Shape {
         Member { name, region, zone, peer_address, client_address, version, ..numbered }
     }
 
-    /// Where a node on a stage is said to listen for clients.
+    /// Returns the client address that a node of a manual cluster advertises.
     pub(crate) fn site_address(&self, node: usize) -> Option<String> {
         self.sites.get(node).map(|site| site.client_address.clone()).filter(|it| !it.is_empty())
     }
 
-    /// What nodes call their release.
+    /// Returns the version that nodes report.
     fn version(&self) -> &'static str {
         if self.sites.is_empty() { VERSION } else { env!("CARGO_PKG_VERSION") }
     }
@@ -333,8 +331,7 @@ impl Shape {
         if self.relaxed { Durability::Relaxed } else { Durability::Sync }
     }
 
-    /// The configuration of a node; with the cluster map that it has on its disk, where nodes come
-    /// and go.
+    /// Builds a node's configuration. `map` is the cluster map on its disk, if any.
     pub(crate) fn config(&self, node: NodeId, map: Option<&ClusterMap>) -> Config {
         let space = SpaceShards::equal(0, "", 0, self.shards);
         let durability = self.durability();
@@ -383,13 +380,13 @@ impl Shape {
         }
     }
 
-    /// The seed of the place hash, for whoever opens a keyspace.
+    /// Returns the seed of the place hash, which is needed to open a keyspace.
     pub(crate) fn place_seed(&self) -> u64 {
         PLACE_SEED
     }
 }
 
-/// Each allowed kind of fault with the same chance; at least one where any is allowed.
+/// Draws a subset of the allowed kinds of faults, non-empty if any are allowed.
 fn draw_kinds(seed: u64, prng: &mut Prng, options: &Options) -> Vec<Kind> {
     let mut kinds = options.kinds.clone();
     kinds.sort_unstable();
@@ -397,7 +394,7 @@ fn draw_kinds(seed: u64, prng: &mut Prng, options: &Options) -> Vec<Kind> {
     if options.all_kinds || kinds.is_empty() {
         return kinds;
     }
-    // Apart, so that what else a seed draws is what it is without them.
+    // These kinds have their own generators, so that they do not change the other draws.
     let mut apart = |kind| (kinds.len() > 1).then(|| kinds.pop_if(|last| *last == kind)).flatten();
     let (partial, targeted, sleep) =
         (apart(Kind::Partial), apart(Kind::Targeted), apart(Kind::Sleep));
@@ -413,7 +410,7 @@ fn draw_elections(seed: u64) -> ElectionRule {
     one(&mut part(seed, 61), &[ElectionRule::Raft, ElectionRule::Paxos])
 }
 
-/// Never the first node; and as many as a shard has replicas hold data.
+/// Draws a gateway. It is never the first node, and leaves enough data nodes for all replicas.
 fn draw_gateway(seed: u64, nodes: usize) -> Option<usize> {
     let mut prng = part(seed, 13);
     let drawn = nodes > usize::from(REPLICAS) && ppm(&mut prng, 400_000);

@@ -1,4 +1,4 @@
-//! A node's store process: simulated tables, driven as `crates/quorate` drives the real ones.
+//! Runs the production store driver on simulated tables.
 
 use crate::queue::Micros;
 use crate::table::{Content, SimTable};
@@ -9,32 +9,32 @@ use quorate_storage::store::StoreError;
 
 pub(crate) use quorate_drivers::store::{Notice, Request};
 
-/// What the process says.
+/// An output of the store.
 #[derive(Debug)]
 pub(crate) enum Said {
     Notice(Notice),
-    /// To the journal: sync, and say when that is done.
+    /// Asks the journal to sync and report completion.
     Sync,
-    /// It has ended.
+    /// The store has closed.
     Closed,
 }
 
-/// How long the disk takes.
+/// The disk's latency.
 pub(crate) trait Pace {
-    /// Microseconds until a flush of so many changes is written.
+    /// Returns the time to write a flush of `ops` changes.
     fn write_us(&mut self, ops: usize) -> Micros;
-    /// Microseconds until so many bytes are durable.
+    /// Returns the time to make `bytes` durable.
     fn persist_us(&mut self, bytes: u64) -> Micros;
 }
 
-/// What the disk is doing, and until when.
+/// The disk operation in progress, and its completion time.
 #[derive(Debug)]
 enum Doing {
     Write(Flush, Micros),
     Persist(ShardId, Micros),
 }
 
-/// See the module.
+/// The simulated store thread of a node.
 #[derive(Debug)]
 pub(crate) struct StoreProcess {
     disk: SimTables,
@@ -51,7 +51,6 @@ pub(crate) struct SimTables {
 }
 
 impl StoreProcess {
-    /// Serves tables, of which so many bytes may be in memory only.
     pub(crate) fn new(tables: SimTables, unpersisted_bytes_max: u64, now: Micros) -> Self {
         Self {
             disk: tables,
@@ -66,12 +65,11 @@ impl StoreProcess {
         &self.disk.tables
     }
 
-    /// The disk has no room, or has some again.
     pub(crate) fn set_full(&mut self, full: bool) {
         self.disk.full = full;
     }
 
-    /// Takes a request; [`StoreProcess::run`] serves it.
+    /// Queues a request for [`StoreProcess::run`].
     pub(crate) fn ask(&mut self, request: Request) {
         if let Request::Open(shard) | Request::Drop(shard) = request {
             let count = self.disk.tables.len().max(shard as usize + 1);
@@ -80,7 +78,7 @@ impl StoreProcess {
         self.driver.ask(request);
     }
 
-    /// When [`StoreProcess::run`] is wanted next.
+    /// Returns when [`StoreProcess::run`] is next due.
     pub(crate) fn next_at(&self, now: Micros) -> Option<Micros> {
         match &self.doing {
             Some(Doing::Write(_, until) | Doing::Persist(_, until)) => Some(*until),
@@ -93,7 +91,7 @@ impl StoreProcess {
         self.driver.on_synced();
     }
 
-    /// Does what is due. An error ends the node.
+    /// Performs the work that is due. An error is fatal to the node.
     pub(crate) fn run(
         &mut self,
         now: Micros,
@@ -143,7 +141,7 @@ impl StoreProcess {
 }
 
 impl SimTables {
-    /// The tables of all shards, as the disk holds them when a node starts.
+    /// Opens the tables from their durable contents.
     pub(crate) fn open(contents: Vec<Content>) -> Self {
         Self { tables: contents.into_iter().map(SimTable::open).collect(), full: false }
     }

@@ -1,22 +1,22 @@
 //! A shard's table on a simulated disk.
 //!
-//! It has two contents: what readers see, and what survives a crash. A flush changes the first;
-//! [`SimTable::persist`] brings the second up to it. A pair can be damaged: whoever reads it gets
-//! an error, as a checksum would make it, until the table is cleared.
+//! A table has a live state, which readers see, and a durable one, which survives a crash. A flush
+//! changes the live state, and [`SimTable::persist`] makes it durable. Reading a corrupted pair
+//! fails like a checksum mismatch until the table is cleared.
 
 use quorate_data::table::{Checkpoint, Flush, Table, TableError, TableOp, Visit};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// A removed key stays without a value until the next persist, as in the files of a tree.
+/// A removed key remains as a tombstone until the next persist, as in an LSM tree.
 type Pairs = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
-/// What a disk holds of a shard.
+/// The live or durable state of a table.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Content {
     /// Shared with snapshots.
     pairs: Arc<Pairs>,
-    /// Keys without a value, and some that have one again.
+    /// Keys with tombstones; some may have been rewritten since.
     removed: Vec<Vec<u8>>,
     damaged: Arc<BTreeSet<Vec<u8>>>,
     mark: Checkpoint,
@@ -75,8 +75,8 @@ impl Content {
         }
     }
 
-    /// Damages the `nth` pair, counted around, and all behind it if `spreads`; false if there is
-    /// none.
+    /// Corrupts pair `nth`, modulo their number, and all later ones if `spreads`. Returns false if
+    /// the table is empty.
     pub(crate) fn damage(&mut self, nth: u64, spreads: bool) -> bool {
         let count = self.pairs.len() as u64;
         let Some(nth) = nth.checked_rem(count) else { return false };
@@ -86,7 +86,7 @@ impl Content {
         true
     }
 
-    /// Whether a look at all of it would find damage.
+    /// Whether a full scan would find corruption.
     pub(crate) fn is_damaged(&self) -> bool {
         !self.damaged.is_empty()
     }
@@ -119,13 +119,13 @@ struct State {
 pub(crate) struct SimTable(Arc<Mutex<State>>);
 
 impl SimTable {
-    /// The table as the disk holds it when a node starts.
+    /// Opens a table from its durable content.
     pub(crate) fn open(durable: Content) -> Self {
         let state = State { live: durable.clone(), durable, ..State::default() };
         Self(Arc::new(Mutex::new(state)))
     }
 
-    /// Applies a flush, which a crash may take back.
+    /// Applies a flush without making it durable.
     pub(crate) fn write(&self, flush: Flush) {
         let mut state = self.state();
         state.live.apply(&flush);
@@ -142,7 +142,7 @@ impl SimTable {
         state.unpersisted.push(flush);
     }
 
-    /// Makes all flushes so far durable; up to where the table then contains the log.
+    /// Makes all flushes durable and returns the checkpoint.
     pub(crate) fn persist(&self) -> Checkpoint {
         let mut state = self.state();
         for flush in std::mem::take(&mut state.unpersisted) {
@@ -154,7 +154,7 @@ impl SimTable {
         state.durable.mark
     }
 
-    /// Forgets everything for good. Readers see an empty table from now on.
+    /// Deletes the content permanently. Readers see an empty table.
     pub(crate) fn drop_content(&self) {
         *self.state() = State::default();
     }
@@ -165,12 +165,12 @@ impl SimTable {
         state.live.mark != Checkpoint::default() || !state.live.pairs.is_empty()
     }
 
-    /// Bytes of flushes that a crash would take back.
+    /// Returns the flushed bytes that a crash would lose.
     pub(crate) fn unpersisted_bytes(&self) -> u64 {
         self.state().unpersisted_bytes
     }
 
-    /// What a crash leaves.
+    /// Returns the content that survives a crash.
     pub(crate) fn durable(&self) -> Content {
         self.state().durable.clone()
     }
@@ -181,7 +181,7 @@ impl SimTable {
         state.live.is_damaged() || state.durable.is_damaged()
     }
 
-    /// Damages pairs, on the disk and for readers; false if there are none.
+    /// Corrupts live and durable pairs. Returns false if there are none.
     pub(crate) fn damage(&self, nth: u64, spreads: bool) -> bool {
         let mut state = self.state();
         state.live.damage(nth, spreads) | state.durable.damage(nth, spreads)
@@ -221,7 +221,7 @@ impl Table for SimTable {
     }
 }
 
-/// A snapshot: nothing changes it.
+/// An immutable snapshot.
 impl Table for Content {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {
         self.check(key)?;

@@ -1,14 +1,14 @@
-//! Faults one after the other, aimed at the moments in which the protocols are weakest: a majority that
-//! forgets what it has not synced, a leader that learns late of its end.
+//! Fault sequences aimed at the protocols' weak points, such as a quorum that loses unsynced
+//! writes, or a leader that learns late that it was deposed.
 //!
-//! Nodes get roles by chance. With the *leader*, if it leads, its *allies* are a majority, and the
-//! *others* are the rest. `┃` cuts them off from each other:
+//! Roles are random, so the *leader* may not really lead. It forms a quorum with its *allies*; the
+//! *others* are the rest. `┃` marks a partition:
 //!
 //! ```text
 //! forgetful majority   leader ┃ others; the allies' disks are slow and they lose power; leader ┃ all
 //! forgotten vote       the leader is killed; while others are elected the allies lose power; others ┃ all
 //! changing sides       leader ┃ all; the allies' disks are slow and they lose power; others ┃ all
-//! stale leader         the leader's links are slow; then nobody hears it, and it hears all
+//! stale leader         the leader's links are slow; then it can receive but not send
 //! long isolation       leader ┃ all, for longer than a request waits
 //! leaping clock        an ally's clock leaps, so that requests' sessions seem idle; the leader is killed
 //! ```
@@ -19,10 +19,10 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::shape::Shape;
 use quorate_base::Prng;
 
-/// How far clocks run fast or slow: as far as leases allow for.
+/// The largest clock drift that leases tolerate.
 const DRIFT_PARTS: i64 = 50_000;
 
-/// Draws such faults for a run that lasts until `end`.
+/// Draws targeted faults for a run that lasts until `end`.
 pub(crate) fn schedule(prng: &mut Prng, shape: &Shape, end: Micros) -> Vec<Planned> {
     let at = between(prng, SECOND, 3 * SECOND);
     let mut plan = Plan { prng, shape, at, planned: Vec::new() };
@@ -71,8 +71,8 @@ impl Roles {
     }
 }
 
-/// What the leader and its allies committed must survive, though the next leader is elected by nodes
-/// that have only what the allies had synced.
+/// Entries committed by the leader and its allies must survive, although the next leader's voters
+/// have only what the allies synced.
 fn forgetful_majority(plan: &mut Plan<'_>, roles: &Roles) {
     let after = plan.between_ms(50, 1_500);
     let apart_us = after + plan.between_ms(500, 3_000);
@@ -83,7 +83,7 @@ fn forgetful_majority(plan: &mut Plan<'_>, roles: &Roles) {
     plan.cut(&[roles.leader], &roles.allies, apart_us - after);
 }
 
-/// A node that forgets that it has voted must not vote again in that term.
+/// A node that loses power after voting must not vote again in that term.
 fn forgotten_vote(plan: &mut Plan<'_>, roles: &Roles) {
     let down_us = plan.between_ms(300, 500);
     plan.add(Fault::Kill { node: roles.leader, down_us });
@@ -95,7 +95,8 @@ fn forgotten_vote(plan: &mut Plan<'_>, roles: &Roles) {
     plan.cut(&roles.others, &roles.all_but_others(), apart_us);
 }
 
-/// The allies commit with one of the others, forget, and elect the former leader, which knows nothing of it.
+/// The allies commit under a new leader, lose power, and are left with the old leader, which lacks
+/// those entries.
 fn changing_sides(plan: &mut Plan<'_>, roles: &Roles) {
     let after = plan.between_ms(400, 1_500);
     plan.cut(&[roles.leader], &roles.all_but_leader(), after);
@@ -106,7 +107,7 @@ fn changing_sides(plan: &mut Plan<'_>, roles: &Roles) {
     plan.cut(&roles.others, &roles.all_but_others(), apart_us);
 }
 
-/// Answers reach the leader long after they were given, and still do when nobody hears it any more.
+/// Delayed acknowledgements keep reaching the leader after its outgoing links are cut.
 fn stale_leader(plan: &mut Plan<'_>, roles: &Roles) {
     let (after, extra_us) = (plan.between_ms(700, 1_500), plan.between_ms(50, 250));
     let (a, others) = (roles.leader, roles.all_but_leader());
@@ -122,13 +123,13 @@ fn stale_leader(plan: &mut Plan<'_>, roles: &Roles) {
     plan.add(Fault::Cut { pairs, for_us: SECOND });
 }
 
-/// What was asked of the leader last may have reached the others, or not.
+/// The leader's last requests time out, and may or may not have been replicated.
 fn long_isolation(plan: &mut Plan<'_>, roles: &Roles) {
     let for_us = plan.between_ms(5_200, 7_000);
     plan.cut(&[roles.leader], &roles.all_but_leader(), for_us);
 }
 
-/// The next leader takes most sessions of requests for idle.
+/// The next leader considers most request sessions idle.
 fn leaping_clock(plan: &mut Plan<'_>, roles: &Roles) {
     let by_us = plan.between_ms(700_000, 1_000_000) as i64;
     plan.add(Fault::ClockJump { node: roles.allies[0], by_us });
@@ -137,7 +138,7 @@ fn leaping_clock(plan: &mut Plan<'_>, roles: &Roles) {
     plan.add(Fault::Kill { node: roles.leader, down_us });
 }
 
-/// What was drawn so far, and when the next fault comes.
+/// The faults drawn so far, and the time of the next.
 struct Plan<'a> {
     prng: &'a mut Prng,
     shape: &'a Shape,
@@ -160,7 +161,7 @@ impl Plan<'_> {
         self.add(Fault::Cut { pairs, for_us });
     }
 
-    /// Something is on its way to these disks nearly all the time.
+    /// Slows these disks so that a write is nearly always in flight.
     fn slow_disks(&mut self, nodes: &[usize], for_us: Micros) {
         let sync_us = one(self.prng, &[0, 20, 60, 200]) * MILLISECOND;
         let factor = sync_us / self.shape.knobs.sync_us;
@@ -169,7 +170,7 @@ impl Plan<'_> {
         }
     }
 
-    /// These nodes lose what they have not synced; one alone may lose more.
+    /// Makes these nodes lose unsynced writes. A single node may suffer journal rot instead.
     fn forget(&mut self, nodes: &[usize]) {
         let down_us = self.between_ms(1, 50);
         let rots = self.shape.kinds.contains(&Kind::Rot) && self.prng.below(3) == 0;

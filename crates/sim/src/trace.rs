@@ -1,4 +1,4 @@
-//! What happened: a hash over all of it, and the story of a part for people.
+//! The trace: a hash of all events, and optionally a readable excerpt (the *story*).
 
 use crate::queue::Micros;
 use quorate_base::hash::checksum;
@@ -11,59 +11,59 @@ use std::num::NonZeroUsize;
 /// How many notes a story keeps.
 const NOTES_MAX: usize = 60_000;
 
-/// How many notes a story goes on for after the moment that somebody looks at.
+/// How many notes a story records after its focus.
 const NOTES_AFTER: usize = 10_000;
 
 /// The bytes of a link's frame before its message batch.
 pub(crate) const FRAME_HEAD_BYTES: usize = 32;
 
-/// See the module.
+/// The trace of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Trace {
     hash: u64,
     /// Events that reached a worker.
     pub(crate) events: u64,
     story: Option<Story>,
-    /// The notes of the story from its focus on.
+    /// The number of notes since the focus.
     since_focus: usize,
 }
 
-/// The last part of a run, or the part around a moment.
+/// The events at the end of a run, or around a chosen time.
 #[derive(Clone, Debug, Default)]
 pub struct Story {
-    /// What happened, by the time at which it was known.
+    /// The events, in the order recorded.
     pub notes: VecDeque<Note>,
-    /// The faults before that.
+    /// The faults that precede `notes`.
     pub faults: Vec<Note>,
-    /// The moment that somebody looks at.
+    /// The time of interest.
     pub focus: Option<Micros>,
 }
 
-/// One thing that happened.
+/// An event in a story.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
-    /// When.
+    /// The simulated time.
     pub at: Micros,
-    /// What.
+    /// The event.
     pub what: Told,
 }
 
-/// See [`Note`].
+/// The content of a [`Note`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Told {
     /// A packet between two nodes.
     Packet {
-        /// From which node.
+        /// The sender.
         from: usize,
-        /// To which node.
+        /// The receiver.
         to: usize,
         /// When it arrives; `None` if it never does.
         arrives: Option<Micros>,
-        /// How many bytes.
+        /// The packet's size.
         bytes: usize,
-        /// It was damaged on its way.
+        /// Whether it was corrupted in transit.
         damaged: bool,
-        /// What it says.
+        /// Summaries of its messages.
         gists: Vec<Gist>,
     },
     /// A client and its node exchanged bytes.
@@ -74,35 +74,35 @@ pub enum Told {
         node: usize,
         /// From the node to the client.
         reply: bool,
-        /// The beginning of what was said.
+        /// The start of the request or reply.
         said: String,
     },
     /// A fault began or ended.
     Fault {
-        /// Of this node alone.
+        /// The affected node, if there is only one.
         node: Option<usize>,
-        /// In words.
+        /// A description.
         what: String,
     },
-    /// A node stopped (false) or began to run (true).
+    /// A node started or stopped.
     Running {
-        /// Which.
+        /// The node.
         node: usize,
         /// Whether it runs.
         runs: bool,
     },
-    /// Something happened to a replica.
+    /// An event of a replica.
     Shard {
-        /// On which node.
+        /// The replica's node.
         node: usize,
-        /// What.
+        /// The event.
         event: ShardEvent,
     },
-    /// A node did something worth a word.
+    /// Any other event of a node.
     Node {
-        /// Which.
+        /// The node.
         node: usize,
-        /// In words.
+        /// A description.
         what: String,
     },
 }
@@ -144,7 +144,8 @@ impl Trace {
         Self { story: Some(Story::default()), ..Self::default() }
     }
 
-    /// A trace whose story ends soon after `focus`, so that it still has that moment in the end.
+    /// Creates a trace whose story stops soon after `focus`, so that later notes do not displace
+    /// it.
     pub(crate) fn with_story_around(focus: Micros) -> Self {
         Self { story: Some(Story { focus: Some(focus), ..Story::default() }), ..Self::default() }
     }
@@ -154,19 +155,19 @@ impl Trace {
         self.hash
     }
 
-    /// Adds numbers.
+    /// Hashes numbers.
     pub(crate) fn add<const N: usize>(&mut self, words: [u64; N]) {
         for word in words {
             self.hash = (self.hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(27);
         }
     }
 
-    /// Adds bytes.
+    /// Hashes bytes.
     pub(crate) fn add_bytes(&mut self, bytes: &[u8]) {
         self.add([bytes.len() as u64, checksum(bytes)]);
     }
 
-    /// Tells the story, if it is wanted.
+    /// Adds a note to the story, if one is kept.
     pub(crate) fn tell(&mut self, at: Micros, what: impl FnOnce() -> Told) {
         if let Some(story) = self.story.as_mut().filter(|_| self.since_focus < NOTES_AFTER) {
             self.since_focus += usize::from(story.focus.is_some_and(|focus| at >= focus));
@@ -178,7 +179,7 @@ impl Trace {
         }
     }
 
-    /// What a link's frame says, if a story is wanted.
+    /// Summarizes a frame's messages, if a story is kept.
     pub(crate) fn gists(&self, frame: &[u8]) -> Vec<Gist> {
         let message_batch = frame.get(FRAME_HEAD_BYTES..).filter(|_| self.story.is_some());
         message_batch.map(gists).unwrap_or_default()
@@ -190,7 +191,7 @@ impl Trace {
     }
 }
 
-/// The beginning of some RESP, for people: without the lengths.
+/// Formats the start of a RESP message, without length prefixes.
 pub(crate) fn shorten(bytes: &[u8]) -> String {
     const SHOWN: usize = 120;
     let is_length = |line: &&str| {

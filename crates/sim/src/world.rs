@@ -1,24 +1,24 @@
-//! The world: machines, network, clients and faults, and the one loop that makes things happen.
+//! The simulated world and its event loop.
 //!
 //! ```text
-//! world.rs         what can happen, and the loop
-//! world/turn.rs    a worker's turn: events in, effects out
-//! world/links.rs   sessions between nodes
-//! world/faults.rs  faults begin and end
-//! world/growth.rs  nodes join and leave
-//! world/members.rs what nodes know of the cluster, and whom they let in
-//! world/upgrade.rs nodes become another release, one after the other
-//! world/rotation.rs the certificate authority is rotated
-//! world/recovery.rs most replicas are gone for good, and what is left goes on
-//! world/cloned_nodes.rs  copies of nodes start beside them
-//! world/eventual.rs an eventual space is made and changed, and its copies come to rest
-//! world/witness.rs which of its writes a lost node had alone, and which were made anew
-//! world/promptness.rs its copies answer while they are cut off
-//! world/cache.rs   they keep to its size limit
-//! world/inspect.rs what the replicas say of themselves is looked at now and then
-//! world/sequential.rs a load of one command at a time is told the cluster's state
-//! world/end.rs     faults stop, everything is answered, replicas are compared
-//! world/backup.rs  then a backup is made and restored
+//! world.rs               events and the loop
+//! world/turn.rs          a worker's turn: events in, effects out
+//! world/links.rs         sessions between nodes
+//! world/faults.rs        starts and ends faults
+//! world/growth.rs        joins, drains, splits and merges
+//! world/members.rs       the membership driver
+//! world/upgrade.rs       rolling upgrades
+//! world/rotation.rs      rotation of the certificate authority
+//! world/recovery.rs      recovery from a permanent loss of quorum
+//! world/cloned_nodes.rs  clones of nodes that run next to the originals
+//! world/eventual.rs      creates and alters an eventual space, and awaits convergence
+//! world/witness.rs       tracks eventual writes that were adopted or may be lost
+//! world/promptness.rs    checks that partitioned eventual replicas stay available
+//! world/cache.rs         checks the size limit of an eventual space
+//! world/inspect.rs       periodic checks of all replicas
+//! world/sequential.rs    reports the cluster's state to a sequential load
+//! world/end.rs           the final liveness checks and replica comparison
+//! world/backup.rs        the backup and restore after a run
 //! ```
 
 mod backup;
@@ -60,13 +60,13 @@ use quorate_node::cluster::LEVEL;
 use quorate_node::{ConnId, WorkerId};
 use std::collections::BTreeMap;
 
-/// A started node needs so long until it serves, at least.
+/// The minimum startup time of a node.
 const START: Micros = 5 * MILLISECOND;
 
-/// Room on a disk that is not full.
+/// The free space of a disk that is not full.
 const FREE_BYTES: u64 = 1 << 40;
 
-/// What can happen. What is meant for a process names its life.
+/// A scheduled event. Events for a process carry its incarnation, `life`.
 #[derive(Debug)]
 pub(crate) enum What {
     Turn {
@@ -121,15 +121,15 @@ pub(crate) enum What {
         conn: ConnId,
         what: ToClient,
     },
-    /// All replicas are looked at.
+    /// Check all replicas.
     Inspect,
-    /// Somebody tries out a backup, or has done so.
+    /// Start or stop a cloned node.
     TryBackup,
-    /// The next node joins, or one is emptied.
+    /// Make the next change to a growing cluster.
     Grow,
-    /// The next node is upgraded.
+    /// Take the next step of the rolling upgrade.
     Upgrade,
-    /// A node tells the cluster what release it is, if that is news.
+    /// Run the timer of a node's membership driver.
     Membership {
         node: usize,
         life: u32,
@@ -139,7 +139,7 @@ pub(crate) enum What {
 }
 
 impl What {
-    /// The node that must not be paused for it to happen.
+    /// Returns the node whose pause delays this event.
     pub(crate) fn node(&self) -> Option<usize> {
         match self {
             Self::Turn { node, .. }
@@ -166,13 +166,12 @@ impl What {
 }
 
 impl What {
-    /// Whether nothing brings it about but time.
     fn is_timer(&self) -> bool {
         matches!(self, Self::Tick { .. } | Self::CheckLink { .. } | Self::Dial { .. })
     }
 }
 
-/// See the module.
+/// The machines, network, clients and faults of a run.
 pub(crate) struct World {
     pub(crate) shape: Shape,
     pub(crate) now: Micros,
@@ -189,29 +188,29 @@ pub(crate) struct World {
     pub(crate) stars: BTreeMap<&'static str, (u64, u64)>,
     pub(crate) reached: Reached,
     pub(crate) tally: crate::load::Tally,
-    /// Where nodes come and go.
+    /// Present if the cluster grows.
     growth: Option<growth::Growth>,
     upgrade: upgrade::Upgrade,
     rotations: Option<rotation::Rotations>,
     copies: Option<cloned_nodes::Copies>,
-    /// Where there is an eventual space.
+    /// Present if there is an eventual space.
     operator: Option<eventual::Operator>,
     witness: witness::Witness,
     oversized: cache::Oversized,
     last_fault_at: Option<Micros>,
     /// When a process last ended.
     last_exit_at: Micros,
-    /// No fault begins any more.
+    /// The fault phase is over.
     pub(crate) healed: bool,
-    /// Why the run ends here.
+    /// The violation that ends the run.
     pub(crate) violation: Option<String>,
-    /// On a stage: what it is yet to hear of.
+    /// Pending notifications for the manual cluster, if there is one.
     pub(crate) cues: Option<Vec<Cue>>,
     arrivals: Vec<(Micros, Packet)>,
 }
 
 impl World {
-    /// A world in which nothing has happened yet.
+    /// Creates a world and schedules its nodes, clients and faults.
     pub(crate) fn new(
         seed: u64,
         shape: Shape,
@@ -254,7 +253,7 @@ impl World {
         world
     }
 
-    /// One in which nothing is going to happen either.
+    /// Creates a world with no scheduled events.
     pub(crate) fn unplanned(seed: u64, shape: Shape, load: Box<dyn Load>, trace: Trace) -> Self {
         let count = shape.nodes + usize::from(shape.copies);
         let machines = (0..count).map(|n| Machine::new(n, &shape, part(seed, 100 + n as u64)));
@@ -288,7 +287,7 @@ impl World {
         }
     }
 
-    /// Lets everything happen until `end`, or until a promise is broken.
+    /// Processes events until `end` or the first violation.
     pub(crate) fn run_until(&mut self, end: Micros) {
         while self.violation.is_none() && self.queue.next_at().is_some_and(|at| at <= end) {
             let (at, what) = self.queue.pop().expect("something is planned");
@@ -356,19 +355,19 @@ impl World {
         machine.life == life && machine.process.is_some()
     }
 
-    /// Ends the run: a promise was broken.
+    /// Records a violation, which ends the run.
     pub(crate) fn violate(&mut self, what: String) {
         let at = self.now;
         self.trace.tell(at, || Told::Fault { node: None, what: what.clone() });
         self.violation.get_or_insert(what);
     }
 
-    /// Whether this is the world of a [`ManualCluster`](crate::manual::Stage).
+    /// Whether a [`ManualCluster`](crate::manual::ManualCluster) drives this world.
     pub(crate) fn is_staged(&self) -> bool {
         self.cues.is_some()
     }
 
-    /// Tells the stage, if there is one.
+    /// Notifies the manual cluster, if there is one.
     pub(crate) fn cue(&mut self, cue: Cue) {
         if let Some(cues) = &mut self.cues {
             cues.push(cue);
@@ -377,7 +376,7 @@ impl World {
 
     // --- processes ---------------------------------------------------------------------------
 
-    /// Plans a start.
+    /// Schedules the start of a member that is down.
     pub(crate) fn plan_start(&mut self, node: usize, after: Micros) {
         let is_member = self.is_member(node);
         let machine = &mut self.machines[node];
@@ -414,7 +413,7 @@ impl World {
         }
     }
 
-    /// A process ends; it starts again after so long.
+    /// Ends a process and restarts it after `down_us`.
     pub(crate) fn stop(&mut self, node: usize, end: End, down_us: Micros) {
         if self.machines[node].process.is_some() {
             self.end_process(node, end);
@@ -422,7 +421,7 @@ impl World {
         }
     }
 
-    /// A process ends, and nobody starts another.
+    /// Ends a process without restarting it.
     pub(crate) fn end_process(&mut self, node: usize, end: End) {
         self.collect_reached(node);
         let Some(process) = &self.machines[node].process else { return };
@@ -438,14 +437,14 @@ impl World {
         self.trace.add([now, node as u64, 2, end as u64]);
         self.trace.tell(now, || Told::Running { node, runs: false });
         for (conn, client) in conns {
-            // After a power loss nobody says good-bye; the client notices some time later.
+            // A power loss closes no sockets, so the client notices later.
             let silence = if end == End::Killed { 0 } else { 500 * MILLISECOND };
             self.send_to_client(client, conn, ToClient::Closed, now + silence);
         }
         self.drop_links(node, end == End::Killed);
     }
 
-    /// The node cannot go on and says why; it starts again.
+    /// Restarts a node after a fatal error.
     pub(crate) fn fatal(&mut self, node: usize, why: &str) {
         let now = self.now;
         self.trace.tell(now, || Told::Node { node, what: format!("the node stops: {why}") });
@@ -477,7 +476,7 @@ impl World {
     fn run_journal(&mut self, node: usize) {
         let now = self.now;
         let Some((process, mut pace)) = self.machines[node].process_and_pace(now) else { return };
-        // It ran at an earlier moment instead, and is planned anew.
+        // This wake-up is stale: the journal ran earlier and was rescheduled.
         if process.journal_at.is_none_or(|at| at > now) {
             return;
         }
@@ -593,7 +592,7 @@ impl World {
         }
     }
 
-    /// Something leaves a node at `at`.
+    /// Sends an event to a client, leaving the node at `at`.
     fn send_to_client(&mut self, client: usize, conn: ConnId, what: ToClient, at: Micros) {
         let at = if self.is_staged() {
             at + self.shape.knobs.client_us

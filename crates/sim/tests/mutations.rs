@@ -1,11 +1,11 @@
-//! Deliberate bugs that the simulator must find.
+//! Planted bugs that the simulator must find. `docs/internals/simulator.md` lists them.
 use quorate_base::mutation::{EventualBug, Mutation, set};
 use quorate_sim::{Kind, Options, SECOND, run_seed};
 
 /// Seeds tried for one bug before it counts as missed.
 const SEEDS_MAX: u64 = 60;
 
-/// Where a bug shows: which faults bring it out, what clients do, and the first seed to try.
+/// Returns the faults and the load that expose a bug, and the first seed to try.
 fn circumstances(mutation: Mutation) -> (Vec<Kind>, Option<&'static str>, u64) {
     match mutation {
         Mutation::AckBeforeSync => (vec![Kind::Crash], Some("counters"), 0),
@@ -38,7 +38,7 @@ fn options(mutation: Mutation) -> Options {
     let (kinds, load, _) = circumstances(mutation);
     let (nodes, shards) = (Some(3), Some(2));
     if [Mutation::ServeSealed, Mutation::SealLocked].contains(&mutation) {
-        // Only where keys go from shard to shard.
+        // These bugs need migrations.
         let (grows, reshapes, faults_us) = (true, true, 8 * SECOND);
         let options = Options { grows, reshapes, faults_us, shrink_max: 0, ..Options::default() };
         return Options { kinds, load, ..options };
@@ -109,7 +109,7 @@ fn deliberate_bugs_of_eventual_spaces_are_found() {
     assert_found(bugs.map(|(bug, options, from)| (Mutation::Copies(bug), options, from)));
 }
 
-/// Each bug makes a seed fail, from the one given on, that is sound without it.
+/// Asserts that each bug fails some seed, from the given one on, that passes without it.
 fn assert_found(bugs: impl IntoIterator<Item = (Mutation, Options, u64)>) {
     std::panic::set_hook(Box::new(|_| {}));
     let mut missed = Vec::new();

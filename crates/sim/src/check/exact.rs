@@ -1,16 +1,14 @@
-//! Checks in linear time that always decide: how often operations counted, and what is left at the
-//! end.
+//! Linear-time checks of the final state, which always reach a verdict.
 //!
-//! They are weaker than linearizability (they see no stale read), and independent of its search.
+//! They are weaker than linearizability (they miss stale reads), but independent of its search.
 
 use super::history::{Fate, Operation};
 use std::collections::{HashMap, HashSet};
 use std::fmt::Debug;
 use std::hash::Hash;
 
-/// Checks that each answered addition counts once, each unknown one at most once, and each refused
-/// one never: the counter's last value `last` lies between what that allows. Of additions of
-/// positive amounts no two may see the same sum.
+/// Checks a counter's final value `last`: answered increments count once, unknown ones at most
+/// once, and refused ones never. If all are positive, no two may return the same sum.
 pub fn counter<R>(
     operations: &[Operation<i64, R>],
     sum: impl Fn(&R) -> i64,
@@ -49,9 +47,8 @@ pub fn counter<R>(
     ))
 }
 
-/// Checks a list to which every operation appended one element of its own: acknowledged elements
-/// are there once, unknown ones at most once, refused and foreign ones never, and what was appended
-/// before something else began, or earlier in the same pipeline, stands before it.
+/// Checks a list of unique appended elements: acknowledged ones appear once, unknown ones at most
+/// once, and no others appear. Their order must respect real time and pipeline order.
 pub fn appends<E: Eq + Hash + Debug, R>(
     operations: &[Operation<E, R>],
     last: &[E],
@@ -105,9 +102,9 @@ pub fn appends<E: Eq + Hash + Debug, R>(
     Ok(())
 }
 
-/// Checks that no acknowledged write is lost: `last` must be what a write (or nobody: `initial`)
-/// wrote that no acknowledged write of something else followed as a whole. `write` says what an
-/// operation writes, `None` if nothing; refused ones write nothing.
+/// Checks that no acknowledged write is lost: `last` must come from a write (or be `initial`) after
+/// which no acknowledged write of another value began. `write` returns the value that an operation
+/// writes, if any. Refused operations are ignored.
 pub fn last_write<O, R, V: PartialEq + Debug>(
     operations: &[Operation<O, R>],
     write: impl Fn(&Operation<O, R>) -> Option<V>,
@@ -135,24 +132,23 @@ pub fn last_write<O, R, V: PartialEq + Debug>(
     }
 }
 
-/// What became of the elements of a queue.
+/// The history and final content of a queue.
 #[derive(Debug)]
 pub struct Queue<'a, E, P, R> {
-    /// What was pushed at the tail, each element once.
+    /// Pushes at the tail; each element is unique.
     pub pushes: &'a [Operation<E, P>],
-    /// What was popped at the head: the answered pops that got an element.
+    /// Pops at the head that returned an element.
     pub pops: &'a [Operation<E, R>],
-    /// How many pops there were whose outcome is unknown.
+    /// The number of pops with an unknown outcome.
     pub unknown_pops: usize,
-    /// What is left at the end, head first.
+    /// The remaining elements, head first.
     pub left: &'a [E],
 }
 
 impl<E: Eq + Hash + Debug, P, R> Queue<'_, E, P, R> {
-    /// Checks that every acknowledged element was popped once or is still there, except for as many
-    /// as there are unknown pops; that no element appears that was refused, or twice; and that of
-    /// two pushes and two pops, each pair one after the other, the first popped was the first
-    /// pushed.
+    /// Checks that every acknowledged element was popped or remains, allowing one missing element
+    /// per unknown pop; that no element is duplicated or comes from a refused push; and that
+    /// non-overlapping operations are in FIFO order.
     pub fn check(&self) -> Result<(), String> {
         let mut seen = HashSet::new();
         let popped = self.pops.iter().map(|pop| &pop.op);

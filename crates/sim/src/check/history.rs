@@ -1,18 +1,18 @@
-//! What clients did, in the order in which it happened.
+//! The history of client operations.
 //!
-//! Calls and returns are numbered as they are recorded, so that two events of one microsecond keep
-//! their order. Times are kept beside it for models of things that expire.
+//! Calls and returns are numbered as they are recorded, so that events in the same microsecond keep
+//! their order. Timestamps are kept too, for the model of expiry.
 
 use std::collections::BTreeMap;
 
-/// Names an operation of a [`History`].
+/// Identifies an operation of a [`History`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OperationId(usize);
 
 /// How an operation ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It took effect: its answer came, or somebody asked for the outcome.
+    /// It took effect, according to its reply or a later outcome query.
     Answered,
     /// It may take effect at any moment after its call, or never.
     Unknown,
@@ -23,9 +23,9 @@ pub enum Fate {
 /// One operation of one client on one key.
 #[derive(Clone, Debug)]
 pub struct Operation<O, R> {
-    /// Who called it.
+    /// The calling client.
     pub client: usize,
-    /// What was asked.
+    /// The request.
     pub op: O,
     /// The position of the call among all events of the history.
     pub called: u64,
@@ -35,7 +35,7 @@ pub struct Operation<O, R> {
     pub returned: u64,
     /// The time of the return in µs; `u64::MAX` if the operation never returned.
     pub return_us: u64,
-    /// What was answered, if that is known.
+    /// The result, if known.
     pub result: Option<R>,
     /// How it ended.
     pub fate: Fate,
@@ -56,14 +56,13 @@ impl<O, R> Operation<O, R> {
         }
     }
 
-    /// Whether this operation took effect before `other`: it ended before that began, or its client
-    /// sent it earlier in the same pipeline.
+    /// Whether this operation must take effect before `other`, by real time or pipeline order.
     pub fn precedes(&self, other: &Self) -> bool {
         self.returned < other.called || self.is_ahead_of(other)
     }
 
-    /// Whether one client sent both in this order, and was answered in this order. An operation
-    /// whose outcome had to be asked for was answered behind those that it was sent with.
+    /// Whether one client sent this operation before `other` and also got its result first. A
+    /// result from an outcome query arrives after the rest of its pipeline.
     pub fn is_ahead_of(&self, other: &Self) -> bool {
         self.client == other.client
             && self.called < other.called
@@ -86,14 +85,14 @@ impl<K, O, R> Default for History<K, O, R> {
 }
 
 impl<K: Ord + Clone, O, R> History<K, O, R> {
-    /// Records that `client` calls `op` on `key`. Until told otherwise its outcome is unknown.
+    /// Records that `client` calls `op` on `key`. The outcome is initially unknown.
     pub fn call(&mut self, client: usize, key: K, op: O, now_us: u64) -> OperationId {
         let called = self.next_event();
         self.operations.push((key, Operation::open(client, op, called, now_us)));
         OperationId(self.operations.len() - 1)
     }
 
-    /// Records that an operation took effect before now; `result` is `None` if only that is known.
+    /// Records that an operation has taken effect, with its result if known.
     pub fn answered(&mut self, id: OperationId, result: Option<R>, now_us: u64) {
         let returned = self.next_event();
         let operation = self.operation_mut(id);
@@ -111,17 +110,17 @@ impl<K: Ord + Clone, O, R> History<K, O, R> {
         operation.fate = Fate::Refused;
     }
 
-    /// The operation of this id.
+    /// Returns the operation with this id.
     pub fn operation(&self, id: OperationId) -> &Operation<O, R> {
         &self.operations[id.0].1
     }
 
-    /// How many operations ended with this fate.
+    /// Counts the operations with this fate.
     pub fn count(&self, fate: Fate) -> u64 {
         self.operations.iter().filter(|(_, operation)| operation.fate == fate).count() as u64
     }
 
-    /// The operations of each key, in the order of their calls.
+    /// Returns the operations of each key, in call order.
     pub fn by_key(&self) -> BTreeMap<K, Vec<Operation<O, R>>>
     where
         O: Clone,

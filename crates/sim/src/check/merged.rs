@@ -1,36 +1,39 @@
-//! What the copies of an eventual space must show, by the rules of `docs/eventual.md`.
+//! Checks the replicas of an eventual space against the CRDT merge rules of `docs/eventual.md`.
 //!
-//! Each write to a *group* of keys also appends its number to the group's list, and each reply has that
-//! list. So a reply tells which writes its copy had, and the reply to a write tells what that write had
-//! seen. The values follow from this alone: a write replaces what it had seen, and nothing else. Nothing
-//! here knows of dots, batches or epochs.
+//! Each write to a *group* of keys also appends its number to the group's list, and each reply
+//! includes that list. A reply thus shows which writes its replica had, and the reply to a write
+//! shows its causal past. That determines the values: a write replaces exactly the writes it had
+//! seen. The checker knows nothing of dots, batches or epochs.
 //!
-//! What a write had seen is not known exactly if its reply was lost, or if it was adopted from a retired
-//! replica. Then there are two bounds, and a value is wrong if nothing between them explains it. An adopted
-//! write may replace earlier ones that it had not seen, but never a later one.
+//! The causal past of a write is uncertain if its reply was lost, or if it was adopted from a
+//! retired replica. The checker then uses a lower and an upper bound, and rejects a value that no
+//! past between them explains. An adopted write may replace earlier writes that it had not seen,
+//! but never a later one.
 
 use std::collections::BTreeSet;
 
-/// The most writes to a group: sums of their bits and a number in front of them are exact as scores.
+/// The most writes to a group. One bit per write, plus a write's number above them, must fit
+/// exactly in a floating-point score.
 pub(crate) const WRITES_MAX: usize = 46;
 
-/// The values of a group that are written, added to and removed. Members of sets are only there or not.
+/// The values of a group that writes assign, increment and remove. Set members are only present or
+/// absent.
 pub(crate) const CELLS: [&str; 8] =
     ["register", "counter", "field 0", "field 1", "member 0", "member 1", "score 0", "score 1"];
 pub(crate) const MEMBERS: [usize; 2] = [4, 5];
 
-/// Clocks count milliseconds, and a write within one may get the next.
+/// Timestamp tolerance: clocks count milliseconds, and a write may get the next one.
 const CLOCK_US: u64 = 3_000;
 
-/// Some writes to a group, a bit for each.
+/// A set of writes to a group, as a bit mask.
 pub(crate) type Writes = u64;
 
 /// What a write does to a cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Act {
-    /// It sets it to [`put_value`].
+    /// Assigns [`put_value`].
     Put,
-    /// It adds its bit.
+    /// Increments by the write's bit.
     Add,
     Remove,
 }
@@ -50,19 +53,19 @@ pub(crate) struct Write {
     /// It is a transaction, which also adds its bit to the group's sum.
     pub(crate) is_transaction: bool,
     pub(crate) acts: Vec<(usize, Act)>,
-    /// It takes the expiry off the lease; whether it was answered that it did.
+    /// `Some` if the write sends `PERSIST` for the lease: whether that succeeded.
     pub(crate) persists: Option<bool>,
-    /// What its copy had before, if it was told.
+    /// The writes that its replica already had, if the reply arrived.
     pub(crate) saw: Option<Writes>,
 }
 
-/// What one reply has shown of a group.
+/// The state of a group in one reply.
 #[derive(Clone, Debug)]
 pub(crate) struct View {
-    /// None for the last reads.
+    /// `None` for the final reads.
     pub(crate) client: Option<usize>,
     pub(crate) asked_us: u64,
-    /// What the session had written or seen before.
+    /// The writes that the session had already made or seen.
     pub(crate) floor: Writes,
     pub(crate) list: Vec<usize>,
     pub(crate) values: Option<Values>,
@@ -77,43 +80,43 @@ pub(crate) struct Values {
     pub(crate) high_score: Option<u64>,
 }
 
-/// Keys of one slot, and all that clients did with them.
+/// Keys of one slot, and their history.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Group {
     pub(crate) writes: Vec<Write>,
     pub(crate) views: Vec<View>,
-    /// The first write makes a key that expires after so long.
+    /// The TTL of the lease, a key that the first write creates.
     pub(crate) lease_ms: u64,
 }
 
-/// What happened in the world that takes something off the promises. Writes go by their [`write_id`].
+/// Events of a run that weaken the guarantees. Writes are identified by [`write_id`].
 #[derive(Clone, Debug, Default)]
 pub struct Mishaps {
-    /// Writes of which a node that is gone for good may have had the only copy.
+    /// Writes that may have existed only on a permanently lost node.
     pub(crate) may_be_lost: BTreeSet<u64>,
-    /// Writes of retired copies that were made anew.
+    /// Writes adopted from retired replicas.
     pub(crate) adopted: BTreeSet<u64>,
-    /// The cluster began at a level that has the merge rules of release 8da1496.
+    /// The cluster started at a feature level with the merge rules of release 8da1496.
     pub(crate) had_old_rules: bool,
     /// A replica was retired at such a level, so no timestamps or expired keys were kept for it.
     pub(crate) retired_by_old_rules: bool,
-    /// Nodes did not all go by the same time.
+    /// The nodes' clocks disagreed.
     pub(crate) clocks_differ: bool,
     /// A wall clock was set back.
     pub(crate) clock_set_back: bool,
 }
 
-/// The name of a write among those of all groups.
+/// Returns an id for a write that is unique across groups.
 pub(crate) fn write_id(group: usize, write: usize) -> u64 {
     (group * WRITES_MAX + write) as u64
 }
 
-/// What a write puts into a cell.
+/// Returns the value that a write assigns to a cell.
 pub(crate) fn put_value(write: usize) -> u64 {
     (write as u64 + 1) << WRITES_MAX
 }
 
-/// The score that a write submits. Later writes have lower ones as often as higher ones.
+/// Returns the score that a write submits. Scores are uncorrelated with the order of writes.
 pub(crate) fn score(write: usize) -> u64 {
     1 + write as u64 * 17 % 47
 }
@@ -125,7 +128,7 @@ impl View {
 }
 
 impl Group {
-    /// Judges all views of the group with this number; the last one is of the healed cluster.
+    /// Checks all views of group `number`. The last view is from the healed cluster.
     pub(crate) fn check(&self, number: usize, mishaps: &Mishaps) -> Result<(), String> {
         let among = |ids: &BTreeSet<u64>| {
             let all = (0..self.writes.len()).filter(|n| ids.contains(&write_id(number, *n)));
@@ -154,7 +157,7 @@ struct Oracle<'a> {
     mishaps: &'a Mishaps,
     adopted: Writes,
     lost: Writes,
-    /// By write: what it had seen for sure, and what it may have seen.
+    /// By write: the lower and the upper bound of its causal past.
     saw: Vec<Writes>,
     may_have_seen: Vec<Writes>,
 }
@@ -274,8 +277,8 @@ impl<'a> Oracle<'a> {
         }
     }
 
-    /// The adopted writes to a cell that may have been left out: for an unseen write that is not
-    /// earlier, or, if they are removals or about a set, for any unseen assignment.
+    /// Returns the writes to a cell that adoption may have dropped. A write yields to a concurrent
+    /// one that is not earlier; a removal or set operation yields to any concurrent assignment.
     fn outranked(&self, cell: usize, [puts, adds, removals]: [Writes; 3]) -> Writes {
         let is_outranked = |write: &usize| {
             let bit = 1 << write;
@@ -292,7 +295,7 @@ impl<'a> Oracle<'a> {
         if self.mishaps.retired_by_old_rules { self.adopted } else { 0 }
     }
 
-    /// Whether every clock has one write for later than another.
+    /// Whether `write` is later than `other` by every clock.
     fn is_later(&self, write: usize, other: usize) -> bool {
         let Fate::Acknowledged { at_us } = self.group.writes[other].fate else { return false };
         let is_in_time =
@@ -304,7 +307,7 @@ impl<'a> Oracle<'a> {
         let (has, maker) = (view.has(), &self.group.writes[0]);
         let did = self.those(|write| write.persists == Some(true));
         let may_have = did | self.those(|it| it.persists.is_some() && it.fate == Fate::Unknown);
-        // The others do not wait for a clock that has been there before.
+        // Replicas do not wait for a clock that passed the expiry time before it was set back.
         let counts =
             if self.mishaps.clock_set_back { 0 } else { did & !self.adopted_by_old_rules() };
         if let Some(write) = first(has & counts).filter(|_| !has_lease) {
@@ -354,7 +357,7 @@ mod tests {
 
     const COUNTER: usize = 1;
 
-    /// Whether the counter may have this value after these writes, each with what it saw.
+    /// Whether the checker accepts `value` after these writes, each given with its causal past.
     fn may_be(writes: &[(Act, Option<Writes>)], value: Option<u64>, adopted: &[u64]) -> bool {
         let write = |&(act, saw): &(Act, Option<Writes>)| Write {
             sent_us: 0,

@@ -1,4 +1,4 @@
-//! What a correct key does: register, counter, append-only list, set, value that expires.
+//! Sequential specifications: register, counter, append-only list, set and expiring value.
 //!
 //! States are small and cheap to compare, because the search keeps many of them: a set is a mask, a
 //! list is its length and a fingerprint of its elements.
@@ -12,7 +12,7 @@ use std::marker::PhantomData;
 /// One value, read and replaced as a whole.
 #[derive(Clone, Debug)]
 pub struct Registers<V> {
-    /// The value before anybody wrote; "absent" for [`Register::WriteIfAbsent`].
+    /// The initial value, which [`Register::WriteIfAbsent`] treats as absent.
     pub initial: V,
 }
 
@@ -27,17 +27,17 @@ pub enum Register<V> {
     WriteIfAbsent(V),
     /// GETSET
     RedisSync(V),
-    /// WATCH, a read of the first value, MULTI, a write of the second, EXEC. It may abort whatever
-    /// the value is: a write of the same value aborts it, and so may a failover.
+    /// Compare-and-swap by WATCH and MULTI. It may abort spuriously, after a write of the same
+    /// value or a failover.
     Swap(V, V),
 }
 
-/// What an operation on a register or a set was answered.
+/// The result of an operation on a register or a set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Seen<V> {
     /// A value.
     Value(V),
-    /// Whether something was done.
+    /// Whether the operation succeeded.
     Done(bool),
 }
 
@@ -117,8 +117,8 @@ impl Model for Counter {
 /// A list to which elements are only appended.
 #[derive(Clone, Debug, Default)]
 pub struct List {
-    /// The list after the last operation, if it was read then: every list before was a beginning of
-    /// it. Saves the search from trying orders that only a later read would refute.
+    /// The final list, if it was read. Every earlier state is a prefix of it, which prunes the
+    /// search.
     pub last: Option<Vec<u64>>,
 }
 
@@ -130,20 +130,20 @@ pub struct ListState {
 }
 
 impl ListState {
-    /// How many elements it has.
+    /// Returns the number of elements.
     pub fn len(self) -> u64 {
         self.len
     }
 
-    /// Whether it has none.
+    /// Whether the list is empty.
     pub fn is_empty(self) -> bool {
         self.len == 0
     }
 
-    /// A list with one element more.
+    /// Returns the list with `element` appended.
     #[must_use]
     pub fn with(self, element: u64) -> Self {
-        // Odd multipliers, so that every element and every place counts.
+        // The multiplier is odd, so that every element and position affects the result.
         const STEP: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
         let mixed = (self.print ^ u128::from(element)).wrapping_mul(STEP);
         Self { len: self.len + 1, print: mixed ^ (mixed >> 59) }
@@ -249,13 +249,13 @@ impl Model for ElementSet {
 
 /// A value that may expire.
 ///
-/// An operation takes effect between its call and its return, so a deadline is known as an interval;
-/// it is widened by how wrong the clocks of the cluster may be. Within the interval a read may see
-/// the value or not; once it was seen absent it stays absent.
+/// An operation takes effect between its call and its return, so the expiry time is known only as
+/// an interval, widened by the possible clock error. Within the interval a read may or may not see
+/// the value; once seen absent, it stays absent.
 #[derive(Clone, Copy, Debug)]
 pub struct Expiring<V> {
-    /// How far, in µs, the clock that decides about expiry may be from the one that stamped the
-    /// history, added up over a value's life. `u64::MAX`: a value with a deadline may go at any time.
+    /// The largest error of the cluster's clocks over a value's lifetime, in µs. With `u64::MAX`, a
+    /// value with a TTL may expire at any time.
     pub tolerance_us: u64,
     /// The type of the values.
     pub value: PhantomData<V>,
@@ -272,7 +272,7 @@ pub enum Expiry<V> {
     Persist,
 }
 
-/// A value and when it goes, as an interval; `u64::MAX`: never.
+/// A value with its earliest and latest expiry time; `u64::MAX` means never.
 type Lifetime<V> = (V, u64, u64);
 
 impl<V: Clone + Eq + Hash + Debug> Model for Expiring<V> {
@@ -281,7 +281,7 @@ impl<V: Clone + Eq + Hash + Debug> Model for Expiring<V> {
     /// What a read saw; whether a PERSIST did something.
     type Result = Seen<Option<V>>;
 
-    /// A read that finds nothing is none: later operations may depend on that the value is gone.
+    /// A miss is not a pure read: it establishes that the value has expired.
     fn is_read(&self, operation: &Operation<Expiry<V>, Seen<Option<V>>>) -> bool {
         matches!(operation.op, Expiry::Read)
             && matches!(operation.result, Some(Seen::Value(Some(_))))
@@ -322,12 +322,12 @@ impl<V: Clone + Eq + Hash + Debug> Model for Expiring<V> {
             (Expiry::Persist, Some(Seen::Done(true))) => alive
                 .filter(|(_, earliest, _)| *earliest < u64::MAX)
                 .map(|(value, _, _)| Some((value, u64::MAX, u64::MAX))),
-            // No deadline, for sure or perhaps; or gone.
+            // The value may have had no TTL, or it had expired.
             (Expiry::Persist, Some(_)) => match state {
                 Some((_, _, u64::MAX)) => Some(state.clone()),
                 _ => gone,
             },
-            // Either it came in time, or the value was gone: from now on both are possible.
+            // PERSIST may or may not have come in time, so both stay possible.
             (Expiry::Persist, None) => {
                 Some(state.clone().map(|(value, earliest, _)| (value, earliest, u64::MAX)))
             }

@@ -1,34 +1,31 @@
-//! The search for an order that explains a history, after Wing and Gong, "Testing and verifying
-//! concurrent objects" (1993), with the remembered configurations of Lowe, "Testing for
-//! linearizability" (2017).
+//! The linearizability search of Wing and Gong, "Testing and verifying concurrent objects" (1993),
+//! with the memoization of Lowe, "Testing for linearizability" (2017).
 //!
-//! A configuration is which operations are in the order so far, and the state they lead to. From
-//! there, any operation may come next that was called before the first return of those that are
-//! not in the order yet, and whose predecessor in its client's pipeline is. All operations that
-//! returned must get into the order; those of unknown outcome may.
+//! A configuration is the set of operations linearized so far, and the resulting state. An
+//! operation may come next if it was called before any remaining operation returned, and its
+//! predecessors in its pipeline are linearized. Every operation that returned must be linearized;
+//! those of unknown outcome may be.
 //!
-//! A read that is possible now and changes nothing is put into the order at once, without trying anything else in its
-//! place: in any explanation it can be moved here, and what follows does not depend on it.
+//! A read that is valid now and changes nothing is linearized at once, without alternatives: in any
+//! linearization it can be moved here, and nothing later depends on it.
 //!
-//! Operations of unknown outcome never stop being candidates, so a plain search is exponential in
-//! their number. Four rules keep it small, and lose no explanation:
+//! Operations of unknown outcome remain candidates forever, so a plain search is exponential in
+//! their number. Four rules prune it without losing a linearization:
 //!
-//! - **dominated**: a configuration is given up if one was seen with the same returned operations,
-//!   the same state, and only some of its unknown operations: from there everything could be tried
-//!   that can be tried here.
-//! - **useless**: an unknown operation followed directly by X is given up if X alone leads to the
-//!   same state.
-//! - **late**: an unknown operation followed directly by a returned X is given up if the two in the
-//!   other order are possible too and lead to the same state.
+//! - **dominated**: prune a configuration if an earlier one had the same returned operations, the
+//!   same state, and a subset of its unknown operations. That one had all the same continuations.
+//! - **useless**: prune an unknown operation followed directly by X if X alone leads to the same
+//!   state.
+//! - **late**: prune an unknown operation followed directly by a returned X if the opposite order
+//!   is valid and leads to the same state.
 //!
-//! - **alike**: of unknown operations that are alike ([`Model::alike`]), one called earlier can stand
-//!   wherever a later one can, so they are taken in the order of their calls.
+//! - **alike**: take equivalent unknown operations ([`Model::alike`]) in call order, because an
+//!   earlier one can replace a later one anywhere.
 //!
-//! Why *useless* and *late* may look at the step before and still be combined with *dominated*: if they
-//! give up `… U X rest`, then `… X rest` or `… X U rest` is an explanation whose part after X has fewer
-//! returned operations left than `X rest` had, so by induction over what is left it is found. Sets
-//! of returned operations are compared by a 128-bit sum of random numbers (Zobrist), sets of
-//! unknown ones exactly.
+//! *Useless* and *late* depend on the previous step, but are still sound together with *dominated*:
+//! if they prune `… U X rest`, then `… X rest` or `… X U rest` is a linearization with fewer
+//! returned operations after X than `X rest` has, so by induction it is found. Sets of returned
+//! operations are compared by a 128-bit Zobrist hash, sets of unknown ones exactly.
 
 use super::history::{Fate, Operation};
 use quorate_base::prng::Prng;
@@ -36,27 +33,27 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
 use std::hash::Hash;
 
-/// What one key of a correct database does.
+/// The sequential specification of one key.
 pub trait Model {
-    /// All that later operations depend on.
+    /// The state of the key.
     type State: Clone + Eq + Hash + Debug;
-    /// What can be asked.
+    /// A request.
     type Op: Clone + PartialEq + Debug;
-    /// What can be answered.
+    /// The result of a request.
     type Result: Clone + Debug;
 
-    /// The state before the first operation.
+    /// Returns the initial state.
     fn initial(&self) -> Self::State;
 
-    /// The state after `operation`, or `None` if in this state it cannot give its result. An
-    /// operation without a result may give any.
+    /// Returns the state after `operation`, or `None` if its result is impossible in `state`. An
+    /// unknown result matches any.
     fn apply(
         &self,
         state: &Self::State,
         operation: &Operation<Self::Op, Self::Result>,
     ) -> Option<Self::State>;
 
-    /// Whether an operation only looks: without it, every order it is in stays possible.
+    /// Whether an operation is a pure read: removing it keeps any linearization valid.
     fn is_read(&self, operation: &Operation<Self::Op, Self::Result>) -> bool;
 
     /// Whether two operations without a result do the same in every state.
@@ -69,42 +66,42 @@ pub trait Model {
     }
 }
 
-/// What the search found out about one key.
+/// The result of the search for one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is an order that explains every answer.
+    /// A linearization exists.
     Linearizable,
-    /// There is none.
+    /// No linearization exists.
     Violation(Failure),
-    /// The bound on steps was reached first. Neither good nor bad: to be counted and shown.
+    /// The search reached its step limit. The caller counts and reports this.
     Undecided,
 }
 
-/// Why a history cannot be explained.
+/// Why a history is not linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// How many operations the longest explanation has, of how many that returned.
+    /// The returned operations in the longest valid prefix, and in the whole history.
     pub explained: (usize, usize),
-    /// Its last operations, the state they lead to, and what cannot come next, one a line.
+    /// The end of that prefix, the operations that cannot follow it, and its state, one per line.
     pub what: String,
 }
 
-/// A bounded search for an order.
+/// A bounded search for a linearization.
 #[derive(Clone, Copy, Debug)]
 pub struct Search {
-    /// How many times an operation may be tried next.
+    /// The most candidate operations to try.
     pub steps_max: u64,
 }
 
 impl Default for Search {
-    /// A bound that takes some seconds and some hundred MiB at worst.
+    /// Takes a few seconds and a few hundred MiB at worst.
     fn default() -> Self {
         Self { steps_max: 2_000_000 }
     }
 }
 
 impl Search {
-    /// Judges the operations on one key.
+    /// Checks the operations on one key.
     pub fn check<M: Model>(
         &self,
         model: &M,
@@ -114,12 +111,11 @@ impl Search {
     }
 }
 
-/// The end of a chain, and the place before its first entry.
+/// The null link at either end of a chain.
 const NONE: usize = usize::MAX;
 
-/// Operations that returned, as a chain of their calls and returns in the order of events, from
-/// which those that are in the order are taken out (Lowe, section 3). Entry `2i` is the call of the
-/// `i`-th, entry `2i + 1` its return.
+/// A linked list of the calls and returns that are not yet linearized, in history order (Lowe,
+/// section 3). Entry `2i` is the call of returned operation `i`, entry `2i + 1` its return.
 struct Chain {
     next: Vec<usize>,
     previous: Vec<usize>,
@@ -174,7 +170,7 @@ impl Chain {
     }
 }
 
-/// Where a configuration's search for the next operation stands.
+/// A position among the candidates for the next operation.
 #[derive(Clone, Copy)]
 enum Cursor {
     /// At this entry of the chain, looking for reads that are possible.
@@ -183,11 +179,11 @@ enum Cursor {
     Returned(usize),
     /// At this operation of unknown outcome.
     Unknown(usize),
-    /// Behind everything.
+    /// No candidates are left.
     End,
 }
 
-/// An operation that was put into the order.
+/// A linearized operation.
 struct Step<S> {
     choice: Choice,
     /// Nothing else need be tried in its place.
@@ -209,9 +205,9 @@ struct Run<'a, M: Model> {
     model: &'a M,
     returned: Vec<&'a Operation<M::Op, M::Result>>,
     unknown: Vec<&'a Operation<M::Op, M::Result>>,
-    /// For each returned operation, those that come first because they stood before it in a pipeline.
+    /// For each returned operation, its predecessors in its pipeline.
     ahead: Vec<Vec<usize>>,
-    /// Which returned operations are in the order.
+    /// Which returned operations are linearized.
     is_in: Vec<bool>,
     /// For each unknown operation, the latest one before it that is alike.
     alike: Vec<Option<usize>>,
@@ -219,9 +215,9 @@ struct Run<'a, M: Model> {
     marks: Vec<u128>,
     steps: Vec<Step<M::State>>,
     state: M::State,
-    /// Which returned operations are in the order: the sum of their marks, and how many.
+    /// The Zobrist hash and the number of linearized returned operations.
     returned_in: (u128, usize),
-    /// Which unknown operations are in the order, one bit each.
+    /// Which unknown operations are linearized, one bit each.
     unknown_in: Vec<u64>,
     /// For returned operations and a state, the sets of unknown operations that were tried.
     seen: HashMap<(u128, M::State), UnknownSets>,
@@ -301,8 +297,8 @@ impl<'a, M: Model> Run<'a, M> {
         }
     }
 
-    /// The operation to try at the cursor or behind it: first reads, then what else must get into
-    /// the order, then what may.
+    /// Returns the next candidate from the cursor on: first reads, then other returned operations,
+    /// then unknown ones.
     fn candidate(&self, cursor: &mut Cursor) -> Option<Choice> {
         loop {
             match *cursor {
@@ -332,7 +328,7 @@ impl<'a, M: Model> Run<'a, M> {
         }
     }
 
-    /// Where to go on behind an operation that cannot come next.
+    /// Returns the cursor after a rejected candidate.
     fn following(&self, cursor: Cursor, choice: Choice) -> Cursor {
         match (cursor, choice) {
             (Cursor::Reads(_), Choice::Returned(i)) => Cursor::Reads(self.chain.next[2 * i]),
@@ -341,7 +337,7 @@ impl<'a, M: Model> Run<'a, M> {
         }
     }
 
-    /// The position of the first return of an operation that is not in the order.
+    /// Returns the position of the earliest return that is not yet linearized.
     fn first_return(&self) -> u64 {
         let mut entry = self.chain.first;
         while entry.is_multiple_of(2) {
@@ -357,8 +353,8 @@ impl<'a, M: Model> Run<'a, M> {
         }
     }
 
-    /// The state after `choice`, unless it is impossible here or one of the rules gives it up. A
-    /// `sure` one must change nothing.
+    /// Returns the state after `choice`, unless it is invalid or pruned. A `sure` choice must not
+    /// change the state.
     fn outcome(&self, choice: Choice, sure: bool) -> Option<M::State> {
         let operation = self.operation(choice);
         let next = self.model.apply(&self.state, operation)?;
@@ -394,7 +390,7 @@ impl<'a, M: Model> Run<'a, M> {
         self.steps.push(Step { choice, sure, before });
     }
 
-    /// Takes the last operation out of the order, and says where to go on.
+    /// Backtracks one step and returns the cursor to resume at.
     fn retreat(&mut self) -> Option<Cursor> {
         let Step { choice, sure, before } = self.steps.pop()?;
         match choice {
@@ -423,7 +419,7 @@ impl<'a, M: Model> Run<'a, M> {
         true
     }
 
-    /// Keeps the longest order that could be reached, for the report.
+    /// Keeps the longest valid prefix for the report.
     fn note_stuck(&mut self) {
         const SHOWN: usize = 8;
         let explained = (self.returned_in.1, self.returned.len());
@@ -450,8 +446,8 @@ impl<'a, M: Model> Run<'a, M> {
     }
 }
 
-/// For each of `operations`, which are in the order of their calls, those that are ahead of it and had
-/// not returned when it was called.
+/// Returns, for each operation, the pipeline predecessors still in flight at its call. `operations`
+/// must be in call order.
 fn pipelined<O, R>(operations: &[&Operation<O, R>]) -> Vec<Vec<usize>> {
     let mut open: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
     let ahead = operations.iter().enumerate().map(|(i, operation)| {

@@ -264,8 +264,7 @@ fn a_search_that_is_cut_short_says_so() {
     assert_eq!(verdict, Verdict::Undecided);
 }
 
-/// What a correct store answers to random operations of clients that overlap: each takes effect at
-/// some moment between its call and its return. Some are lost before or after that.
+/// Generates a linearizable history of concurrent clients. Some requests and replies are lost.
 fn concurrent<M: Model>(
     seed: u64,
     model: &M,

@@ -1,7 +1,7 @@
 //! Space-time diagrams: a lane for each party, time from top to bottom, messages as arrows.
 //!
-//! Each event gets a row, so order is to scale and time is not. Lanes stand at percentages of the
-//! width, so a diagram fits a phone without its text shrinking.
+//! Each event gets a row, so time is ordered but not to scale. Lanes are placed at percentages of
+//! the width, so a diagram fits a phone without shrinking its text.
 
 use super::escape;
 use crate::queue::Micros;
@@ -17,13 +17,13 @@ const ABOVE: usize = 14;
 /// Labels up to this length fit between two lanes; longer ones are turned towards the middle.
 const SHORT_LABEL: usize = 8;
 
-/// Characters of a label.
+/// Longer labels are truncated.
 const LABEL_CHARS: usize = 44;
 
-/// From so many lanes on, a phone has room for the numbers of nodes only.
+/// With this many lanes, a phone shows only the nodes' numbers.
 const CROWDED: usize = 7;
 
-/// Whose lane it is.
+/// The owner of a lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Party {
     Node(usize),
@@ -40,13 +40,13 @@ pub(crate) struct Mark {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Drawn {
     Arrow(Arrow),
-    /// Words at a lane, or across all.
+    /// Text beside one lane, or across all.
     Note(Option<Party>, String, Tone),
     Begin(Band),
     End(Band),
-    /// Stands for what is left out.
+    /// A placeholder for omitted events.
     Gap(String),
-    /// The number of a step that is told beside the diagram.
+    /// The number of a step described beside the diagram.
     Step(usize),
 }
 
@@ -69,7 +69,7 @@ pub(crate) enum Tone {
     Bad,
 }
 
-/// What is true of a node for a while, drawn along its lane. Later ones are drawn on top.
+/// A lasting state of a node, drawn along its lane. Later variants are drawn on top.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Band {
     Slow(usize),
@@ -82,9 +82,9 @@ pub(crate) enum Band {
 /// A diagram, drawn in one slice or in several that continue each other.
 pub(crate) struct Diagram<'a> {
     lanes: &'a [Party],
-    /// Of the times in the margin.
+    /// Decimal places of the times in the margin.
     decimals: usize,
-    /// The bands that have begun, and where in the current slice.
+    /// The open bands, and where each starts in the current slice.
     bands: BTreeMap<Band, usize>,
 }
 
@@ -93,7 +93,7 @@ impl<'a> Diagram<'a> {
         Self { lanes, decimals, bands: BTreeMap::new() }
     }
 
-    /// The names of the lanes, which stay in view.
+    /// Renders the sticky header with the lanes' names.
     pub(crate) fn head(&self) -> String {
         let name = |party: &Party| {
             let name = match party {
@@ -113,7 +113,7 @@ impl<'a> Diagram<'a> {
         )
     }
 
-    /// The next slice. The marks are in the order of time.
+    /// Renders the next slice. `marks` must be sorted by time.
     pub(crate) fn slice(&mut self, marks: &[Mark]) -> String {
         let rows = rows(marks);
         let height = rows.last().map_or(0, |y| y + ROW - ABOVE + 4);
@@ -267,7 +267,7 @@ pub(crate) fn label(says: Says) -> (String, Tone) {
     (label.into(), tone)
 }
 
-/// The tips of the arrows, once for a page, and what the lines mean.
+/// Renders the arrowhead definitions and the legend, once per page.
 pub(crate) fn legend(marks: &[&Mark]) -> String {
     let mut out =
         String::from("<svg class=\"tips\" width=\"0\" height=\"0\" aria-hidden=\"true\">");
@@ -299,8 +299,8 @@ pub(crate) fn legend(marks: &[&Mark]) -> String {
     out + "<li>Time runs downwards, in order but not to scale.</li></ul>\n"
 }
 
-/// How far down each mark is. A message to several parties takes one row; a band begins and ends
-/// at the row of the mark before it.
+/// Returns the vertical position of each mark. A broadcast takes one row; a band begins or ends on
+/// the row of the previous mark.
 fn rows(marks: &[Mark]) -> Vec<usize> {
     let mut y = 0;
     let mut last: Option<&Mark> = None;
@@ -335,7 +335,7 @@ fn beside(x: f64, to_the_right: bool, y: usize, class: &str, text: &str) -> Stri
     words(&format!("x=\"{x:.1}%\" {side}"), y, class, text)
 }
 
-/// Long words are cut short; pointing at them shows all.
+/// Renders text. Long text is truncated and gets a tooltip.
 fn words(place: &str, y: usize, class: &str, text: &str) -> String {
     let shown = match text.char_indices().nth(LABEL_CHARS) {
         Some((end, _)) => format!("{}…<title>{}</title>", escape(&text[..end]), escape(text)),

@@ -1,4 +1,4 @@
-//! What an experiment works with: a stage, clients that keep it busy, and a record of what happens.
+//! The harness that all experiments share.
 //!
 //! Times count from the moment at which the cluster is ready.
 
@@ -17,34 +17,34 @@ use quorate_node::ReplicaView;
 use quorate_node::peer::Says;
 use quorate_resp::Value;
 
-/// How long an experiment waits for what has to happen.
-/// At the bound: it stops, and says what did not happen.
+/// How long an experiment waits for an expected event.
+/// At the bound: it fails and names the event.
 const PATIENCE_US: Micros = 60 * SECOND;
 
-/// Commands of a steady load that have no reply yet.
-/// At the bound: it pauses.
+/// Unanswered commands of a steady load.
+/// At the bound: the load pauses.
 const WAITING_MAX: usize = 256;
 
-/// Clients look at their connections this often.
+/// How often clients poll their connections.
 const TICK_US: Micros = MILLISECOND;
 
 /// The prefix of the keys in the eventual space, where there is one.
 pub(super) const EVENTUAL: &str = "ev:";
 
-/// See the module.
+/// A manual cluster, its clients, and a record of events.
 pub(super) struct Bench {
     pub(super) stage: ManualCluster,
     pub(super) record: Record,
     setup: Setup,
     began: Micros,
-    /// The shards whose messages and events are recorded. Where one is spoken of, it is the first.
+    /// The shards whose messages and events are recorded. Single-shard methods use the first.
     shards: Vec<ShardId>,
-    /// Its leader and term when the run began.
+    /// The first shard's initial leader and term.
     pub(super) first_leader: Option<(usize, Term)>,
     /// The order of the nodes' lanes.
     order: Vec<usize>,
     loads: Vec<Load>,
-    /// The calls that wait for a reply, by their place in the record.
+    /// The calls that await a reply, by their index in the record.
     waiting: Vec<(usize, Conn)>,
     idle: Vec<(Client, Conn)>,
 }
@@ -98,7 +98,7 @@ impl Bench {
             stage,
             setup,
         };
-        // A node's first write to a shard opens a session, which would be a story of its own.
+        // A node's first write to a shard opens a session. Keep that out of the story.
         for node in 0..bench.setup.nodes.len() - bench.setup.spare {
             bench.peek(node, "SET warm up")?;
         }
@@ -144,7 +144,7 @@ impl Bench {
         }
     }
 
-    /// Lets time pass until something has happened, which `what` names.
+    /// Runs until `has_happened`. `what` names the event in the timeout error.
     pub(super) fn wait_until(
         &mut self,
         what: &str,
@@ -181,12 +181,12 @@ impl Bench {
         self.wait_for(call)
     }
 
-    /// Sends a command; returns its place in the record.
+    /// Sends a command and returns its index in the record.
     pub(super) fn send(&mut self, client: Client, command: &str) -> usize {
         self.send_as(client, &command.split(' ').collect::<Vec<_>>(), command)
     }
 
-    /// The same for a command that is shown otherwise than it is sent.
+    /// Sends `words`, but records the command as `shown`.
     pub(super) fn send_as(&mut self, client: Client, words: &[&str], shown: &str) -> usize {
         self.idle.retain(|(_, conn)| self.stage.is_open(*conn));
         let conn = match self.idle.iter().position(|(whose, _)| *whose == client) {
@@ -207,7 +207,7 @@ impl Bench {
         Ok(self.record.calls[call].clone())
     }
 
-    /// The reply to a call is lost between the node and the client, who then hangs up.
+    /// Drops the reply to a call on its way to the client, and closes the connection.
     pub(super) fn lose_reply(&mut self, call: usize) -> Result<(), Error> {
         let Call { client, .. } = self.wait_for(call)?;
         let lost = &mut self.record.calls[call];
@@ -221,7 +221,7 @@ impl Bench {
         Ok(())
     }
 
-    /// From now on a client sends these commands in turn; returns the number of this load.
+    /// Starts a load that cycles through `commands`, and returns its number.
     pub(super) fn load(
         &mut self,
         client: Client,
@@ -244,12 +244,11 @@ impl Bench {
         Ok(first(self).expect("it was waited for"))
     }
 
-    /// The loads send nothing more.
     pub(super) fn stop_loads(&mut self) {
         self.loads.iter_mut().for_each(|load| load.next_at = Micros::MAX);
     }
 
-    /// The same, and waits for the last replies.
+    /// Stops the loads and waits for outstanding replies.
     pub(super) fn end_loads(&mut self) -> Result<(), Error> {
         self.stop_loads();
         self.wait_until("the last replies", |bench| bench.waiting.is_empty())
@@ -261,14 +260,14 @@ impl Bench {
         Calls(self.record.calls.iter().filter(is_wanted).cloned().collect())
     }
 
-    /// Asks a node behind the scenes until it answers without an error. No load may be running.
+    /// Retries a command until it succeeds, without recording it. No load may be running.
     pub(super) fn peek(&mut self, node: usize, command: &str) -> Result<Value, Error> {
         let (words, end) = (command.split(' ').collect::<Vec<_>>(), self.now() + PATIENCE_US);
         loop {
             let told = self.record.messages.len();
             let reply = self.stage.ask(node, &words);
             self.take_notes();
-            // What others said meanwhile stays in the record.
+            // Keep unrelated messages in the record.
             let since = self.record.messages.split_off(told).into_iter();
             let may_be_ours = |says| {
                 matches!(says, Says::Request | Says::Answer | Says::Entries | Says::Appended(_))
@@ -285,7 +284,7 @@ impl Bench {
         }
     }
 
-    /// Looks behind the scenes until something is true; false if it does not become so.
+    /// Polls until `is_true`. Returns false on timeout.
     pub(super) fn peek_until(
         &mut self,
         is_true: impl Fn(&mut Self) -> Result<bool, Error>,
@@ -300,7 +299,7 @@ impl Bench {
         Ok(true)
     }
 
-    /// The value of a counter, read behind the scenes.
+    /// Reads a counter without recording the read.
     pub(super) fn counter(&mut self, node: usize, key: &str) -> Result<usize, Error> {
         match self.peek(node, &format!("GET {key}"))? {
             Value::Null => Ok(0),
@@ -346,7 +345,7 @@ impl Bench {
         self.order = sides.concat();
     }
 
-    /// From now on these are the links that lose every packet.
+    /// Cuts the links selected by `is_cut`, and heals all others.
     pub(super) fn cut_links(&mut self, note: &str, is_cut: impl Fn(usize, usize) -> bool) {
         let all = self.stage.nodes();
         self.stage.heal_links();
@@ -409,13 +408,13 @@ impl Bench {
         }
     }
 
-    // --- looking and telling -----------------------------------------------------------------
+    // --- inspection and narration ------------------------------------------------------------
 
     pub(super) fn leader(&self) -> Option<usize> {
         self.stage.leader(self.shards[0])
     }
 
-    /// How the replica of a node stands.
+    /// Returns the state of a node's replica.
     pub(super) fn view(&self, node: usize) -> Option<ReplicaView> {
         self.stage.replicas(node).into_iter().find(|view| view.shard == self.shards[0])
     }
@@ -424,18 +423,18 @@ impl Bench {
         Roles { nodes: self.stage.nodes(), leader: self.leader() }
     }
 
-    /// One way between two nodes.
+    /// Returns the one-way latency between nodes.
     pub(super) fn latency(&self) -> Micros {
         self.setup.local_us
     }
 
-    /// How many nodes there are and how far apart, for a heading.
+    /// Returns a heading with the cluster's size and latency.
     pub(super) fn title(&self) -> String {
         let nodes = self.setup.nodes.len() - self.setup.spare;
         format!("{nodes} nodes, {} apart", span(self.setup.local_us))
     }
 
-    /// Who has the strong shard and who leads it, in words.
+    /// Describes the quorum and the initial leader of the strong shard.
     pub(super) fn scene(&self) -> String {
         let majority = self.roles().majority();
         let mut scene = format!("Each node has a replica, and {majority} are a majority.");

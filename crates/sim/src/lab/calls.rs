@@ -6,7 +6,7 @@ use crate::queue::Micros;
 use quorate_resp::Value;
 use std::collections::BTreeMap;
 
-/// Somebody who sends commands to a node, on as many connections as that takes.
+/// A named client of one node. It opens as many connections as it needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Client {
     pub(super) name: &'static str,
@@ -28,7 +28,7 @@ impl Client {
 pub(super) struct Call {
     pub(super) client: Client,
     pub(super) command: String,
-    /// The load that it is one of.
+    /// The load that sent the command, if any.
     pub(super) load: Option<usize>,
     pub(super) sent: Micros,
     /// When the reply came, or the client gave up; [`Micros::MAX`] until then.
@@ -56,12 +56,12 @@ impl Call {
         self.ended - self.sent
     }
 
-    /// The reply in short.
+    /// Returns a short form of the reply.
     pub(super) fn said(&self) -> String {
         self.reply.as_ref().map_or_else(|| "no reply".into(), words::reply)
     }
 
-    /// "Alice's `INCR n` is answered `1` after 3 ms".
+    /// Describes the call: "Alice's `INCR n` returns `1` after 3 ms".
     pub(super) fn story(&self) -> String {
         let Self { client: Client { name, .. }, command, .. } = self;
         match self.reply {
@@ -74,7 +74,7 @@ impl Call {
     }
 }
 
-/// Some calls that have ended, in the order in which they were sent.
+/// Completed calls, in the order sent.
 #[derive(Clone, Debug)]
 pub(super) struct Calls(pub(super) Vec<Call>);
 
@@ -103,13 +103,13 @@ impl Calls {
         ends.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(0)
     }
 
-    /// The median time of those that were acknowledged, in words.
+    /// Formats the median latency of the acknowledged calls.
     pub(super) fn median(&self) -> String {
         let times = self.times();
         times.get(times.len() / 2).map_or_else(|| "–".into(), |us| span(*us))
     }
 
-    /// The longest.
+    /// Formats their highest latency.
     pub(super) fn slowest(&self) -> String {
         self.times().last().map_or_else(|| "–".into(), |us| span(*us))
     }
@@ -121,7 +121,7 @@ impl Calls {
         times
     }
 
-    /// How they stood at some time: "3 acknowledged, 20 `NOQUORUM` and 4 waiting".
+    /// Summarizes the calls as of `at`: "3 acknowledged, 20 `NOQUORUM` and 4 waiting".
     pub(super) fn tally(&self, at: Micros) -> String {
         let mut kinds: BTreeMap<(u8, String), usize> = BTreeMap::new();
         for call in &self.0 {
@@ -136,12 +136,12 @@ impl Calls {
         list(kinds.iter().map(|((_, kind), number)| format!("{number} {kind}")))
     }
 
-    /// If they are all the increments of a counter: whether it may have this value.
+    /// Whether a counter can have `value` after exactly these increments.
     pub(super) fn add_up_to(&self, value: usize) -> bool {
         (self.acknowledged()..=self.acknowledged() + self.in_doubt()).contains(&value)
     }
 
-    /// The same as a promise.
+    /// Reports [`Self::add_up_to`] as a check.
     pub(super) fn check_counter(&self, counter: &str, value: usize) -> Check {
         let doubt = match self.in_doubt() {
             0 => String::new(),

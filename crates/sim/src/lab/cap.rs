@@ -25,17 +25,17 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
     play,
 };
 
-/// Between two writes to a counter, of Alice and of Bob.
+/// The intervals between Alice's writes to a counter, and between Bob's.
 const EVERY_US: [Micros; 2] = [100 * MILLISECOND, 200 * MILLISECOND];
 
-/// One counter. What there are two of is Alice's and Bob's.
+/// One counter. Each array holds Alice's element, then Bob's.
 struct Counter {
     key: String,
     loads: [usize; 2],
-    /// Those that were sent during the cut.
+    /// The writes sent during the partition.
     writes: [Calls; 2],
     reads: [Call; 2],
-    /// When all is over.
+    /// The final values.
     values: [usize; 2],
 }
 
@@ -57,7 +57,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let mut firsts = Vec::new();
     for (key, why) in keys.iter().zip(whys) {
         let first = bench.ask(clients[0], &format!("INCR {key}"))?;
-        // A copy passes a write on when its journal has it, as it answers.
+        // A replica forwards a write once it is journaled, at the same time as the reply.
         bench.run_for(MILLISECOND);
         bench.tell(format!("{}. {why}", first.story()));
         bench.run_for(3 * bench.latency());
@@ -177,7 +177,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     Ok(Report { runs: vec![bench.finish(&title, scene)?], table: Some(table), checks, cost })
 }
 
-/// Returns when both clients' nodes have every increment, or have had long enough for that.
+/// Waits until both clients' nodes have every increment, or a timeout. Returns the time.
 fn wait_for_merge(bench: &mut Bench, clients: [Client; 2], key: &str) -> Result<Micros, Error> {
     let command = format!("INCR {key}");
     let written = bench.record.calls.iter().filter(|call| call.command == command).count();

@@ -1,4 +1,4 @@
-//! A lone node loses power in the middle of a stream of writes: once with each durability.
+//! A standalone node loses power during a stream of writes, once with each durability.
 
 use super::bench::{Bench, Pace, Spaces};
 use super::calls::{Calls, Client};
@@ -25,7 +25,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
     play,
 };
 
-/// What a `relaxed` space may lose.
+/// The window of writes that a `relaxed` space may lose.
 const RELAXED_US: Micros = SECOND;
 
 /// With a slower disk, hardly anything is written before the crash.

@@ -58,7 +58,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
 
     bench.run_for(settings.lasts.unwrap_or(2 * SECOND));
     if has_majority {
-        // An election takes as long as it takes: `--for` does not cut it short.
+        // `--for` does not cut an election short.
         let is_served = |bench: &Bench| served_after(bench, load, failed).is_some();
         bench.wait_until("a majority to serve a write", is_served)?;
     }
@@ -121,13 +121,13 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     Ok(Report { runs: vec![bench.finish(&title, scene)?], table: None, checks, cost })
 }
 
-/// When a write that was sent after some time was first acknowledged.
+/// Returns the time of the first acknowledgement of a write sent after `at`.
 fn served_after(bench: &Bench, load: usize, at: Micros) -> Option<Micros> {
     let calls = bench.record.calls.iter().filter(|call| call.load == Some(load));
     calls.filter(|call| call.sent > at && call.is_acknowledged()).map(|call| call.ended).min()
 }
 
-/// When who first asked for pre-votes after some time.
+/// Returns the time and sender of the first pre-vote request after `since`.
 fn first_campaign(bench: &Bench, since: Micros) -> Option<(Micros, usize)> {
     let mut messages = bench.record.messages.iter().filter(|it| it.at >= since);
     messages.find(|it| it.says == Says::PreVote).map(|it| (it.at, it.from))
@@ -161,7 +161,7 @@ fn tell_campaigns(bench: &mut Bench, failed: Micros) {
     }
 }
 
-/// Waits until the replicas that were down have what was committed by now.
+/// Waits until the restarted replicas reach the current commit index, and narrates that.
 fn tell_return(bench: &mut Bench, down: &[usize]) -> Result<(), Error> {
     let commit = |bench: &Bench, node| bench.view(node).map(|view| view.commit);
     let goal = bench.leader().and_then(|leader| commit(bench, leader)).unwrap_or(0);

@@ -28,7 +28,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
     play,
 };
 
-/// A simulated sync takes at least half its mean, so from here on each one is noticed.
+/// A sync takes at least half its mean, so with this mean every sync is detected as slow.
 const NOTICED_US: Micros = SECOND;
 
 fn play(settings: &Settings) -> Result<Report, Error> {
@@ -119,7 +119,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     Ok(Report { runs: vec![bench.finish(&title, scene)?], table: Some(table), checks, cost })
 }
 
-/// If a leader has noticed its slow disk: what the others had seen of it until then.
+/// If a slow leader transferred leadership, narrates how healthy it looked until then.
 fn tell_suspicion(bench: &mut Bench, began: Micros) {
     let mut events = bench.record.events.iter();
     let Some(asked) = events.find(|it| it.kind == ShardEventKind::LeadershipHandedOver) else {

@@ -4,7 +4,7 @@ use super::{Experiment, Report, Run, Table};
 use crate::html::diagram::{Diagram, Drawn, Mark, legend};
 use crate::html::{document, escape};
 
-/// The page of an experiment that `command` ran, with other commands to try and why.
+/// Renders the report of the experiment that `command` ran, with suggested variations.
 pub fn page(
     experiment: &Experiment,
     report: &Report,
@@ -74,7 +74,7 @@ fn table(rows: &Table) -> String {
     )
 }
 
-/// Text with `code` between backticks as HTML.
+/// Converts text with `code` between backticks to HTML.
 fn text(text: &str) -> String {
     let part = |(nth, part): (usize, &str)| match nth % 2 {
         0 => escape(part),

@@ -1,4 +1,4 @@
-//! Changes of leader in words, for the experiments with one strong shard.
+//! Narrates leader changes in experiments with one strong shard.
 
 use super::bench::Bench;
 use super::calls::Client;
@@ -19,13 +19,13 @@ pub(super) fn tell(bench: &mut Bench, roles: &Roles) {
     bench.record.steps.extend(steps);
 }
 
-/// When a node was first elected after some time.
+/// Returns the first election won at or after `at`.
 pub(super) fn elected_after(bench: &Bench, at: Micros) -> Option<Event> {
     let is_it = |event: &&Event| event.kind == Kind::LeadershipGained && event.at >= at;
     bench.record.events.iter().find(is_it).copied()
 }
 
-/// The promise that everything else rests on.
+/// Checks election safety: at most one leader per term.
 pub(super) fn check(bench: &Bench) -> Check {
     let elected = bench.record.events.iter().filter(|event| event.kind == Kind::LeadershipGained);
     let leaders: BTreeSet<_> =
@@ -38,7 +38,7 @@ pub(super) fn check(bench: &Bench) -> Check {
     Check::new(kept, format!("No term has two leaders: {told}."))
 }
 
-/// What happens to a client's write while all is well, in words.
+/// Describes the path of a write in a healthy cluster.
 pub(super) fn way_of_a_write(roles: &Roles, client: Client) -> String {
     let (node, majority) = (client.node + 1, roles.majority());
     let who = match roles.leader == Some(client.node) {
@@ -48,7 +48,7 @@ pub(super) fn way_of_a_write(roles: &Roles, client: Client) -> String {
     format!("{who} appends it to the log and answers once {majority} replicas have it on disk.")
 }
 
-/// How a network that is cut into these sides stands, in words.
+/// Describes a partition, and which side has a quorum.
 pub(super) fn sides(roles: &Roles, sides: &[Vec<usize>]) -> String {
     let parts: Vec<String> = sides.iter().map(|side| nodes(side)).collect();
     let majority = match sides.iter().find(|side| roles.has_majority(side)) {
@@ -64,7 +64,7 @@ pub(super) fn sides(roles: &Roles, sides: &[Vec<usize>]) -> String {
 
 fn text(record: &Record, roles: &Roles, event: &Event) -> Option<String> {
     let node = event.node + 1;
-    // What last happened to this replica, of these kinds.
+    // This replica's latest event among `kinds`.
     let last = |kinds: &[Kind]| {
         let is_before = |it: &&Event| it.node == event.node && it.at <= event.at;
         record.events.iter().filter(is_before).map(|it| it.kind).rfind(|it| kinds.contains(it))

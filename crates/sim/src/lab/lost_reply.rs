@@ -97,7 +97,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     Ok(Report { runs: vec![bench.finish(&title, scene)?], table: Some(table), checks, cost })
 }
 
-/// Alice's node is cut off, just before it passes her write on or just after.
+/// Partitions Alice's node just before or just after it forwards her write.
 fn between_nodes(
     bench: &mut Bench,
     alice: Client,
@@ -145,7 +145,7 @@ fn between_nodes(
     Ok(Attempt { lost, first, remedy, took, counted })
 }
 
-/// Alice makes sure that her write counts; returns what she did for that.
+/// Ensures that Alice's write is applied, and returns what she had to do.
 fn resolve(bench: &mut Bench, first: &Call, was_executed: bool) -> Result<String, Error> {
     let (alice, node) = (first.client, first.client.node + 1);
     if first.is_acknowledged() {
@@ -179,7 +179,7 @@ fn resolve(bench: &mut Bench, first: &Call, was_executed: bool) -> Result<String
     Ok(remedy.into())
 }
 
-/// The reply is lost on its last hop, and Alice sends the same again.
+/// Drops the reply on its last hop, and has Alice retry.
 fn to_the_client(bench: &mut Bench, alice: Client, is_named: bool) -> Result<Attempt, Error> {
     let before = begin(bench, alice)?;
     let send = |bench: &mut Bench| match is_named {
@@ -222,7 +222,7 @@ fn to_the_client(bench: &mut Bench, alice: Client, is_named: bool) -> Result<Att
     })
 }
 
-/// Lets things calm down; returns the counter.
+/// Lets the cluster settle and returns the counter.
 fn begin(bench: &mut Bench, alice: Client) -> Result<usize, Error> {
     // After `UNKNOWN` a node opens another session, and sends no write before that is done.
     bench.peek(alice.node, "SET warm up")?;

@@ -34,10 +34,10 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 struct Edit {
     key: &'static str,
     before: &'static str,
-    /// By Alice and by Bob, during the cut.
+    /// Alice's and Bob's commands during the partition.
     commands: [&'static str; 2],
     read: &'static str,
-    /// What has both changes; `None` where no value could.
+    /// The value that reflects both changes, if there is one.
     both: Option<&'static str>,
 }
 
@@ -186,7 +186,7 @@ fn edit_apart(
     Ok(())
 }
 
-/// Of two strings the later one stays, and the other is on record.
+/// Checks that the last writer of the string wins, and that the losing value is recorded.
 fn check_conflict(
     bench: &mut Bench,
     client: Client,
@@ -217,7 +217,7 @@ fn read_all(bench: &mut Bench, node: usize) -> Result<Vec<String>, Error> {
 }
 
 impl Edit {
-    /// A command without a key, with this one.
+    /// Inserts this edit's key into `command`.
     fn command(&self, command: &str) -> String {
         let mut words: Vec<&str> = command.split(' ').collect();
         let key = format!("{EVENTUAL}{}", self.key);

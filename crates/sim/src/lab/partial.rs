@@ -1,5 +1,5 @@
-//! A partial partition in which only a node with an old log reaches a majority: once with each rule
-//! of elections. `crate::partial` draws the same faults at random.
+//! A partial partition in which only a node with a stale log reaches a quorum, once with Raft and
+//! once with Paxos elections. `crate::partial` draws the same faults at random.
 
 use super::bench::{Bench, Pace, Spaces};
 use super::calls::{Calls, Client};
@@ -33,17 +33,17 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 /// Long enough for every leader to step down.
 const ALONE_US: Micros = 1_500 * MILLISECOND;
 
-/// Paxos is promised to have a leader within so long: links must come up, and it takes two terms.
+/// Paxos must elect a leader within this time: links have to come up, and it takes two terms.
 const ELECTED_US: Micros = 3 * SECOND;
 
 struct Outcome {
     run: Run,
     checks: Vec<Check>,
-    /// Alice's, during the partial partition.
+    /// Alice's writes during the partial partition.
     writes: Calls,
     began: Micros,
     healed: Micros,
-    /// Who was elected in it, and after how long.
+    /// The node elected during the partition, and how long that took.
     elected: Option<(usize, Micros)>,
 }
 
@@ -161,7 +161,7 @@ fn star(settings: &Settings, elections: ElectionRule) -> Result<Outcome, Error> 
     Ok(Outcome { run: bench.finish(&title, scene)?, checks, writes, began, healed, elected })
 }
 
-/// Tells what the hub has heard from its voters since the partial partition began.
+/// Narrates the responses to the hub's campaign.
 fn tell_campaign(bench: &mut Bench, hub: usize, began: Micros) {
     let heard = |says: Says| {
         let messages = bench.record.messages.iter().filter(|it| it.at >= began && it.to == hub);

@@ -1,8 +1,8 @@
-//! What happened in a run, and what of it is drawn.
+//! Records a run and selects the events to draw.
 //!
 //! A steady load repeats the same few messages thousands of times. So after each turning point (a
-//! fault, a new leader, a command that the story tells of) a kind of message is drawn once on each
-//! link, and its repetitions are counted. Heartbeats are drawn only when they are lost.
+//! fault, a new leader, a narrated command) each kind of message is drawn once per link, and
+//! repetitions are counted. Heartbeats are drawn only when they are lost.
 
 use super::calls::Call;
 use super::report::Step;
@@ -14,10 +14,10 @@ use quorate_node::ShardEventKind;
 use quorate_node::peer::Says;
 use std::collections::BTreeSet;
 
-/// A longer time in which nothing is drawn gets a row that says so.
+/// A gap this long gets its own row.
 const GAP_US: Micros = 100 * MILLISECOND;
 
-/// See the module. Times count from the beginning of the run.
+/// The events of a run. Times are relative to its start.
 #[derive(Debug, Default)]
 pub(super) struct Record {
     pub(super) calls: Vec<Call>,
@@ -39,34 +39,34 @@ pub(super) struct Message {
     pub(super) says: Says,
 }
 
-/// Something happened to a replica.
+/// An event of a replica.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Event {
     pub(super) at: Micros,
     pub(super) node: usize,
     pub(super) shard: ShardId,
     pub(super) kind: ShardEventKind,
-    /// The other node that has to do with it.
+    /// The other node involved.
     pub(super) peer: Option<usize>,
     /// The replica's term then.
     pub(super) term: Term,
-    /// Another node that took itself for the leader then.
+    /// Another node that considered itself leader at the time.
     pub(super) rival: Option<usize>,
 }
 
-/// How a mark stands to the others.
+/// How a mark takes part in the folding of repetitions.
 enum Weight {
     TurningPoint,
-    /// A turning point for all but elections, which have nothing to do with it.
+    /// A turning point for all messages except those of elections.
     Command,
     Always,
-    /// Once for each link and each of these words.
+    /// Drawn once per link and label.
     Routine(String),
 }
 
 impl Record {
-    /// The steps, each with what is drawn of the time that leads up to it. Leaders are drawn as
-    /// bands if there is one shard, and named with their shards otherwise.
+    /// Returns the steps, each with the marks that lead up to it. Leadership is drawn as a band if
+    /// there is one shard, and as a note otherwise.
     pub(super) fn into_steps(mut self, client_us: Micros, has_one_shard: bool) -> Vec<Step> {
         let mut marks: Vec<(Mark, Weight)> =
             self.marks.drain(..).map(|mark| (mark, Weight::TurningPoint)).collect();
@@ -94,7 +94,7 @@ impl Record {
 struct Folder {
     shown: Vec<Mark>,
     seen: BTreeSet<(Tone, Party, Party, bool, String)>,
-    /// When the last mark was that is shown, and how many were left out since.
+    /// The time of the last mark shown, and the number omitted since.
     last_at: Micros,
     left_out: usize,
 }

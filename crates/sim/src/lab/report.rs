@@ -1,29 +1,29 @@
-//! What an experiment found.
+//! The results of experiments.
 
 use crate::html::diagram::{Mark, Party};
 use crate::queue::Micros;
 
-/// See the module.
+/// The result of one experiment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// One, or several that are compared.
+    /// One run, or several to compare.
     pub runs: Vec<Run>,
     /// The results side by side.
     pub table: Option<Table>,
-    /// What Quorate promises here.
+    /// The guarantees that were checked.
     pub checks: Vec<Check>,
-    /// What keeping that cost.
+    /// The cost of those guarantees.
     pub cost: String,
 }
 
-/// What happened on one stage.
+/// The story of one cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Run {
     /// A heading.
     pub title: String,
-    /// How things stand at the beginning.
+    /// The initial situation.
     pub scene: String,
-    /// In the order of time.
+    /// The steps in chronological order.
     pub steps: Vec<Step>,
     pub(super) lanes: Vec<Party>,
 }
@@ -35,24 +35,24 @@ pub struct Step {
     pub at: Micros,
     /// What has happened by then.
     pub text: String,
-    /// What is drawn of the time since the step before.
+    /// The diagram since the previous step.
     pub(super) marks: Vec<Mark>,
 }
 
 /// Rows of cells. The first row and the first column are headings.
 pub type Table = Vec<Vec<String>>;
 
-/// A promise, and whether the run kept it.
+/// A guarantee, and whether it held.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
-    /// The promise, and what was seen of it.
+    /// The guarantee and the evidence.
     pub text: String,
-    /// Whether it was kept.
+    /// Whether it held.
     pub kept: bool,
 }
 
 impl Report {
-    /// Whether every promise was kept.
+    /// Whether every guarantee held.
     pub fn is_sound(&self) -> bool {
         self.checks.iter().all(|check| check.kept)
     }

@@ -18,10 +18,10 @@ const LATENCY: RangeInclusive<Micros> = MILLISECOND..=50 * MILLISECOND;
 const SYNC: RangeInclusive<Micros> = MILLISECOND..=2 * SECOND;
 const SHARDS: RangeInclusive<u32> = 1..=12;
 
-/// What is left out, each experiment decides.
+/// The options of an experiment. Each experiment has its own defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
-    /// Decides all delays and timeouts that vary.
+    /// Seeds all random delays and timeouts.
     pub seed: u64,
     /// How many nodes.
     pub nodes: Option<usize>,
@@ -31,9 +31,9 @@ pub struct Settings {
     pub slow: Vec<Who>,
     /// How long the fault lasts.
     pub lasts: Option<Micros>,
-    /// One way between two nodes.
+    /// The one-way latency between nodes.
     pub latency: Option<Micros>,
-    /// How long the disk in question takes for a sync.
+    /// The sync latency of the affected disk.
     pub sync: Option<Micros>,
     /// How leaders are elected.
     pub consensus: Option<ElectionRule>,
@@ -48,7 +48,7 @@ pub enum Who {
     Leader,
     /// A follower that is not named otherwise.
     Follower,
-    /// This one, counted from 0.
+    /// A node by number, counted from 0.
     Node(usize),
 }
 
@@ -124,7 +124,7 @@ impl Settings {
         }
     }
 
-    /// The groups of `--cut`, or this one.
+    /// Returns the groups of `--cut`, or `group` by default.
     pub(super) fn cut_or(&self, group: &[Who]) -> Vec<Vec<Who>> {
         if self.cut.is_empty() { vec![group.to_vec()] } else { self.cut.clone() }
     }
@@ -140,16 +140,16 @@ pub(super) fn within(
     Err(format!("{option} is {} to {} here, not {}", span(least), span(most), span(given)))
 }
 
-/// Who is who when an experiment begins. Every node has a replica.
+/// The initial roles of the nodes. Every node has a replica.
 #[derive(Clone, Debug)]
 pub(super) struct Roles {
     pub(super) nodes: usize,
-    /// There is none in an eventual space.
+    /// `None` in an eventual space.
     pub(super) leader: Option<usize>,
 }
 
 impl Roles {
-    /// The nodes of each group that `option` names, and as the last group all others.
+    /// Resolves the groups of `option` to nodes, and appends the remaining nodes as a last group.
     pub(super) fn sides(
         &self,
         option: &str,
@@ -192,7 +192,7 @@ impl Roles {
         Ok(sides)
     }
 
-    /// How many replicas are a majority.
+    /// Returns the quorum size.
     pub(super) fn majority(&self) -> usize {
         self.nodes / 2 + 1
     }
@@ -205,7 +205,7 @@ impl Roles {
         self.leader.is_some_and(|leader| side.contains(&leader))
     }
 
-    /// Where a client of these nodes connects: to the leader, if that is one of them.
+    /// Returns the node that a client on this side connects to, preferring the leader.
     pub(super) fn seat(&self, side: &[usize]) -> usize {
         self.leader.filter(|leader| side.contains(leader)).unwrap_or(side[0])
     }

@@ -31,7 +31,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 
 const REPLICAS: u8 = 3;
 
-/// When nothing has moved for so long, nothing will.
+/// Rebalancing counts as finished after this long without a move.
 const QUIET_US: Micros = 4 * SECOND;
 
 fn play(settings: &Settings) -> Result<Report, Error> {
@@ -162,7 +162,7 @@ fn numbers(shards: &[ShardId]) -> String {
     if shards.is_empty() { "–".into() } else { numbers.join(" ") }
 }
 
-/// An event in words; the first of its kind is explained.
+/// Describes an event, with an explanation for the first of its kind.
 fn tell(event: &Event, is_first: bool) -> Option<String> {
     let (node, shard) = (event.node + 1, event.shard);
     let (what, why) = match event.kind {

@@ -111,7 +111,8 @@ fn ask_for_lock(roles: &Roles, sides: &[Vec<usize>], client: Client) -> String {
     format!("{} asks for the lock at node {}, {then}.", client.name, client.node + 1)
 }
 
-/// Tells how a try ended. After `UNKNOWN` its client asks.
+/// Narrates an attempt to take the lock and returns whether it succeeded. Queries the outcome after
+/// `UNKNOWN`.
 fn has_lock(bench: &mut Bench, call: &Call) -> Result<bool, Error> {
     let name = call.client.name;
     let meaning = match call.said().as_str() {

@@ -1,4 +1,4 @@
-//! Numbers and names as they stand in sentences.
+//! Formats numbers and names for sentences.
 
 use crate::queue::Micros;
 use quorate_resp::Value;
@@ -44,18 +44,18 @@ pub(super) fn nodes(nodes: &[usize]) -> String {
     format!("{noun} {}", list(nodes.iter().map(|node| node + 1)))
 }
 
-/// The form of a word that goes with these things.
+/// Picks the singular or plural form.
 pub(super) fn form<T>(things: &[T], one: &'static str, several: &'static str) -> &'static str {
     if things.len() == 1 { one } else { several }
 }
 
-/// For the beginning of a sentence.
+/// Capitalizes the first letter.
 pub(super) fn capital(text: &str) -> String {
     let mut chars = text.chars();
     chars.next().map(|first| first.to_uppercase().chain(chars).collect()).unwrap_or_default()
 }
 
-/// A reply in short: of an error its first word, of an array its members.
+/// Abbreviates a reply: an error to its prefix, an array to its members.
 pub(super) fn reply(value: &Value) -> String {
     match value {
         Value::Simple(text) => text.clone(),

@@ -1,5 +1,5 @@
-//! Amounts that go from account to account, while an archiver follows all shards. What each cut has is
-//! started as a cluster of its own, in which the sum is the same.
+//! Transfers between accounts while an archiver follows all shards. Consistent cuts are restored
+//! into new clusters, where the sum of the balances must be unchanged.
 
 use super::players::{Play, Requests};
 use super::wire::{Answer, Command, command};
@@ -18,22 +18,22 @@ const ACCOUNTS: u64 = 8;
 /// How often a cut is made, depending on how many clients there are.
 const CUT_MS: [u64; 3] = [30, 200, 700];
 
-/// Questions that the archiver sends at once.
+/// The archiver's pipeline depth.
 const ASKS_MAX: usize = 20;
 
-/// So many cuts are started again: the last one, and others before.
+/// How many cuts are restored: the last one and some earlier ones.
 const CHECKS_MAX: usize = 3;
 
-/// A restored node answers a read after so many times so long.
+/// How often, and at what interval, a restored node is polled for a reply.
 const WAITS_MAX: usize = 400;
 const WAIT_MS: u64 = 50;
 
-/// The archiver's name.
+/// The archiver's id.
 const ARCHIVER: u64 = 1 << 63;
 
 pub(super) enum Tag {
     Ask(Ask),
-    /// What does not end a transaction.
+    /// `MULTI` or a queued command.
     Queued,
     Transfer(Transfer),
 }
@@ -45,12 +45,12 @@ pub(super) struct Transfer {
     amount: i64,
 }
 
-/// See the module. The first client is the archiver.
+/// The `backups` load. The first client is the archiver.
 pub(super) struct Backups {
     archiver: Archiver,
     records: Vec<Record>,
     seed: u64,
-    /// Where it follows another load: reads of what that has left, with their replies.
+    /// The final reads of the preceding load, if any, with their replies.
     left: Option<Vec<(Vec<u8>, Vec<u8>)>>,
     /// The least and the most that each account can have. A refused transfer counts for neither.
     balances: [(i64, i64); ACCOUNTS as usize],
@@ -64,13 +64,13 @@ impl Backups {
         Self { archiver, records, seed: 0, left: None, balances, tally }
     }
 
-    /// One that follows another load, whose last reads each cut must answer in the same way.
+    /// Creates a load whose cuts must reproduce the final reads of the preceding load.
     pub(super) fn after(left: Vec<(Vec<u8>, Vec<u8>)>) -> Self {
         let archiver = Archiver::new(CUT_MS[0]);
         Self { archiver, left: Some(left), ..Self::new(Options::default()) }
     }
 
-    /// Allows for a transfer that may be executed, or with a `sign` of -1 takes that back.
+    /// Widens the balance bounds for a transfer in flight. A `sign` of -1 undoes that.
     fn widen(&mut self, Transfer { from, to, amount }: Transfer, sign: i64) {
         self.balances[from].0 -= sign * amount;
         self.balances[to].1 += sign * amount;

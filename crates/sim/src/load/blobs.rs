@@ -1,9 +1,8 @@
-//! Values of several MiB now and then: strings and lists that are replaced, grow, and are renamed and
-//! back, so that they go from shard to shard.
+//! Strings and lists, occasionally of several MiB, that are replaced, appended to, and renamed
+//! across shards.
 //!
-//! A value is made of *blocks*, one for each write. A block begins with the number of its write, which
-//! decides all of its bytes and how many there are: a reader sees what a value is made of, and whether
-//! every byte is in its place.
+//! A value consists of *blocks*, one per write. A block starts with the number of its write, which
+//! determines its length and content, so a reader can verify every byte.
 
 use super::keyed::{Draw, Kind};
 use super::wire::{Command, command};
@@ -12,11 +11,11 @@ use quorate_base::prng::Prng;
 use quorate_resp::Value as Reply;
 use std::collections::{HashMap, HashSet};
 
-/// One of so many blocks is a big one; the others have up to [`SMALL_BYTES_MAX`].
+/// One block in this many is large; the others have up to [`SMALL_BYTES_MAX`].
 const BIG_ONE_OF: u64 = 150;
 const SMALL_BYTES_MAX: u64 = 500;
 
-/// A list holds a block in elements of this size, the last one in what is left.
+/// A list stores a block in elements of at most this size.
 const ELEMENT_BYTES: usize = 1 << 10;
 
 /// An operation on a value.
@@ -34,28 +33,28 @@ pub(super) enum Blob {
     Return,
 }
 
-/// What it was answered.
+/// The result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Told {
     /// The numbers of the value's blocks.
     Value(Vec<u64>),
-    /// Whether something was done.
+    /// Whether the operation succeeded.
     Done(bool),
 }
 
-/// What is under a name.
+/// The value of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Content {
     /// These blocks; none if there is no such key.
     Blocks(ListState),
-    /// A value with a block that nobody ever saw: no read came between that write and the next value.
+    /// A value with a block that no read observed before it was replaced.
     Unseen,
 }
 
-/// A value that may be away, under another name.
+/// The model of a value that moves between two keys.
 #[derive(Debug)]
 pub(super) struct Blobs {
-    /// What stood before each block that somebody saw. Saves the search from trying other orders.
+    /// The prefix before each observed block, which prunes the search.
     before: HashMap<u64, ListState>,
 }
 
@@ -74,7 +73,7 @@ impl Blobs {
 }
 
 impl Model for Blobs {
-    /// What is under its own name, and under the other one.
+    /// The values of the original key and the rename target.
     type State = (Content, Content);
     type Op = Blob;
     type Result = Told;
@@ -126,12 +125,11 @@ pub(super) struct BlobKind {
 }
 
 impl BlobKind {
-    /// Values with blocks of up to so many bytes.
     pub(super) fn new(bytes_max: u64) -> Self {
         Self { blocks: 0, bytes_max }
     }
 
-    /// The bytes of a block: its number, and then what follows from number and place.
+    /// Generates a block: its number, then bytes derived from the number and offset.
     fn block(&self, number: u64) -> Vec<u8> {
         let drawn = Prng::new(number).next_u64();
         let bytes = match drawn % BIG_ONE_OF {

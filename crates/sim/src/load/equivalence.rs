@@ -45,14 +45,14 @@ use stream::{Checked, Stream};
 const AUDIT_EVERY: u32 = 200;
 const AUDIT_AFTER_REFUSAL: u32 = 5;
 
-/// Clocks that differ by more than this could make a short time to live end at any time.
+/// With a larger clock error, a short TTL could expire at any time.
 const EXPIRY_TOLERANCE_US: u64 = 600_000_000;
 
-/// See the module.
+/// The `equivalence` load.
 pub(super) struct Equivalence {
     cluster: Cluster,
     options: Options,
-    /// Made at the first request, which brings a seed; gone when it has ended.
+    /// Created at the first request, which supplies a seed; dropped on completion.
     task: Option<Pin<Box<dyn Future<Output = Checked>>>>,
     is_done: bool,
     violation: Option<Violation>,

@@ -1,12 +1,13 @@
-//! Clients of an eventual space. They write and read groups of keys in such a way that every reply says which
-//! writes its copy had; `check/merged.rs` judges the values by that.
+//! Clients of an eventual space. They write and read groups of keys so that every reply reveals
+//! which writes its replica had; `check/merged.rs` checks the values against that.
 //!
 //! ```text
 //! MULTI   RPUSH list number; INCRBY sum bit; one or two changes; reads of all keys   EXEC
 //! ```
 //!
-//! Between these are transactions that only read, pushes and reads by themselves, and tokens, which one client
-//! makes and another waits for. Most go to a few young groups, and some to older ones whose changes have settled.
+//! Mixed in are read-only transactions, single pushes and reads, and causality tokens passed
+//! between clients. Most requests go to a few young groups, some to older ones whose changes have
+//! been compacted.
 
 pub(crate) mod cache;
 pub(super) mod clocks;
@@ -25,13 +26,13 @@ use quorate_base::prng::Prng;
 use quorate_resp::{Value as Reply, write_request};
 use std::collections::BTreeMap;
 
-/// How the keys begin.
+/// The key prefix of the eventual space.
 pub(crate) const PREFIX: &str = "e:";
 
-/// On both sides of the number of a write.
+/// Delimits the id of a write.
 const MARK: &str = "~w~";
 
-/// A group is young until it has so many writes.
+/// A group is young until it has this many writes.
 const YOUNG_WRITES: usize = 24;
 
 /// How long a client waits for a token at most.
@@ -50,13 +51,13 @@ pub(super) enum Tag {
     After(Floor),
 }
 
-/// See the module.
+/// The `merges` load.
 pub(super) struct Eventual {
     options: Options,
     groups: Vec<Group>,
     young: Vec<usize>,
     floors: Vec<Floor>,
-    /// The last token, and what it stands for.
+    /// The latest token, and the writes that it covers.
     token: Option<(String, Floor)>,
     tally: Tally,
 }
@@ -68,7 +69,7 @@ impl Eventual {
         Self { options, groups, young, floors, token: None, tally: Tally::default() }
     }
 
-    /// A group that has room for another write.
+    /// Picks a group that can take another write.
     fn draw_group(&mut self, prng: &mut Prng) -> usize {
         if !self.groups.is_empty() && ppm(prng, 300_000) {
             let old = self.groups.len() - magnitude(prng, 1, self.groups.len() as u64) as usize;
@@ -101,7 +102,7 @@ impl Eventual {
         (write, command!["RPUSH", key(group, "list"), element])
     }
 
-    /// The commands of a transaction that writes. Its first one is PERSIST if it has that.
+    /// Draws a write transaction. PERSIST, if present, comes first.
     fn draw_write(&mut self, group: usize, now_us: u64, prng: &mut Prng) -> (usize, Vec<Command>) {
         let (write, push) = self.begin_write(group, now_us, true);
         let Group { writes, lease_ms, .. } = &mut self.groups[group];
@@ -142,7 +143,7 @@ impl Eventual {
         }
     }
 
-    /// What the replies to [`reads`], or to the first of them, show.
+    /// Parses the replies to [`reads`], or to the first of them.
     fn view(&self, group: usize, asked_us: u64, replies: &[Reply]) -> Result<View, String> {
         let wrong = || format!("group {group} is read as {replies:?}");
         let write = |element: &Reply| {
@@ -271,7 +272,7 @@ impl Play for Eventual {
     }
 }
 
-/// The writes whose elements are in some bytes, as in a log entry.
+/// Extracts the write ids from raw bytes, such as a log entry.
 pub(crate) fn writes_in(bytes: &[u8]) -> impl Iterator<Item = u64> {
     let starts = bytes.iter().enumerate().filter(|(_, byte)| **byte == MARK.as_bytes()[0]);
     starts.filter_map(|(at, _)| {
@@ -283,7 +284,7 @@ pub(crate) fn writes_in(bytes: &[u8]) -> impl Iterator<Item = u64> {
     })
 }
 
-/// Whether a request reads the key of a group that expires.
+/// Whether a request reads a group's expiring key.
 pub(crate) fn reads_lease(request: &[u8]) -> bool {
     request.windows(6).any(|bytes| bytes == b"}lease")
 }
@@ -295,7 +296,7 @@ fn key(group: usize, name: &str) -> String {
     format!("{PREFIX}{{{group}}}{name}")
 }
 
-/// A change of the key with this name. Notes what it does to cells.
+/// Draws a write to the key `name`, and records its effects in `acts`.
 fn draw_change(
     prng: &mut Prng,
     (group, write): (usize, usize),
@@ -333,7 +334,7 @@ fn draw_change(
 
 const READS: usize = 6;
 
-/// All of a group: its list, its sum and lease, the cells in their order, and its high score.
+/// Returns the reads of a whole group: list, sum, lease, cells and high score.
 fn reads(group: usize) -> [Command; READS] {
     let key = |name| key(group, name);
     [
@@ -346,7 +347,7 @@ fn reads(group: usize) -> [Command; READS] {
     ]
 }
 
-/// What the replies to all [`reads`] but the first say.
+/// Parses the replies to all [`reads`] but the first.
 fn values(replies: &[Reply]) -> Option<Values> {
     let mut numbers = Vec::new();
     for reply in replies {

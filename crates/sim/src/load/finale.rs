@@ -1,12 +1,12 @@
-//! The last reads of a run, as one more client that sends them one by one.
+//! The final reads of a run, sent one at a time by an extra client.
 
 use super::{FinalView, Load};
 use quorate_resp::ReplyDecoder;
 
-/// Executes [`Load::final_requests`] over connections of the driver's, and collects the replies.
+/// Executes [`Load::final_requests`] and collects the replies.
 ///
-/// The driver treats it like a client of a load: it asks [`Finale::next_request`] for bytes to send
-/// whenever it is connected, and tells what comes back. Reads that fail are repeated.
+/// The driver treats it like any other client: it polls [`Finale::next_request`] while connected
+/// and delivers the replies. Failed reads are retried.
 #[derive(Clone, Debug)]
 pub struct Finale {
     requests: Vec<Vec<u8>>,
@@ -16,7 +16,7 @@ pub struct Finale {
 }
 
 impl Finale {
-    /// Nothing is read yet.
+    /// Prepares the final reads of `load`.
     pub fn new(load: &dyn Load, now_us: u64) -> Self {
         Self {
             requests: load.final_requests(),
@@ -26,12 +26,12 @@ impl Finale {
         }
     }
 
-    /// Whether all is read.
+    /// Whether every read has been answered.
     pub fn is_done(&self) -> bool {
         self.view.answers.len() == self.requests.len()
     }
 
-    /// What to send now; `None` while a reply is missing, and at the end.
+    /// Returns the next request, or `None` while awaiting a reply and when done.
     pub fn next_request(&mut self) -> Option<Vec<u8>> {
         if self.is_waiting {
             return None;
@@ -41,7 +41,7 @@ impl Finale {
         Some(request.clone())
     }
 
-    /// Bytes that arrived. An error says what is no reply.
+    /// Handles received bytes. Fails on a malformed or unsolicited reply.
     pub fn reply(&mut self, now_us: u64, bytes: &[u8]) -> Result<(), String> {
         self.replies.feed(bytes);
         while let Some(reply) = self.replies.next_bytes().map_err(|error| error.to_string())? {
@@ -58,13 +58,13 @@ impl Finale {
         Ok(())
     }
 
-    /// The connection is gone; the read under way is repeated on the next one.
+    /// Handles a lost connection. The read in flight is retried on the next one.
     pub fn disconnected(&mut self) {
         self.replies = ReplyDecoder::default();
         self.is_waiting = false;
     }
 
-    /// What was read.
+    /// Returns the replies so far.
     pub fn view(&self) -> &FinalView {
         &self.view
     }

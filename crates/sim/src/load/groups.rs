@@ -1,8 +1,7 @@
 //! Producers that add to streams, and consumers of a group that share the entries.
 //!
-//! Each stream has one group. A consumer reads what nobody has got yet, with and without waiting for it,
-//! claims what others left pending, and acknowledges what it has. A producer's entry holds a unique
-//! number, so it can be followed.
+//! Each stream has one group. Consumers read new entries, with or without blocking, claim pending
+//! ones, and acknowledge their own. Each entry holds a unique number.
 
 use super::players::{Play, Requests};
 use super::wire::{Answer, Command, command};
@@ -33,7 +32,7 @@ enum Act {
     Acknowledge(Id),
 }
 
-/// What it was told.
+/// The result of an operation.
 #[derive(Clone, Debug, PartialEq)]
 enum Told {
     Added,
@@ -43,9 +42,9 @@ enum Told {
 }
 
 pub(super) enum Tag {
-    /// The group of this stream is created, unless it is there.
+    /// Creates the stream's group unless it exists.
     Create(usize),
-    /// An operation on this stream, whose group was known to be there or not.
+    /// An operation on a stream. `has_group`: the group was known to exist.
     Act { operation: OperationId, stream: usize, has_group: bool },
 }
 
@@ -57,7 +56,7 @@ pub(super) struct Groups {
     /// The streams in use, and how many operations each had.
     current: Vec<(usize, u64)>,
     streams: usize,
-    /// The streams whose group is there for sure.
+    /// The streams whose group is known to exist.
     grouped: BTreeSet<usize>,
     added: u64,
     history: History<usize, Act, Told>,
@@ -149,7 +148,7 @@ impl Groups {
         self.send(client, now_us, (stream, Act::Read), &command, requests);
     }
 
-    /// What is read of a stream in the end: its entries, and what its group knows.
+    /// Returns the final reads of a stream's entries and group.
     fn last_reads(&self, stream: usize) -> Vec<Vec<u8>> {
         let mut commands = vec![command!["XRANGE", key(stream), "-", "+"]];
         if self.grouped.contains(&stream) {
@@ -165,7 +164,7 @@ impl Groups {
     }
 }
 
-/// Judges a stream by what clients did to it and by the [`Groups::last_reads`].
+/// Checks a stream's history against the replies to [`Groups::last_reads`].
 fn judge(operations: &[Operation<Act, Told>], replies: &[Reply]) -> Result<(), String> {
     let entries = entries(&replies[0]).ok_or("its entries make no sense")?;
     let adds: Vec<_> = operations.iter().filter_map(added).collect();
@@ -185,18 +184,18 @@ fn judge(operations: &[Operation<Act, Told>], replies: &[Reply]) -> Result<(), S
     all.try_for_each(|id| group.judge(id).map_err(|why| format!("entry {} {why}", shown(id))))
 }
 
-/// What the group of a stream has in the end, and how it came to that.
+/// The history and final state of a consumer group.
 struct Group<'a> {
     operations: &'a [Operation<Act, Told>],
-    /// Whose each pending entry is.
+    /// The owner of each pending entry.
     pending: BTreeMap<Id, usize>,
-    /// The last that was delivered.
+    /// The last delivered id.
     last: Id,
 }
 
 impl Group<'_> {
-    /// Each entry up to the last delivered one is pending, or was acknowledged, and each was delivered
-    /// once as a new one.
+    /// Checks that a delivered entry is pending or acknowledged, and was delivered as new only
+    /// once.
     fn judge(&self, id: Id) -> Result<(), String> {
         let got = |o: &Operation<Act, Told>| matches!(&o.result, Some(Told::Got(ids)) if ids.contains(&id));
         let of = |act: Act| self.operations.iter().filter(move |o| o.op == act);
@@ -303,7 +302,7 @@ fn claimed_entries(reply: &Reply) -> Option<Vec<Id>> {
     ids(array(reply)?.get(1)?)
 }
 
-/// The pending entries, and whose they are.
+/// Parses the pending entries and their owners.
 fn pending_entries(reply: &Reply) -> Option<BTreeMap<Id, usize>> {
     let entry = |reply: &Reply| {
         let parts = array(reply)?;
@@ -312,7 +311,7 @@ fn pending_entries(reply: &Reply) -> Option<BTreeMap<Id, usize>> {
     array(reply)?.iter().map(entry).collect()
 }
 
-/// How many entries are pending, and the last that was delivered.
+/// Parses the pending count and the last delivered id.
 fn about_group(reply: &Reply) -> Option<(usize, Id)> {
     let [group] = array(reply)? else { return None };
     let fields = array(group)?.chunks_exact(2);

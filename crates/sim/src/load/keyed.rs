@@ -1,5 +1,5 @@
-//! The load that most kinds share: operations of many clients on few keys, recorded and checked
-//! key by key.
+//! A generic load: many clients operate on a few keys, and each key's history is checked
+//! separately.
 //!
 //! An operation is sent alone, inside MULTI and EXEC, or as a *swap*: WATCH and a read first, and
 //! when that was answered, a transaction that writes only if nothing changed.
@@ -17,24 +17,24 @@ pub(super) type OpOf<K> = <<K as Kind>::Model as Model>::Op;
 /// A result of a kind, as its model sees it.
 pub(super) type ResultOf<K> = <<K as Kind>::Model as Model>::Result;
 
-/// What is done to keys, and how answers are understood.
+/// Generates operations of one data type and interprets their replies.
 pub(super) trait Kind {
-    /// What a correct key does.
+    /// The sequential specification.
     type Model: Model;
 
-    /// The load's name, and the beginning of its keys.
+    /// Returns the load's name, which also prefixes its keys.
     fn name(&self) -> &'static str;
 
-    /// What a client does next.
+    /// Draws a client's next operation.
     fn draw(&mut self, prng: &mut Prng) -> Draw<OpOf<Self>>;
 
     /// The commands of an operation; more than one only if it is always in a transaction.
     fn commands(&self, key: &str, op: &OpOf<Self>) -> Vec<Command>;
 
-    /// What the replies to these commands mean; an error if they cannot be right.
+    /// Parses the replies to an operation's commands. Fails if no state could produce them.
     fn result(&self, op: &OpOf<Self>, replies: &[Reply]) -> Result<ResultOf<Self>, String>;
 
-    /// What an error of the server means that is right in some states; none if it never is.
+    /// Converts an error reply into a result, if it is valid in some state.
     fn failed(&self, _op: &OpOf<Self>, _error: &str) -> Option<ResultOf<Self>> {
         None
     }
@@ -42,12 +42,12 @@ pub(super) trait Kind {
     /// The operation that reads all of a key.
     fn read(&self) -> OpOf<Self>;
 
-    /// What WATCH is to watch for a swap.
+    /// Returns the keys that a swap watches.
     fn watched(&self, key: &str) -> Vec<String> {
         vec![key.to_owned()]
     }
 
-    /// What a swap writes after it has seen this; `None` if it gives up.
+    /// Returns the write of a swap that has read `seen`, or `None` to abandon it.
     fn swap(&mut self, _seen: &ResultOf<Self>) -> Option<OpOf<Self>> {
         None
     }
@@ -57,14 +57,14 @@ pub(super) trait Kind {
         None
     }
 
-    /// The model of a key on which these operations were, and which ends as the last read found it.
+    /// Builds the model of a key from its history and final read.
     fn model(
         &self,
         operations: &[Operation<OpOf<Self>, ResultOf<Self>>],
         last: &Reply,
     ) -> Self::Model;
 
-    /// The check that always decides. `operations` are without the last read.
+    /// Runs the linear-time check. `operations` excludes the final read.
     fn judge(
         &self,
         operations: &[Operation<OpOf<Self>, ResultOf<Self>>],
@@ -82,14 +82,14 @@ pub(super) enum Draw<O> {
     Swap,
 }
 
-/// Where keys of one load are in its list of keys.
+/// An index into the load's keys.
 type KeyAt = usize;
 
 /// What a reply is for.
 pub(super) enum Tag {
     /// WATCH
     Watch,
-    /// MULTI, and whether UNWATCH
+    /// MULTI or UNWATCH
     Ok,
     /// A command inside MULTI
     Queued,
@@ -103,7 +103,7 @@ pub(super) enum Tag {
     Outcome(Question),
 }
 
-/// An operation whose outcome is to be asked for.
+/// A pending outcome query.
 pub(super) struct Question {
     operation: OperationId,
     id: String,
@@ -120,13 +120,13 @@ pub(super) enum Sent {
     Watching,
 }
 
-/// How often an outcome is asked for before it stays unknown.
+/// Outcome queries per operation before it is left unknown.
 const ASKED_MAX: u32 = 20;
 
 struct Client<R> {
     /// Whether the latest WATCH of this connection was accepted.
     watching: bool,
-    /// What a swap has seen, if its read was answered; it goes on with the next request.
+    /// The key and read result of a swap in progress.
     looked: Option<(KeyAt, Option<R>)>,
     questions: VecDeque<Question>,
 }
@@ -138,14 +138,13 @@ pub(super) struct Keyed<K: Kind> {
     clients: Vec<Client<ResultOf<K>>>,
     /// All keys so far.
     keys: Vec<String>,
-    /// The keys in use: where each is, and how many operations it had.
+    /// The active keys, each with its operation count.
     current: Vec<(KeyAt, u64)>,
     history: History<KeyAt, OpOf<K>, ResultOf<K>>,
     tally: Tally,
 }
 
 impl<K: Kind> Keyed<K> {
-    /// A load in which nothing happened yet.
     pub(super) fn new(kind: K, options: Options) -> Self {
         let client = || Client { watching: false, looked: None, questions: VecDeque::new() };
         let mut load = Self {
@@ -175,7 +174,8 @@ impl<K: Kind> Keyed<K> {
         self.current[at].0
     }
 
-    /// Appends the requests of a client's next operation. False: nothing else may follow at once.
+    /// Appends the requests of a client's next operation. Returns false if the pipeline must end
+    /// here.
     fn issue(
         &mut self,
         client: usize,
@@ -229,7 +229,7 @@ impl<K: Kind> Keyed<K> {
         requests.send(&command!["EXEC"], Tag::Exec(operation, sent));
     }
 
-    /// The second half of a swap, or its end.
+    /// Completes or abandons a swap. Returns false if none is in progress.
     fn go_on(&mut self, client: usize, now_us: u64, requests: &mut Requests<'_, Tag>) -> bool {
         let Some((key, seen)) = self.clients[client].looked.take() else { return false };
         match seen.and_then(|seen| self.kind.swap(&seen)) {
@@ -244,7 +244,7 @@ impl<K: Kind> Keyed<K> {
         true
     }
 
-    /// The reply to an operation's only command, or to its EXEC.
+    /// Handles the reply to an operation's only command, or to its EXEC.
     fn on_answer(
         &mut self,
         client: usize,
@@ -274,7 +274,7 @@ impl<K: Kind> Keyed<K> {
         Ok(())
     }
 
-    /// What a reply that is no error means.
+    /// Parses a successful reply.
     fn result(
         &self,
         operation: OperationId,
@@ -303,7 +303,7 @@ impl<K: Kind> Keyed<K> {
                 let result = self.result(operation, question.sent, reply)?;
                 self.history.answered(operation, Some(result), now_us);
             }
-            // Without its reply nobody knows whether what was watched aborted it.
+            // Without the reply, it is unknown whether WATCH aborted the transaction.
             Outcome::Executed(_) if question.sent == Sent::Watching => return Ok(()),
             Outcome::Executed(_) => self.history.answered(operation, None, now_us),
             Outcome::NotExecuted => self.history.refused(operation),
@@ -327,7 +327,7 @@ impl<K: Kind> Keyed<K> {
         out
     }
 
-    /// Checks one key against its last read: first what always decides, then linearizability.
+    /// Runs the linear-time check on one key, then the linearizability search.
     fn judge_key(
         &mut self,
         operations: &mut Vec<Operation<OpOf<K>, ResultOf<K>>>,
@@ -354,22 +354,22 @@ impl<K: Kind> Keyed<K> {
 
 fn accepted(reply: &Reply, expected: &str) -> Result<(), String> {
     match reply {
-        // What this means is said by the reply to EXEC.
+        // The reply to EXEC decides the outcome.
         Reply::Error(_) => Ok(()),
         reply if reply.is_simple(expected) => Ok(()),
         reply => Err(format!("{reply:?} instead of +{expected}: executed outside its transaction")),
     }
 }
 
-/// What `QUORATE OUTCOME` says.
+/// A reply to `QUORATE OUTCOME`.
 enum Outcome {
     /// `EXECUTED`, with its reply if that is known.
     Executed(Option<Reply>),
-    /// `NOT-EXECUTED`, now and for ever.
+    /// `NOT-EXECUTED`, which is final.
     NotExecuted,
-    /// `FORGOTTEN`: nobody will ever know.
+    /// `FORGOTTEN`: the outcome is no longer recorded.
     Forgotten,
-    /// The question failed; it may be asked again.
+    /// The query failed and may be retried.
     Open,
 }
 

@@ -1,5 +1,4 @@
-//! The kinds of operations on shared keys: their commands, their replies, and the checks that
-//! always decide.
+//! The commands, reply parsers and linear-time checks of the keyed loads.
 
 use super::keyed::{Draw, Kind};
 use super::wire::{Command, command};
@@ -12,7 +11,7 @@ use quorate_resp::Value as Reply;
 use std::cell::Cell;
 use std::marker::PhantomData;
 
-/// A number, also as text.
+/// Parses an integer or a numeric string.
 fn number(reply: &Reply) -> Result<i64, String> {
     match reply {
         Reply::Int(number) => Some(*number),
@@ -22,7 +21,7 @@ fn number(reply: &Reply) -> Result<i64, String> {
     .ok_or_else(|| format!("{reply:?} is no number"))
 }
 
-/// A number as text, or nothing.
+/// Parses a number or nil.
 fn maybe_number(reply: &Reply) -> Result<Option<i64>, String> {
     if *reply == Reply::Null { Ok(None) } else { number(reply).map(Some) }
 }
@@ -60,7 +59,7 @@ fn only(replies: &[Reply]) -> Result<&Reply, String> {
     }
 }
 
-/// What an operation on a register writes, if it does for sure or perhaps.
+/// Returns the value that a register operation may have written.
 fn written<V: Clone>(operation: &Operation<Register<V>, Seen<V>>) -> Option<V> {
     match &operation.op {
         Register::Read => None,
@@ -226,14 +225,14 @@ fn judge_sum(operations: &[Operation<Adds, Option<i64>>], last: i64) -> Result<(
     exact::counter(&additions, |sum| sum.unwrap_or(0), last)
 }
 
-/// Pairs of counters in different shards that sum up to zero, changed by a script, which needs both
-/// together. The second is followed.
+/// Pairs of counters in different shards that sum to zero. A script updates both; the model tracks
+/// the second.
 #[derive(Debug)]
 pub(super) struct TogetherKind {
-    /// Some scripts do not name the second. In a pipeline nobody could tell then that their order
-    /// matters.
+    /// Some scripts do not declare the second key. Off with pipelining, where the node could not
+    /// know that their order matters.
     makes_up: bool,
-    /// The read that was just drawn is of the second alone: in a pipeline it must not overtake a script.
+    /// The read just drawn covers only the second key. It must not overtake a pipelined script.
     reads_one: Cell<bool>,
 }
 
@@ -309,7 +308,7 @@ impl Kind for TogetherKind {
     }
 }
 
-/// The same operation with its request said in another way.
+/// Clones an operation, replacing its request with `op`.
 fn with_op<O, P, R: Clone>(operation: &Operation<O, R>, op: P) -> Operation<P, R> {
     Operation {
         client: operation.client,
@@ -331,7 +330,7 @@ pub(super) struct ListKind {
 }
 
 impl ListKind {
-    /// Lists whose keys begin with this.
+    /// Creates lists with the key prefix `name`.
     pub(super) fn new(name: &'static str) -> Self {
         Self { name, elements: 0 }
     }
@@ -594,7 +593,7 @@ impl Kind for ExpiryKind {
         self.values += 1;
         match prng.below(100) {
             0..25 => {
-                // Short ones are over within a few requests, long ones outlive a failover.
+                // Short TTLs expire within a few requests; long ones outlive a failover.
                 let ms_max = [20, 200, 5000][prng.below(3) as usize];
                 Draw::Alone(Expiry::Write(self.values, Some(1000 * (1 + prng.below(ms_max)))))
             }
@@ -630,7 +629,7 @@ impl Kind for ExpiryKind {
         Expiring { tolerance_us: self.tolerance_us, value: PhantomData }
     }
 
-    /// A value without a deadline may not be missing; the rest is left to the search.
+    /// Checks that a write produced the final value. The search checks the rest.
     fn judge(
         &self,
         operations: &[Operation<Expiry<u64>, Seen<Option<u64>>>],

@@ -1,9 +1,9 @@
 //! Commands of all types on keys that only one client touches, compared with a model reply by reply.
 //!
-//! An operation of unknown outcome may be executed at any later moment, so a key is followed in
-//! several *worlds*: each has executed some of the key's unknown operations. A reply removes the
-//! worlds that would have answered otherwise; if none is left, the answer is wrong. After a few
-//! unknown operations the key is left alone until the last read, and a fresh one is used.
+//! An operation of unknown outcome may execute at any later time, so a key is tracked in several
+//! possible *worlds*, each of which has executed some of those operations. A reply eliminates the
+//! worlds that contradict it; if none is left, the reply is wrong. After a few unknown operations
+//! the key is set aside until the final read.
 
 use super::model::{Slot, execute, normalize};
 use super::players::{Play, Requests};
@@ -13,8 +13,8 @@ use quorate_base::prng::Prng;
 use quorate_resp::{Value as Reply, write_request};
 use std::collections::BTreeSet;
 
-/// How many unknown operations a key may have before it is left alone, and how many with those that
-/// are not answered yet. The number of worlds is exponential in the latter.
+/// Limits per key on unknown operations, and on unknown plus in-flight ones. The number of worlds
+/// is exponential in the latter.
 const UNKNOWN_MAX: usize = 3;
 const OPEN_MAX: usize = 5;
 
@@ -92,13 +92,13 @@ enum TypeOf {
 const TYPES: [TypeOf; 6] =
     [TypeOf::String, TypeOf::Number, TypeOf::Hash, TypeOf::List, TypeOf::Set, TypeOf::Sorted];
 
-/// A key and what was asked of it.
+/// A key's index and the command sent.
 type Tag = (usize, Command);
 
-/// The load; [`Options::keys`] does not matter to it.
+/// The `mixed` load. It ignores [`Options::keys`].
 pub(super) struct Mixed {
     options: Options,
-    /// Where the keys of each client are, one of each type.
+    /// The indexes of each client's keys, one per type.
     current: Vec<[usize; TYPES.len()]>,
     keys: Vec<Key>,
     values: u64,
@@ -175,7 +175,7 @@ impl Mixed {
 
     fn on_unknown(&mut self, at: usize, command: Command) {
         self.tally.unknown += 1;
-        // One that changes nothing in any world to come need not be followed.
+        // Reads change no world, so they need no tracking.
         if !is_read(&command) {
             self.keys[at].unknown.push(command);
         }

@@ -1,4 +1,4 @@
-//! What commands on one key of one type do and answer: a small Redis for the mixed load.
+//! A small single-key model of Redis for the `mixed` load.
 //!
 //! It knows only what the load sends, on keys of the right type, and has integers where Redis has
 //! floating-point numbers.
@@ -20,7 +20,7 @@ pub(super) enum Value {
 /// A key that may be absent.
 pub(super) type Slot = Option<Value>;
 
-/// Executes a command whose key is this; `None` for a command that is not known.
+/// Executes a command on `slot`. Returns `None` for an unknown command.
 pub(super) fn execute(slot: &mut Slot, command: &Command) -> Option<Reply> {
     let name = String::from_utf8_lossy(&command[0]).to_uppercase();
     let args: Vec<&[u8]> = command[2..].iter().map(Vec::as_slice).collect();
@@ -42,7 +42,7 @@ pub(super) fn execute(slot: &mut Slot, command: &Command) -> Option<Reply> {
     Some(reply)
 }
 
-/// Sorts what a reply has in no particular order: members, or the pairs of a hash.
+/// Sorts the unordered parts of a reply.
 pub(super) fn normalize(command: &Command, reply: &mut Reply) {
     let Reply::Array(replies) = reply else { return };
     match &command[0][..] {
@@ -76,7 +76,7 @@ fn size(len: usize) -> Reply {
     Reply::Int(len as i64)
 }
 
-/// The part of `len` elements that Redis means by these two, which may count from the end.
+/// Resolves an inclusive Redis range, whose bounds may count from the end.
 fn range(len: usize, start: i64, stop: i64) -> std::ops::Range<usize> {
     let from_start = |at: i64| if at < 0 { at + len as i64 } else { at };
     let start = from_start(start).max(0) as usize;
@@ -130,7 +130,7 @@ fn string(slot: &mut Slot, name: &str, args: &[&[u8]]) -> Option<Reply> {
         }
         ("GETRANGE", [start, stop]) => {
             let (old, start, stop) = (old.unwrap_or_default(), int(start), int(stop));
-            // Unlike a list's, a string's range that ends before its beginning ends at its first byte.
+            // Unlike LRANGE, GETRANGE clamps an end before the string to its first byte.
             let stop = if stop < 0 { stop.max(-(old.len() as i64)) } else { stop };
             Reply::bulk(&old[range(old.len(), start, stop)])
         }

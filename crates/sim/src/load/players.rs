@@ -1,20 +1,20 @@
-//! What clients do alike whatever they ask for: they send when they are idle, pause between a reply and
-//! their next request, and stop when an answer was wrong.
+//! Behaviour shared by the clients of all loads: send when idle, pause between requests, and stop
+//! after a wrong reply.
 
 use super::wire::{Command, Connection};
 use super::{FinalView, Load, Options, Tally, Violation};
 use quorate_base::prng::Prng;
 use quorate_resp::Value as Reply;
 
-/// What clients of a load ask for, and what they make of the answers.
+/// The part of a load that generates requests and checks replies.
 pub(super) trait Play {
-    /// What a reply is for.
+    /// Identifies the request that a reply belongs to.
     type Tag;
 
     /// The name of the load in reports.
     fn name(&self) -> &'static str;
 
-    /// Adds what an idle client sends now; nothing if it has to wait.
+    /// Adds the requests, if any, that an idle client sends now.
     fn ask(
         &mut self,
         client: usize,
@@ -23,7 +23,7 @@ pub(super) trait Play {
         requests: &mut Requests<'_, Self::Tag>,
     );
 
-    /// A reply has come; an error says why it cannot be right.
+    /// Handles a reply. Fails if the reply cannot be correct.
     fn hear(
         &mut self,
         client: usize,
@@ -32,25 +32,25 @@ pub(super) trait Play {
         now_us: u64,
     ) -> Result<(), String>;
 
-    /// Whether this client, which has all replies, goes on without a pause.
+    /// Whether this idle client skips its pause.
     fn hurries(&self, _client: usize) -> bool {
         false
     }
 
-    /// A connection has ended; these replies will never come.
+    /// Handles a closed connection and its unanswered requests.
     fn lose(&mut self, client: usize, lost: Vec<Self::Tag>);
 
     /// See [`Load::final_requests`].
     fn final_requests(&self) -> Vec<Vec<u8>>;
 
-    /// See [`Load::finish`]. `open` is what never got a reply.
+    /// See [`Load::finish`]. `open` holds the unanswered requests.
     fn finish(&mut self, view: &FinalView, open: Vec<Self::Tag>) -> Result<(), Violation>;
 
     /// See [`Load::tally`].
     fn tally(&self) -> Tally;
 }
 
-/// What a client is about to send.
+/// The pipeline that a client is about to send.
 pub(super) struct Requests<'a, T> {
     connection: &'a mut Connection<T>,
     bytes: Vec<u8>,
@@ -80,7 +80,6 @@ pub(super) struct Players<P: Play> {
 }
 
 impl<P: Play> Players<P> {
-    /// As many clients as `options` say.
     pub(super) fn new(play: P, options: &Options) -> Self {
         let client = |_| Client { connection: Connection::default(), ready_at_us: 0, pause_us: 0 };
         Self {
@@ -102,7 +101,7 @@ impl<P: Play> Load for Players<P> {
         if !state.connection.is_idle() || now_us < state.ready_at_us || self.broken.is_some() {
             return None;
         }
-        // Half of the time there is none.
+        // Pause only half of the time.
         let pause_us = if prng.below(2) == 0 { 0 } else { prng.below(self.pause_max_us + 1) };
         let connection = &mut state.connection;
         let mut requests = Requests { connection, bytes: Vec::new(), pause_us };

@@ -1,7 +1,7 @@
 //! Producers that append to queues, and consumers that wait at their heads.
 //!
-//! Queues come in pairs, and a consumer can wait for both. They have one slot, or (`waits`) lie apart,
-//! mostly in different shards. A producer's element is unique, so it can be followed.
+//! Queues come in pairs, and a consumer can block on both. A pair shares a slot, except in `waits`,
+//! where it usually spans two shards. Every element is unique.
 
 use super::players::{Play, Requests};
 use super::wire::{Answer, Command, command};
@@ -29,12 +29,12 @@ pub(super) struct Queues {
     pairs: usize,
     elements: u64,
     pushes: History<QueueAt, u64, i64>,
-    /// Pops of a pair; the result is what came out of which of the two.
+    /// Pops by pair. A result names the queue and the element.
     pops: History<usize, (), Option<(usize, u64)>>,
 }
 
 impl Queues {
-    /// A load over [`Options::keys`] pairs at a time, of one slot each unless they lie `apart`.
+    /// Creates a load over [`Options::keys`] pairs at a time.
     pub(super) fn new(options: Options, apart: bool) -> Self {
         Self {
             current: (0..options.keys).map(|pair| (pair, 0)).collect(),

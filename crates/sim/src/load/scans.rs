@@ -1,8 +1,7 @@
-//! Writers that make and delete keys, and walkers that go through all of them with SCAN.
+//! Writers create and delete keys while other clients run full SCAN iterations (*walks*).
 //!
-//! A key that is there from the beginning to the end of a walk must be in it, whatever shards and
-//! spaces do meanwhile, and one that is not there all the time must not. Keys whose last change has an
-//! unknown outcome are left alone.
+//! A walk must return every key that exists throughout it, however shards and spaces change, and no
+//! key that is absent throughout. Keys whose last write has an unknown outcome are ignored.
 
 use super::players::{Play, Requests};
 use super::wire::{Answer, command};
@@ -15,19 +14,19 @@ use std::collections::BTreeSet;
 const KEYS: usize = 50;
 /// Far more pages than a walk through so few keys takes.
 const PAGES_MAX: usize = 20_000;
-/// Cursors of earlier releases are below: they have the rank of a space in these bits.
+/// Cursors of earlier releases are below this value; their top bits hold the rank of a space.
 const RANKED_BELOW: u64 = 200 << 55;
 
-/// How names begin: in worlds where spaces come and go, some of them have these prefixes.
+/// Key prefixes. Some match the spaces that reshaping creates and drops.
 const PREFIXES: [&str; 8] =
     ["register:", "counter:1", "list", "set:", "mixed:1", "{transfer:1}", "outcome", "scan:"];
 
-/// Whether a key is there, and since when for sure.
+/// Whether a key exists, and since when that is certain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
     There(u64),
     Gone(u64),
-    /// A change is under way.
+    /// A write is in flight.
     Changing,
 }
 
@@ -38,7 +37,7 @@ struct Key {
 
 /// What a client waits for.
 pub(super) enum Tag {
-    /// A key, what it was, and whether it is to be there.
+    /// A key, its previous state, and whether it exists after the write.
     Change(usize, State, bool),
     Page,
 }
@@ -46,7 +45,7 @@ pub(super) enum Tag {
 #[derive(Clone, Default)]
 struct Walk {
     began_us: u64,
-    /// Where it goes on; 0 before it begins.
+    /// 0 before the walk starts.
     cursor: u64,
     pages: usize,
     seen: BTreeSet<Vec<u8>>,
@@ -113,7 +112,7 @@ impl Scans {
         requests.send(&command!["SCAN", walk.cursor, "COUNT", count], Tag::Page);
     }
 
-    /// Takes a fresh key for one whose change may happen at any later time.
+    /// Replaces a key whose last write has an unknown outcome.
     fn leave(&mut self, at: usize) {
         self.keys[at] = self.fresh_key();
     }
@@ -196,7 +195,7 @@ impl Play for Scans {
         match (answer, tag) {
             (Answer::Executed(Reply::Array(page)), Tag::Page) => self.on_page(client, &page),
             (Answer::Executed(reply), Tag::Page) => Err(format!("{reply:?} is no page")),
-            // It goes on from the same place.
+            // Retry with the same cursor.
             (_, Tag::Page) => Ok(()),
             (Answer::Executed(_), Tag::Change(at, old, stays)) => {
                 self.keys[at].state = match (old, stays) {

@@ -1,4 +1,4 @@
-//! Every load passes with a correct server and finds what a wrong one does.
+//! Every load passes against a correct server and detects a buggy one.
 
 mod fake;
 mod streams;
@@ -6,8 +6,8 @@ mod streams;
 use super::{NAMES, Options, Tally, Violation, by_name};
 use fake::{Fake, Faults, Flaw, NO_FAULTS, SOME_FAULTS};
 
-/// All but `backups` and `equivalence`, which need a real node. `tests/mutations.rs` shows that these loads
-/// find what they are there for.
+/// Returns all loads but `backups` and `equivalence`, which need a real node and are covered by
+/// `tests/mutations.rs`.
 fn served() -> impl Iterator<Item = &'static str> {
     NAMES.into_iter().filter(|name| !["backups", "equivalence"].contains(name))
 }
@@ -50,7 +50,7 @@ fn every_load_passes_with_a_correct_server_with_faults() {
     }
 }
 
-/// What each load is there to find.
+/// The flaws that each load must detect.
 const FINDS: [(&str, &[Flaw]); 15] = [
     (
         "registers",

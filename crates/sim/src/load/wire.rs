@@ -1,5 +1,5 @@
-//! What all loads share about talking to a server: requests, the kinds of error replies, and which
-//! reply belongs to which request of a connection.
+//! Protocol helpers for all loads: builds requests, classifies errors and matches replies to
+//! requests.
 
 use quorate_resp::{ReplyDecoder, Value as Reply, write_request};
 use std::collections::VecDeque;
@@ -20,13 +20,13 @@ pub(super) enum Answer {
     Executed(Reply),
     /// It was not executed, and never will be.
     Refused,
-    /// It may have been executed, or be executed later; the id to ask with, if there is one.
+    /// It may have been executed, or be executed later. Holds the request id, if any.
     Unknown(Option<String>),
     /// An error that a correct request on a key of the right type does not get.
     Wrong(String),
 }
 
-/// First words of errors that say: not executed.
+/// Error codes that mean "not executed".
 const REFUSALS: [&str; 11] = [
     "NOQUORUM",
     "MISCONF",
@@ -40,7 +40,7 @@ const REFUSALS: [&str; 11] = [
     "MOVED",
     "READONLY",
 ];
-/// Beginnings of errors without a word of their own that say the same.
+/// Prefixes of other errors that mean "not executed".
 const PLAIN_REFUSALS: [&str; 6] = [
     "EVENTUAL The write was not executed",
     "ERR The keys of this command lie in several shards and hold more than",
@@ -49,7 +49,7 @@ const PLAIN_REFUSALS: [&str; 6] = [
     "ERR Errors trying to SHUTDOWN",
     "ERR The node is shutting down",
 ];
-/// In errors that say: not executed, because some nodes are of an older release.
+/// Marks a refusal because the cluster's feature level is too low.
 const NOT_YET: &str = "before all nodes are upgraded";
 
 impl From<Reply> for Answer {
@@ -66,7 +66,7 @@ impl From<Reply> for Answer {
     }
 }
 
-/// One connection's half-received replies, and what the replies to come are for.
+/// A connection's reply decoder, and the tags of its requests in flight.
 #[derive(Clone, Debug)]
 pub(super) struct Connection<T> {
     replies: ReplyDecoder,
@@ -86,12 +86,12 @@ impl<T> Connection<T> {
         self.waiting.push_back(tag);
     }
 
-    /// Whether no reply is missing.
+    /// Whether no request is in flight.
     pub(super) fn is_idle(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    /// The whole replies among all bytes so far that were not given out before.
+    /// Returns the replies that `bytes` complete, with their tags.
     pub(super) fn receive(&mut self, bytes: &[u8]) -> Result<Vec<(T, Reply)>, String> {
         self.replies.feed(bytes);
         let mut replies = Vec::new();
@@ -106,7 +106,7 @@ impl<T> Connection<T> {
         Ok(replies)
     }
 
-    /// Forgets everything for a new connection; what will never be answered is returned.
+    /// Resets the connection and returns the tags of unanswered requests.
     pub(super) fn reset(&mut self) -> VecDeque<T> {
         std::mem::take(self).waiting
     }

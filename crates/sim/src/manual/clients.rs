@@ -1,4 +1,4 @@
-//! The caller's connections to nodes: bytes or commands one way, bytes or replies the other.
+//! The caller's connections to nodes, for raw bytes or for commands and replies.
 
 use super::ManualCluster;
 use crate::client::{ToClient, ToNode};
@@ -10,7 +10,7 @@ use quorate_node::ConnId;
 use quorate_resp::{ReplyDecoder, Value, write_request};
 use std::collections::{BTreeMap, VecDeque};
 
-/// The client that [`ManualCluster::ask`] is in a story.
+/// The client number of [`ManualCluster::ask`] in a story.
 pub const OPERATOR: usize = 99;
 
 /// How long [`ManualCluster::call`] waits.
@@ -18,17 +18,17 @@ pub const OPERATOR: usize = 99;
 const CALL_US_MAX: Micros = 30 * SECOND;
 
 /// Bytes of a connection that its node has not read.
-/// At the bound: the stage says that it wants no more.
+/// At the bound: `wants_input` returns false.
 const UNREAD_BYTES_MAX: usize = 64 << 10;
 
 /// A client's connection to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Conn(ConnId);
 
-/// What a node answered.
+/// A reply from a node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Reply {
-    /// What it says.
+    /// The decoded value.
     pub value: Value,
     /// When it reached the client.
     pub at: Micros,
@@ -51,12 +51,12 @@ struct Connection {
     unread_bytes: usize,
     arrived: VecDeque<(Micros, Vec<u8>)>,
     replies: ReplyDecoder,
-    /// When the last bytes arrived that `replies` was given.
+    /// The arrival time of the last bytes fed to `replies`.
     fed_at: Micros,
 }
 
 impl ManualCluster {
-    /// Connects to a node; it can be sent to at once. `client` is who that is in the story.
+    /// Opens a connection, which is usable at once. `client` identifies it in the story.
     pub fn connect(&mut self, client: usize, node: usize) -> Conn {
         self.clients.last += 1;
         let conn = Conn(self.clients.last);
@@ -74,7 +74,7 @@ impl ManualCluster {
         self.send_bytes(conn, bytes);
     }
 
-    /// Sends any bytes.
+    /// Sends raw bytes.
     pub fn send_bytes(&mut self, conn: Conn, bytes: Vec<u8>) {
         if let Some(connection) = self.clients.all.get_mut(&conn.0) {
             connection.unread_bytes += bytes.len();
@@ -82,8 +82,8 @@ impl ManualCluster {
         }
     }
 
-    /// Whether the node would read more from this connection now. Who sends only then, sends no
-    /// more than a socket would take.
+    /// Whether the node would read more from this connection now. This emulates a socket's
+    /// backpressure.
     pub fn wants_input(&self, conn: Conn) -> bool {
         let Some(connection) = self.clients.all.get(&conn.0) else { return false };
         let process = self.world.machines[connection.node].process.as_ref();
@@ -94,12 +94,12 @@ impl ManualCluster {
         connection.unread_bytes < UNREAD_BYTES_MAX && wants.unwrap_or(true)
     }
 
-    /// The client will send no more, and still reads.
+    /// Half-closes the connection: the client stops sending but still reads.
     pub fn end_input(&mut self, conn: Conn) {
         self.transmit(conn, ToNode::Ended);
     }
 
-    /// The next reply that has arrived.
+    /// Takes the next reply, if one has arrived.
     pub fn reply(&mut self, conn: Conn) -> Option<Reply> {
         let connection = self.clients.all.get_mut(&conn.0)?;
         loop {
@@ -113,7 +113,7 @@ impl ManualCluster {
         }
     }
 
-    /// The bytes that have arrived, for a caller that does not use [`ManualCluster::reply`].
+    /// Takes the received bytes, as an alternative to [`ManualCluster::reply`].
     pub fn receive_bytes(&mut self, conn: Conn) -> Vec<u8> {
         let Some(connection) = self.clients.all.get_mut(&conn.0) else { return Vec::new() };
         let pieces: Vec<_> = connection.arrived.drain(..).map(|(_, bytes)| bytes).collect();
@@ -133,7 +133,7 @@ impl ManualCluster {
         }
     }
 
-    /// The same on a connection of its own.
+    /// Like [`ManualCluster::call`], on a temporary connection.
     pub fn ask(&mut self, node: usize, command: &[impl AsRef<[u8]>]) -> Option<Value> {
         let conn = self.connect(OPERATOR, node);
         let reply = self.call(conn, command);
@@ -141,19 +141,19 @@ impl ManualCluster {
         reply
     }
 
-    /// From now on nothing that the node sends reaches this client.
+    /// Drops all further replies on this connection.
     pub fn lose_replies(&mut self, conn: Conn) {
         if let Some(connection) = self.clients.all.get_mut(&conn.0) {
             connection.loses_replies = true;
         }
     }
 
-    /// Whether the connection lasts, as far as its client knows.
+    /// Whether the connection is open, as far as its client knows.
     pub fn is_open(&self, conn: Conn) -> bool {
         self.clients.all.get(&conn.0).is_some_and(|connection| !connection.is_closed)
     }
 
-    /// Hangs up. A connection is kept until then, also one that its node has closed.
+    /// Closes and frees a connection. Required even if the node has closed its end.
     pub fn close(&mut self, conn: Conn) {
         self.transmit(conn, ToNode::Leave);
         self.clients.all.remove(&conn.0);
@@ -178,7 +178,7 @@ impl ManualCluster {
 }
 
 impl Connections {
-    /// This is about to happen.
+    /// Accounts for bytes that are about to reach a node.
     pub(super) fn note_delivery(&mut self, what: &What) {
         if let What::ToNode { conn, what: ToNode::Bytes(bytes), .. } = what
             && let Some(connection) = self.all.get_mut(conn)
@@ -188,7 +188,7 @@ impl Connections {
     }
 }
 
-/// The world's own clients, of which a stage has none.
+/// An empty load: a manual cluster has only the caller's clients.
 pub(super) struct NoLoad;
 
 impl Load for NoLoad {

@@ -1,4 +1,4 @@
-//! What an operator does with the cluster on a stage, and what can be seen of it.
+//! Administration and inspection of a manual cluster.
 
 use super::{Happened, ManualCluster};
 use crate::machine::Input;
@@ -11,26 +11,26 @@ use quorate_node::{ReplicaView, home};
 use quorate_resp::Value;
 use std::ops::Range;
 
-/// The hash of what newcomers show.
+/// The hash of the join token.
 const TOKEN: &[u8] = b"token";
 
-/// A newcomer that has no answer within this time asks again.
+/// The retry interval of a join request.
 const JOIN_AGAIN: Micros = 2 * SECOND;
 
-/// The caller's changes are told from those of nodes by this ticket and those above.
+/// Tickets above this belong to the caller's changes, the others to the nodes'.
 const FIRST_TICKET: u64 = 1 << 32;
 
-/// How long a cluster may take to come to rest, or to be ready for another space.
-/// At the bound: the caller is told what is still going on.
+/// How long a cluster may take to settle, or to accept another space.
+/// At the bound: the call fails with the reason.
 const SETTLE_US_MAX: Micros = 120 * SECOND;
 
-/// How often that is looked at.
+/// The polling interval while settling.
 const LOOK_US: Micros = 100 * MILLISECOND;
 
-/// A cluster is at rest when nothing has moved for longer than a round of placement takes.
+/// A cluster has settled after this long without a move, which exceeds one placement round.
 const QUIET_US: Micros = 1_200 * MILLISECOND;
 
-/// Nodes that are to join, one after the other.
+/// Nodes waiting to join, one at a time.
 #[derive(Debug)]
 pub(super) struct Joining {
     waiting: Range<usize>,
@@ -53,7 +53,8 @@ impl Joining {
 }
 
 impl ManualCluster {
-    /// The next spare node asks to join; returns which. The rest happens as time passes.
+    /// Starts joining the next spare node and returns its number. The join completes as time
+    /// advances.
     pub fn join(&mut self) -> Result<usize, String> {
         let node = self.joining.waiting.end;
         if node == self.nodes() {
@@ -82,7 +83,8 @@ impl ManualCluster {
         }
     }
 
-    /// Has a node ask for a change of the cluster map; [`Happened::Changed`] has the answer.
+    /// Proposes a change of the cluster map through `node`. [`Happened::Changed`] carries the
+    /// reply.
     pub fn change(&mut self, node: usize, change: Change) {
         self.joining.last_ticket += 1;
         let worker = home(self.world.shape.shards, self.world.shape.workers);
@@ -113,12 +115,12 @@ impl ManualCluster {
         }
     }
 
-    /// What a node is called.
+    /// Returns a node's name.
     pub fn name(&self, node: usize) -> &str {
         &self.world.shape.sites[node].name
     }
 
-    /// The newest cluster map that any node has; `None` if there is one that stands alone.
+    /// Returns the newest cluster map of any node; `None` for a standalone node.
     pub fn map(&self) -> Option<&ClusterMap> {
         self.world.newest_map()
     }
@@ -129,13 +131,13 @@ impl ManualCluster {
         self.map().map_or_else(alone, ClusterMap::places).place(key).shard
     }
 
-    /// How a node's replicas stand, that of the meta group included.
+    /// Returns the state of a node's replicas, including that of the meta group.
     pub fn replicas(&self, node: usize) -> Vec<ReplicaView> {
         let slots = self.world.machines[node].process.iter().flat_map(|process| &process.slots);
         slots.flat_map(|slot| slot.worker.replicas()).collect()
     }
 
-    /// The node that says it leads a strong shard; of several, the one with the highest term.
+    /// Returns the node that claims to lead a strong shard in the highest term.
     pub fn leader(&self, shard: ShardId) -> Option<usize> {
         let term = |node| {
             let leads = |it: &ReplicaView| it.shard == shard && it.leads && it.copy.is_none();
@@ -150,7 +152,7 @@ impl ManualCluster {
         (0..self.nodes()).filter(runs).filter(|node| !self.condition(*node).frozen)
     }
 
-    /// A member is asked for a token, or to let the next one in; each attempt goes to another.
+    /// Requests a token or the next join, from a different member on each attempt.
     pub(super) fn ask_to_join(&mut self) {
         self.joining.ask_at = self.now() + JOIN_AGAIN;
         let members: Vec<_> = self.active().collect();
@@ -176,7 +178,7 @@ impl ManualCluster {
     }
 
     pub(super) fn on_welcome(&mut self, node: usize, map: ClusterMap) {
-        // It may have asked twice.
+        // A retried join may be answered twice.
         if self.joining.waiting.start == node {
             self.joining.waiting.start += 1;
             (self.joining.ask_at, self.joining.attempts) = (self.now(), 0);
@@ -191,7 +193,7 @@ impl ManualCluster {
         }
     }
 
-    /// What is not yet as it should be.
+    /// Returns why the cluster has not settled, if it has not.
     fn unsettled(&self) -> Option<String> {
         let map = self.map()?;
         if let Some(node) = self.joining.waiting.clone().next() {
@@ -218,7 +220,8 @@ impl ManualCluster {
     }
 }
 
-/// How many replicas a shard can have of those that its space asks for; `None` for the meta group.
+/// Returns the replica count that a shard can reach with the current nodes; `None` for the meta
+/// group.
 fn replicas_wanted(map: &ClusterMap, shard: ShardId) -> Option<usize> {
     let space = map.spaces.iter().find(|space| space.places().has(shard))?;
     let may_hold = |member: &&Member| {

@@ -1,4 +1,4 @@
-//! What the caller can break. A fault lasts until it is undone, and to repeat one changes nothing.
+//! Fault injection. Faults are idempotent and last until they are undone.
 
 use super::ManualCluster;
 use crate::clock::EPOCH;
@@ -8,33 +8,33 @@ use crate::queue::{MILLISECOND, Micros};
 use crate::trace::Told;
 use crate::world::What;
 
-/// What waits for a frozen node.
-/// At the bound: it takes no more connections, like a socket whose backlog is full.
+/// Events held for a frozen node.
+/// At the bound: it refuses connections, like a socket with a full backlog.
 const HELD_MAX: usize = 4_096;
 
-/// How a node's machine is.
+/// The fault state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Condition {
-    /// It has a process, or one that is about to start.
+    /// The process is running or about to start.
     pub runs: bool,
-    /// That stands still.
+    /// The process is frozen.
     pub frozen: bool,
-    /// How many times longer its disk takes.
+    /// The factor applied to disk latency.
     pub disk_factor: u64,
     /// How far its wall clock is ahead.
     pub clock_offset_us: i64,
 }
 
-/// What was done to a node that the world does not keep.
+/// Fault state that the world does not track.
 #[derive(Debug, Default)]
 pub(super) struct Troubles {
-    /// While it is frozen: what would have happened to it.
+    /// The events held back while the node is frozen.
     held: Option<Vec<What>>,
     clock_offset_us: i64,
 }
 
 impl ManualCluster {
-    /// Cuts the link between two nodes: packets are lost, and nobody is told.
+    /// Cuts the link between two nodes. Packets are dropped silently.
     pub fn cut(&mut self, a: usize, b: usize) {
         if self.set_cut(a, b, true) | self.set_cut(b, a, true) {
             let what = format!("the link between {} and {} is cut", self.name(a), self.name(b));
@@ -87,7 +87,7 @@ impl ManualCluster {
         self.world.net.is_cut(from, to)
     }
 
-    /// Packets between two nodes take so much longer than their distance, each way.
+    /// Sets the extra one-way latency between two nodes.
     pub fn slow_link(&mut self, a: usize, b: usize, extra_us: Micros) {
         let change = extra_us as i64 - self.world.net.extra_us(a, b) as i64;
         if change != 0 {
@@ -101,7 +101,7 @@ impl ManualCluster {
         }
     }
 
-    /// Kills a node's process. Its machine closes its connections and writes what it was given.
+    /// Kills a node's process. Its connections close, and unsynced writes still reach the disk.
     pub fn kill(&mut self, node: usize) {
         self.end(node, End::Killed, "killed");
     }
@@ -117,7 +117,7 @@ impl ManualCluster {
         self.run_for(0);
     }
 
-    /// Stops a node's process as SIGSTOP does: its clocks go on and its connections stay.
+    /// Stops a node's process like SIGSTOP: clocks keep running and connections stay open.
     pub fn freeze(&mut self, node: usize) {
         if self.world.machines[node].process.is_some() && self.nodes[node].held.is_none() {
             self.nodes[node].held = Some(Vec::new());
@@ -125,14 +125,14 @@ impl ManualCluster {
         }
     }
 
-    /// A frozen node goes on.
+    /// Resumes a frozen node.
     pub fn thaw(&mut self, node: usize) {
         if self.release(node) {
             self.tell_fault(node, "thawed".into());
         }
     }
 
-    /// A node's disk takes so many times as long as it should.
+    /// Sets the factor applied to a node's disk latency.
     pub fn slow_disk(&mut self, node: usize, factor: u64) {
         let factor = factor.max(1);
         if self.condition(node).disk_factor != factor {
@@ -147,7 +147,7 @@ impl ManualCluster {
         }
     }
 
-    /// Sets a node's wall clock so far ahead of the true time, or behind it.
+    /// Sets the offset of a node's wall clock from the true time.
     pub fn skew_clock(&mut self, node: usize, offset_us: i64) {
         let before = std::mem::replace(&mut self.nodes[node].clock_offset_us, offset_us);
         if before != offset_us {
@@ -160,7 +160,7 @@ impl ManualCluster {
         }
     }
 
-    /// Sets all wall clocks forward, so that a right one shows so many microseconds since 1970.
+    /// Advances the true time, and all wall clocks with it, to `wall_us` since the Unix epoch.
     pub fn set_time(&mut self, wall_us: u64) {
         let by_us = wall_us.saturating_sub(self.time_us());
         self.outside.time_skipped_us += by_us;
@@ -168,12 +168,12 @@ impl ManualCluster {
         self.world.machines.iter_mut().for_each(|it| it.clock.jump(now, by_us as i64));
     }
 
-    /// What a right wall clock shows, in microseconds since 1970.
+    /// Returns the true time in microseconds since the Unix epoch.
     pub fn time_us(&self) -> u64 {
         EPOCH + self.outside.time_skipped_us + self.now()
     }
 
-    /// How a node's machine is.
+    /// Returns a node's fault state.
     pub fn condition(&self, node: usize) -> Condition {
         let (machine, troubles) = (&self.world.machines[node], &self.nodes[node]);
         Condition {
@@ -184,12 +184,12 @@ impl ManualCluster {
         }
     }
 
-    /// Gives back what may happen now.
+    /// Holds an event back if its node is frozen, and returns it otherwise.
     pub(super) fn hold_if_frozen(&mut self, what: What) -> Option<What> {
         let Some(held) = what.node().and_then(|node| self.nodes[node].held.as_mut()) else {
             return Some(what);
         };
-        // The others would dial for as long as it lasts, and have given up on each attempt by then.
+        // Drop dials: peers keep retrying, and each attempt would time out before the thaw.
         if !matches!(what, What::Packet(Packet { payload: Payload::Dial, .. })) {
             held.push(what);
         }
@@ -209,20 +209,20 @@ impl ManualCluster {
         }
     }
 
-    /// Plans anew what waited for a node; false if it was not frozen.
+    /// Reschedules the events held for a node. Returns false if it was not frozen.
     fn release(&mut self, node: usize) -> bool {
         let Some(held) = self.nodes[node].held.take() else { return false };
         held.into_iter().for_each(|what| self.world.queue.push(self.world.now, what));
         true
     }
 
-    /// Whether that is a change.
+    /// Cuts or heals one direction, and returns whether that changed it.
     fn set_cut(&mut self, from: usize, to: usize, cut: bool) -> bool {
         let changes = from != to && self.is_cut(from, to) != cut;
         if changes && cut {
             self.world.net.cut(from, to);
         } else if changes {
-            // No packet waits at a cut here.
+            // Cut links drop their packets here, so none are released.
             self.world.net.mend(self.world.now, from, to, &mut Vec::new());
         }
         changes

@@ -1,5 +1,5 @@
-//! What the threads around a node's workers would see and answer: links, the journal, and requests
-//! for files and other servers, which a simulated node does not have.
+//! A stand-in for the runtime around a node's workers. It reports link and journal statistics, and
+//! rejects requests that need files or other servers.
 
 use super::{Happened, ManualCluster};
 use crate::machine::Input;
@@ -14,12 +14,12 @@ use quorate_node::{Effect, Histogram, WorkerId};
 /// How often round trips are measured.
 const PING_US: Micros = SECOND;
 
-/// What happened of late is what happened in the last one or two periods of this length.
+/// Recent statistics cover the last one or two periods of this length.
 const RECENT_US: Micros = 5 * SECOND;
 
 const NOT_HERE: &[u8] = b"-ERR A simulated node has no files, and reaches no other machine\r\n";
 
-/// What was seen of all nodes.
+/// Runtime statistics of all nodes.
 #[derive(Debug)]
 pub(super) struct Observer {
     nodes: Vec<Seen>,
@@ -28,12 +28,12 @@ pub(super) struct Observer {
     pub(super) time_skipped_us: Micros,
 }
 
-/// What was seen of a node since it started.
+/// A node's statistics since it started.
 #[derive(Clone, Debug)]
 struct Seen {
     /// By peer.
     links: Vec<LinkFacts>,
-    /// Two earlier states of its journal's syncs.
+    /// Two earlier snapshots of the sync latency histogram.
     older: Histogram,
     newer: Histogram,
 }
@@ -75,7 +75,7 @@ impl Observer {
 }
 
 impl ManualCluster {
-    /// What `QUORATE STATUS` would say, also of a node that is frozen; `None` if it does not run.
+    /// Returns a node's `QUORATE STATUS`, even if it is frozen; `None` if it is down.
     pub fn status(&self, node: usize) -> Option<NodeStatus> {
         let machine = &self.world.machines[node];
         let (process, time) = (machine.process.as_ref()?, machine.clock.read(self.now()));
@@ -83,7 +83,7 @@ impl ManualCluster {
         NodeStatus::new(&process.slots[0].worker.config(), workers, self.seen(node))
     }
 
-    /// Once a second: nodes ask each other for a sign of life.
+    /// Sends pings and ages the statistics, once a second.
     pub(super) fn observe(&mut self) {
         let ages = self.outside.next_at.is_multiple_of(RECENT_US);
         self.outside.next_at += PING_US;
@@ -101,7 +101,7 @@ impl ManualCluster {
         }
     }
 
-    /// Does what a worker wants and the world does not do.
+    /// Performs the effects that the world leaves to the manual cluster.
     pub(super) fn carry_out(&mut self, node: usize, worker: WorkerId, effect: Effect) {
         match effect {
             Effect::Shard(event) => self.note(node, Happened::Shard(event)),

@@ -1,4 +1,4 @@
-//! What the cluster on a stage looks like.
+//! The configuration of a manual cluster.
 
 use crate::queue::{MILLISECOND, Micros};
 use crate::shape::{Knobs, NODES_MAX, Shape};
@@ -11,57 +11,57 @@ use quorate_node::config::{
 };
 use std::collections::BTreeSet;
 
-/// See the module.
+/// The nodes, latencies and default space of a manual cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setup {
-    /// Decides jitter and the nodes' own random numbers.
+    /// Seeds jitter and the nodes' generators.
     pub seed: u64,
-    /// What the cluster is called.
+    /// The cluster's name.
     pub name: String,
-    /// Its nodes, up to [`NODES_MAX`]. If there is one, it stands alone and is no cluster.
+    /// The nodes, up to [`NODES_MAX`]. A single node runs standalone.
     pub nodes: Vec<Site>,
-    /// The last so many nodes wait for [`ManualCluster::join`](super::Stage::join).
+    /// How many of the last nodes wait for [`ManualCluster::join`](super::ManualCluster::join).
     pub spare: usize,
-    /// One for each pair of regions.
+    /// The latency between each pair of regions.
     pub distances: Vec<Distance>,
-    /// One way within a region.
+    /// The one-way latency within a region.
     pub local_us: Micros,
-    /// One way between a client and its node.
+    /// The one-way latency between a client and its node.
     pub client_us: Micros,
-    /// A sync of a disk, on average.
+    /// The mean latency of a disk sync.
     pub sync_us: Micros,
     /// Shards of the default space.
     pub shards: u32,
-    /// Replicas of each.
+    /// Replicas per shard.
     pub replicas: u8,
-    /// How they elect their leaders.
+    /// How shards elect their leaders.
     pub elections: ElectionRule,
     /// The default space acknowledges writes that are not on disk.
     pub relaxed: bool,
-    /// What wall clocks show in the beginning, in microseconds since 1970. Times before the
-    /// simulator's own beginning, in 2023, stand for that.
+    /// The initial wall-clock time in microseconds since the Unix epoch. Times before the
+    /// simulator's epoch, in 2023, are raised to it.
     pub time_us: u64,
-    /// A story is kept, from when the cluster is ready.
+    /// Record a story once the cluster is ready.
     pub story: bool,
 }
 
 /// A node and where it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Site {
-    /// What it is called.
+    /// The node's name.
     pub name: String,
-    /// What its region is called.
+    /// The name of its region.
     pub region: String,
-    /// Where it tells clients that they reach it; may be empty.
+    /// The address advertised to clients; may be empty.
     pub client_address: String,
 }
 
-/// How far two regions are apart.
+/// The latency between two regions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Distance {
-    /// The two.
+    /// The regions' names.
     pub regions: [String; 2],
-    /// One way.
+    /// The one-way latency.
     pub us: Micros,
 }
 
@@ -87,7 +87,7 @@ impl Default for Setup {
 }
 
 impl Site {
-    /// A node of this name in that region.
+    /// Creates a site without a client address.
     pub fn new(name: impl Into<String>, region: impl Into<String>) -> Self {
         Self { name: name.into(), region: region.into(), client_address: String::new() }
     }
@@ -130,7 +130,7 @@ impl Setup {
         })
     }
 
-    /// What the first node begins with, unless it stands alone.
+    /// Returns the founder's cluster map; `None` for a standalone node.
     pub(super) fn first_map(&self, shape: &Shape) -> Option<ClusterMap> {
         let (config, own) = (shape.config(FOUNDER, None), shape.member(0, LEVEL));
         let mut map = first_map(&config, 1, self.name.clone(), own, &BTreeSet::new());
@@ -166,7 +166,7 @@ impl Setup {
         distance.map(|it| it.us).ok_or_else(|| format!("there is no distance from {a} to {b}"))
     }
 
-    /// Those of production, but for the sizes on disks, which are in memory here.
+    /// Returns production settings, with smaller disk sizes because the disks are in memory.
     fn knobs(&self) -> Knobs {
         Knobs {
             flush_bytes: 256 << 10,

@@ -1,8 +1,8 @@
-//! After a run its nodes start again and are backed up while clients move amounts between shards. One of
-//! the cuts is restored.
+//! After a run, restarts the nodes and backs them up during cross-shard transfers, then restores
+//! one consistent cut.
 //!
-//! This comes when all else is judged, since an archiver's messages would change what a seed does. The
-//! load `backups` has one among the faults.
+//! This follows all other checks, because an archiver's messages would change the run. The
+//! `backups` load covers archiving during faults.
 
 use super::{What, World};
 use crate::load::{self, FinalView};
@@ -11,31 +11,32 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 use quorate_log::raft::RETAINED_BYTES_MAX;
 use quorate_node::config::{LOAD_PAIRS, LONG_BYTES};
 
-/// One of so many cuts is restored.
+/// The number of cuts to choose from.
 const CUTS: u64 = 3;
 
-/// They are made within this time when nothing is wrong.
+/// The deadline for those cuts in a healthy cluster.
 const BACKUP_MAX: Micros = 60 * SECOND;
 
-/// All clients have noticed after so long that their nodes are gone.
+/// The time for all clients to notice the restart.
 const NOTICED: Micros = 100 * MILLISECOND;
 
 impl World {
-    /// See the module. If time has no part in what the last reads gave, the backup must give the same.
+    /// Makes, restores and checks a backup. If `is_timeless`, the final reads do not depend on the
+    /// time, and the backup must reproduce them.
     pub(crate) fn restore_backup(&mut self, is_timeless: bool) {
         let Some(view) = self.clients.final_view().filter(|_| self.violation.is_none()) else {
             return;
         };
         let mut left = if is_timeless { view.answers.clone() } else { Vec::new() };
         if self.shape.eventual.is_some() && self.mishaps().clocks_differ {
-            // A key stays until it has expired by all clocks, and each shows it by its own.
+            // A key is kept until it has expired by all clocks, but each node hides it by its own.
             left.retain(|(request, _)| !load::eventual::reads_lease(request));
         }
-        // With a few pairs or bytes at a time, or logs that keep next to nothing, a backup takes minutes.
+        // With tiny pieces or log retention, a backup would take minutes.
         self.shape.knobs.retained_bytes = RETAINED_BYTES_MAX;
         self.shape.knobs.load_pairs = LOAD_PAIRS;
         self.shape.knobs.long_bytes = LONG_BYTES;
-        // What these processes came by is counted already.
+        // The rare paths of these processes are already counted.
         let reached = std::mem::take(&mut self.reached);
         (0..self.shape.nodes).for_each(|node| self.stop(node, End::Killed, 0));
         self.reached = reached;

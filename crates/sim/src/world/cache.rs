@@ -60,7 +60,8 @@ impl World {
         }
     }
 
-    /// The keys of a node that must evict by itself. At older levels only the primary does.
+    /// Counts a node's keys if it must evict by itself. At older feature levels only the primary
+    /// evicts.
     fn cached_keys(&self, node: usize) -> Option<usize> {
         let machine = &self.machines[node];
         machine.able_since?;

@@ -1,8 +1,8 @@
-//! A copy of a node's data directory is started where it reaches the others, as somebody does who tries
-//! out a backup: the cluster must not notice.
+//! Starts a clone of a node's data directory on the cluster's network, as an operator testing a
+//! backup might. The cluster must be unaffected.
 //!
-//! The backup is what the disks hold after a process has ended. Its copy starts once the node runs
-//! again and all others have met it since; before that nobody could tell which of the two is the node.
+//! The disks are cloned after a process has ended. The clone starts once the original has restarted
+//! and met all its peers; before that the two would be indistinguishable.
 
 use super::{What, World};
 use crate::chance::{between, part, ppm};
@@ -12,14 +12,14 @@ use crate::trace::Told;
 use quorate_base::Prng;
 use quorate_base::ids::NodeId;
 
-/// How often somebody thinks of it.
+/// How often starting or stopping a clone is considered.
 const EVERY: Micros = 100 * MILLISECOND;
 
-/// See the module.
+/// The pending or running clone.
 pub(crate) struct Copies {
     prng: Prng,
     backup: Option<Machine>,
-    /// When the copy that runs is ended.
+    /// When the running clone is stopped.
     ends_at: Micros,
 }
 
@@ -30,23 +30,23 @@ impl Copies {
 }
 
 impl World {
-    /// Where a copy runs: a machine of its own behind those of the nodes.
+    /// Returns the index of the clone's machine, which follows those of the nodes.
     fn copy_at(&self) -> usize {
         self.shape.nodes
     }
 
-    /// Whether a machine is no node, but runs a copy of one.
+    /// Whether a machine runs a clone.
     pub(crate) fn is_copy(&self, machine: usize) -> bool {
         machine >= self.shape.nodes
     }
 
-    /// Which node a machine says to be.
+    /// Returns the node id that a machine claims.
     pub(crate) fn id(&self, machine: usize) -> NodeId {
         self.machines[machine].id()
     }
 
-    /// Whether it is this machine that dials the other. Copies tell everybody where they are, so it
-    /// makes no difference who dials whom.
+    /// Whether `machine` dials `other`. A clone always dials; a real one announces its address, so
+    /// the direction does not matter.
     pub(crate) fn is_dialler(&self, machine: usize, other: usize) -> bool {
         if self.is_copy(machine) {
             self.id(machine) != self.id(other)
@@ -55,7 +55,7 @@ impl World {
         }
     }
 
-    /// A process has ended: a backup may be made.
+    /// Sometimes clones the disks of a node that has just stopped.
     pub(crate) fn back_up(&mut self, node: usize) {
         let is_copy = self.is_copy(node);
         let Some(copies) = self.copies.as_mut().filter(|_| !is_copy) else { return };
@@ -64,7 +64,7 @@ impl World {
         }
     }
 
-    /// A copy is started or ended, if it is time.
+    /// Starts or stops a clone when due.
     pub(crate) fn try_backup(&mut self) {
         let (now, at) = (self.now, self.copy_at());
         self.queue.push(now + EVERY, What::TryBackup);
@@ -86,7 +86,7 @@ impl World {
             *self.happened.entry("copies started beside their node").or_default() += 1;
             let what = format!("a copy of node {} starts", backup.index + 1);
             self.trace.tell(now, || Told::Fault { node: None, what });
-            // What is planned for its predecessor is not for this one.
+            // Ignore events scheduled for the previous clone.
             let life = self.machines[at].life + 1;
             self.machines[at] = backup;
             self.machines[at].life = life;
@@ -94,7 +94,7 @@ impl World {
         }
     }
 
-    /// The copy ends and does not come back.
+    /// Stops the clone permanently.
     pub(crate) fn end_copy(&mut self) {
         let at = self.copy_at();
         if at < self.machines.len() {

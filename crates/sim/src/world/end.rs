@@ -1,5 +1,5 @@
-//! How a run ends: faults stop, everything is answered, every shard serves, all nodes stop in
-//! order, and their replicas are compared.
+//! The end of a run: faults stop, every request must be answered, the nodes shut down cleanly, and
+//! their replicas are compared.
 
 use super::faults::LAST_MAX;
 use super::{What, World};
@@ -12,22 +12,22 @@ use quorate_data::disk::{REQUESTS_KEY, TRANSACTIONS_KEY};
 use quorate_data::table::Table;
 use quorate_data::testing::{Dump, KeyDump, dump};
 
-/// Clients go on for so long after the last fault.
+/// How long clients continue after the last fault.
 const CALM: Micros = 3 * SECOND;
 
-/// A request is answered within this time when nothing is wrong.
+/// The deadline for a reply in a healthy cluster.
 const ANSWER_MAX: Micros = 10 * SECOND;
 
-/// A node told to stop has stopped within this time.
+/// The deadline for a clean shutdown.
 const STOP_MAX: Micros = 20 * SECOND;
 
 impl World {
-    /// Runs until `end` with faults, and then to the end of everything.
+    /// Runs with faults until `end`, then heals the cluster and makes the final checks.
     pub(crate) fn run(&mut self, end: Micros) {
         self.run_until(end);
         self.heal();
         if self.shape.eventual.is_some() {
-            // These clients cost more than all else, and need no leader to be found.
+            // These clients are expensive to simulate, and need not wait for an election.
             self.run_until(end + CALM);
             self.clients.stopping = true;
         }
@@ -54,7 +54,7 @@ impl World {
         }
     }
 
-    /// No client begins anything new; each gets its answers, one after the other.
+    /// Stops new requests and waits for all outstanding replies.
     fn answer_all(&mut self) {
         self.clients.stopping = true;
         let (mut replies, mut end) = (self.clients.replies, self.now + ANSWER_MAX);
@@ -75,7 +75,7 @@ impl World {
         }
     }
 
-    /// Reads what the workload needs for its last checks.
+    /// Makes the load's final reads.
     fn read_last(&mut self) {
         if self.violation.is_some() {
             return;
@@ -99,8 +99,8 @@ impl World {
         }
     }
 
-    /// Nothing expires any more, and followers get what the leaders have: nodes do not stop all at
-    /// the same moment, and what the last ones did the first ones would lack.
+    /// Suspends expiry and lets followers catch up. Nodes stop at different times, so the first to
+    /// stop would miss any later write.
     fn come_to_rest(&mut self) {
         for node in 0..self.shape.nodes {
             self.deliver_all(node, || Input::Throttled(true));
@@ -108,8 +108,7 @@ impl World {
         self.run_until(self.now + SECOND);
     }
 
-    /// All nodes are asked to stop, and do. Then their tables have all that they knew to be
-    /// committed.
+    /// Shuts down all nodes, and checks that each table has reached its replica's commit index.
     fn stop_all(&mut self) {
         let mut agreed = Vec::new();
         for (node, machine) in self.machines[..self.shape.nodes].iter().enumerate() {
@@ -158,7 +157,7 @@ impl World {
         })
     }
 
-    /// Compares what the replicas hold, and has the workload check it.
+    /// Compares the replicas and runs the load's checker.
     fn compare(&mut self) {
         for shard in 0..self.all_shards() {
             if self.is_merged_away(shard) {
@@ -173,12 +172,12 @@ impl World {
                 }
                 let table = &process.store.tables()[shard as usize];
                 if table.is_damaged() {
-                    // Nobody has read it since; the others have what it held.
+                    // No read has found the corruption yet; the other replicas have the data.
                     continue;
                 }
                 let here = self.held(shard, node, table);
-                // A learner may have got its snapshot as the nodes stopped, and not the entries after it.
-                // One that has them is compared below.
+                // A learner may have installed a snapshot during shutdown, without the later
+                // entries. A learner that has them is compared below.
                 let mut views = process.slots.iter().flat_map(|slot| slot.worker.replicas());
                 let is_learner = views
                     .any(|view| view.shard == shard && !view.voters.contains(&(node as u64 + 1)));
@@ -197,8 +196,8 @@ impl World {
                     }
                     continue;
                 }
-                // Where nodes come and go the cluster itself writes while they stop, one after the
-                // other, and the first lacks what came after it.
+                // A growing cluster makes writes of its own during shutdown, which the first nodes
+                // to stop miss.
                 if self.growth.is_some() && there.applied != here.applied {
                     if here.applied > there.applied {
                         first = Some(here);
@@ -227,7 +226,7 @@ impl World {
             node: node + 1,
             applied: table.mark().applied,
             requests: table.get(REQUESTS_KEY).expect("damaged tables are left out"),
-            // A record of nothing is as good as none: format, and two counts of 0.
+            // An empty record (the format and two zero counts) equals no record.
             spanning: table
                 .get(TRANSACTIONS_KEY)
                 .expect("damaged tables are left out")
@@ -237,11 +236,10 @@ impl World {
     }
 }
 
-/// What a replica's table holds.
+/// The content of a replica's table.
 struct Held {
     node: usize,
-    /// Not compared by itself: a leadership that began while the nodes stopped may have added an
-    /// empty entry.
+    /// Not compared directly: an election during shutdown may have added an empty entry.
     applied: u64,
     /// The record of the requests that were executed.
     requests: Option<Vec<u8>>,
@@ -252,7 +250,7 @@ struct Held {
     dump: Dump,
 }
 
-/// Copies have the same values, each with versions and encodings of its own.
+/// Compares two eventual replicas by value, ignoring versions and encodings.
 fn difference_of_copies(shard: u32, there: &Held, here: &Held) -> Option<String> {
     let value = |it: &KeyDump| {
         (it.kind, it.expiry, it.string.clone().map(|(bytes, _)| bytes), it.elements.clone())

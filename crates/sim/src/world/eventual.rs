@@ -1,5 +1,5 @@
-//! The operator of a cluster with an eventual space: makes the space, changes its shards and the number of its
-//! copies, and forgets a node that is gone for good. In the end all copies must be in place and at rest.
+//! Administers an eventual space: creates it, changes its shards and replica count, and forgets a
+//! permanently lost node. At the end all replicas must be placed and have converged.
 
 use super::World;
 use super::growth::{HOLDING_MIN, holds_data};
@@ -18,21 +18,22 @@ use quorate_node::status::EventualStatus;
 
 const NAME: &str = "eventual";
 
-/// When nothing is wrong and nobody writes, copies keep nothing for each other after so long.
+/// The deadline for backlogs to drain in a healthy, idle cluster.
 const AT_REST_MAX: Micros = 30 * SECOND;
 
-/// See the module.
+/// The simulated operator of an eventual space.
 #[derive(Debug)]
 pub(crate) struct Operator {
     prng: Prng,
-    /// The space is made once so many nodes have joined. Its keys are in the default space until then.
+    /// The space is created once this many nodes have joined. Until then its keys are in the
+    /// default space.
     first_nodes: usize,
-    /// About how long it is from one change to the next, and when that is due.
+    /// The mean interval between changes, and the time of the next.
     pause_us: Micros,
     next_at: Micros,
-    /// A node is still to be lost.
+    /// The run has yet to lose a node.
     loses: bool,
-    /// The node that is gone for good, and when it is to be forgotten.
+    /// The permanently lost node, and when to forget it.
     lost: Option<(NodeId, Micros)>,
 }
 
@@ -54,7 +55,7 @@ impl Operator {
 }
 
 impl World {
-    /// What is asked for until the cluster map says it.
+    /// Returns a change that must be retried until the cluster map reflects it.
     pub(super) fn urgent_change(&self) -> Option<Change> {
         let (operator, map) = (self.operator.as_ref()?, self.newest_map()?);
         if space(map).is_none() && map.nodes.len() >= operator.first_nodes {
@@ -94,7 +95,7 @@ impl World {
         false
     }
 
-    /// Sometimes a change of the space. Sometimes a node is lost first.
+    /// Sometimes draws a change of the space. May destroy a node first.
     pub(super) fn draw_space_change(&mut self, map: &ClusterMap) -> Option<Change> {
         self.lose_node(map);
         let (prng, space) = (&mut self.operator.as_mut()?.prng, space(map)?);
@@ -131,7 +132,7 @@ impl World {
         })
     }
 
-    /// Whether every shard can do without one disk. A run loses at most one.
+    /// Whether every shard can survive the loss of one disk. A run loses at most one.
     pub(super) fn may_lose_disk(&self) -> bool {
         let Some(map) = self.newest_map() else { return false };
         let has_spare = |shard: ShardId| match map.copies.get(&shard) {
@@ -146,7 +147,7 @@ impl World {
         !self.witness.has_lost_disk && map.shards_in_use().into_iter().all(has_spare)
     }
 
-    /// A node is gone for good, if every shard can do without one.
+    /// Destroys a node, if every shard can survive that.
     fn lose_node(&mut self, map: &ClusterMap) {
         let holding = map.nodes.iter().filter(|(_, member)| holds_data(member));
         let holding: Vec<NodeId> = holding.map(|(id, _)| *id).collect();
@@ -165,12 +166,12 @@ impl World {
         self.stop(node, End::PowerLoss, SECOND);
     }
 
-    /// How many copies a shard is to have; none if it is a strong one.
+    /// Returns the configured replica count of an eventual shard; `None` for a strong one.
     pub(super) fn copies_wanted(&self, map: &ClusterMap, shard: ShardId) -> Option<usize> {
         map.copies.get(&shard).and(space(map)).map(|space| space.replicas.into())
     }
 
-    /// What the operator still waits for.
+    /// Describes an operator's change that is still incomplete, if any.
     pub(super) fn undone(&self, map: &ClusterMap) -> Option<String> {
         let lost = self.operator.as_ref()?.lost;
         if space(map).is_none() {
@@ -190,14 +191,14 @@ impl World {
         })
     }
 
-    /// Nobody writes any more, so every change settles.
+    /// Waits until every change is stable and compacted. Clients must have stopped.
     pub(super) fn await_convergence(&mut self) {
         if self.operator.is_none() {
             return;
         }
         let end = self.now + AT_REST_MAX;
         loop {
-            // A copy may have been retired for the last writes.
+            // The last writes may have caused a replica to be retired.
             self.place_all();
             let nodes = 0..self.shape.nodes;
             let all = nodes.flat_map(|node| self.copies_at(node).map(move |it| (node + 1, it)));

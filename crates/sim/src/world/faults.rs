@@ -1,4 +1,4 @@
-//! Faults begin and end.
+//! Starts and ends faults.
 
 use super::{What, World};
 use crate::fault::{Fault, Noise};
@@ -8,28 +8,28 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::trace::Told;
 use quorate_node::cluster::elections::name_of;
 
-/// What was on its way to the leader before a star partition is answered by then, and by Paxos' rule
-/// there is another leader.
+/// By this time into a star partition, earlier requests are answered and Paxos has elected a
+/// leader.
 const STAR_SETTLES_US: Micros = 2 * SECOND;
 
-/// A fault that lasts is over within this time.
+/// The longest duration of a fault.
 pub(crate) const LAST_MAX: Micros = 8 * SECOND;
 
-/// What is over some time after a fault began.
+/// The end, or the next phase, of an active fault.
 #[derive(Clone, Debug)]
 pub(crate) enum Ending {
     Cut(Vec<(usize, usize)>),
-    /// A star partition has lasted long enough for another leader to be found. It ends then.
+    /// Starts counting replies in a star partition, which ends at `until`.
     Star {
         pairs: Vec<(usize, usize)>,
         until: Micros,
     },
-    /// The same, with how many replies there had been by then, and how many of them were errors.
+    /// Ends a star partition. `before` holds the reply and error counts at the start of counting.
     StarEnds {
         pairs: Vec<(usize, usize)>,
         before: (u64, u64),
     },
-    /// A flapping cut is on; how often it still goes off and on, each for so long.
+    /// Toggles a flapping partition that has `times` cycles left.
     Flap {
         pairs: Vec<(usize, usize)>,
         period_us: Micros,
@@ -74,7 +74,7 @@ impl World {
         self.inflict(planned.fault);
     }
 
-    /// Whether a fault has something to act on, and leaves the majority what it must keep.
+    /// Whether a fault has a target and stays within the fault model.
     fn allows(&self, fault: &Fault) -> bool {
         let runs = |node: usize| self.machines[node].process.is_some();
         let may_damage = |node: usize| {
@@ -160,7 +160,7 @@ impl World {
             Fault::TimersRunOut { by_us } => {
                 for machine in &mut self.machines {
                     machine.clock.leap(now, by_us);
-                    // What is under way has taken hours.
+                    // Requests in flight now appear to have taken hours.
                     machine.able_since = None;
                 }
             }
@@ -184,7 +184,7 @@ impl World {
                 });
                 self.queue.push(now + for_us, What::FaultEnds(Ending::DiskFull { node }));
             }
-            // The node stops when the disk tells it.
+            // The node stops when it sees the error.
             Fault::SyncError { node, .. } => self.machines[node].fail_disk(),
             Fault::RotJournal { node, seed, down_us } => {
                 self.machines[node].damaged = true;
@@ -258,14 +258,14 @@ impl World {
         }
     }
 
-    /// No fault begins any more. Those that last end by themselves, within [`LAST_MAX`].
+    /// Ends the fault phase. Active faults end by themselves within [`LAST_MAX`].
     pub(crate) fn heal(&mut self) {
         self.healed = true;
         let now = self.now;
         self.trace.tell(now, || Told::Fault { node: None, what: "no more faults".into() });
         self.end_copy();
         for node in 0..self.shape.nodes {
-            // A node that wrote nothing since would fail when all is to be well.
+            // A pending disk failure would otherwise hit during the fault-free phase.
             self.machines[node].mend_disk();
             self.plan_start(node, 10 * MILLISECOND);
         }

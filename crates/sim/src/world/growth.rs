@@ -1,5 +1,5 @@
-//! A cluster that begins as one node: others join one after the other, nodes are emptied and used
-//! again, and one that is empty leaves. Meanwhile shards are split and merged, and spaces come and go.
+//! A cluster that starts as one node. Others join one at a time, and are drained, undrained and
+//! removed. Meanwhile shards split and merge, and spaces are created and dropped.
 
 use super::{What, World};
 use crate::chance::{between, magnitude, one, part, ppm};
@@ -16,43 +16,43 @@ use quorate_node::cluster::{Change, ClusterMap, LEVEL, Member};
 use quorate_node::home;
 use std::collections::BTreeSet;
 
-/// The hash of what newcomers show.
+/// The hash of the join token.
 const TOKEN: &[u8] = b"token";
 
-/// An answer that has not come within this time is asked for again.
+/// The timeout before a request is retried.
 const PATIENCE: Micros = 2 * SECOND;
 
-/// What an operator asks for is told from what nodes do by its ticket.
+/// Tickets above this belong to the operator, the others to the nodes.
 const FIRST_TICKET: u64 = 1 << 32;
 
-/// So many nodes always hold data: what is emptied must have somewhere to go.
+/// This many nodes always hold data, so that a drain has a target.
 pub(super) const HOLDING_MIN: usize = 3;
 
-/// When nothing is wrong, replicas are where they should be within this time.
+/// The deadline for replica placement in a healthy cluster.
 const PLACED_MAX: Micros = 120 * SECOND;
 
-/// What is to happen next to the cluster's nodes.
+/// The next membership step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// A token is made for the node of this index.
+    /// Create a join token for this node.
     Open(usize),
-    /// The node of this index joins.
+    /// Join this node.
     Join(usize),
-    /// A node is emptied, or used again, or leaves if it is empty.
+    /// All nodes have joined; make a random change.
     Other,
 }
 
-/// See the module.
+/// The simulated operator of a growing cluster.
 #[derive(Debug)]
 pub(crate) struct Growth {
     pub(super) prng: Prng,
-    /// How long a node must be out of reach before its replicas are replaced.
+    /// How long a node must be unreachable before its replicas are replaced.
     pub(crate) repair_after_ms: Millis,
     step: Step,
-    /// The change under way: its ticket, and when it was asked for.
+    /// The ticket and start time of the change in flight.
     asked: Option<(u64, Micros)>,
     last_ticket: u64,
-    /// How long between two steps, at most.
+    /// The mean interval between steps.
     pause: Micros,
 }
 
@@ -73,7 +73,7 @@ impl Growth {
 }
 
 impl World {
-    /// The next step of a growing cluster is tried, or tried again.
+    /// Attempts or retries the next step.
     pub(crate) fn grow(&mut self) {
         let now = self.now;
         let Some(growth) = &mut self.growth else { return };
@@ -101,7 +101,7 @@ impl World {
         }
     }
 
-    /// A node is asked for a token, or to let the next one in.
+    /// Asks a random member for a token, or to admit the next node.
     fn ask_to_join(&mut self) {
         let now = self.now;
         let running = self.running();
@@ -132,7 +132,7 @@ impl World {
         });
     }
 
-    /// Newcomers may come from now on, or not yet.
+    /// Handles the reply to a token request.
     pub(super) fn on_token(&mut self, done: bool) {
         let Some(growth) = &mut self.growth else { return };
         if let (true, Step::Open(newcomer)) = (done, growth.step) {
@@ -142,13 +142,13 @@ impl World {
         }
     }
 
-    /// A newcomer is let in as this node.
+    /// Starts a node that was admitted as `id`.
     pub(super) fn on_welcome(&mut self, newcomer: usize, id: NodeId, map: ClusterMap) {
         if id != newcomer as NodeId + 1 {
             return self.violate(format!("node {} was let in as {id}", newcomer + 1));
         }
         let Some(growth) = &mut self.growth else { return };
-        // It may have asked twice.
+        // A retried join may be answered twice.
         if growth.step != Step::Join(newcomer) {
             return;
         }
@@ -164,14 +164,14 @@ impl World {
         self.plan_growth();
     }
 
-    /// The nodes that run and take part.
+    /// Returns the running members.
     fn running(&self) -> Vec<usize> {
         let runs = |node: &usize| self.machines[*node].process.is_some() && self.is_member(*node);
         (0..self.shape.nodes).filter(runs).collect()
     }
 
-    /// What an operator changes when the faults are over. Clients go on, so bounds as small as these
-    /// would have shards split for ever.
+    /// Returns the next change after the fault phase. Disables automatic splits first: clients keep
+    /// writing, so these tiny thresholds would split shards forever.
     fn calm_down(&self) -> Option<Change> {
         let map = self.newest_map()?;
         match (map.shard_bytes_max, map.shard_load_max) {
@@ -181,20 +181,20 @@ impl World {
         }
     }
 
-    /// A node is used again if too few hold data. None is emptied then, but one change may have been
-    /// carried out late, after another was asked for instead.
+    /// Undrains a node if too few hold data. That can happen when a drain that timed out takes
+    /// effect after another one.
     fn make_room(&self) -> Option<Change> {
         let map = self.newest_map()?;
         let (holding, draining): (Vec<&Member>, Vec<&Member>) =
             map.nodes.values().filter(|member| member.weight > 0).partition(|m| holds_data(m));
-        // A copy stays on a node that is emptied until there is a place for it.
+        // An eventual replica stays on a draining node until another node can take it.
         let copies = map.copies.keys().filter_map(|shard| self.copies_wanted(map, *shard));
         let wanted = copies.fold(HOLDING_MIN, usize::max);
         let node = draining.first().filter(|_| holding.len() < wanted)?;
         Some(Change::Drain { node: node.name.clone(), on: false })
     }
 
-    /// A random change of a cluster all of whose nodes have joined.
+    /// Draws a change, once all nodes have joined.
     fn draw_change(&mut self) -> Option<Change> {
         let map = self.newest_map()?.clone();
         if let Some(change) = self.draw_space_change(&map) {
@@ -234,7 +234,7 @@ impl World {
         self.queue.push(now + PATIENCE, What::Grow);
     }
 
-    /// A change was answered.
+    /// Handles the reply to a change.
     pub(crate) fn on_changed(&mut self, node: usize, ticket: u64, reply: &[u8]) {
         let Some(growth) = &mut self.growth else { return };
         if growth.asked.is_none_or(|(asked, _)| asked != ticket) {
@@ -256,13 +256,13 @@ impl World {
         self.queue.push(self.now + after, What::Grow);
     }
 
-    /// Whether a node, as far as it knows itself, is to have a link with another.
+    /// Whether `peer` is a member according to `node`.
     pub(crate) fn knows(&self, node: usize, peer: usize) -> bool {
         let map = self.machines[node].map.as_ref();
         map.is_none_or(|map| map.nodes.contains_key(&(peer as NodeId + 1)))
     }
 
-    /// Whether a node takes part: from the beginning, since it was let in, and until it leaves.
+    /// Whether a node has joined and has not been removed.
     pub(crate) fn is_member(&self, node: usize) -> bool {
         let machine = &self.machines[node];
         !machine.removed && (!self.shape.grows || machine.map.is_some())
@@ -272,8 +272,7 @@ impl World {
         self.machines.iter().filter_map(|m| m.map.as_ref()).max_by_key(|map| map.version)
     }
 
-    /// Everybody joins who has not yet; then each shard gets as many replicas as it should have,
-    /// where they should be.
+    /// Waits until all nodes have joined and every shard's replicas are correctly placed.
     pub(crate) fn place_all(&mut self) {
         if self.growth.is_none() {
             return;
@@ -293,7 +292,7 @@ impl World {
         }
     }
 
-    /// What is not where it should be.
+    /// Returns why placement is incomplete, if it is.
     fn misplaced(&self) -> Option<String> {
         let growth = self.growth.as_ref()?;
         if growth.step != Step::Other {
@@ -333,7 +332,7 @@ impl World {
         })
     }
 
-    /// What a shard's leader knows of its handovers.
+    /// Describes a shard's migrations and replicas for a failure report.
     pub(super) fn migrations(&self, shard: u32) -> String {
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         let mut slots = processes.flat_map(|process| &process.slots);
@@ -351,7 +350,7 @@ impl World {
         format!("shard {shard}: {found}; {}; {views:?}", self.explained(shard))
     }
 
-    /// Why a shard is where it is, as the leader of the meta group sees it.
+    /// Returns the meta leader's explanation of a shard's placement.
     fn explained(&self, shard: u32) -> String {
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         let mut slots = processes.flat_map(|process| &process.slots);
@@ -359,12 +358,12 @@ impl World {
         found.unwrap_or_else(|| "nobody knows why".into())
     }
 
-    /// The number of all shards there ever were, the meta group's included.
+    /// Returns the number of shards ever created, including the meta group.
     pub(crate) fn all_shards(&self) -> u32 {
         self.newest_map().map_or(self.shape.shards, ClusterMap::next_shard)
     }
 
-    /// The nodes with a sound replica of a shard.
+    /// Returns the nodes with a healthy replica of a shard.
     pub(crate) fn holders(&self, shard: u32) -> Vec<NodeId> {
         let holds = |node: &usize| {
             let Some(process) = &self.machines[*node].process else { return false };
@@ -375,18 +374,18 @@ impl World {
     }
 }
 
-/// Whether a node is to have replicas.
+/// Whether a node should hold replicas.
 pub(super) fn holds_data(member: &Member) -> bool {
     member.weight > 0 && !member.draining
 }
 
-/// In how many zones these nodes are; those of two regions are never the same.
+/// Counts the zones of these nodes. Zones in different regions are distinct.
 fn zones(map: &ClusterMap, nodes: &[NodeId]) -> usize {
     let members = nodes.iter().filter_map(|node| map.nodes.get(node));
     members.map(|member| (&member.region, &member.zone)).collect::<BTreeSet<_>>().len()
 }
 
-/// How keys of the loads begin; those that a command needs together share it.
+/// Key prefixes of the loads. Keys that a command uses together share one.
 const PREFIXES: [&str; 12] = [
     "register:",
     "register:1",
@@ -402,7 +401,7 @@ const PREFIXES: [&str; 12] = [
     "outcome",
 ];
 
-/// Other shards, or other spaces.
+/// Draws a split, a merge or a change of spaces.
 fn draw_layout(prng: &mut Prng, map: &ClusterMap) -> Change {
     let space = &map.spaces[prng.below(map.spaces.len() as u64) as usize];
     let places = space.places();

@@ -1,10 +1,9 @@
-//! What the replicas say of themselves, looked at now and then.
+//! Periodic checks of the replicas' state.
 
 use super::{What, World};
 use crate::queue::{MILLISECOND, Micros};
 use quorate_base::rare::RarePath;
 
-/// How often.
 const EVERY: Micros = 50 * MILLISECOND;
 
 impl World {
@@ -28,7 +27,7 @@ impl World {
         self.queue.push(self.now + EVERY, What::Inspect);
     }
 
-    /// Notes what the replicas take for committed: now and then, and before a fault.
+    /// Checks every replica's leadership and commit index. Runs periodically and before each fault.
     pub(crate) fn note_views(&mut self) {
         let machines = self.machines[..self.shape.nodes].iter().enumerate();
         let slots = machines.flat_map(|(node, machine)| {
@@ -42,7 +41,7 @@ impl World {
         }
     }
 
-    /// The replicas that do not serve as they should, in words.
+    /// Describes stopped nodes and unhealthy replicas for a failure report.
     pub(crate) fn troubles(&self) -> String {
         let mut out = String::new();
         for (node, machine) in self.machines.iter().enumerate() {
@@ -59,7 +58,7 @@ impl World {
         out
     }
 
-    /// Adds the rare paths that a process came by which ends.
+    /// Collects the rare paths that a process reached, before it ends.
     pub(crate) fn collect_reached(&mut self, node: usize) {
         let Some(process) = &self.machines[node].process else { return };
         process.slots.iter().for_each(|slot| self.reached.add(&slot.worker.reached()));

@@ -1,4 +1,4 @@
-//! Sessions between nodes: the driver that the binary has for its sockets, for simulated ones.
+//! Sessions between nodes: drives the production link protocol over simulated sockets.
 
 use super::{What, World};
 use crate::machine::Input;
@@ -25,7 +25,7 @@ impl World {
         self.arrivals = arrivals;
     }
 
-    /// Plans an attempt to connect, if it is this node that dials and it is not connected.
+    /// Schedules a dial, if `node` is the dialling side and has no session.
     pub(crate) fn plan_dial(&mut self, node: usize, peer: usize, after: Micros) {
         if self.is_dialler(node, peer)
             && self.knows(node, peer)
@@ -45,7 +45,7 @@ impl World {
         }
         let session = self.net.new_session();
         self.transmit(node, peer, session, Payload::Dial);
-        // If nothing comes of it.
+        // Retry in case this attempt fails.
         self.plan_dial(node, peer, 0);
     }
 
@@ -62,7 +62,7 @@ impl World {
         self.plan_look(node, peer);
     }
 
-    /// Ends this node's end of a session and tells the other one if `says`.
+    /// Closes this node's end of a session, and sends a reset if `says`.
     fn end_session(&mut self, node: usize, peer: usize, says: bool) {
         let Some(end) = self.net.end(node, peer).take() else { return };
         if end.up {
@@ -78,7 +78,7 @@ impl World {
         self.plan_dial(node, peer, 0);
     }
 
-    /// A process is gone, and with it its ends of all sessions.
+    /// Closes all sessions of a process that has ended.
     pub(crate) fn drop_links(&mut self, node: usize, says: bool) {
         for peer in 0..self.machines.len() {
             if peer != node {
@@ -90,7 +90,7 @@ impl World {
     pub(crate) fn on_packet(&mut self, packet: Packet) {
         let Some(packet) = self.net.arrive(packet) else { return };
         let Packet { from, to, session, payload } = packet;
-        // Another copy may run now where the packet came from, or was sent to.
+        // The clone's machine may have changed identity since the packet was sent.
         if self.machines[to].process.is_none() || self.id(from) == self.id(to) {
             return;
         }
@@ -99,7 +99,7 @@ impl World {
             // The dialler tries again.
             Payload::Dial if !self.knows(to, from) => {}
             Payload::Dial => {
-                // An old attempt that comes late does not end what came after it.
+                // A delayed dial must not end a newer session.
                 if known.is_some_and(|known| known >= session) {
                     return;
                 }
@@ -143,10 +143,10 @@ impl World {
         }
     }
 
-    /// The workers may use a link from now on.
+    /// Reports a link to the workers as up.
     fn on_up(&mut self, node: usize, peer: usize, process: Option<Process>) {
         let id = self.id(peer);
-        // A node has one link with another, whichever process that is.
+        // A node has one link per peer id, even if two processes claim that id.
         for other in (0..self.machines.len()).filter(|other| *other != peer) {
             if self.id(other) == id && self.net.end(node, other).as_ref().is_some_and(|end| end.up)
             {
@@ -178,7 +178,7 @@ impl World {
                     self.deliver(node, worker, Input::Peer(id, bytes));
                 }
             }
-            // What passed a checksum and makes no sense was never sent.
+            // The checksum passed, so a malformed batch is a bug.
             None => {
                 self.violate(format!("node {} got a message batch that makes no sense", node + 1))
             }
@@ -196,7 +196,7 @@ impl World {
         }
     }
 
-    /// Sends a message batch in this session, if it lasts.
+    /// Sends a message batch if the session is still up.
     pub(crate) fn send_message_batch(
         &mut self,
         node: usize,
@@ -227,7 +227,7 @@ impl World {
         }
     }
 
-    /// Lets a link do what is due.
+    /// Runs a link's timers.
     fn look(&mut self, node: usize, peer: usize) {
         let now = self.machines[node].clock.read(self.now).mono;
         let Some(end) = self.net.end(node, peer) else { return };
@@ -261,10 +261,9 @@ impl World {
     }
 }
 
-/// Where there are copies, both ends say which process they are, as those of
-/// `quorate/src/serve/peers/session.rs` do.
+/// In runs with clones, both ends exchange process identities, as real servers do.
 impl World {
-    /// Another process begins on a machine.
+    /// Gives a starting process its identity.
     pub(crate) fn begin_start(&mut self, node: usize) {
         if self.copies.is_some() {
             let start = self.net.nonce();
@@ -275,7 +274,7 @@ impl World {
 
     fn greet(&mut self, node: usize, peer: usize) {
         let (me, id) = (self.id(node), self.id(peer));
-        // A copy has the identity of its original.
+        // A clone has the identity of its original.
         let (greeting, message_batch) = Greeting::begin(&self.machines[node].starts, me, id, id);
         let Some(end) = self.net.end(node, peer) else { return };
         end.greeting = Some(greeting);
@@ -321,7 +320,7 @@ impl World {
     }
 }
 
-/// What the network did to a link; `None` for what only nodes that do not belong together say.
+/// Returns the rare path of an error that network faults can cause, or `None` for any other error.
 fn broken_by(error: LinkError) -> Option<RarePath> {
     match error {
         LinkError::Checksum { .. } | LinkError::Malformed | LinkError::TooLong { .. } => {

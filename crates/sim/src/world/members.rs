@@ -1,6 +1,5 @@
-//! What a node's membership thread does: it keeps the cluster map, has the meta group let newcomers in,
-//! says what is new of its node, and answers those that have no link with it. Driven as
-//! `crates/quorate` drives it.
+//! Runs the production membership driver, which stores the cluster map, admits nodes through the
+//! meta group, updates the node's own entry, and answers nodes that have no link.
 
 use super::{What, World};
 use crate::machine::{End, Input};
@@ -12,11 +11,11 @@ use quorate_drivers::membership::{Answer, Call, Here, MembershipDriver, Notice};
 use quorate_node::cluster::ClusterMap;
 use quorate_node::home;
 
-/// Who waits for an answer: the machine of this index.
+/// Callers are identified by machine index.
 type Driver = MembershipDriver<usize>;
 
 impl World {
-    /// Has a node's driver decide something, and passes on what comes of it.
+    /// Calls a node's driver and dispatches the resulting notices.
     pub(crate) fn drive_membership<T: Default>(
         &mut self,
         node: usize,
@@ -37,7 +36,7 @@ impl World {
         done
     }
 
-    /// The time has come to ask again.
+    /// Runs the driver's retry timer.
     pub(crate) fn tick_membership(&mut self, node: usize) {
         self.drive_membership(node, MembershipDriver::next);
     }
@@ -54,7 +53,7 @@ impl World {
                 self.cue(Cue::Token(done.is_ok()));
             }
             Notice::Answer(who, answer) => self.on_answer(node, who, &answer),
-            // Whoever knows a node here knows where it is.
+            // Simulated addresses never change, so any known node can be dialled.
             Notice::Places => {
                 for peer in 0..self.shape.nodes {
                     self.plan_dial(node, peer, 0);
@@ -65,7 +64,7 @@ impl World {
         }
     }
 
-    /// A node answers another one, or one that wants to be.
+    /// Handles a node's reply to a member or a joining node.
     fn on_answer(&mut self, node: usize, who: usize, answer: &Answer) {
         match answer {
             Answer::Welcome(id) => {
@@ -88,7 +87,7 @@ impl World {
         }
     }
 
-    /// A node has heard of a cluster map.
+    /// Handles a cluster map that a node has learned.
     pub(crate) fn on_map(&mut self, node: usize, map: &ClusterMap) {
         let machine = &mut self.machines[node];
         let driver = machine.process.as_ref().and_then(|process| process.membership.as_ref());
@@ -106,7 +105,7 @@ impl World {
         }
     }
 
-    /// A node was removed, and ends.
+    /// Stops a removed node.
     fn leave(&mut self, node: usize) {
         let now = self.now;
         self.trace.tell(now, || Told::Node { node, what: "it was removed".into() });
@@ -114,8 +113,8 @@ impl World {
         self.stop(node, End::Killed, SECOND);
     }
 
-    /// Each node says where it is to those that run, as it does to those that it has no link with. So one
-    /// that was removed while it was out of reach hears of it.
+    /// Has every node announce its address to all running nodes, as it does to unlinked peers. This
+    /// is how a node learns that it was removed while unreachable.
     pub(super) fn say_where(&mut self) {
         for (node, peer) in self.shape.pairs() {
             let machine = &self.machines[node];

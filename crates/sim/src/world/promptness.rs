@@ -1,21 +1,22 @@
-//! A node with a copy of every eventual shard answers at once and without errors, whatever the network does.
+//! Checks availability: a node with a replica of every eventual shard replies promptly and without
+//! errors, whatever the network does.
 //!
-//! That is asked of a node that is *able*: nothing is wrong with its own process or disk, its requests go to its
-//! own copies, and no keys are changing their shard.
+//! This applies while the node is *able*: its process and disk are healthy, it routes requests to
+//! its local replicas, and no migration is in progress.
 
 use super::World;
 use crate::load::eventual::TOKEN_MS_MAX;
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use quorate_node::config::BACKLOG_BYTES;
 
-/// So long after a node became able it has caught up with what waited.
+/// The time that a node gets to clear its queues after becoming able.
 const WARM_US: Micros = SECOND;
 
 /// How long the answers to a pipeline may take.
 const ANSWER_US_MAX: Micros = TOKEN_MS_MAX * MILLISECOND + 700 * MILLISECOND;
 
 impl World {
-    /// From time to time: notes who is able, and looks for clients that wait there.
+    /// Updates which nodes are able, and checks that none of their clients has waited too long.
     pub(super) fn watch_promptness(&mut self) {
         if !self.has_eventual_clients() {
             return;
@@ -36,7 +37,7 @@ impl World {
         }
     }
 
-    /// A node sends these bytes to a client.
+    /// Checks that an able node sends no unexpected error.
     pub(super) fn watch_replies(&mut self, node: usize, client: usize, bytes: &[u8]) {
         if !self.has_eventual_clients() || !self.is_owed(client) {
             return;
@@ -47,7 +48,7 @@ impl World {
             let is_at_bound = is_bounded && line.starts_with(b"-EVENTUAL");
             line.starts_with(b"-") && !is_about_token && !is_at_bound
         };
-        // Its copy may have been retired since the last look, with a write under way (seed 6).
+        // The replica may have been retired since the last check, with a write in flight (seed 6).
         let wrong = bytes.split(|byte| *byte == b'\n').find(is_wrong);
         if let Some(error) = wrong.filter(|_| self.is_able(node)) {
             let (node, error) = (node + 1, error.escape_ascii());
@@ -59,7 +60,7 @@ impl World {
         }
     }
 
-    /// Those of the backup after the run use strong shards.
+    /// Whether clients use only eventual keys. The final backup's clients use strong ones.
     fn has_eventual_clients(&self) -> bool {
         self.shape.eventual_load().is_some_and(|load| !load.uses_strong_keys())
             && !self.clients.are_backing_up
@@ -85,7 +86,7 @@ impl World {
         let is_well = troubles.iter().all(|until| *until < self.now)
             && !machine.is_full()
             && !machine.has_damaged_table();
-        // A seal may come before the map that tells of it.
+        // A seal may arrive before the map that announces its migration.
         let is_calm = map.moving.is_empty()
             && self.newest_map().is_some_and(|newest| newest.last_migration == map.last_migration);
         let serves = |shard| process.slots.iter().any(|slot| slot.worker.uses_local_replica(shard));

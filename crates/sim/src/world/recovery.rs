@@ -1,5 +1,5 @@
-//! Most replicas of some shards are gone for good, and an operator has what is left go on, as `quorate
-//! recover` does it.
+//! Some shards permanently lose their quorum, and an operator recovers them from the surviving
+//! replicas, as `quorate recover` does.
 
 use super::{What, World};
 use crate::chance::ppm;
@@ -12,18 +12,18 @@ use quorate_node::cluster::Change;
 use quorate_node::{ConnId, home};
 use std::collections::BTreeMap;
 
-/// After so long no node believes any more that it leads a shard whose majority is gone.
+/// By this time every leader without a quorum has stepped down.
 const NOTICED: Micros = 10 * SECOND;
 
 /// How long recovering may take.
 const RECOVERED_MAX: Micros = 120 * SECOND;
 
-/// The operator's connections: none of the clients'.
+/// The operator's connection ids start here, above those of the clients.
 const OPERATOR: ConnId = 1 << 60;
 
 impl World {
-    /// Sometimes loses as many nodes as can go without the last replica of a shard. No request is under
-    /// way, and all replicas have everything: so nothing that was acknowledged may be missing then.
+    /// Sometimes destroys as many nodes as possible while leaving each shard one replica. The
+    /// cluster is idle and fully replicated, so no acknowledged write may be lost.
     pub(crate) fn lose_most(&mut self) {
         let drawn = self.growth.as_mut().is_some_and(|growth| ppm(&mut growth.prng, 300_000));
         if !drawn || self.shape.eventual.is_some() || self.violation.is_some() {
@@ -48,7 +48,7 @@ impl World {
             *self.happened.entry("nodes gone for good").or_default() += 1;
         }
         self.run_until(self.now + NOTICED);
-        // One replica of each shard goes on; the others that are left follow it.
+        // Recover each shard from one survivor; the others follow it.
         let first = |(shard, holders): (&ShardId, &Vec<NodeId>)| {
             let left = holders.iter().find(|node| !lost.contains(node));
             (*shard, *left.expect("one was left"))

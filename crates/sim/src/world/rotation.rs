@@ -1,8 +1,8 @@
-//! An operator rotates the cluster's certificate authority, again and again, in some runs that grow.
+//! Repeatedly rotates the certificate authority (CA) in some growing clusters.
 //!
-//! Simulated links have no certificates. Instead the run fails if two nodes would refuse each other: a
-//! node's certificate is from the authority that signs in its cluster map, and it trusts the authorities
-//! that this map names.
+//! Simulated links have no certificates. Instead the run fails if one node would reject another: a
+//! node's certificate is from the signing CA in its cluster map, and it trusts the CAs that this
+//! map names.
 
 use super::World;
 use crate::chance::{magnitude, part, ppm};
@@ -13,7 +13,7 @@ use quorate_drivers::membership::MembershipDriver;
 use quorate_node::cluster::ca::Phase;
 use quorate_node::cluster::{ClusterMap, LEVEL};
 
-/// See the module.
+/// The schedule of CA rotations.
 #[derive(Debug)]
 pub(crate) struct Rotations {
     prng: Prng,
@@ -54,7 +54,7 @@ impl World {
         }
     }
 
-    /// A node has stored another map.
+    /// Checks that all members trust each other. Runs whenever a node stores a map.
     pub(super) fn check_trust(&mut self) {
         let Some(newest) = self.newest_map().filter(|_| self.rotations.is_some()) else { return };
         let members = self.machines.iter().filter(|it| newest.nodes.contains_key(&it.id()));
@@ -72,7 +72,7 @@ impl World {
         }
     }
 
-    /// What keeps the last rotation from being complete at every node.
+    /// Returns why the last rotation is incomplete, if it is.
     pub(super) fn unrotated(&self, map: &ClusterMap) -> Option<String> {
         if let Some(rotation) = &map.ca.rotation {
             return Some(format!("the rotation of the authority stays at {rotation:?}"));

@@ -1,4 +1,4 @@
-//! What the world does for a [`Sequential`](crate::load::Sequential) load.
+//! Support for [`Sequential`](crate::load::Sequential) loads.
 
 use super::World;
 use super::faults::LAST_MAX;
@@ -6,11 +6,11 @@ use crate::load::Conditions;
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use quorate_node::testing::definitions_version;
 
-/// When nothing is wrong, the load has made its last checks within this time.
+/// The deadline for the load's final checks in a healthy cluster.
 const ENDING_MAX: Micros = 60 * SECOND;
 
 impl World {
-    /// Tells the load the state of the cluster, before one of its clients acts.
+    /// Reports the cluster's state to the load before one of its clients acts.
     pub(super) fn tell_conditions(&mut self) {
         if self.clients.load.sequential().is_none() {
             return;

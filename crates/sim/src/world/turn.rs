@@ -1,4 +1,4 @@
-//! A worker's turn: what waits for it goes in, what it wants is carried out.
+//! A worker's turn: delivers its inputs and performs its effects.
 
 use super::{What, World};
 use crate::chance::ppm;
@@ -14,18 +14,18 @@ use quorate_node::{ConnId, Effect, Event, Time, WorkerId};
 /// The most inputs of one turn.
 const INPUTS_MAX: usize = 1024;
 
-/// Reading a stretch of a table takes up to so long on a disk that is well.
+/// The longest read-ahead on a healthy disk.
 const READ_US_MAX: Micros = 5_000;
 
 impl World {
-    /// Something reaches a worker: it waits for the next turn.
+    /// Queues an input for a worker's next turn.
     pub(crate) fn deliver(&mut self, node: usize, worker: WorkerId, input: Input) {
         let Some(process) = &mut self.machines[node].process else { return };
         process.slots[usize::from(worker)].inbox.push_back(input);
         self.plan_turn(node, worker);
     }
 
-    /// Something reaches all workers of a node.
+    /// Queues an input for every worker of a node.
     pub(crate) fn deliver_all(&mut self, node: usize, input: impl Fn() -> Input) {
         for worker in 0..self.shape.workers {
             self.deliver(node, worker, input());
@@ -49,7 +49,7 @@ impl World {
         self.queue.push(now + delay, What::Turn { node, life: machine.life, worker });
     }
 
-    /// A worker's tick may be due.
+    /// Queues a tick if the worker's deadline has passed.
     pub(crate) fn tick(&mut self, node: usize, worker: WorkerId) {
         let now = self.now;
         let machine = &mut self.machines[node];
@@ -82,7 +82,7 @@ impl World {
         }
     }
 
-    /// A worker takes what waits, or some of it, and ends its turn.
+    /// Runs a turn with some or all of the worker's inbox.
     pub(crate) fn turn(&mut self, node: usize, worker: WorkerId) {
         let now = self.now;
         let machine = &mut self.machines[node];
@@ -108,7 +108,7 @@ impl World {
                 Input::PeerDown(peer) => drop(slot.sessions.remove(&peer)),
                 _ => {}
             }
-            // What other nodes say comes with a reading of its own.
+            // Peer messages get a fresh clock reading.
             let time =
                 if matches!(input, Input::Peer(..)) { machine.clock.read(now) } else { time };
             step(&mut slot.worker, time, input, &mut effects);
@@ -116,7 +116,7 @@ impl World {
         self.end_turn(node, worker, effects);
     }
 
-    /// Ends a turn and carries out what the worker wants.
+    /// Ends a turn and performs its effects.
     pub(crate) fn end_turn(&mut self, node: usize, worker: WorkerId, mut effects: Vec<Effect>) {
         let machine = &mut self.machines[node];
         let time = machine.clock.read(self.now);
@@ -185,7 +185,7 @@ impl World {
             Effect::Observe { job } if self.cues.is_none() => {
                 self.deliver(node, worker, Input::Observed(job, Box::default()));
             }
-            // Only on a stage does anybody listen, or ask for what takes these.
+            // Only a manual cluster handles these.
             Effect::Notice(_)
             | Effect::Shutdown
             | Effect::Observe { .. }
@@ -201,7 +201,7 @@ impl World {
                 let input = Box::new(Input::WasRead(ahead.read()));
                 self.queue.push(at, What::Mail { node, life, worker, input });
             }
-            // The first node is that of a cluster from the beginning.
+            // Simulated nodes never convert from standalone to cluster.
             Effect::Quiet { .. }
             | Effect::UsesDatabases
             | Effect::Cut(_)
@@ -218,7 +218,7 @@ impl World {
                 self.cue(Cue::Changed { node, ticket, reply });
             }
             Effect::Peer { to, bytes } => {
-                // What was meant for one session never leaves in the next.
+                // A message for one session must not be sent in the next.
                 let session = process.slots[usize::from(worker)].sessions.get(&to).copied();
                 if let Some(session) = session {
                     self.send_in(node, to, session, &bytes);
@@ -244,8 +244,8 @@ impl World {
         }
     }
 
-    /// Whether what a machine writes must agree with the others. That remembers every entry, and a
-    /// stage may run for days.
+    /// Whether a machine's log is checked for agreement. The check keeps every entry, which is too
+    /// much for a manual cluster that runs for days.
     fn is_judged(&self, node: usize) -> bool {
         !self.is_copy(node) && !self.is_staged()
     }
@@ -296,7 +296,7 @@ fn trace_input(trace: &mut crate::trace::Trace, input: &Input) {
         }
         Input::Disconnected(conn) => trace.add([3, *conn]),
         Input::Message(from, message) => {
-            // What a message holds shows in what follows from it.
+            // The content affects the hash through its consequences.
             trace.add([4, u64::from(*from), message_kind(message)]);
         }
         Input::Persisted(ticket) => trace.add([5, *ticket]),

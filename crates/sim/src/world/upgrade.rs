@@ -1,6 +1,5 @@
-//! A rolling upgrade: the nodes of a cluster begin as an older release. One after the other is told to
-//! stop, and starts as the newest. What came with that is used when the cluster map says that all
-//! nodes know it.
+//! A rolling upgrade. Nodes start at an older feature level and restart one at a time at the
+//! newest. New features are enabled once the cluster map shows that all nodes support them.
 
 use super::{What, World};
 use crate::chance::{between, magnitude, one, part};
@@ -10,14 +9,14 @@ use crate::shape::Shape;
 use quorate_base::Prng;
 use quorate_node::cluster::LEVEL;
 
-/// See the module.
+/// The progress of the upgrade.
 #[derive(Debug)]
 pub(crate) struct Upgrade {
     prng: Prng,
     pub(crate) begins_at: Micros,
-    /// How long a node has to stop, and how long until the next one, at most.
+    /// The longest time allowed for a shutdown, and between two nodes.
     pause: Micros,
-    /// The node that was told to stop.
+    /// The node that is shutting down.
     stopping: Option<usize>,
 }
 
@@ -39,7 +38,7 @@ impl Upgrade {
 }
 
 impl World {
-    /// The next node is told to stop; the one that was is ended, and starts as the newest release.
+    /// Restarts the stopping node at the newest level, or asks the next node to shut down.
     pub(crate) fn upgrade(&mut self) {
         if let Some(node) = self.upgrade.stopping.take() {
             self.machines[node].level = LEVEL;

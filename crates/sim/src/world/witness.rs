@@ -1,6 +1,6 @@
-//! Which writes to an eventual space are promised less, as no client can tell: those that a lost node may have
-//! had alone, and those that were made anew for a retired copy. It is read off what nodes give to their journals
-//! and tell their operators.
+//! Tracks the eventual writes with weaker guarantees, which clients cannot identify: those that
+//! only a lost node may have had, and those adopted from a retired replica. It derives them from
+//! journal records and shard events.
 
 use super::World;
 use crate::check::merged::Mishaps;
@@ -13,12 +13,12 @@ use quorate_node::config::BACKLOG_BYTES;
 use quorate_node::{Effect, ShardEvent, ShardEventKind};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// See the module.
+/// The origin and exposure of every eventual write.
 #[derive(Debug, Default)]
 pub(crate) struct Witness {
     /// The node that logged each write first, and in which shard.
     authors: BTreeMap<u64, (usize, ShardId)>,
-    /// Writes whose copy has gone, maybe when only one other copy had them.
+    /// Writes whose original replica is gone, so that only one other may have them.
     handed_on: BTreeSet<u64>,
     mishaps: Mishaps,
     /// The cluster has reached the level of batch format 3.
@@ -28,7 +28,7 @@ pub(crate) struct Witness {
 }
 
 impl Witness {
-    /// A node is gone for good, or what it had on disk is.
+    /// Records the permanent loss of a node or its data.
     pub(super) fn on_lost(&mut self, node: usize) {
         self.has_lost_disk = true;
         let own = self.authors.iter().filter(|(_, (author, _))| *author == node);
@@ -44,7 +44,7 @@ impl Witness {
         }
     }
 
-    /// What a worker wants at the end of a turn.
+    /// Records the writes that a turn journals.
     fn on_turn(&mut self, node: usize, effects: &[Effect]) {
         let has_told = |shard, kind| {
             let is_it = |it: &ShardEvent| it.shard == shard && it.kind == kind;
@@ -68,7 +68,7 @@ impl Witness {
 
     fn on_removed(&mut self, node: usize, shard: ShardId) {
         let own = self.authors.iter().filter(|(_, author)| **author == (node, shard));
-        // It may have trusted the lost node with them before that was lost.
+        // The removed replica may have sent them only to the node that was lost.
         let writes =
             if self.has_lost_disk { &mut self.mishaps.may_be_lost } else { &mut self.handed_on };
         writes.extend(own.map(|(write, _)| write));
@@ -76,7 +76,7 @@ impl Witness {
 }
 
 impl World {
-    /// Looks at what a worker wants, where there is an eventual space.
+    /// Inspects a turn's effects, if the run has an eventual space.
     pub(super) fn witness_turn(&mut self, node: usize, effects: &[Effect]) {
         if self.shape.eventual.is_none() {
             return;
@@ -120,7 +120,8 @@ impl World {
             ShardEventKind::ReplicaDiffers => {
                 return self.violate(format!("node {} says of {}", node + 1, what()));
             }
-            // So a copy has forgotten batches that it had sent, or has sent what makes no sense.
+            // The backlog is not full, so a replica has lost batches that it had sent, or has sent
+            // a malformed one.
             ShardEventKind::ReplicaRetired if has_room => {
                 return self.violate(format!("node {} has room, and says of {}", node + 1, what()));
             }
@@ -138,7 +139,7 @@ impl World {
         *self.happened.entry(name).or_default() += 1;
     }
 
-    /// All that the load must allow for.
+    /// Returns the exceptions that the checker must allow.
     pub(super) fn mishaps(&self) -> Mishaps {
         let were_wrong = ["clock jump", "clock step", "clock drift"]
             .iter()

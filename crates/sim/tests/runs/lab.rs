@@ -1,4 +1,4 @@
-//! The experiments tell what their settings make happen, and notice a node that breaks a promise.
+//! Experiments narrate what their settings cause, and detect violated guarantees.
 
 use quorate_base::mutation::{self, Mutation};
 use quorate_log::ElectionRule;
@@ -9,7 +9,7 @@ fn play(name: &str, settings: &Settings) -> Result<Report, Error> {
     EXPERIMENTS.iter().find(|it| it.name == name).expect("it exists").run(settings)
 }
 
-/// The reports of some seeds, in each of which all promises were kept.
+/// Returns the reports of a few seeds, asserting that all their checks pass.
 fn reports(name: &str, settings: &Settings) -> Vec<Report> {
     let report = |seed| {
         let report = play(name, &Settings { seed, ..settings.clone() });
@@ -28,12 +28,12 @@ fn cut(nodes: usize, groups: &[&[Who]]) -> Settings {
     Settings { nodes: Some(nodes), cut: groups.iter().map(|it| it.to_vec()).collect(), ..plain() }
 }
 
-/// The steps that say this, of all runs.
+/// Returns the steps of all runs that contain `says`.
 fn steps<'a>(report: &'a Report, says: &str) -> Vec<&'a Step> {
     report.runs.iter().flat_map(|run| &run.steps).filter(|it| it.text.contains(says)).collect()
 }
 
-/// When this is told; it must be, once.
+/// Returns the time of the only step that contains `says`.
 fn when(report: &Report, says: &str) -> u64 {
     match steps(report, says)[..] {
         [step] => step.at,

@@ -2,6 +2,6 @@
 
 mod eventual_spaces;
 mod lab;
+mod manual;
 mod modes;
-mod stage;
 mod sweeps;

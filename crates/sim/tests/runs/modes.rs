@@ -6,7 +6,7 @@ use quorate_sim::{Kind, Options, Outcome, SECOND, run_seed};
 const SEEDS_MAX: u64 = 10;
 const FIRST_SEED: u64 = 2;
 
-/// Runs seeds until one has met a fault; each must keep its promises. Returns that run.
+/// Runs seeds, which must all pass, until one has a fault. Returns that run.
 #[track_caller]
 fn check(mode: &Options) -> Outcome {
     let has_fault = |outcome: &Outcome| {

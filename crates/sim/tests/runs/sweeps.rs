@@ -6,7 +6,7 @@ use quorate_sim::{Kind, Options, Outcome, SECOND, Stats, run_seed};
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// A run of this seed, twice; they must be the same.
+/// Runs a seed twice and asserts that the runs are identical.
 fn twice(seed: u64, options: &Options) -> Outcome {
     let (first, second) = (run_seed(seed, options), run_seed(seed, options));
     assert_eq!(first.trace_hash, second.trace_hash, "seed {seed} gave two different runs");
@@ -100,7 +100,7 @@ fn clusters_keep_their_promises() {
         "link broken by damage",
         "link broken by a gap",
         "long entry broken off",
-        // Seed 218 comes by it.
+        // Seed 218 reaches it.
         "rebuild waited for a flush",
         "log handed to a candidate",
         "newer log taken",
@@ -124,7 +124,7 @@ fn copies_of_nodes_that_start_beside_them_are_not_noticed() {
     assert!(started > 0, "no copy was started");
 }
 
-/// Paths of clusters whose nodes come and go.
+/// Rare paths of membership changes.
 const OF_GROWTH: [&str; 4] = [
     "replica begun on another node",
     "late word to begin a replica",
@@ -194,8 +194,8 @@ fn shards_and_spaces_change_while_nodes_come_and_go() {
     for seed in 2..5 {
         assert_sound(&run_seed(seed, &options));
     }
-    // The first found two bugs. With the others, replicas of many small shards moved too slowly, and
-    // more nodes were emptied than could be.
+    // The first seed found two bugs. In the others, replicas of many small shards moved too slowly,
+    // and too many nodes were drained.
     for (seed, seconds) in [(1000, 12), (5012, 12), (3171, 12), (710034, 20)] {
         let options = Options { load: None, faults_us: seconds * SECOND, ..options.clone() };
         assert_sound(&run_seed(seed, &options));
@@ -220,8 +220,8 @@ fn walks_have_all_keys_that_stay_while_shards_and_spaces_change() {
         faults_us: 6 * SECOND,
         ..Options::default()
     };
-    // With the last one a disk got room again before the journal of a node that had just started had
-    // seen that it was full.
+    // In the last seed, disk space was freed before a restarted node's journal had seen the disk
+    // full.
     for seed in [100, 101, 102, 130] {
         assert_sound(&run_seed(seed, &options));
     }
@@ -282,8 +282,7 @@ const OF_SPANS: [&str; 7] = [
     "transaction given up by a question",
 ];
 
-/// Only commands that need keys of several shards together, or wait for them, among many others,
-/// reach these.
+/// Rare paths of contended or blocking commands over several shards.
 const OF_TOGETHER: [&str; 7] = [
     "keys locked to be copied",
     "woken in vain",
@@ -335,15 +334,14 @@ fn elements_go_to_one_of_those_that_wait_for_keys_of_several_shards() {
         stats.add(&outcome.stats);
     }
     assert!(stats.reached.count(RarePath::OfferEnded) > 0);
-    // A client was told that its time was over, and another leader took an element for it.
+    // A client's pop timed out, but another leader still took an element for it.
     assert_sound(&run_seed(1087, &Options { faults_us: 20 * SECOND, ..options }));
 }
 
-/// Only operators do this.
+/// Rare paths that need an operator.
 const OF_OPERATORS: [&str; 1] = ["replica left alone"];
 
-/// Paths of shards and spaces that change while the cluster runs: the node's own tests take them, and
-/// worlds that are reshaped.
+/// Rare paths of migrations, covered by the node's tests and by runs that reshape.
 const OF_MIGRATIONS: [&str; 14] = [
     "shard founded",
     "founder of a shard replaced",
@@ -361,7 +359,7 @@ const OF_MIGRATIONS: [&str; 14] = [
     "cluster map too old to serve",
 ];
 
-/// What is not reached is not tested: few and quick seeds miss these rare paths, and no others.
+/// Asserts that every rare path was reached, except `seldom` and those of other modes.
 #[track_caller]
 fn assert_reaches_all_but(reached: &Reached, seldom: &[&str]) {
     let missing = reached.missing().map(RarePath::name);
@@ -373,12 +371,12 @@ fn assert_reaches_all_but(reached: &Reached, seldom: &[&str]) {
     assert!(missing.is_empty(), "not reached: {missing:?}");
 }
 
-/// Seeds that found bugs, with the time of faults that they found them in.
+/// Regression seeds, each with its original length of the fault phase.
 #[test]
 #[ignore = "long"]
 fn seeds_that_found_bugs_stay_sound() {
     let mut reached = Reached::default();
-    // They were found before there were others.
+    // These seeds reproduce only with Raft and without targeted or partial faults.
     let elections = Some(ElectionRule::Raft);
     let mut untargeted = Options { elections, ..Options::default() };
     untargeted.kinds.retain(|kind| ![Kind::Targeted, Kind::Partial].contains(kind));
@@ -434,7 +432,7 @@ fn a_pipeline_keeps_its_order_while_shards_are_split() {
     }
 }
 
-/// Its link broke after each snapshot, so that a shard never got its replicas.
+/// In this seed a link broke after each snapshot, so a shard never got its replicas.
 #[test]
 #[ignore = "long"]
 fn replicas_catch_up_behind_slow_links() {
@@ -450,7 +448,7 @@ fn a_read_does_not_overtake_a_write_that_is_sent_again() {
     assert_sound(&run_seed(71196, &options));
 }
 
-/// Its pieces of a few bytes carried less than the clients wrote.
+/// In this seed tiny pieces made the backup slower than the clients' writes.
 #[test]
 #[ignore = "long"]
 fn a_backup_is_made_however_small_the_pieces_of_the_run_were() {
@@ -478,13 +476,13 @@ fn by_the_rule_of_paxos_more_is_served_in_partial_partitions() {
     assert!(raft.1 == 0 && paxos.1 > 0 && paxos.0 > raft.0, "{raft:?}, {paxos:?}");
 }
 
-/// `docs/simulation.md` lists all rare paths. To write the list anew:
+/// `docs/internals/simulator.md` lists all rare paths. To regenerate the list:
 /// `QUORATE_BLESS=1 cargo test -p quorate-sim documented`.
 #[test]
 fn rare_paths_are_documented() {
     const BEGIN: &str = "<!-- rare paths:begin -->\n";
     const END: &str = "<!-- rare paths:end -->";
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/simulation.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/internals/simulator.md");
     let page = std::fs::read_to_string(&path).unwrap();
     let (before, rest) = page.split_once(BEGIN).expect("the page has a list of rare paths");
     let (found, after) = rest.split_once(END).expect("the list ends");

@@ -1,5 +1,5 @@
-//! A model of a naive replicated store: a copy executes commands on its own values, and when two
-//! copies meet, the value of each key that was written last wins as a whole. Its clocks are perfect.
+//! A model of a naive replicated store with perfect clocks. Replicas execute commands locally and
+//! merge whole values by last-writer-wins.
 
 use crate::queue::Micros;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// How a key without a value is shown.
 pub(super) const EMPTY: &str = "(empty)";
 
-/// One copy. A value is a set of words; a string or a counter has one.
+/// One replica. A value is a set of words; a string or a counter has one.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Naive(BTreeMap<&'static str, (Micros, BTreeSet<String>)>);
 
@@ -29,7 +29,7 @@ impl Naive {
         }
     }
 
-    /// What both copies have once they have met.
+    /// Returns the state on which both replicas converge.
     pub(super) fn merge(mut self, other: Self) -> Self {
         for (key, theirs) in other.0 {
             let ours = self.0.entry(key).or_default();

@@ -1,5 +1,4 @@
-//! What the auditor does: it compares all data, settles unknown outcomes, and lets keys expire and be
-//! evicted.
+//! The auditor compares all data, resolves unknown outcomes, and triggers expiry and eviction.
 
 use super::generator::{Call, DATABASES};
 use super::reference::strings;
@@ -16,14 +15,14 @@ const IN_FLIGHT: Micros = 3 * SECOND;
 /// The pause before the auditor repeats a command.
 const RETRY: Micros = 50 * MILLISECOND;
 
-/// A healthy cluster has evicted what it must within this time, also while its shards split.
+/// The deadline for eviction in a healthy cluster, even while shards split.
 const EVICTION_MAX: Micros = 15 * SECOND;
 
 /// The reads of an audit with the cluster's replies, by database.
 type Findings = Vec<(u64, Call, Value)>;
 
 impl Stream {
-    /// Scripts cannot use a database that nobody has selected yet.
+    /// Selects each database once, because scripts cannot use it before that.
     pub(super) async fn prepare(&mut self) -> Checked {
         for database in 0..DATABASES {
             self.insist(database, command!["DBSIZE"]).await?;
@@ -58,7 +57,7 @@ impl Stream {
             return Ok(());
         }
         self.count(|tally| &mut tally.unknown);
-        // What the other connections watch, track and hear depends on the outcome.
+        // The outcome affects other connections' watches, tracking and messages.
         for other in self.pairs.keys().copied().filter(|it| *it != client).collect::<Vec<_>>() {
             self.hang_up(other).await;
         }
@@ -119,7 +118,7 @@ impl Stream {
         })
     }
 
-    /// Sets a short time to live. The events and invalidations of its end are compared like all others.
+    /// Lets a key expire, and compares the resulting events and invalidations.
     pub(super) async fn expire(&mut self) -> Checked {
         let (database, began) = (self.prng.below(DATABASES), self.cluster.now());
         let key = one(&mut self.prng, &["register:1", "list1"]);

@@ -11,14 +11,13 @@ use quorate_resp::Value;
 enum Invariant {
     /// They have the same members in any order.
     Unordered,
-    /// Their integers are times, in units of so many milliseconds, that differ by at most the tolerance.
+    /// They are times, in units of this many milliseconds, that differ by at most the tolerance.
     Time(u64),
     /// They are random, and have the same types and lengths. The caller checks the members.
     Shape,
     /// They differ only in these fields.
     Fields(&'static [&'static str]),
-    /// They differ only in idle times and delivery times, which are at this place in lists that begin
-    /// with a stream id.
+    /// They differ only in the idle and delivery times of stream entries and consumers.
     Pending,
     /// Neither is an error.
     Success,
@@ -68,7 +67,7 @@ impl Comparer {
         } else if call.is("function|load")
             && matches!(expected, Value::Error(text) if text.contains("already exists"))
         {
-            // If the code was another one, the next audit shows that.
+            // If the code differed, the next audit detects it.
             return true;
         } else if [actual, expected]
             .iter()
@@ -98,7 +97,7 @@ impl Comparer {
     }
 }
 
-/// Removes from a reply what the invariant leaves open.
+/// Erases the parts of a reply that may differ.
 fn normalize(invariant: Invariant, value: &Value) -> Value {
     let each = |members: &[Value]| members.iter().map(|it| normalize(invariant, it)).collect();
     let mut members: Vec<Value> = match (invariant, value) {

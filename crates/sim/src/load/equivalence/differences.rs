@@ -19,7 +19,7 @@ enum Kind {
     Local(&'static str),
     /// `compare.rs` or `stream.rs` allows it where it applies.
     Special,
-    /// The load does not go there.
+    /// The load does not generate this case.
     NotDrawn,
 }
 

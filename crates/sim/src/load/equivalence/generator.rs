@@ -13,8 +13,8 @@ use std::collections::VecDeque;
 /// The databases in use.
 pub(super) const DATABASES: u64 = 3;
 
-/// Keys by the group of the commands that use them. Their prefixes are those of the spaces that come and
-/// go; some share a slot, and `SORT` patterns refer to some.
+/// Keys by command group. Their prefixes match the spaces that reshaping creates and drops; some
+/// share a slot, and `SORT` patterns refer to some.
 const KEYS: &[(&str, [&str; 3])] = &[
     ("string bitmap", ["register:1", "register:2", "counter:a"]),
     ("hash", ["mixed:1", "mixed:2", "{queue:h}"]),
@@ -76,7 +76,7 @@ const VALUES: &[(&str, &[&str])] = &[
     ("code", LIBRARIES),
 ];
 
-/// Rules of users. Those that grant come most often, or users could soon do nothing.
+/// ACL rules. Most grant permissions, or users would soon be locked out.
 const RULES: &[&str] = &[
     "+@all",
     "+@all",
@@ -115,7 +115,7 @@ const LIBRARIES: &[&str] = &[
      redis.call(unpack(a, 2, n)) return {2, redis.call(unpack(a, n + 1))} end)",
 ];
 
-/// Times to live are multiples of this, so that no key expires in a run and clock errors do not reorder
+/// TTLs are multiples of this, so that no key expires in a run and clock errors do not reorder
 /// them.
 const TTL_STEP_S: u64 = 100_000;
 
@@ -156,7 +156,7 @@ pub(super) struct Context<'a> {
     pub(super) client_id: i64,
 }
 
-/// See the module.
+/// Generates random commands.
 pub(super) struct Generator {
     entries: Vec<Entry>,
     total_weight: u64,
@@ -189,7 +189,8 @@ impl Generator {
         self.entries.iter().position(is_it).expect("the weights add up to their total")
     }
 
-    /// A command for a script. A script's reply is compared exactly, so this one's must be exact.
+    /// Draws a command for a script. Its reply must be deterministic, as scripts are compared
+    /// exactly.
     fn draw_nested(&mut self, context: &mut Context<'_>) -> Command {
         loop {
             let at = self.draw_entry(context.prng);
@@ -225,7 +226,7 @@ impl Generator {
         Call { name, args }
     }
 
-    /// Two commands. The script names the first arguments of both as its keys, or no keys.
+    /// Draws two commands for a script, and declares up to two of their keys.
     fn draw_script_arguments(&mut self, context: &mut Context<'_>) -> Command {
         let commands = [self.draw_nested(context), self.draw_nested(context)];
         let named = &commands[..one(context.prng, &[0, 1, 2, 2])];
@@ -298,7 +299,7 @@ fn values_of(word: &str) -> Option<&'static [&'static str]> {
         .map(|(_, values)| *values)
 }
 
-/// Mostly a key of the command's type.
+/// Draws a key, usually of the command's type.
 fn draw_key(prng: &mut Prng, name: &str, group: &str, is_nested: bool) -> Vec<u8> {
     if ppm(prng, 80_000) {
         return one(prng, &ODD_KEYS[..ODD_KEYS.len() - usize::from(is_nested)]).into();

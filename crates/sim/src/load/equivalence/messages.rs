@@ -1,8 +1,8 @@
 //! Compares the messages that one connection receives from the cluster and from the reference.
 //!
 //! Pub/sub messages and keyspace events are compared as multisets. Invalidations may be spurious or
-//! early, so each one of the reference needs one of the cluster, for that key or for all, that no other
-//! has used up.
+//! early, so each one from the reference must match a distinct one from the cluster, for that key
+//! or for all keys.
 
 use super::generator::DATABASES;
 use super::table::{members, text};
@@ -25,7 +25,7 @@ pub(super) fn is_message(value: &Value) -> bool {
 /// A key, or `None` for all keys.
 type Invalidated = Option<Value>;
 
-/// See the module.
+/// The unmatched messages of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     /// Sent by the reference only.
@@ -96,7 +96,7 @@ impl Ledger {
         self.other_credits = if is_echo { 1 } else { DATABASES };
     }
 
-    /// What the cluster has yet to send, in words.
+    /// Describes a message that the cluster has yet to send.
     pub(super) fn outstanding(&self) -> Option<String> {
         let missing = self.missing.first().map(|message| format!("{message:?}"));
         missing.or_else(|| {
@@ -107,12 +107,12 @@ impl Ledger {
         })
     }
 
-    /// A fault may cost messages, but no invalidations.
+    /// Excuses missing messages. A fault may lose those, but not invalidations.
     pub(super) fn forgive_messages(&mut self) {
         self.missing.clear();
     }
 
-    /// The connection has changed what it tracks, or how it can be told.
+    /// Excuses missing invalidations after a change of tracking or delivery mode.
     pub(super) fn forgive_invalidations(&mut self) {
         self.owed.clear();
     }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Longer than any timeout of a blocking command of the load.
 const BLOCKED_MS: u64 = 30;
 
-/// See the module.
+/// A standalone node and its connections.
 pub(super) struct Reference {
     node: Node,
     /// What the node's clock showed at the start of the run.

@@ -46,7 +46,7 @@ impl Stream {
         Ok(expected)
     }
 
-    /// A random choice must be among what there was to choose from.
+    /// Checks that randomly chosen members exist at the reference.
     fn check_sample(&mut self, client: usize, call: &Call, reply: &Value) -> Checked {
         let (name, options): (&str, &[&str]) = match &*call.name {
             "spop" | "srandmember" => ("SMEMBERS", &[]),

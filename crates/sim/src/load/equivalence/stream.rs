@@ -18,7 +18,8 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
-/// The client that audits and settles outcomes. It sends no drawn commands, so it keeps its rights.
+/// The client that audits and resolves outcomes. It sends no random commands, so it keeps its
+/// permissions.
 pub(super) const AUDITOR: usize = 0;
 
 /// How many commands a failure shows.
@@ -57,7 +58,7 @@ pub(super) struct Pair {
     pub(super) listening_since: Micros,
 }
 
-/// What became of a command.
+/// The outcome of a command.
 #[derive(Debug, PartialEq)]
 pub(super) enum Fate {
     /// Both sides executed it; the cluster's reply.
@@ -68,11 +69,11 @@ pub(super) enum Fate {
     Different,
     /// A full disk refused some commands of a script, and perhaps not others.
     Partial,
-    /// The cluster may have executed it, and the reference has not. The id to ask with, if there is one.
+    /// The cluster may have executed it, and the reference has not. Holds the request id, if any.
     Unknown(Option<String>),
 }
 
-/// See the module.
+/// The state of the comparison.
 pub(super) struct Stream {
     pub(super) cluster: Cluster,
     pub(super) reference: Reference,
@@ -263,8 +264,8 @@ impl Stream {
         }
     }
 
-    /// Executes a command on both sides, whatever fails. Returns the reply if it was executed and the
-    /// connection is still usable.
+    /// Executes a command on both sides, recovering from faults. Returns the reply if the command
+    /// was executed and the connection is still usable.
     pub(super) async fn exchange(&mut self, client: usize, call: &Call) -> Checked<Option<Value>> {
         let began = self.cluster.now();
         let reply = match self.attempt(client, call).await? {
@@ -324,13 +325,13 @@ impl Stream {
         call.is("exec") && (is_fragile || self.keys_move || !self.cluster.was_healthy(since))
     }
 
-    /// A node that was away during a swap aborts what its clients queue before it hears of that.
+    /// A node that missed a swap aborts the transactions queued before it learns of the swap.
     fn may_have_missed_swap(&self, client: usize, reply: &Value) -> bool {
         matches!(reply, Value::Error(text) if text.contains(SWAPPED))
             && !self.cluster.was_healthy(self.pairs[&client].queued_since)
     }
 
-    /// A refusal spoils a transaction, or ends it.
+    /// Makes the reference's transaction fail or end as the cluster's did.
     fn mirror_refusal(&mut self, client: usize, call: &Call) {
         if self.session(client).in_multi {
             let instead = if call.is("exec") { "DISCARD" } else { "NO-SUCH-COMMAND" };
@@ -478,7 +479,7 @@ fn is_aborted(reply: &Value) -> bool {
         && ["previous errors", "NOPERM", "Can't execute", SWAPPED].iter().any(|why| text.contains(why)))
 }
 
-/// A command for a report, with long arguments cut.
+/// Formats a command for a report, truncating long arguments.
 pub(super) fn show(command: &Command) -> String {
     let word = |arg: &Vec<u8>| format!("{:.40}", arg.escape_ascii().to_string());
     command.iter().map(word).collect::<Vec<_>>().join(" ")

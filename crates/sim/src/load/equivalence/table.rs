@@ -48,8 +48,8 @@ const SYNTAX: &[(&str, &str)] = &[
     ("waitaof", "0 0 1"),
 ];
 
-/// How often commands are drawn, in relation to the 4 of all others. These build up data, or the state
-/// of connections on which most differences depend.
+/// Relative frequencies; the default is 4. Frequent commands build up data, or the connection state
+/// on which most differences depend.
 const WEIGHTS: &[(&str, u64)] = &[
     ("multi", 80),
     ("eval", 60),

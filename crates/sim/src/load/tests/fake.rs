@@ -1,4 +1,4 @@
-//! A server in memory with a network of its own, right or wrong on purpose, and a driver.
+//! An in-memory server with optional bugs, and a driver that runs a load against it.
 
 use super::streams::{Stream, block_ms};
 use crate::load::model::{Slot, Value, execute};
@@ -21,11 +21,11 @@ pub(super) enum Flaw {
     ReadsStale,
     /// Some refused writes are executed.
     ExecutesRefused,
-    /// EXEC does not look at what is watched.
+    /// EXEC ignores watched keys.
     IgnoresWatch,
     /// EXEC executes only the first command.
     HalfTransaction,
-    /// QUORATE OUTCOME says the contrary.
+    /// QUORATE OUTCOME reports the opposite outcome.
     LiesAboutOutcome,
     /// Some pops leave the element.
     PopsTwice,
@@ -78,7 +78,7 @@ fn is_read(command: &Command) -> bool {
 impl Data {
     fn execute(&mut self, command: &Command, now_us: u64, expires: bool) -> Reply {
         if command[0] == b"EVAL" {
-            // The only scripts of the loads: they do the same.
+            // All scripts of the loads have the same effect.
             let (a, b, amount) = (&command[3], &command[4], &command[5]);
             let less = [b"-", &amount[..]].concat();
             self.execute(&vec![b"INCRBY".to_vec(), a.clone(), less], now_us, expires);
@@ -186,7 +186,7 @@ pub(super) struct Fake {
     conns: Vec<Conn>,
     /// Requests of unknown outcome that are executed later: when, and their ids.
     late: Vec<(u64, u64, Request)>,
-    /// What became of requests of unknown outcome; the reply of those that were executed.
+    /// The real outcomes of UNKNOWN requests: the reply, if executed.
     outcomes: BTreeMap<u64, Option<Reply>>,
     now_us: u64,
 }
@@ -210,7 +210,7 @@ impl Fake {
         self.prng.below(1000) < of_1000
     }
 
-    /// With the flaw, in one of 30 cases.
+    /// Triggers an enabled flaw once in 30 calls.
     fn errs(&mut self, flaw: Flaw) -> bool {
         self.flaw == flaw && self.prng.below(30) == 0
     }
@@ -261,7 +261,7 @@ impl Fake {
         if request.is_exec { Reply::Array(replies) } else { replies.remove(0) }
     }
 
-    /// Executes a request, or says that it did not, or may not have.
+    /// Executes a request, or injects a refusal or an unknown outcome.
     fn attempt(&mut self, request: Request) -> Reply {
         if self.chance(self.faults.refused) {
             if self.flaw == Flaw::ExecutesRefused {
@@ -425,7 +425,7 @@ impl Fake {
         }
     }
 
-    /// Runs a load for some simulated time and judges it.
+    /// Runs and checks a load.
     pub(super) fn run(mut self, load: &mut dyn Load, seconds: u64) -> Result<(), Violation> {
         let end_us = self.now_us + seconds * 1_000_000;
         while self.now_us < end_us {
@@ -465,7 +465,7 @@ impl Fake {
             self.receive(client, &bytes);
         }
         if !self.conns[client].requests.is_empty() && self.chance(self.faults.disconnected) {
-            // What was sent may be executed all the same.
+            // Requests already sent may still execute.
             for _ in 0..self.prng.below(4) {
                 self.turn(client);
             }

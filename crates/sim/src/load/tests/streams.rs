@@ -11,7 +11,7 @@ pub(super) struct Stream {
     entries: BTreeMap<Id, Vec<u8>>,
     has_group: bool,
     last: Id,
-    /// Whose each pending entry is.
+    /// The owner of each pending entry.
     pending: BTreeMap<Id, Vec<u8>>,
 }
 

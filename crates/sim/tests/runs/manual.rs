@@ -1,10 +1,10 @@
-//! A stage does what its caller says, and the same each time.
+//! A manual cluster follows its caller's commands deterministically.
 
 use quorate_resp::Value;
 use quorate_sim::manual::{Distance, Happened, ManualCluster, Setup, Site};
 use quorate_sim::{MILLISECOND, SECOND};
 
-/// Three nodes, of which the last is far away; and so many more that may join.
+/// Starts three nodes, the last in a distant region, plus `spare` nodes that may join.
 fn cluster(spare: usize) -> ManualCluster {
     let region = |node| if node == 2 { "far" } else { "near" };
     let setup = Setup {
