@@ -1,14 +1,13 @@
-//! Requests: bytes from a client become commands, each a list of arguments.
+//! Decodes a client's bytes into commands, each a list of arguments.
 //!
-//! A request is either a *multibulk* (`*2\r\n$3\r\nGET\r\n$1\r\nk\r\n`) or an *inline* line
-//! (`GET k\r\n`, with quoting, see [`crate::inline`]); the first byte tells which. What is accepted,
-//! what is refused and with which words follows Redis 7 (`networking.c`), including its leniency: the
-//! byte after the CR of a length line and the two bytes after a bulk are skipped unread, and a NUL
-//! inside a line hides the end of the line until the line is too long.
+//! A request is either a *multibulk* (`*2\r\n$3\r\nGET\r\n$1\r\nk\r\n`) or an *inline* line (`GET
+//! k\r\n`, with quoting, see [`crate::inline`]); the first byte decides. The grammar and error
+//! texts follow Redis 7 (`networking.c`), including its leniency: the byte after the CR of a length
+//! line and the two bytes after a bulk are skipped unread, and a NUL inside a line hides the line's
+//! end until the line is too long.
 //!
-//! A command that lies wholly in one read is parsed where it lies. Only an unfinished command is
-//! copied, into the *kept* bytes, together with what it has taught so far, so that no byte is parsed
-//! twice however the input is cut:
+//! A command that arrives in one read is parsed in place. Only an incomplete command is copied into
+//! `kept`. Its parser state is saved, so no byte is parsed twice however the input is chunked:
 //!
 //! ```text
 //! kept   | commands not yet asked for (after a Break) | one unfinished command        |
@@ -17,8 +16,8 @@
 //! ```
 //!
 //! Invariants: `start ≤ kept.len()`; all offsets in `partial` count from `start` and are at most
-//! `kept.len() - start`; memory is reserved for bytes that arrived (at most [`ROOM_TIMES`] as many),
-//! never for all that a length line announced.
+//! `kept.len() - start`; reserved memory is at most [`RESERVE_FACTOR`] times the bytes received,
+//! whatever a length line announces.
 
 use std::{fmt, ops::ControlFlow};
 
@@ -27,33 +26,33 @@ use smallvec::SmallVec;
 
 use crate::inline;
 
-/// Commands of up to this many arguments are handed over without allocating.
+/// Commands with up to this many arguments need no allocation.
 const ARGS_INLINE: usize = 16;
 
-/// Arguments of a command that [`parse_plain`] takes; it begins anew if the command is not complete.
-/// At the bound: the parser that keeps its place takes the command.
+/// Arguments of a command on the fast path, which cannot resume an incomplete one.
+/// At the bound: the incremental parser takes over.
 const PLAIN_ARGS_MAX: usize = 128;
 
 /// The arguments of one command.
 type Args<'a> = SmallVec<[&'a [u8]; ARGS_INLINE]>;
 
-/// Buffers larger than this are given back once they are empty.
+/// Larger buffers are freed once they are empty.
 const IDLE_BYTES_MAX: usize = 4 * 1024;
 
-/// When this part of a long argument has arrived, there is room made for all of it: to grow later would
-/// copy most of it once more. Room that nothing has arrived for takes no memory yet.
-const ROOM_TIMES: usize = 8;
+/// Once `1 / RESERVE_FACTOR` of a long argument has arrived, capacity is reserved for all of it:
+/// growing later would copy most of it again. Untouched capacity is not resident.
+const RESERVE_FACTOR: usize = 8;
 
-/// What a client that has not authenticated may send at most.
+/// Limits for unauthenticated clients.
 const UNAUTHENTICATED_ARGS_MAX: usize = 10;
 const UNAUTHENTICATED_BULK_BYTES_MAX: usize = 16 * 1024;
 
-/// What a client may announce.
+/// Limits on the size of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// The longest bulk argument (`proto-max-bulk-len`).
     pub bulk_bytes_max: usize,
-    /// The most arguments of one command.
+    /// The maximum number of arguments of a command.
     pub args_max: usize,
     /// Whether the client has authenticated (or need not). One that has not may send 10
     /// arguments of 16 KiB at most.
@@ -66,7 +65,7 @@ impl Default for Limits {
     }
 }
 
-/// The client broke the protocol. The connection gets this as its last reply and is closed.
+/// A protocol violation. The client gets it as a last reply and is disconnected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProtocolError {
     /// An inline request without an end within `LINE_BYTES_MAX`.
@@ -75,11 +74,11 @@ pub enum ProtocolError {
     UnbalancedQuotes,
     /// The line after `*` has no end within `LINE_BYTES_MAX`.
     TooBigMultibulkCount,
-    /// The number after `*` is not one, or too large.
+    /// The count after `*` is malformed or too large.
     InvalidMultibulkLength,
     /// The line after `$` has no end within `LINE_BYTES_MAX`.
     TooBigBulkCount,
-    /// The number after `$` is not one, negative, or too large.
+    /// The length after `$` is malformed, negative or too large.
     InvalidBulkLength,
     /// An argument begins with this byte instead of `$`.
     ExpectedBulk(u8),
@@ -90,8 +89,8 @@ pub enum ProtocolError {
 }
 
 impl ProtocolError {
-    /// The error as Redis words it, with its prefix `ERR Protocol error: `; bytes, because one of
-    /// them quotes a byte of the client.
+    /// Returns Redis' error text, with the prefix `ERR Protocol error: `. It may quote a raw byte
+    /// from the client, so it need not be UTF-8.
     pub fn reply_text(&self) -> Vec<u8> {
         let mut text = b"ERR Protocol error: ".to_vec();
         match self {
@@ -152,20 +151,19 @@ impl Decoder {
         self.limits
     }
 
-    /// Limits for what is parsed from now on. As a command may change them (`AUTH`), its handler
-    /// breaks out of [`Decoder::feed`], sets them, and feeds again with empty input.
+    /// Sets the limits for subsequent input. A command that changes them (`AUTH`) breaks out of
+    /// [`Decoder::feed`]; the caller then sets them and feeds empty input.
     pub fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
     }
 
-    /// Bytes received but not yet handed over as commands.
+    /// Returns the number of bytes received but not yet delivered as commands.
     pub fn pending_bytes(&self) -> usize {
         self.kept.len() - self.start
     }
 
-    /// What these bytes take, with [`ARGUMENT_BYTES`] for each argument found in them. The caller bounds
-    /// that by closing the connection (`client-query-buffer-limit`); here each argument is bounded but
-    /// not their sum.
+    /// Returns the pending bytes plus [`ARGUMENT_BYTES`] per argument parsed. The decoder bounds
+    /// only single arguments; the caller enforces `client-query-buffer-limit` on this total.
     pub fn query_bytes(&self) -> usize {
         self.pending_bytes() + self.partial.args.len() * ARGUMENT_BYTES
     }
@@ -177,10 +175,10 @@ impl Decoder {
             + self.partial.text.capacity()
     }
 
-    /// Parses what was kept and then `input`, and calls `on_command` with the arguments (at least
-    /// one) of each complete command. [`ControlFlow::Break`] stops after that command; the rest is
-    /// kept for the next call, which may come with empty input. After an error every further call
-    /// returns the same error.
+    /// Parses the buffered bytes and then `input`, and calls `on_command` with the arguments (at
+    /// least one) of each complete command. [`ControlFlow::Break`] stops after that command; the
+    /// rest is buffered for the next call, whose input may be empty. After an error, every call
+    /// returns that error.
     pub fn feed<F>(&mut self, input: &[u8], mut on_command: F) -> Result<(), ProtocolError>
     where
         F: FnMut(&[&[u8]]) -> ControlFlow<()>,
@@ -198,8 +196,8 @@ impl Decoder {
         result
     }
 
-    /// Finishes the commands that began in earlier input, and returns the input left over once no
-    /// byte is kept; `None` when all of it was used or kept.
+    /// Completes the buffered commands. Returns the remaining input once the buffer is empty, or
+    /// `None` if all input was consumed or buffered.
     fn feed_kept<'i, F>(
         &mut self,
         mut input: &'i [u8],
@@ -219,7 +217,7 @@ impl Decoder {
                 input = &input[wanted..];
                 continue;
             };
-            let flow = self.partial.hand_over(&unparsed[..used], on_command);
+            let flow = self.partial.deliver(&unparsed[..used], on_command);
             self.start += used;
             self.partial.reset();
             if self.start == self.kept.len() {
@@ -233,7 +231,7 @@ impl Decoder {
         Ok(Some(input))
     }
 
-    /// Parses `input` where it lies, and keeps what remains.
+    /// Parses `input` in place and buffers the remainder.
     fn feed_in_place<'i, F>(
         &mut self,
         mut input: &'i [u8],
@@ -249,7 +247,7 @@ impl Decoder {
                 (used, on_command(&args))
             } else {
                 let Some(used) = self.partial.parse(input, &self.limits)? else { break };
-                let flow = self.partial.hand_over(&input[..used], on_command);
+                let flow = self.partial.deliver(&input[..used], on_command);
                 self.partial.reset();
                 (used, flow)
             };
@@ -262,8 +260,8 @@ impl Decoder {
         Ok(())
     }
 
-    /// Appends to the kept bytes. Commands already handed over make room first when they are the
-    /// larger part, so each byte is moved a bounded number of times.
+    /// Appends to the buffer. Delivered commands are dropped first if they are the larger part, so
+    /// each byte is moved a bounded number of times.
     fn keep(&mut self, bytes: &[u8]) {
         if bytes.is_empty() {
             return;
@@ -280,13 +278,13 @@ impl Decoder {
             && self.kept.capacity() - self.kept.len() < bytes.len()
         {
             let have = self.kept.len();
-            let all = have + missing <= ROOM_TIMES * have;
+            let all = have + missing <= RESERVE_FACTOR * have;
             self.kept.reserve_exact(if all { missing } else { have }.max(bytes.len()));
         }
         self.kept.extend_from_slice(bytes);
     }
 
-    /// Empties the kept bytes, all of which were handed over, and gives back what is large.
+    /// Clears the fully consumed buffer, and frees it if it is large.
     fn release(&mut self) {
         self.start = 0;
         self.kept.clear();
@@ -296,7 +294,7 @@ impl Decoder {
     }
 }
 
-/// What [`parse_plain`] may accept without asking.
+/// The limits of the fast path, [`parse_plain`].
 #[derive(Clone, Copy)]
 struct Plain {
     args_max: usize,
@@ -314,9 +312,8 @@ impl Limits {
     }
 }
 
-/// The straight way through what nearly all clients send: a complete, well-formed multibulk of few
-/// arguments. Returns the bytes used; `None` says nothing but "not that": [`Partial::parse`], which
-/// accepts the same commands, is then to be asked.
+/// The fast path: parses a complete, well-formed multibulk with few arguments and returns its
+/// length. On `None` the caller falls back to [`Partial::parse`], which accepts a superset.
 #[inline]
 fn parse_plain<'i>(input: &'i [u8], plain: Plain, args: &mut Args<'i>) -> Option<usize> {
     let (count, mut at) = plain_length(input, 0, b'*')?;
@@ -339,9 +336,8 @@ fn parse_plain<'i>(input: &'i [u8], plain: Plain, args: &mut Args<'i>) -> Option
     Some(at)
 }
 
-/// Looks ahead: hands over the commands in `input`, which starts with one, while `wants_more` says so.
-/// Stops at the first that is not complete and plain. Returns how many bytes it looked at, whole
-/// commands all of them.
+/// Passes the commands at the start of `input` to `wants_more` until it returns false, or until a
+/// command is incomplete or not fit for the fast path. Returns the length of the commands visited.
 pub fn look_ahead<'i>(input: &'i [u8], mut wants_more: impl FnMut(&[&'i [u8]]) -> bool) -> usize {
     let plain = Limits::default().plain();
     let mut args: Args<'i> = Args::new();
@@ -384,19 +380,19 @@ fn plain_length(input: &[u8], at: usize, kind: u8) -> Option<(usize, usize)> {
     None
 }
 
-/// Where an argument lies: its first byte and the byte after its last.
+/// An argument's start and exclusive end.
 type Span = (usize, usize);
 
-/// How far the parsing of the first unfinished command has come.
+/// The parser state of the first incomplete command.
 #[derive(Debug, Default)]
 struct Partial {
     /// Arguments of a multibulk not yet complete; 0 before its head line is read, and for inline.
     args_left: usize,
     /// The length of the argument at `at`, once its `$` line is read.
     bulk: Option<usize>,
-    /// Everything before is parsed.
+    /// The offset of the first unparsed byte.
     at: usize,
-    /// No line end lies before, counted from the start of the command as well.
+    /// The offset at which the search for a line end resumes.
     seen: usize,
     /// The arguments found, in the bytes of the command (multibulk) or in `text` (inline).
     args: Vec<Span>,
@@ -408,9 +404,9 @@ struct Partial {
 const MULTIBULK: u8 = b'*';
 
 impl Partial {
-    /// Goes on parsing `bytes`, which start with the first byte of the command and must not be
-    /// empty. Returns how many bytes the command takes when it is complete. A command without arguments
-    /// is complete too, and is not to be handed over.
+    /// Resumes parsing `bytes`, which start at the command's first byte and must not be empty.
+    /// Returns the command's length once it is complete. A command without arguments is complete
+    /// too, but must not be delivered.
     fn parse(&mut self, bytes: &[u8], limits: &Limits) -> Result<Option<usize>, ProtocolError> {
         if bytes[0] == MULTIBULK {
             self.parse_multibulk(bytes, limits)
@@ -482,8 +478,8 @@ impl Partial {
         Ok(Some(len))
     }
 
-    /// The line at `at` up to its CR, which is stepped over together with the byte after it; `None`
-    /// as long as that is not there.
+    /// Consumes the line at `at`, its CR and the following byte. Returns `None` if it is
+    /// incomplete.
     fn length_line<'b>(
         &mut self,
         bytes: &'b [u8],
@@ -499,8 +495,7 @@ impl Partial {
         Ok(Some(line))
     }
 
-    /// Where the first `end` at or after `at` lies. A NUL ends the search without result, as it
-    /// does in Redis.
+    /// Finds the first `end` at or after `at`. A NUL ends the search without a result, as in Redis.
     fn line_end(
         &mut self,
         bytes: &[u8],
@@ -530,7 +525,7 @@ impl Partial {
     }
 
     /// Calls `on_command` with the arguments of the complete command in `bytes`, if it has any.
-    fn hand_over<F>(&self, bytes: &[u8], on_command: &mut F) -> ControlFlow<()>
+    fn deliver<F>(&self, bytes: &[u8], on_command: &mut F) -> ControlFlow<()>
     where
         F: FnMut(&[&[u8]]) -> ControlFlow<()>,
     {
@@ -542,23 +537,24 @@ impl Partial {
         on_command(&args)
     }
 
-    /// How many bytes of `input` surely belong to this command, of which `have` bytes are here. An
-    /// estimate at a line: more is parsed as well, but was copied in vain. At least 1.
+    /// Returns how many bytes of `input` (at least 1) to buffer for this command, of which `have`
+    /// have arrived. Within a line this is an estimate; too high a value only costs a needless
+    /// copy.
     fn wanted(&self, have: usize, input: &[u8]) -> usize {
         if let Some(missing) = self.bulk_missing(have) {
             return missing;
         }
-        // Every line ends in LF: Redis would take any byte for it, but then the estimate is just poor.
+        // Assume that lines end in LF. Redis accepts any byte there, which only worsens the
+        // estimate.
         let end = input.iter().position(|&byte| byte == b'\n');
         end.map_or(input.len(), |end| end + 1)
     }
 
-    /// How many bytes the argument being received lacks when `have` bytes of the command are here.
+    /// Returns the missing bytes of the current argument, given `have` bytes of the command.
     fn bulk_missing(&self, have: usize) -> Option<usize> {
         self.bulk.map(|len| (self.at + len + 2).saturating_sub(have))
     }
 
-    /// Ready for the next command.
     fn reset(&mut self) {
         self.args_left = 0;
         self.bulk = None;
@@ -575,7 +571,7 @@ impl Partial {
     }
 }
 
-/// A decimal number as Redis reads it: an optional minus, no plus, no leading zero, nothing around.
+/// Parses an integer as Redis does: optional minus; no plus, leading zero or whitespace.
 fn parse_i64(text: &[u8]) -> Option<i64> {
     match text {
         b"0" => return Some(0),

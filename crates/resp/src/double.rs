@@ -3,10 +3,10 @@
 
 use std::io::Write as _;
 
-/// Room for any double: sign, 17 digits, point, zeros, and an exponent.
+/// Large enough for any double: sign, 17 digits, point, zeros and exponent.
 pub(crate) type DoubleBuf = [u8; 32];
 
-/// `value` as Redis 7.2 prints doubles, with `inf`, `-inf` and `nan`.
+/// Formats `value` as Redis 7.2 does, including `inf`, `-inf` and `nan`.
 pub fn format_double(value: f64) -> String {
     let mut buf = DoubleBuf::default();
     String::from_utf8(write_double(value, &mut buf).to_vec()).expect("digits are ASCII")
@@ -21,7 +21,7 @@ pub(crate) fn write_double(value: f64, buf: &mut DoubleBuf) -> &[u8] {
         return if value > 0.0 { b"inf" } else { b"-inf" };
     }
     let negative_zero = value == 0.0 && value.is_sign_negative();
-    // Integers of 64 bits are printed as such, and most scores are.
+    // Fast path for 64-bit integers, which most scores are.
     if value.fract() == 0.0 && value.abs() < (1u64 << 63) as f64 && !negative_zero {
         return written(buf, format_args!("{}", value as i64));
     }

@@ -12,8 +12,7 @@
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Unbalanced;
 
-/// Appends the unquoted words of `line`, which holds no NUL, to `text`, and where each lies in
-/// `text` to `words`.
+/// Appends the unquoted words of `line` to `text` and their spans to `words`. `line` has no NUL.
 pub(crate) fn split(
     line: &[u8],
     text: &mut Vec<u8>,
@@ -79,7 +78,7 @@ fn single_quoted<'l>(mut rest: &'l [u8], text: &mut Vec<u8>) -> Result<&'l [u8],
     }
 }
 
-/// `rest` follows a closing quote.
+/// Checks that a closing quote is followed by whitespace or the end of the line.
 fn closed(rest: &[u8]) -> Result<&[u8], Unbalanced> {
     match rest.first() {
         Some(&byte) if !is_space(byte) => Err(Unbalanced),

@@ -1,12 +1,12 @@
-//! The replies of one connection, from bytes in any cut.
+//! Incremental decoding of a connection's replies.
 
 use crate::{ReplyError, Token, Value};
 
-/// The longest reply, unless the reader says otherwise.
+/// The default maximum size of a reply.
 const REPLY_BYTES_MAX: usize = 1 << 30;
 
-/// Splits what a server sends into replies. No token is read twice once it is whole, however the
-/// input is cut.
+/// Splits a server's byte stream into replies. A complete token is never scanned twice, however the
+/// input is chunked.
 ///
 /// ```text
 /// kept   | given out | the next reply: tokens read | not read |
@@ -18,7 +18,7 @@ pub struct ReplyDecoder {
     kept: Vec<u8>,
     start: usize,
     at: usize,
-    /// Values that the next reply lacks after `at`.
+    /// Values of the next reply that are still to come after `at`.
     missing: usize,
     failed: Option<ReplyError>,
 }
@@ -30,13 +30,12 @@ impl Default for ReplyDecoder {
 }
 
 impl ReplyDecoder {
-    /// A decoder for a new connection, on which no reply may take more than `bytes_max`.
+    /// Creates a decoder that rejects replies longer than `bytes_max`.
     pub fn new(bytes_max: usize) -> Self {
         Self { bytes_max, kept: Vec::new(), start: 0, at: 0, missing: 1, failed: None }
     }
 
-    /// Adds bytes that were received. All replies before should have been taken, so that few bytes
-    /// are moved.
+    /// Appends received bytes. Take all complete replies first, so that few bytes have to move.
     pub fn feed(&mut self, bytes: &[u8]) {
         self.kept.drain(..self.start);
         self.at -= self.start;
@@ -44,7 +43,7 @@ impl ReplyDecoder {
         self.kept.extend_from_slice(bytes);
     }
 
-    /// Whether the next reply is there.
+    /// Whether a complete reply is buffered.
     pub fn has_next(&mut self) -> Result<bool, ReplyError> {
         if let Some(error) = self.failed {
             return Err(error);
@@ -52,8 +51,8 @@ impl ReplyDecoder {
         self.read_on().inspect_err(|error| self.failed = Some(*error))
     }
 
-    /// The next reply as its bytes; `None` if more are needed. After an error every further call
-    /// returns the same error.
+    /// Returns the next reply's bytes, or `None` if it is incomplete. After an error, every call
+    /// returns that error.
     pub fn next_bytes(&mut self) -> Result<Option<&[u8]>, ReplyError> {
         if !self.has_next()? {
             return Ok(None);
@@ -63,13 +62,13 @@ impl ReplyDecoder {
         Ok(Some(reply))
     }
 
-    /// The same as a value.
+    /// Like [`Self::next_bytes`], but parses the reply.
     pub fn next_value(&mut self) -> Result<Option<Value>, ReplyError> {
         let value = self.next_bytes()?.map(Value::parse).transpose();
         value.inspect_err(|error| self.failed = Some(*error))
     }
 
-    /// Reads tokens up to the end of the next reply. Returns whether it is there.
+    /// Scans tokens up to the end of the next reply. Returns whether the reply is complete.
     fn read_on(&mut self) -> Result<bool, ReplyError> {
         while self.missing > 0 {
             let mut rest = &self.kept[self.at..];

@@ -21,7 +21,7 @@ pub struct Reply<'a> {
 }
 
 impl<'a> Reply<'a> {
-    /// Replies appended to `out`.
+    /// Creates a writer that appends to `out`.
     pub fn new(out: &'a mut Vec<u8>, proto: Proto) -> Self {
         Self { out, proto }
     }
@@ -36,12 +36,12 @@ impl<'a> Reply<'a> {
         self.out.len()
     }
 
-    /// Takes back everything written after `mark`.
+    /// Discards everything written after `mark`.
     pub fn truncate(&mut self, mark: usize) {
         self.out.truncate(mark);
     }
 
-    /// Appends bytes that are a reply already.
+    /// Appends an already encoded reply.
     pub fn raw(&mut self, bytes: &[u8]) {
         self.out.extend_from_slice(bytes);
     }
@@ -196,7 +196,7 @@ impl<'a> Reply<'a> {
     }
 }
 
-/// Room for the decimal digits of an `i64`.
+/// A buffer for the decimal digits of an `i64`.
 #[derive(Default)]
 struct Digits([u8; 20]);
 

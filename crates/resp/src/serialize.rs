@@ -1,12 +1,12 @@
-//! Structs that `serde` knows, as replies: they become maps, lists arrays, and what is missing null.
+//! A `serde` serializer for replies: structs become maps, sequences arrays, and `None` null.
 
 use crate::Reply;
 use serde::Serialize;
 use serde::ser::{self, Impossible};
 use std::fmt::Error;
 
-/// Fails for tuples, maps, variants with fields, and lists that do not know their length: no reply is
-/// made of these.
+/// Fails for tuples, maps, variants with fields and sequences of unknown length, which no reply
+/// uses.
 impl ser::Serializer for &mut Reply<'_> {
     type Ok = ();
     type Error = Error;
@@ -52,7 +52,7 @@ impl ser::Serializer for &mut Reply<'_> {
         self.serialize_i64(value.into())
     }
 
-    /// The protocol has no greater integer than that of 63 bits.
+    /// Saturates, because RESP integers are signed.
     fn serialize_u64(self, value: u64) -> Result<(), Error> {
         self.serialize_i64(i64::try_from(value).unwrap_or(i64::MAX))
     }

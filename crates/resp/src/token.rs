@@ -1,4 +1,4 @@
-//! Replies as their reader sees them: bytes become tokens where they lie, and nothing is copied.
+//! A zero-copy tokenizer for replies.
 //!
 //! A reply is a tree that is written head first. A token is a whole scalar, or the head of an
 //! aggregate, whose members are the values that follow it:
@@ -34,11 +34,11 @@ pub enum Token<'a> {
     Bool(bool),
     /// `$` with a length
     Bulk(&'a [u8]),
-    /// `=` with a length: three letters that say what the text is, a colon and the text.
+    /// `=` with a length: a three-letter format, a colon and the text.
     Verbatim {
         /// `txt`, `mkd`
         format: &'a [u8],
-        /// What follows the colon.
+        /// The text after the colon.
         text: &'a [u8],
     },
     /// `_`, the null of RESP3
@@ -47,34 +47,34 @@ pub enum Token<'a> {
     NullBulk,
     /// `*-1`, the null of RESP2 where an array could be
     NullArray,
-    /// `*`: so many values follow.
+    /// `*`: this many values follow.
     Array(usize),
-    /// `~`: so many values follow.
+    /// `~`: this many values follow.
     Set(usize),
-    /// `>`: so many values follow. It answers no request.
+    /// `>`: an out-of-band message of this many values.
     Push(usize),
-    /// `%`: so many pairs of values follow.
+    /// `%`: this many pairs follow.
     Map(usize),
-    /// `|`: so many pairs of values follow, and then the value that they are about.
+    /// `|`: this many pairs follow, and then the value that they annotate.
     Attribute(usize),
 }
 
-/// The bytes are no reply.
+/// Why the input is not a valid reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplyError {
     /// No type begins with this byte.
     UnknownType(u8),
-    /// What follows the byte of this type does not belong there.
+    /// A value of this type is malformed.
     Malformed(u8),
-    /// A line without an end.
+    /// A line exceeds the length limit.
     LongLine,
-    /// A reply longer than its reader allows.
+    /// A reply exceeds the decoder's size limit.
     TooLong,
     /// Aggregates nest too deeply.
     TooDeep,
     /// The bytes end before the reply does.
     Incomplete,
-    /// Something follows the reply.
+    /// Extra bytes follow the reply.
     Trailing,
 }
 
@@ -99,8 +99,8 @@ impl fmt::Display for ReplyError {
 impl std::error::Error for ReplyError {}
 
 impl<'a> Token<'a> {
-    /// Takes the first token off the front of `bytes`. `None` if more bytes are needed; then none is
-    /// taken.
+    /// Consumes the first token of `bytes`. Returns `None` and consumes nothing if it is
+    /// incomplete.
     pub fn take(bytes: &mut &'a [u8]) -> Result<Option<Self>, ReplyError> {
         let Some((&kind, mut rest)) = bytes.split_first() else { return Ok(None) };
         if !b"+-:(,#$!=_*~>%|".contains(&kind) {
@@ -157,8 +157,8 @@ impl<'a> Token<'a> {
     }
 }
 
-/// Takes the first value, with all its members, off the front of `bytes`, and returns its bytes. `None`
-/// if more are needed; then none is taken.
+/// Consumes the first value of `bytes`, with all its members, and returns its encoding. Returns
+/// `None` and consumes nothing if it is incomplete.
 pub fn take_value<'a>(bytes: &mut &'a [u8]) -> Result<Option<&'a [u8]>, ReplyError> {
     let (mut rest, mut missing) = (*bytes, 1_usize);
     while missing > 0 {
@@ -170,7 +170,7 @@ pub fn take_value<'a>(bytes: &mut &'a [u8]) -> Result<Option<&'a [u8]>, ReplyErr
     Ok(Some(value))
 }
 
-/// Takes a line off the front of `bytes`, if it is whole.
+/// Consumes a line, if it is complete.
 fn take_line<'a>(
     bytes: &mut &'a [u8],
     malformed: ReplyError,
@@ -182,7 +182,7 @@ fn take_line<'a>(
     }
 }
 
-/// Takes `len` bytes and the line end behind them off the front of `bytes`, if all of that is there.
+/// Consumes `len` bytes and the following CRLF, if they have arrived.
 fn take_text<'a>(
     bytes: &mut &'a [u8],
     len: usize,
@@ -199,7 +199,7 @@ fn take_text<'a>(
     }
 }
 
-/// A sign, if there is one, and digits.
+/// Whether `text` is an optional sign followed by digits.
 fn is_integer(text: &[u8]) -> bool {
     let digits = text.strip_prefix(b"-").or(text.strip_prefix(b"+")).unwrap_or(text);
     !digits.is_empty() && digits.iter().all(u8::is_ascii_digit)

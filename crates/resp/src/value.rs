@@ -1,4 +1,4 @@
-//! Replies as values of their own, for whoever keeps, compares or shows them.
+//! Owned replies, for storing, comparing and displaying.
 
 use crate::token::take_value;
 use crate::{Reply, ReplyError, Token};
@@ -7,19 +7,19 @@ use std::fmt;
 /// How deeply aggregates may nest.
 const DEPTH_MAX: usize = 256;
 
-/// A whole reply. Attributes are read and left out.
+/// A complete reply. Attributes are skipped.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Value {
     /// A simple string.
     Simple(String),
-    /// An error, with its first word.
+    /// An error, including its prefix.
     Error(String),
     /// An integer.
     Int(i64),
     /// An integer of any size, as its digits.
     BigNumber(String),
-    /// A floating-point number as it was written, so that values have an order and equal ones are
-    /// equal replies. It parses as an `f64`.
+    /// A floating-point number, kept as text so that `Value` is `Ord` and equality is exact. It
+    /// parses as an `f64`.
     Double(String),
     /// A boolean.
     Bool(bool),
@@ -29,11 +29,11 @@ pub enum Value {
     Null,
     /// An array.
     Array(Vec<Value>),
-    /// A set, in the order in which it came.
+    /// A set, in wire order.
     Set(Vec<Value>),
-    /// A message that answers no request.
+    /// An out-of-band message.
     Push(Vec<Value>),
-    /// A map, in the order in which it came.
+    /// A map, in wire order.
     Map(Vec<(Value, Value)>),
 }
 
@@ -53,7 +53,7 @@ impl Value {
         matches!(self, Self::Simple(simple) if simple == text)
     }
 
-    /// The only reply that `bytes` consist of.
+    /// Parses `bytes`, which must be exactly one reply.
     pub fn parse(mut bytes: &[u8]) -> Result<Self, ReplyError> {
         let value = Self::take(&mut bytes, 0)?;
         if bytes.is_empty() { Ok(value) } else { Err(ReplyError::Trailing) }
@@ -72,7 +72,7 @@ impl Value {
             token = Token::take(bytes)?.ok_or(ReplyError::Incomplete)?;
         }
         let mut member = || Self::take(bytes, depth + 1);
-        // Room is made for the members that are there, not for those that were announced.
+        // Do not preallocate: the announced length is untrusted.
         let mut members = |len| (0..len).map(|_| member()).collect::<Result<Vec<Self>, _>>();
         Ok(match token {
             Token::Simple(line) => Self::Simple(text(line)),
@@ -173,12 +173,13 @@ mod tests {
         })
     }
 
-    /// What comes of `bytes` in pieces of `cuts` bytes.
-    fn decode(bytes: &[u8], cuts: &[usize]) -> (Vec<Value>, Result<(), ReplyError>) {
+    /// Decodes `bytes` in chunks of the given sizes.
+    fn decode(bytes: &[u8], chunk_sizes: &[usize]) -> (Vec<Value>, Result<(), ReplyError>) {
         let mut decoder = ReplyDecoder::new(1 << 20);
-        let (mut values, mut rest, mut cuts) = (Vec::new(), bytes, cuts.iter().cycle());
+        let (mut values, mut rest, mut chunk_sizes) =
+            (Vec::new(), bytes, chunk_sizes.iter().cycle());
         while !rest.is_empty() {
-            let (piece, after) = rest.split_at(rest.len().min(*cuts.next().unwrap()));
+            let (piece, after) = rest.split_at(rest.len().min(*chunk_sizes.next().unwrap()));
             rest = after;
             decoder.feed(piece);
             loop {
@@ -194,13 +195,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read_however_it_is_cut(
+        fn values_round_trip_in_any_chunking(
             sent in prop::collection::vec(values(), 1..6),
-            cuts in prop::collection::vec(1usize..20, 1..50),
+            chunk_sizes in prop::collection::vec(1usize..20, 1..50),
         ) {
             let mut bytes = Vec::new();
             sent.iter().for_each(|value| value.write(&mut Reply::new(&mut bytes, Proto::Resp3)));
-            prop_assert_eq!(decode(&bytes, &cuts), (sent, Ok(())));
+            prop_assert_eq!(decode(&bytes, &chunk_sizes), (sent, Ok(())));
         }
 
         #[test]
@@ -250,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_reply_is_refused() {
+    fn malformed_replies_are_rejected() {
         let malformed = [
             ":x\r\n",
             ":\r\n",
@@ -285,7 +286,7 @@ mod tests {
         let deep = |depth: usize| "*1\r\n".repeat(depth) + "+x\r\n";
         assert!(Value::parse(deep(DEPTH_MAX).as_bytes()).is_ok());
         assert_eq!(Value::parse(deep(DEPTH_MAX + 1).as_bytes()), Err(ReplyError::TooDeep));
-        // What a length claims takes no room before it came.
+        // An announced length allocates nothing.
         let huge =
             ["$9223372036854775807\r\n", "*9223372036854775807\r\n", "%9223372036854775807\r\n"];
         for bytes in huge.map(str::as_bytes) {

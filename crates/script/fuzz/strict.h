@@ -1,5 +1,5 @@
-/* Has Lua 5.1 collect garbage and move its stacks far more often than it would, so that what it still
-   holds without saying so is gone. See fuzz_targets/run.rs. */
+/* Makes Lua 5.1 collect garbage and reallocate its stacks far more often, to expose unrooted
+   objects and stale pointers. See fuzz_targets/run.rs. */
 #ifndef strict_h
 #define strict_h
 

@@ -1,10 +1,10 @@
-//! `bit`, with the behaviour of Lua BitOp, which Redis carries: numbers are taken modulo 2³² and
+//! `bit`, compatible with the Lua BitOp bundled with Redis: numbers are taken modulo 2³² and
 //! results are signed.
 
 use crate::raise::Args;
 use mlua::{Lua, LuaString, MultiValue, Table};
 
-/// The library.
+/// Builds the `bit` table.
 pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     type Fold = fn(u32, u32) -> u32;
     type Shift = fn(u32, u32) -> u32;
@@ -50,8 +50,8 @@ pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     Ok(table)
 }
 
-/// A number modulo 2³², rounded as the processor rounds: the sum leaves its low bits in the low
-/// bits of the fraction.
+/// Returns an argument modulo 2³², rounded by the FPU: adding `SHIFTER` moves the integer into the
+/// low bits of the mantissa.
 fn bits(args: &Args<'_>, at: usize) -> mlua::Result<u32> {
     const SHIFTER: f64 = 6_755_399_441_055_744.0;
     Ok((args.number(at)? + SHIFTER).to_bits() as u32)

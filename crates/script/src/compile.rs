@@ -1,11 +1,10 @@
-//! From a text to a function.
+//! Compiles Lua source under the script's limits.
 //!
-//! The compiler of Lua 5.1 asks nobody whether it may go on, and there are texts for which it takes
-//! time that grows with the square of their length: it walks along every chain of `and`, `or`,
-//! `elseif` or `break` for each link that it adds. So it gets its text in pieces, and each piece is
-//! work that counts.
+//! Lua 5.1's compiler calls no hook and can take quadratic time: it walks a whole chain of `and`,
+//! `or`, `elseif` or `break` for each link that it adds. The source is therefore fed in pieces, and
+//! each piece is charged to the meter.
 //!
-//! The collector rests meanwhile, because the parser holds strings that it does not know of
+//! Garbage collection is paused meanwhile, because the parser holds unrooted strings
 //! (CVE-2025-49844).
 
 use crate::Shared;
@@ -16,31 +15,30 @@ use mlua::{Function, Lua, LuaString, Value};
 /// Lua's own `load` in the engine's registry.
 const LOAD: &str = "quorate load";
 
-/// How much text the compiler gets at once, in bytes: it may take a long time for it, but not a very
-/// long one.
+/// Source bytes per piece, which bounds the time between two checks of the meter.
 const PIECE_BYTES: usize = 1024;
 
-/// What a byte of text counts for, in instructions.
+/// The cost of a source byte, in instructions.
 const BYTE_INSTRUCTIONS: u64 = 2;
 
-/// Keeps what [`compile`] needs, while the globals are still Lua's own.
+/// Saves Lua's `load` for [`compile`]. Must run before the globals are sandboxed.
 pub(crate) fn prepare(lua: &Lua) -> mlua::Result<()> {
     lua.set_named_registry_value(LOAD, lua.globals().get::<Function>("load")?)
 }
 
-/// The function that a text is, or what is wrong with it. Fails if the script has to end.
+/// Returns the compiled function or a syntax error. The outer error aborts the script.
 pub(crate) fn compile(
     lua: &Lua,
     shared: &Shared,
     code: &[u8],
     name: &[u8],
 ) -> mlua::Result<Result<Function, String>> {
-    // What is compiled already could break the engine.
+    // Untrusted bytecode could corrupt the engine.
     if code.first() == Some(&0x1b) {
         return Ok(Err("attempt to load a binary chunk".into()));
     }
     let load: Function = lua.named_registry_value(LOAD)?;
-    // The engine would end it there too.
+    // Lua ends the chunk name at a NUL too.
     let name = lua.create_string(name.split(|&b| b == 0).next().unwrap_or_default())?;
     lua.gc_stop();
     let loaded = lua.scope(|scope| {

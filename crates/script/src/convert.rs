@@ -21,7 +21,7 @@ struct Reader<'a> {
     rest: &'a [u8],
 }
 
-/// The Lua value of a reply.
+/// Converts a reply to a Lua value.
 pub(crate) fn to_lua(lua: &Lua, shared: &Shared, reply: &[u8]) -> mlua::Result<Value> {
     if reply.is_empty() {
         let text = b"ERR This command is answered later, which a script cannot wait for";
@@ -30,7 +30,7 @@ pub(crate) fn to_lua(lua: &Lua, shared: &Shared, reply: &[u8]) -> mlua::Result<V
     Reader { lua, shared, rest: reply }.value()
 }
 
-/// The table that stands for an error reply, as `redis.pcall` returns it.
+/// Builds the `{err = text}` table that `redis.pcall` returns.
 pub(crate) fn error_table(lua: &Lua, text: &[u8]) -> mlua::Result<Value> {
     with_field(lua, "err", Value::String(lua.create_string(text)?))
 }
@@ -105,7 +105,7 @@ impl Reader<'_> {
     }
 }
 
-/// Writes what a script returned.
+/// Encodes a script's return value as a reply.
 pub(crate) fn to_reply(
     shared: &Shared,
     value: &Value,
@@ -210,7 +210,7 @@ fn write_verbatim(format: &[u8], text: &[u8], proto: Proto, out: &mut Vec<u8>) {
     if proto == Proto::Resp2 {
         return Reply::new(out, proto).bulk(text);
     }
-    // Three bytes, whatever the script says.
+    // Pad or truncate the format to three bytes.
     let mut three = *b"   ";
     for (to, from) in three.iter_mut().zip(format) {
         *to = *from;

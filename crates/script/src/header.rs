@@ -1,5 +1,4 @@
-//! The first line of a script that says how it wants to run: `#!lua flags=no-writes,…`, and of a
-//! library: `#!lua name=…`.
+//! Parses the shebang line of a script (`#!lua flags=no-writes,…`) or library (`#!lua name=…`).
 
 /// Flags of a script or function, see [`flag_of`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -16,7 +15,7 @@ impl Flags {
     pub const NO_CLUSTER: Self = Self(8);
     /// It may use keys of several slots.
     pub const ALLOW_CROSS_SLOT_KEYS: Self = Self(16);
-    /// A script without a first line that says anything: old rules are for it.
+    /// The script has no shebang, so the rules from before Redis 7 apply.
     pub const COMPATIBLE: Self = Self(32);
 
     /// Whether all flags of `other` are set.
@@ -24,22 +23,22 @@ impl Flags {
         self.0 & other.0 == other.0
     }
 
-    /// All of them as a number that stays the same.
+    /// Returns the flags in a stable numeric encoding.
     pub fn bits(self) -> u8 {
         self.0
     }
 
-    /// Reads what [`Flags::bits`] gave.
+    /// The inverse of [`Flags::bits`].
     pub fn of(bits: u8) -> Self {
         Self(bits)
     }
 
-    /// Their names, in Redis' order.
+    /// Returns the names of the flags that are set, in Redis' order.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         NAMES.iter().filter(move |(flag, _)| self.has(*flag)).map(|(_, name)| *name)
     }
 
-    /// With the flags of `other` as well.
+    /// Returns the union with `other`.
     #[must_use]
     pub fn with(self, other: Self) -> Self {
         Self(self.0 | other.0)
@@ -54,12 +53,12 @@ const NAMES: [(Flags, &str); 5] = [
     (Flags::ALLOW_CROSS_SLOT_KEYS, "allow-cross-slot-keys"),
 ];
 
-/// The flag of that name.
+/// Looks up a flag by name.
 pub fn flag_of(name: &[u8]) -> Option<Flags> {
     NAMES.iter().find(|(_, known)| known.as_bytes() == name).map(|(flag, _)| *flag)
 }
 
-/// The flags of a script and where its code begins; or what is wrong with its first line.
+/// Returns a script's flags and the offset of its code, or an error reply.
 pub fn script(body: &[u8]) -> Result<(Flags, usize), String> {
     if !body.starts_with(b"#!") {
         return Ok((Flags::COMPATIBLE, 0));
@@ -90,7 +89,7 @@ pub fn script(body: &[u8]) -> Result<(Flags, usize), String> {
     Ok((flags, end))
 }
 
-/// The name of a library and where its code begins; or what is wrong with its first line.
+/// Returns a library's name and the offset of its code, or an error reply.
 pub fn library(body: &[u8]) -> Result<(Vec<u8>, usize), String> {
     let end = body.iter().position(|&b| b == b'\n').filter(|_| body.starts_with(b"#!"));
     let Some(end) = end else {

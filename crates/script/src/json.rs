@@ -1,4 +1,4 @@
-//! `cjson`, with the behaviour of lua-cjson 2.1.0, which Redis carries.
+//! `cjson`, compatible with the lua-cjson 2.1.0 bundled with Redis.
 
 use crate::Shared;
 use crate::number::{format_g, read_number};
@@ -7,7 +7,7 @@ use mlua::{IntoLuaMulti, Lua, LuaString, MultiValue, Table, Value};
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// What the configuration functions set.
+/// The options that cjson's configuration functions set.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
     sparse_convert: bool,
@@ -21,7 +21,7 @@ pub(crate) struct Settings {
     precision: i64,
 }
 
-/// What to do with numbers that JSON does not know.
+/// How to encode NaN and infinity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Invalid {
     Refused,
@@ -29,7 +29,7 @@ enum Invalid {
     Null,
 }
 
-/// The deepest nesting that the depth functions may allow: reading and writing nest as deeply.
+/// The highest depth that a script may configure. Encoding and decoding recurse this deep.
 const DEPTH_MAX: i64 = 1000;
 
 impl Default for Settings {
@@ -48,7 +48,7 @@ impl Default for Settings {
     }
 }
 
-/// The library, which keeps what is set in `settings`.
+/// Builds a `cjson` table whose options are stored in `settings`.
 pub(crate) fn library(
     lua: &Lua,
     shared: &Rc<Shared>,
@@ -114,7 +114,7 @@ fn configuration(lua: &Lua, table: &Table, settings: &Rc<Cell<Settings>>) -> mlu
     })
 }
 
-/// Adds a function with at most so many arguments, which changes settings and tells what they are.
+/// Adds a configuration function that updates the settings and returns their values.
 fn option<R: IntoLuaMulti>(
     lua: &Lua,
     table: &Table,
@@ -126,9 +126,9 @@ fn option<R: IntoLuaMulti>(
     let function = lua.create_function(move |lua, args| {
         let args = limited(lua, name, args, args_max)?;
         let mut changed = own.get();
-        let told = change(lua, &args, &mut changed)?;
+        let result = change(lua, &args, &mut changed)?;
         own.set(changed);
-        Ok(told)
+        Ok(result)
     })?;
     table.set(name, function)
 }
@@ -244,7 +244,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// The greatest index if all keys are indexes.
+    /// Returns the largest index, if the table is to be encoded as an array.
     fn array_len(&self, table: &Table, value: &Value) -> mlua::Result<Option<i64>> {
         let (mut max, mut items) = (0, 0);
         for pair in table.pairs::<Value, Value>() {
@@ -402,7 +402,7 @@ fn decode(lua: &Lua, shared: &Shared, settings: Settings, args: MultiValue) -> m
 
 impl Reader<'_> {
     fn peek(&self, ahead: usize) -> u8 {
-        // Like the zero byte behind a C string; a zero byte ends the text as well.
+        // Emulates a C string: the input ends with a NUL, and an embedded NUL ends it too.
         self.text.get(self.at + ahead).copied().unwrap_or(0)
     }
 
@@ -591,7 +591,7 @@ impl Reader<'_> {
         }
     }
 
-    /// `\uXXXX`, or two of them that are a pair.
+    /// Parses `\uXXXX` or a surrogate pair.
     fn unicode(&mut self) -> Option<char> {
         let unit = |ahead: usize| {
             let digits = self.text.get(self.at + ahead + 2..self.at + ahead + 6)?;
@@ -613,7 +613,7 @@ impl Reader<'_> {
     }
 }
 
-/// Numbers that `strtod` reads and JSON does not have.
+/// Whether `text` starts with a number that `strtod` accepts but JSON does not.
 fn is_invalid_number(text: &[u8]) -> bool {
     let at = |index: usize| text.get(index).copied().unwrap_or(0);
     if at(0) == b'+' {

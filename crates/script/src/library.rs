@@ -1,4 +1,4 @@
-//! Libraries of functions (`FUNCTION LOAD`): what their code registers while it is loaded.
+//! `redis.register_function`, which a library calls during `FUNCTION LOAD`.
 
 use crate::raise;
 use crate::{Held, Shared, hold};
@@ -9,7 +9,7 @@ use mlua::{Lua, MultiValue, Value};
 pub struct Registered {
     /// Its name.
     pub name: Vec<u8>,
-    /// What its author says of it.
+    /// Its optional description.
     pub description: Option<Vec<u8>>,
     /// Names of its flags.
     pub flags: Vec<Vec<u8>>,

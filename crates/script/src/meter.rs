@@ -1,38 +1,37 @@
-//! How much a script may do: instructions of the virtual machine, work of native functions, and
-//! time where somebody measures it.
+//! Meters a script's VM instructions, native work and, if there is a clock, time.
 
 use crate::raise::Raised;
 use std::cell::Cell;
 
-/// How many instructions pass between two looks at the meter. One of them may take long (joining
-/// long strings, shifting a long table), so they are few.
-pub const LOOK_INSTRUCTIONS: u32 = 200;
+/// Instructions between two checks of the meter. Kept low because a single instruction can be slow
+/// (concatenating long strings, shifting a long table).
+pub const CHECK_INSTRUCTIONS: u32 = 200;
 
-/// Why a script was ended before its end.
+/// Why a script was aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// It executed as many instructions as it may.
+    /// It reached the instruction limit.
     Instructions,
-    /// It took as long as it may.
+    /// It reached the time limit.
     Time,
-    /// The host wants it.
+    /// The host aborted it.
     Host,
 }
 
-/// Counts what the script at hand has done.
+/// Counts the work of the current run.
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
     used: Cell<u64>,
     max: Cell<u64>,
     watch: Cell<Option<fn() -> u64>>,
     until_ms: Cell<u64>,
-    /// When to look at the clock again.
+    /// The value of `used` at which to read the clock next.
     check_at: Cell<u64>,
     stopped: Cell<Option<Stop>>,
 }
 
 impl Meter {
-    /// Begins with nothing used. `watch` is any clock in milliseconds.
+    /// Resets the meter. `watch` is a clock in milliseconds.
     pub(crate) fn start(&self, max: u64, time_ms: u64, watch: Option<fn() -> u64>) {
         self.used.set(0);
         self.max.set(max);
@@ -42,14 +41,14 @@ impl Meter {
         self.stopped.set(None);
     }
 
-    /// Counts `work`, about as much as so many instructions.
+    /// Charges `work`, measured in instructions. Fails if the script must stop.
     pub(crate) fn charge(&self, work: u64) -> mlua::Result<()> {
         let used = self.used.get().saturating_add(work);
         self.used.set(used);
         if used > self.max.get() {
             self.stop(Stop::Instructions);
         } else if used >= self.check_at.get() {
-            self.check_at.set(used + u64::from(LOOK_INSTRUCTIONS));
+            self.check_at.set(used + u64::from(CHECK_INSTRUCTIONS));
             if self.watch.get().is_some_and(|now| now() >= self.until_ms.get()) {
                 self.stop(Stop::Time);
             }
@@ -57,14 +56,14 @@ impl Meter {
         self.check()
     }
 
-    /// Ends the script at the next opportunity.
+    /// Aborts the script at the next check.
     pub(crate) fn stop(&self, why: Stop) {
         if self.stopped.get().is_none() {
             self.stopped.set(Some(why));
         }
     }
 
-    /// Fails if the script is to end.
+    /// Fails if the script must stop.
     pub(crate) fn check(&self) -> mlua::Result<()> {
         match self.stopped.get() {
             None => Ok(()),

@@ -1,6 +1,6 @@
-//! `cmsgpack`, with the behaviour of lua-cmsgpack 0.4.0, which Redis carries.
+//! `cmsgpack`, compatible with the lua-cmsgpack 0.4.0 bundled with Redis.
 //!
-//! Written as MessagePack without the binary and extension types, which it cannot read either.
+//! MessagePack's binary and extension types are neither written nor read.
 
 use crate::Shared;
 use crate::raise::{self, Args};
@@ -10,10 +10,10 @@ use std::rc::Rc;
 /// Tables nested deeper than this are written as nil.
 const WRITE_DEPTH_MAX: usize = 16;
 
-/// What is nested deeper than this is refused.
+/// Input nested deeper than this is rejected.
 const READ_DEPTH_MAX: usize = 1000;
 
-/// The library.
+/// Builds the `cmsgpack` table.
 pub(crate) fn library(lua: &Lua, shared: &Rc<Shared>) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     let own = Rc::clone(shared);
@@ -195,7 +195,7 @@ struct Reader<'a> {
     depth: usize,
 }
 
-/// Reads `limit` values, or all; a limit or an offset puts the next offset in front.
+/// Decodes `limit` values, or all. With a limit, the first result is the next offset.
 fn unpack(
     lua: &Lua,
     shared: &Shared,
@@ -276,7 +276,7 @@ impl Reader<'_> {
             0xcc => Value::Integer(i64::from(self.bytes::<1>()?[0])),
             0xcd => Value::Integer(i64::from(u16::from_be_bytes(self.bytes()?))),
             0xce => Value::Integer(i64::from(u32::from_be_bytes(self.bytes()?))),
-            // Lua's own integers have a sign, and Redis takes both kinds for them.
+            // Like Redis, read unsigned 64-bit integers as signed.
             0xcf | 0xd3 => Value::Number(i64::from_be_bytes(self.bytes()?) as f64),
             0xd0 => Value::Integer(i64::from(self.bytes::<1>()?[0] as i8)),
             0xd1 => Value::Integer(i64::from(i16::from_be_bytes(self.bytes()?))),

@@ -1,6 +1,6 @@
-//! Numbers as C's `printf` and `strtod` know them.
+//! Number formatting and parsing compatible with C's `printf` and `strtod`.
 
-/// `value` as `%.{precision}g` prints it, with 1 to 17 significant digits.
+/// Formats `value` like `%.{precision}g`, with 1 to 17 significant digits.
 pub(crate) fn format_g(value: f64, precision: usize) -> String {
     if value.is_nan() {
         return "nan".into();
@@ -23,8 +23,8 @@ fn without_zeros(text: &str) -> &str {
     if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }
 }
 
-/// The number at the beginning of `text` as `strtod` reads it, without white space before it, and
-/// how many bytes it has; `None` if there is none.
+/// Parses a prefix of `text` like `strtod`, without skipping whitespace. Returns the number and its
+/// length.
 pub(crate) fn read_number(text: &[u8]) -> Option<(f64, usize)> {
     let negative = text.first() == Some(&b'-');
     let signs = usize::from(matches!(text.first(), Some(b'-' | b'+')));

@@ -12,12 +12,12 @@ const DEPTH_MAX: usize = 200;
 /// Steps that are charged at once.
 const STEPS: u64 = 64;
 
-/// Why a pattern did not match nor fail to match.
+/// Why matching was aborted.
 #[derive(Debug)]
 pub(crate) enum Problem {
-    /// The pattern makes no sense.
+    /// The pattern is malformed or too complex.
     Pattern(&'static str),
-    /// The script has to end.
+    /// The script must stop.
     Stopped(mlua::Error),
 }
 
@@ -28,7 +28,7 @@ type Found = Result<Option<usize>, Problem>;
 pub(crate) enum Capture {
     /// It is not closed yet.
     Open { start: usize },
-    /// `()`: where it is.
+    /// `()`: a position capture.
     Position(usize),
     /// From `start` to before `end`.
     Text { start: usize, end: usize },
@@ -52,7 +52,7 @@ impl<'a> Matcher<'a> {
         Self { subject, pattern, meter, captures: Vec::new(), depth: 0, steps: 0 }
     }
 
-    /// Where a match that begins at `start` ends.
+    /// Matches at `start` and returns the end of the match.
     pub(crate) fn match_at(&mut self, start: usize) -> Found {
         self.captures.clear();
         self.step()?;
@@ -142,7 +142,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Where the item that begins at `p` ends, without what repeats it.
+    /// Returns the end of the item at `p`, excluding its quantifier.
     fn item_end(&self, p: usize) -> Result<usize, Problem> {
         match self.pattern[p] {
             b'%' if p + 1 == self.pattern.len() => {
@@ -185,7 +185,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Whether the set that begins at `p` and whose bracket closes at `last` has the byte.
+    /// Whether the set `p..=last`, brackets included, contains `byte`.
     fn in_set(&self, byte: u8, p: usize, last: usize) -> bool {
         let mut at = p + 1;
         let negated = self.pattern[at] == b'^';
@@ -271,7 +271,7 @@ impl<'a> Matcher<'a> {
         Ok(found)
     }
 
-    /// `%bxy`, whose two bytes stand at `p`.
+    /// Matches `%bxy`, with `x` and `y` at `p`.
     fn balance(&mut self, s: usize, p: usize) -> Found {
         let (Some(&open), Some(&close)) = (self.pattern.get(p), self.pattern.get(p + 1)) else {
             return Err(Problem::Pattern("unbalanced pattern"));

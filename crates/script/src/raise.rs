@@ -1,8 +1,8 @@
-//! What native functions throw, and what a script sees of it.
+//! Errors of native functions, and how scripts see them.
 //!
-//! The engine wraps whatever a native function returns as an error in an object of its own, which
-//! no script should see. So everything by which a script can catch an error (`pcall`, `xpcall`,
-//! `coroutine.resume`, see `prelude.lua`) passes it through [`visible`].
+//! `mlua` wraps a native function's error in a userdata that scripts must not see. Every way to
+//! catch an error (`pcall`, `xpcall`, `coroutine.resume`, see `prelude.lua`) therefore passes it
+//! through [`visible`].
 
 use crate::meter::Stop;
 use mlua::{Error, Lua, LuaString, MultiValue, Value};
@@ -15,7 +15,7 @@ pub(crate) enum Raised {
     Text(Vec<u8>),
     /// An error reply, prefix included: a table with the field `err`.
     Reply(Vec<u8>),
-    /// The script ends here, whatever it does to catch errors.
+    /// Aborts the script. Cannot be caught.
     Stop(Stop),
 }
 
@@ -30,7 +30,7 @@ impl fmt::Display for Raised {
 
 impl std::error::Error for Raised {}
 
-/// Where the Lua code stands that called the native function at hand: `source:line: `, or nothing.
+/// Returns `source:line: ` of the Lua code that called the current native, or an empty string.
 pub(crate) fn position(lua: &Lua) -> String {
     let at = |level| {
         let at = lua.inspect_stack(level, |debug| {
@@ -39,23 +39,23 @@ pub(crate) fn position(lua: &Lua) -> String {
         });
         at.flatten().unwrap_or_default()
     };
-    // What the prelude calls was called by the script.
+    // Attribute calls from the prelude to the script.
     Some(at(1)).filter(|at| !at.starts_with("prelude:")).unwrap_or_else(|| at(2))
 }
 
-/// An error with the place where it happened in front, as `luaL_error` makes it.
+/// Creates an error prefixed with its source position, like `luaL_error`.
 pub(crate) fn error(lua: &Lua, text: impl AsRef<[u8]>) -> Error {
     let mut all = position(lua).into_bytes();
     all.extend_from_slice(text.as_ref());
     Error::external(Raised::Text(all))
 }
 
-/// An error reply that is thrown.
+/// Creates an error from an error reply.
 pub(crate) fn reply(text: impl AsRef<[u8]>) -> Error {
     Error::external(Raised::Reply(text.as_ref().to_vec()))
 }
 
-/// What was thrown, if a native function of ours threw it.
+/// Extracts the error that one of our natives raised, if any.
 pub(crate) fn raised(error: &Error) -> Option<&Raised> {
     match error {
         Error::CallbackError { cause, .. } => raised(cause),
@@ -76,7 +76,7 @@ pub(crate) fn engine_text(error: &Error) -> String {
     }
 }
 
-/// What a script sees of a caught error.
+/// Converts a caught error to the value that the script sees.
 pub(crate) fn visible(lua: &Lua, value: Value) -> mlua::Result<Value> {
     let error = match value {
         Value::Error(error) => error,
@@ -95,7 +95,7 @@ pub(crate) fn visible(lua: &Lua, value: Value) -> mlua::Result<Value> {
     }
 }
 
-/// The text of an error without its place, if that is the prelude: `prelude:5: text`.
+/// Strips a position inside the prelude, such as `prelude:5: `, from an error.
 fn without_prelude(lua: &Lua, text: LuaString) -> mlua::Result<LuaString> {
     let bytes = text.as_bytes();
     let mut parts = bytes.splitn(3, |&b| b == b':');
@@ -129,7 +129,7 @@ impl<'l> Args<'l> {
         self.values.get(at).unwrap_or(&Value::Nil)
     }
 
-    /// This one and those after it.
+    /// Returns the arguments from `at` on.
     pub(crate) fn from(&self, at: usize) -> &[Value] {
         &self.values[at..]
     }
@@ -138,10 +138,10 @@ impl<'l> Args<'l> {
         matches!(self.get(at), Value::Nil)
     }
 
-    /// "bad argument" with this explanation.
+    /// Creates a "bad argument" error.
     pub(crate) fn bad(&self, at: usize, why: &str) -> Error {
         let name = self.name;
-        // Lua does not count the text in `text:method(…)`.
+        // Lua does not count `self` in a method call.
         let what = self.lua.inspect_stack(0, |debug| debug.names().name_what);
         error(
             self.lua,
@@ -157,7 +157,7 @@ impl<'l> Args<'l> {
         self.bad(at, &format!("{expected} expected, got {got}"))
     }
 
-    /// A string, or a number as one.
+    /// Returns a string argument, coercing a number.
     pub(crate) fn string(&self, at: usize) -> mlua::Result<LuaString> {
         match self.get(at) {
             Value::String(string) => Ok(string.clone()),
@@ -169,7 +169,7 @@ impl<'l> Args<'l> {
         }
     }
 
-    /// A number, or a string that is one.
+    /// Returns a numeric argument, coercing a string.
     pub(crate) fn number(&self, at: usize) -> mlua::Result<f64> {
         match self.get(at) {
             Value::Integer(number) => Ok(*number as f64),
@@ -182,12 +182,12 @@ impl<'l> Args<'l> {
         }
     }
 
-    /// The same, cut to an integer.
+    /// Returns a numeric argument, truncated to an integer.
     pub(crate) fn integer(&self, at: usize) -> mlua::Result<i64> {
         Ok(self.number(at)? as i64)
     }
 
-    /// The same, or `default` if there is none.
+    /// Like [`Self::integer`], with `default` for an absent or nil argument.
     pub(crate) fn integer_or(&self, at: usize, default: i64) -> mlua::Result<i64> {
         if self.is_none_or_nil(at) { Ok(default) } else { self.integer(at) }
     }
@@ -200,7 +200,7 @@ impl<'l> Args<'l> {
     }
 }
 
-/// The name of a value's type as `type` says it.
+/// Returns the name that Lua's `type` gives a value.
 pub(crate) fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Nil => "nil",

@@ -1,5 +1,4 @@
-//! Functions of `string` that Lua's own library does without a bound, with Lua 5.1's behaviour and
-//! errors.
+//! Metered replacements for the unbounded `string` functions, with Lua 5.1's behaviour and errors.
 
 use crate::Shared;
 use crate::pattern::{Capture, Matcher, Problem};
@@ -8,22 +7,22 @@ use mlua::{Function, Lua, LuaString, MultiValue, Table, Value};
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// Bytes that mean something in a pattern.
+/// The metacharacters of patterns.
 const SPECIALS: &[u8] = b"^$*+?.([%-";
 
-/// What has more bytes than this is refused for want of memory, which takes no time.
+/// Caps the charge for `string.rep`: a larger result fails quickly for lack of memory.
 const REPEATED_MAX: u64 = 64 << 20;
 
 type Change = fn(&[u8]) -> Vec<u8>;
 
-/// What Lua's own functions do byte by byte, which takes long.
+/// Transformations whose built-in versions work byte by byte and are slow.
 const CHANGES: [(&str, Change); 3] = [
     ("lower", <[u8]>::to_ascii_lowercase),
     ("upper", <[u8]>::to_ascii_uppercase),
     ("reverse", |text| text.iter().rev().copied().collect()),
 ];
 
-/// The functions, by name.
+/// Builds a table of the replacements.
 pub(crate) fn library(lua: &Lua, shared: &Rc<Shared>) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     let own = Rc::clone(shared);
@@ -52,7 +51,7 @@ pub(crate) fn library(lua: &Lua, shared: &Rc<Shared>) -> mlua::Result<Table> {
     Ok(table)
 }
 
-/// The built-in one takes any time to repeat nothing.
+/// `string.rep`. The built-in takes unbounded time to repeat an empty string.
 fn rep(
     lua: &Lua,
     shared: &Shared,
@@ -116,7 +115,6 @@ fn one(value: Value) -> MultiValue {
     std::iter::once(value).collect()
 }
 
-/// Where `needle` is in `hay`.
 fn position_of(hay: &[u8], needle: &[u8], shared: &Shared) -> mlua::Result<Option<usize>> {
     let Some((&first, rest)) = needle.split_first() else { return Ok(Some(0)) };
     let mut from = 0;
@@ -132,7 +130,7 @@ fn position_of(hay: &[u8], needle: &[u8], shared: &Shared) -> mlua::Result<Optio
     Ok(None)
 }
 
-/// Appends what was captured; `whole` stands for a pattern without captures.
+/// Appends the captures, or the `whole` match if the pattern has none.
 fn push_captures(
     lua: &Lua,
     subject: &[u8],
@@ -176,7 +174,7 @@ fn gmatch(lua: &Lua, shared: &Rc<Shared>, args: MultiValue) -> mlua::Result<Func
         for start in next.get()..=subject.len() {
             let end = matcher.match_at(start).map_err(|problem| thrown(lua, problem))?;
             if let Some(end) = end {
-                // An empty match would be found for ever.
+                // Advance past an empty match, or it would repeat forever.
                 next.set(if end == start { end + 1 } else { end });
                 let mut found = MultiValue::new();
                 push_captures(lua, &subject, &matcher.captures, Some((start, end)), &mut found)?;
@@ -227,7 +225,7 @@ fn gsub(lua: &Lua, shared: &Rc<Shared>, args: MultiValue) -> mlua::Result<(LuaSt
     Ok((lua.create_string(out)?, count))
 }
 
-/// Appends what replaces `whole`.
+/// Appends the replacement for the match `whole`.
 fn replace(
     lua: &Lua,
     subject: &[u8],
@@ -300,7 +298,7 @@ fn replace_by_text(
                 None if captures.is_empty() && digit == b'1' => out.extend_from_slice(whole),
                 None => return Err(raise::error(lua, "invalid capture index")),
             },
-            // A lone % at the end stands for the zero byte behind the text, as in Lua 5.1.
+            // A trailing % escapes the terminating NUL, as in Lua 5.1.
             other => out.push(other.unwrap_or(0)),
         }
     }

@@ -1,4 +1,4 @@
-//! `struct`, with the behaviour of Roberto Ierusalimschy's struct 0.2, which Redis carries.
+//! `struct`, compatible with Roberto Ierusalimschy's struct 0.2, which is bundled with Redis.
 //!
 //! ```text
 //! > <  big, little endian      ! [n]  alignment        x  one byte of padding
@@ -12,13 +12,13 @@ use crate::raise::{self, Args};
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 use std::rc::Rc;
 
-/// The longest integer, bytes.
+/// The size of the widest integer.
 const INTEGER_BYTES_MAX: usize = 32;
 
-/// What `!` without a number aligns to.
+/// The alignment of `!` without a number.
 const ALIGN_DEFAULT: usize = 8;
 
-/// The library.
+/// Builds the `struct` table.
 pub(crate) fn library(lua: &Lua, shared: &Rc<Shared>) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     let own = Rc::clone(shared);
@@ -67,7 +67,7 @@ impl<'a> Format<'a> {
         Ok(if self.at == start { default } else { number })
     }
 
-    /// The next item that is not about the format itself; `total` bytes came before it.
+    /// Returns the next data item, at offset `total`, after applying any control options.
     fn next(&mut self, total: usize) -> mlua::Result<Option<Item>> {
         while let Some(&option) = self.text.get(self.at) {
             self.at += 1;
@@ -173,7 +173,7 @@ fn pack(lua: &Lua, shared: &Shared, args: MultiValue) -> mlua::Result<LuaString>
     lua.create_string(out)
 }
 
-/// An integer, little endian. C takes the bytes of a 64-bit one from a shift that wraps around.
+/// Encodes a little-endian integer. Bytes beyond the eighth are zero.
 fn integer_bytes(number: f64, bytes: usize) -> Vec<u8> {
     let value = if number < 0.0 { number as i64 as u64 } else { number as u64 };
     (0..bytes).map(|index| if index < 8 { (value >> (8 * index)) as u8 } else { 0 }).collect()

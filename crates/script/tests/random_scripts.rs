@@ -1,4 +1,4 @@
-//! Scripts drawn from seeds leave the engine sound. `fuzz/` looks for more of them.
+//! Seeded random scripts leave the engine intact. `fuzz/` explores more of them.
 
 #[path = "../fuzz/fuzz_targets/grammar.rs"]
 mod grammar;
@@ -19,7 +19,7 @@ fn no_script_breaks_the_engine() {
     for seed in 0..SEEDS {
         let mut prng = Prng::new(seed);
         let bytes: Vec<u8> = (0..CHOICES).map(|_| prng.next_u64() as u8).collect();
-        println!("seed {seed}"); // shown if it fails, also when the process ends
+        println!("seed {seed}"); // identifies the seed even if the process crashes
         trial.run(&bytes);
     }
 }

@@ -45,7 +45,7 @@ const MODES: &[Mode] = &[
 /// In `--modes`: every mode without `--eventual`.
 const STRONG: &str = "strong";
 
-/// What `cargo xtask hunt` takes.
+/// The options of `cargo xtask hunt`.
 #[derive(Args)]
 #[command(group = ArgGroup::new("bound").args(["minutes", "seeds"]).required(true).multiple(true))]
 pub(crate) struct HuntArgs {

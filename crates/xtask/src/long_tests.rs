@@ -19,13 +19,13 @@ than ten seconds. It first names the tools that are missing; the tests that need
 It builds the released commits, from which clusters are upgraded, and the workspace with
 optimisations. Randomised tests get a fresh seed, so the first tier runs again as well.";
 
-/// What `cargo xtask long-tests` takes.
+/// The options of `cargo xtask long-tests`.
 #[derive(Args)]
 pub(crate) struct LongTestsArgs {
     /// Repeat the random choices of an earlier run [default: a fresh seed]
     #[arg(long)]
     seed: Option<u64>,
-    /// Name the missing tools and run nothing
+    /// List the missing tools and exit
     #[arg(long)]
     check_tools: bool,
 }

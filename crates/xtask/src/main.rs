@@ -1,8 +1,7 @@
 //! `cargo xtask`: the repository's own tasks, as one program.
 //!
-//! Owns the command line only; each task lives in a module of its own. Nothing in the product
-//! depends on this crate, and this crate depends on no crate of the product: it starts the
-//! built binary, as a user would.
+//! This file owns only the command line; each task has its own module. Nothing in the product
+//! depends on this crate. It starts the built binary, as a user would.
 
 mod bench;
 mod hashes;
@@ -16,7 +15,7 @@ use std::process::{Command, ExitCode};
 
 use clap::{Parser, Subcommand};
 
-/// The result of a task step; the error is a sentence for the person at the terminal.
+/// The result of a task step, with an error message for the user.
 pub(crate) type Outcome<T> = Result<T, String>;
 
 /// Tasks of the Quorate repository.
@@ -29,7 +28,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Run the tests that need tools, root or much time
+    /// Run the tests that are slow or need external tools or root
     #[command(long_about = long_tests::LONG_ABOUT)]
     LongTests(long_tests::LongTestsArgs),
     /// Run fresh seeds of all simulator modes and list those that fail
@@ -38,16 +37,16 @@ enum Task {
     /// Print the simulator's trace hashes, to show that a refactoring changes no behaviour
     #[command(long_about = hashes::LONG_ABOUT)]
     Hashes(hashes::HashesArgs),
-    /// Measure Quorate beside Redis 7, Valkey 9 and etcd on this machine
+    /// Benchmark Quorate against Redis 7, Valkey 9 and etcd on this machine
     #[command(long_about = bench::LONG_ABOUT, after_long_help = bench::AFTER_HELP)]
     Bench(bench::BenchArgs),
-    /// Build the binary to ship, optimised for what it does most
+    /// Build the release binary with profile-guided optimisation and BOLT
     #[command(long_about = release::LONG_ABOUT)]
     Release,
     /// Build a Debian package
     #[command(long_about = package::LONG_ABOUT)]
     Package(package::PackageArgs),
-    /// Answer commands and keep nothing: what `bench` compares servers with
+    /// Run the no-op server that `bench` uses as a baseline
     #[command(hide = true)]
     Baseline { port: u16 },
 }

@@ -6,7 +6,7 @@
 //! /etc/quorate/backup.env              /usr/share/doc/quorate/
 //! ```
 //!
-//! What is in it besides the binary lies in `packaging/`.
+//! The files other than the binary come from `packaging/`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -24,18 +24,18 @@ Builds a Debian package: target/package/quorate_VERSION_ARCHITECTURE.deb. It has
 Needs dpkg-deb, which Debian and Ubuntu have. Install the package with
   apt install ./target/package/quorate_*.deb";
 
-/// What `cargo xtask package` takes.
+/// The options of `cargo xtask package`.
 #[derive(Args)]
 pub(crate) struct PackageArgs {
-    /// The binary to pack, as of `cargo xtask release` [default: built now]
+    /// The binary to package, for example from `cargo xtask release` [default: build one]
     #[arg(long)]
     binary: Option<PathBuf>,
-    /// Who answers for the package
+    /// The package's Maintainer field
     #[arg(long, default_value = "Quorate <packages@localhost>")]
     maintainer: String,
 }
 
-/// Files of `packaging/` and the repository, where they go, and who may do what with them.
+/// The source path, installed path and mode of each file.
 const FILES: [(&str, &str, u32); 9] = [
     ("packaging/quorate.service", "usr/lib/systemd/system/quorate.service", 0o644),
     ("packaging/quorate.toml", "etc/quorate/quorate.toml", 0o644),
@@ -48,7 +48,7 @@ const FILES: [(&str, &str, u32); 9] = [
     ("packaging/debian/postrm", "DEBIAN/postrm", 0o755),
 ];
 
-/// Builds the package and says where it is.
+/// Builds the package and prints its path.
 pub(crate) fn run(args: &PackageArgs) -> Outcome<()> {
     let binary = match &args.binary {
         Some(binary) => binary.clone(),
@@ -62,7 +62,7 @@ pub(crate) fn run(args: &PackageArgs) -> Outcome<()> {
         put(&root().join(from), &tree.join(to), mode)?;
     }
     let content = read(&binary)?;
-    let architecture = said(Command::new("dpkg").arg("--print-architecture"))?;
+    let architecture = output_of(Command::new("dpkg").arg("--print-architecture"))?;
     let version = env!("CARGO_PKG_VERSION");
     let control = String::from_utf8(read(&root().join("packaging/debian/control"))?)
         .map_err(|_| "packaging/debian/control is no text")?;
@@ -78,7 +78,7 @@ pub(crate) fn run(args: &PackageArgs) -> Outcome<()> {
     fs::write(&path, control).map_err(|error| format!("{}: {error}", path.display()))?;
     let package = folder.join(format!("quorate_{version}_{architecture}.deb"));
     let mut pack = Command::new("dpkg-deb");
-    said(pack.args(["--root-owner-group", "--build"]).args([&tree, &package]))?;
+    output_of(pack.args(["--root-owner-group", "--build"]).args([&tree, &package]))?;
     println!("{}", package.display());
     Ok(())
 }
@@ -107,8 +107,8 @@ fn put(from: &Path, to: &Path, mode: u32) -> Outcome<()> {
     put().map_err(|error| format!("cannot pack {}: {error}", from.display()))
 }
 
-/// What a command prints, or why it failed.
-fn said(command: &mut Command) -> Outcome<String> {
+/// Runs a command and returns its trimmed output.
+fn output_of(command: &mut Command) -> Outcome<String> {
     let name = command.get_program().display().to_string();
     let output = command.output().map_err(|error| {
         format!("cannot start {name}: {error}; packages are built on Debian or Ubuntu")
@@ -119,7 +119,7 @@ fn said(command: &mut Command) -> Outcome<String> {
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// The newest glibc whose functions a binary uses: it names the version of each.
+/// Returns the newest glibc version among a binary's versioned symbols.
 fn libc_of(binary: &[u8]) -> Option<String> {
     const MARK: &[u8] = b"GLIBC_2.";
     let versions = binary.windows(MARK.len() + 2).filter(|window| window.starts_with(MARK));

@@ -1,15 +1,15 @@
-//! `cargo xtask release`: the binary to ship, optimised for what it does most.
+//! `cargo xtask release`: builds the binary to ship, with profile-guided optimisation and BOLT.
 //!
 //! ```text
-//! counting ── used ──▶ optimised ── made to count ── used ──▶ laid out anew: to ship
+//! instrumented ── train ──▶ optimised ── instrument ── train ──▶ reordered by BOLT
 //! ```
 //!
-//! The first binary counts what it executes while clients use it (`release/training.rs`). By these
-//! counts the compiler optimises the second
-//! (<https://doc.rust-lang.org/rustc/profile-guided-optimization.html>). That one is used again, and
-//! BOLT puts together what is executed together (Panchenko et al., 2019,
-//! <https://arxiv.org/abs/1807.06735>): a node's work is spread over much code, and a processor waits
-//! for code as it does for data.
+//! An instrumented binary runs the workload in `release/training.rs`, and the compiler optimises a
+//! second build with that profile
+//! (<https://doc.rust-lang.org/rustc/profile-guided-optimization.html>). The second is profiled
+//! again so that BOLT can group its hot code (Panchenko et al., 2019,
+//! <https://arxiv.org/abs/1807.06735>): a node's work is spread over much code, so instruction
+//! cache misses matter.
 
 mod training;
 
@@ -33,10 +33,10 @@ Optimises TLS only with redis-benchmark and openssl (apt-get install redis-tools
 const LLVM: &str = "/usr/lib/llvm-";
 const LLVM_RELEASES: std::ops::Range<u32> = 16..40;
 
-/// Leaves in a binary which of its code refers to which.
+/// Keeps relocations in the binary.
 const RELOCATIONS: &str = "-Clink-arg=-Wl,--emit-relocs";
 
-/// How BOLT lays out. It leaves alone what was written in assembly.
+/// BOLT's layout options. Functions written in assembly are skipped.
 const LAYOUT: &[&str] = &[
     "-reorder-blocks=ext-tsp",
     "-reorder-functions=cdsort",
@@ -49,7 +49,7 @@ const LAYOUT: &[&str] = &[
     "-skip-funcs=ring_core_.*",
 ];
 
-/// Builds the binary and says where it is.
+/// Builds the binary and prints its path.
 pub(crate) fn run() -> Outcome<()> {
     let (host, merge) = toolchain()?;
     let bolt = bolt()?;
@@ -68,13 +68,13 @@ pub(crate) fn run() -> Outcome<()> {
     Ok(())
 }
 
-/// Has BOLT lay out a binary anew, by what is executed while it is used.
+/// Profiles a binary and reorders its code with BOLT.
 fn lay_out(bolt: &Path, built: &Path, target: &Path, path: &Path) -> Outcome<()> {
     let (counting, counts) = (target.join("counting-blocks"), target.join("blocks"));
     let _ = fs::remove_dir_all(&counts);
     fs::create_dir_all(&counts).map_err(|e| format!("{}: {e}", counts.display()))?;
     eprintln!("laying it out: {}", bolt.display());
-    // It says a lot, and nothing that one has to know if all goes well.
+    // BOLT's verbose output matters only on failure.
     let log = target.join("bolt.log");
     let run = |output: &Path, args: &[String]| {
         let file = fs::File::create(&log).map_err(|e| format!("{}: {e}", log.display()))?;
@@ -97,7 +97,7 @@ fn lay_out(bolt: &Path, built: &Path, target: &Path, path: &Path) -> Outcome<()>
     run(path, &args)
 }
 
-/// BOLT, where Debian or somebody else has put it.
+/// Finds BOLT in Debian's LLVM directories or on `PATH`.
 fn bolt() -> Outcome<PathBuf> {
     let newest_first = LLVM_RELEASES.rev().map(|n| PathBuf::from(format!("{LLVM}{n}/bin")));
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -108,7 +108,7 @@ fn bolt() -> Outcome<PathBuf> {
     Ok(place.join("llvm-bolt"))
 }
 
-/// The machine that the compiler builds for, and the program that merges counts.
+/// Returns the host triple and the path of `llvm-profdata`.
 fn toolchain() -> Outcome<(String, PathBuf)> {
     let ask = |args: &[&str]| {
         let output = Command::new("rustc").args(args).output();
@@ -128,13 +128,13 @@ fn toolchain() -> Outcome<(String, PathBuf)> {
 
 fn build(target: &Path, host: &str, what: &str, counts: &Path) -> Outcome<PathBuf> {
     eprintln!("building: -Cprofile-{what}={}", counts.display());
-    // With a target named, what runs while building does not count.
+    // An explicit target keeps build scripts and macros from being instrumented.
     let args = ["build", "--release", "--locked", "-p", "quorate", "--target", host];
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     succeed(
         Command::new(cargo)
             .args(args)
-            // BOLT moves code only where it knows what refers to it.
+            // BOLT needs relocations to move code.
             .env("RUSTFLAGS", format!("-Cprofile-{what}={} {RELOCATIONS}", counts.display()))
             .env("CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "1")
             .env("CARGO_TARGET_DIR", target)

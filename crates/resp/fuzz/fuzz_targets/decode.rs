@@ -1,6 +1,6 @@
-//! Any bytes, cut anywhere and stopped anywhere, decode to the same commands and the same end as in
-//! one piece. The first byte of the input chooses the cuts and the second the stops.
-//! `cargo +nightly fuzz run decode` in `crates/resp`.
+//! Decoding gives the same commands and outcome however the input is chunked or paused. The first
+//! byte chooses the chunk size and the second the pauses. Run `cargo +nightly fuzz run decode` in
+//! `crates/resp`.
 
 #![no_main]
 

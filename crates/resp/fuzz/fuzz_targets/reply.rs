@@ -1,6 +1,6 @@
-//! Any bytes, in any cut, are the same replies and the same end as in one piece, and what was read is
-//! read again from what is written of it. The first byte of the input chooses the cut.
-//! `cargo +nightly fuzz run reply` in `crates/resp`.
+//! Decoding gives the same replies and outcome however the input is chunked, and every reply parses
+//! again after encoding. The first byte chooses the chunk size. Run `cargo +nightly fuzz run reply`
+//! in `crates/resp`.
 
 #![no_main]
 

@@ -4,7 +4,7 @@ use super::*;
 
 type Command = Vec<Vec<u8>>;
 
-/// Feeds the pieces one after the other; the commands decoded and how it ended.
+/// Feeds the pieces in order, and returns the commands and the final outcome.
 fn decode_with<'a>(
     limits: Limits,
     pieces: impl IntoIterator<Item = &'a [u8]>,
@@ -66,12 +66,12 @@ fn multibulk_commands() {
 }
 
 #[test]
-fn what_says_nothing_is_skipped() {
+fn empty_requests_are_skipped() {
     assert_eq!(commands(b"\r\n\n  \r\n*0\r\n*-1\r\n*-77\r\nPING\n"), [command(&["PING"])]);
 }
 
 #[test]
-fn the_bytes_after_cr_and_bulks_are_not_looked_at() {
+fn the_bytes_after_cr_and_bulks_are_ignored() {
     assert_eq!(
         commands(b"*1\r_$4\r_PING__*1\r\n$1\r\nX\r\n"),
         [command(&["PING"]), command(&["X"])]
@@ -242,8 +242,9 @@ fn a_large_value_is_held_exactly_and_then_given_back() {
                 ControlFlow::Continue(())
             })
             .unwrap();
-        let room = (ROOM_TIMES * decoder.pending_bytes()).min(input.len()) + 64 * 1024 + 1024;
-        assert!(decoder.memory_bytes() <= room, "{} > {room}", decoder.memory_bytes());
+        let allowed =
+            (RESERVE_FACTOR * decoder.pending_bytes()).min(input.len()) + 64 * 1024 + 1024;
+        assert!(decoder.memory_bytes() <= allowed, "{} > {allowed}", decoder.memory_bytes());
     }
     assert_eq!(got, LEN);
     assert_eq!(decoder.pending_bytes(), 0);
@@ -340,7 +341,7 @@ fn any_garbage() -> impl Strategy<Value = Vec<u8>> {
     prop::collection::vec(token, 0..40).prop_map(|tokens| tokens.concat())
 }
 
-/// Cuts `input` into pieces of the lengths given, over and over.
+/// Splits `input` into pieces, cycling through `lens`.
 fn cut<'a>(mut input: &'a [u8], lens: &[usize]) -> Vec<&'a [u8]> {
     let mut pieces = Vec::new();
     for &len in lens.iter().cycle() {
@@ -358,7 +359,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn commands_survive_any_cut(
+    fn commands_survive_any_chunking(
         sent in prop::collection::vec((any_command(), prop::bool::weighted(0.2)), 0..12),
         lens in prop::collection::vec(1usize..300, 1..8),
         breaks in prop::collection::vec(any::<bool>(), 1..8),
@@ -394,7 +395,7 @@ proptest! {
     }
 
     #[test]
-    fn garbage_gives_the_same_however_cut(
+    fn garbage_decodes_alike_in_any_chunking(
         input in any_garbage(),
         lens in prop::collection::vec(1usize..30, 1..8),
     ) {
@@ -403,15 +404,15 @@ proptest! {
         prop_assert_eq!(whole, pieces);
     }
 
-    /// The straight way accepts nothing that the full parser reads differently.
+    /// The fast path accepts nothing that the full parser reads differently.
     #[test]
-    fn the_straight_way_agrees(input in any_garbage(), authenticated: bool) {
+    fn the_fast_path_agrees_with_the_full_parser(input in any_garbage(), authenticated: bool) {
         let limits = Limits { authenticated, ..Limits::default() };
         let mut args = Args::new();
         if let Some(used) = parse_plain(&input, limits.plain(), &mut args) {
             let mut partial = Partial::default();
             prop_assert_eq!(partial.parse(&input, &limits), Ok(Some(used)));
-            let flow = partial.hand_over(&input[..used], &mut |full: &[&[u8]]| {
+            let flow = partial.deliver(&input[..used], &mut |full: &[&[u8]]| {
                 if full == args.as_slice() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             });
             prop_assert!(flow.is_continue());

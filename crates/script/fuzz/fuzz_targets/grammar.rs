@@ -1,9 +1,9 @@
-//! Lua from any bytes. The text is always valid, and made of what C code finds hard: numbers at the
-//! ends of their ranges, tables that change while they are walked over, errors and coroutines within
-//! callbacks, memory that runs out anywhere.
+//! Generates valid Lua from arbitrary bytes. It targets the weak spots of C code: extreme numbers,
+//! tables modified during iteration, errors and coroutines inside callbacks, and allocation
+//! failures.
 
-/// What stands for each `$X` in the others. The first of each needs nothing further: it is taken once
-/// the bytes are used up, or the text nests deep enough.
+/// The productions of each `$X`. The first of each terminates; it is chosen once the input is
+/// exhausted or the nesting is too deep.
 const RULES: &[(u8, &[&str])] = &[
     (b'S', STATEMENTS),
     (b'E', EXPRESSIONS),
@@ -217,12 +217,12 @@ const FUNCTIONS: &[&str] = &[
     "redis.acl_check_cmd",
 ];
 
-/// Rules within rules.
+/// The maximum nesting of productions.
 const DEPTH_MAX: usize = 12;
 
 const TEXT_BYTES_MAX: usize = 16 << 10;
 
-/// The script that `bytes` choose.
+/// Generates the script that `bytes` select.
 pub(crate) fn script(bytes: &[u8]) -> String {
     let mut text =
         String::from("local a, b, c, d, e, f, t, s = 1, 'x', {}, ARGV, type, 0, {}, ''\n");
@@ -237,7 +237,7 @@ pub(crate) fn script(bytes: &[u8]) -> String {
 
 fn write(rule: u8, depth: usize, bytes: &mut impl Iterator<Item = u8>, text: &mut String) {
     if rule == b'D' {
-        // A text within a text needs brackets of its own.
+        // Nested long strings need brackets of different levels.
         return text.extend(std::iter::repeat_n('=', depth));
     }
     let found = RULES.iter().find(|(name, _)| *name == rule);

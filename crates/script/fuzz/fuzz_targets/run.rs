@@ -1,8 +1,8 @@
-//! No script breaks the engine, whatever it does and wherever its memory ends.
-//! `cargo +nightly fuzz run run` in `crates/script`.
+//! No script corrupts the engine, wherever it runs out of memory. Run `cargo +nightly fuzz run run`
+//! in `crates/script`.
 //!
-//! The engine is C: `CFLAGS` with `-fsanitize=address` has the sanitizer watch that part too, and with
-//! `-include …/fuzz/strict.h` it collects garbage and moves its stacks as often as it can.
+//! The engine is written in C. Add `-fsanitize=address` to `CFLAGS` to instrument it too, and
+//! `-include …/fuzz/strict.h` to stress garbage collection and stack reallocation.
 
 #![no_main]
 

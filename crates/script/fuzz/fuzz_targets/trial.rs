@@ -1,10 +1,10 @@
-//! One engine that runs whatever it is given, and must be sound after each script.
+//! Runs generated scripts on one engine and checks that it is intact after each.
 
 use crate::grammar;
 use quorate_resp::{Proto, Reply};
 use quorate_script::{CallError, Engine, Host, Limits, Run, RunError};
 
-/// Answers what it is asked to answer.
+/// A host that echoes commands or returns canned replies.
 struct Echo;
 
 impl Host for Echo {
@@ -31,14 +31,14 @@ impl Host for Echo {
     fn log(&mut self, _: u8, _: &[u8]) {}
 }
 
-/// Runs the scripts of one test after another.
+/// An engine that is reused across fuzz inputs.
 pub(crate) struct Trial {
     engine: Engine,
-    /// What [`SOUND`] returns at first.
+    /// The reply of [`SOUND`] on a fresh engine.
     sound: Vec<u8>,
 }
 
-/// Returns what no script may change.
+/// A script whose result no other script may affect.
 const SOUND: &str =
     "local n = 0 for _ in pairs(_G) do n = n + 1 end return {n, #ARGV, #('x'):rep(9)}";
 
@@ -54,8 +54,8 @@ impl Default for Trial {
 }
 
 impl Trial {
-    /// Runs the script that `bytes` choose. The first says how much memory it has, so that it runs out
-    /// in the middle of anything.
+    /// Runs the script that `bytes` select. The first byte sets the memory limit, so that
+    /// allocations fail at arbitrary points.
     pub(crate) fn run(&mut self, bytes: &[u8]) {
         let (&memory, rest) = bytes.split_first().unwrap_or((&0, &[]));
         let limits = Limits { memory_bytes: (4 << 10) << (memory % 11), ..LIMITS };

@@ -1,7 +1,6 @@
-//! The family `backup`: what clients notice of a backup, and how long it takes to make and to restore.
+//! The `backup` family: a backup's impact on clients, and the time to create and restore it.
 //!
-//! The backup is a directory on the disk that the node writes to, so the two are in each other's way as
-//! much as they can be.
+//! The repository is on the node's own disk, the worst case for contention.
 
 use std::fs;
 use std::path::Path;
@@ -13,24 +12,24 @@ use super::client::load_large;
 use super::drive::{Action, Driven, Driver};
 use super::families::Plan;
 use super::report::{Cell, Competitor, Metric, Section, grouped};
-use super::servers::{Promise, Server, System, launch, log_tail};
+use super::servers::{Guarantee, Server, System, launch, log_tail};
 use super::session::Protocol;
 use super::stats::{Better, summary};
 use crate::Outcome;
 
 const CLIENTS: usize = 16;
-/// Clients write to so many of the keys: what is backed up stays large.
+/// Clients overwrite only this many keys, so the data set stays large.
 const WRITTEN_KEYS: u64 = 10_000;
-/// Figures are medians of so long.
+/// The sampling interval. Figures are medians over the samples.
 const SLICE: Duration = Duration::from_secs(1);
-/// So many of them, where nothing ends by itself. Changes are written every ten seconds.
+/// Samples of an open-ended phase. The log is archived every ten seconds.
 const SLICES: usize = 12;
-/// Until whoever follows has gone on.
+/// Time for `backup follow` to start up.
 const SETTLE: Duration = Duration::from_secs(3);
 
 const WORKS: [&str; 3] = ["no backup", "while one is made", "while changes follow"];
 
-/// Backs up a node that serves, and restores it.
+/// Backs up a node under load, then restores it.
 pub(crate) fn backup(plan: &Plan<'_>) -> Outcome<Section> {
     let values = plan.scaled(plan.values);
     let program = &plan.programs.subject;
@@ -45,7 +44,7 @@ pub(crate) fn backup(plan: &Plan<'_>) -> Outcome<Section> {
     for round in 0..plan.runs {
         let at = format!("round {}/{}", round + 1, plan.runs);
         plan.progress("backup", &format!("{at}: loading {values} values"));
-        let system = System::steady(program, Promise::Synced);
+        let system = System::steady(program, Guarantee::Synced);
         let server = Server::start(&system, plan.run_directory)?;
         load_large(server.port, values)?;
         let home = plan.run_directory.join(format!("backup-{round}"));
@@ -98,7 +97,7 @@ pub(crate) fn backup(plan: &Plan<'_>) -> Outcome<Section> {
         ],
         systems: vec![Competitor {
             name: program.name.clone(),
-            promise: Promise::Synced.words(),
+            guarantee: Guarantee::Synced.words(),
             equal: true,
         }],
         cells,
@@ -115,27 +114,27 @@ fn median(values: &[f64]) -> f64 {
     summary(values).map_or(f64::NAN, |summary| summary.median)
 }
 
-/// What clients see, second by second; as long as `beside` runs, if there is that.
-fn slices(driver: &mut Driver, mut beside: Option<&mut Child>) -> Outcome<Vec<Driven>> {
+/// Samples the load until `background` exits, or [`SLICES`] times if there is no such process.
+fn slices(driver: &mut Driver, mut background: Option<&mut Child>) -> Outcome<Vec<Driven>> {
     let mut slices = Vec::new();
     loop {
         let slice = driver.run(Action::Put, WRITTEN_KEYS, SLICE)?;
-        match &mut beside {
+        match &mut background {
             Some(child) => match child.try_wait() {
                 Ok(None) => slices.push(slice),
-                // The last one was beside it for a part only, which is better than none.
+                // The last sample overlaps the process only partly; use it if there is no other.
                 _ if slices.is_empty() => return Ok(vec![slice]),
                 _ => return Ok(slices),
             },
             None => slices.push(slice),
         }
-        if beside.is_none() && slices.len() == SLICES {
+        if background.is_none() && slices.len() == SLICES {
             return Ok(slices);
         }
     }
 }
 
-/// Starts `quorate backup VERB` or `quorate restore` with what they need.
+/// Starts `quorate backup VERB` or `quorate restore`.
 fn run(program: &Path, port: u16, words: &[&str], home: &Path) -> Outcome<Child> {
     let path = |name: &str| home.join(name).display().to_string();
     let mut words: Vec<String> = words.iter().map(|&word| word.to_owned()).collect();

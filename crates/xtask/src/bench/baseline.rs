@@ -1,7 +1,7 @@
-//! A server without any work: each command gets an answer of the right shape, and nothing is kept.
+//! A no-op server: it sends replies of the right shape and stores nothing.
 //!
-//! What the load generator reaches against it is the most that it reaches against any server of
-//! one thread. It runs as a process of its own, as the servers do that it is compared with.
+//! It shows the load generator's ceiling against a single-threaded server. It runs as a separate
+//! process, like the servers that it is compared with.
 
 use std::net::Ipv4Addr;
 use std::sync::LazyLock;
@@ -15,12 +15,11 @@ use super::client::VALUE_BYTES;
 use super::session::block_on;
 use crate::Outcome;
 
-/// What one read takes from a socket at most.
 const READ_BYTES: usize = 64 << 10;
 /// The 100 elements that LRANGE is asked for.
 static LIST: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let mut list = Vec::new();
-    // An array of strings looks the same in a command and in an answer.
+    // An array of strings has the same encoding in requests and replies.
     write_request(&mut list, &[b"VXK".as_slice(); 100]);
     list
 });
@@ -32,7 +31,7 @@ pub(crate) fn serve(port: u16) -> Outcome<()> {
         loop {
             let (stream, _) = listener.accept().await?;
             stream.set_nodelay(true)?;
-            // A client that has gone is no failure.
+            // A client disconnect is not an error.
             spawn_local(async { drop(answer(stream).await) });
         }
     };
@@ -74,7 +73,7 @@ async fn answer(stream: TcpStream) -> std::io::Result<()> {
     }
 }
 
-/// The name of the first command and what follows it, if it is whole.
+/// Returns the first command's name and the remaining input, if the command is complete.
 fn command(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (arguments, mut rest) = number(bytes.strip_prefix(b"*")?)?;
     let mut name = None;
@@ -86,7 +85,7 @@ fn command(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((name?, rest))
 }
 
-/// A number that ends its line, and what follows it.
+/// Parses a number and its CRLF, and returns it with the remaining input.
 fn number(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let end = bytes.iter().position(|byte| *byte == b'\r')?;
     let digits = std::str::from_utf8(&bytes[..end]).ok()?;

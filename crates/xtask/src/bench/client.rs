@@ -1,4 +1,4 @@
-//! A blocking client: enough to ask a server a question, load it and poll it.
+//! A minimal blocking client for querying, loading and polling a server.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -13,7 +13,6 @@ use crate::Outcome;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Writes in flight on one connection of the loader.
 const LOAD_BATCH: u64 = 512;
-/// Most bytes of replies that are read at once.
 const READ_BYTES: usize = 64 << 10;
 /// Connections of the loader.
 const LOAD_CONNECTIONS: u64 = 4;
@@ -90,12 +89,12 @@ pub(crate) fn load(port: u16, count: u64) -> Outcome<()> {
     load_repeated(port, count, 1)
 }
 
-/// The same with values of a kibibyte.
+/// Like [`load`], with values of 1 KiB.
 pub(crate) fn load_large(port: u16, count: u64) -> Outcome<()> {
     load_repeated(port, count, 1024 / VALUE_BYTES)
 }
 
-/// The same with each value so many times over.
+/// Like [`load`], with each value repeated `times` times.
 fn load_repeated(port: u16, count: u64, times: usize) -> Outcome<()> {
     let share = count.div_ceil(LOAD_CONNECTIONS);
     let loaders: Vec<_> = (0..LOAD_CONNECTIONS)

@@ -17,30 +17,30 @@ use super::report::{Cell, Competitor, Goal, Metric, Section, grouped};
 use super::stats::{Better, order};
 use crate::Outcome;
 
-/// Keys loaded before.
+/// Keys that are preloaded.
 const KEYS: u64 = 100_000;
 /// Clients that load them.
 const FILLING_CLIENTS: usize = 256;
 /// How long a run lasts, and the warm-up before the first round.
 const RUN: Duration = Duration::from_millis(3000);
 const WARM_UP: Duration = Duration::from_millis(1000);
-/// The same in a smoke test.
+/// The duration of both in a smoke test.
 const QUICK_RUN: Duration = Duration::from_millis(400);
-/// What the clusters promise.
-pub(crate) const PROMISE: &str =
+/// The guarantee that both clusters give.
+pub(crate) const GUARANTEE: &str =
     "a write is on the disks of two of three nodes before its reply, and a read sees it";
-/// How many times etcd's p99 should be ours.
+/// The target ratio of etcd's p99 to Quorate's.
 const P99_WANTED: f64 = 3.0;
 
 /// A row of a table.
 struct Work {
     name: String,
-    /// What is compared: a cluster, by its place, and what its clients do.
+    /// The sides to compare: a cluster's index and its clients' action.
     sides: Vec<(usize, Action)>,
     clients: usize,
-    /// Clients share connections, one a node.
+    /// Whether clients share one connection per node.
     shared: bool,
-    /// Metrics, and how many times better than the second side the first should be in them.
+    /// Target ratios of the first side over the second, by metric.
     wanted: Vec<(usize, f64)>,
 }
 
@@ -71,7 +71,7 @@ pub(crate) fn cluster(plan: &Plan<'_>) -> Outcome<Section> {
     fill(plan, section("cluster", "Three nodes", method, systems), &products, &works)
 }
 
-/// What a read costs more at a node that does not lead its key.
+/// Measures the extra cost of a read at a node that does not lead the key.
 pub(crate) fn forwarding(plan: &Plan<'_>) -> Outcome<Section> {
     let work = |clients| Work {
         name: work_name("GET", clients),
@@ -87,7 +87,7 @@ pub(crate) fn forwarding(plan: &Plan<'_>) -> Outcome<Section> {
     fill(plan, section, &[Product::Quorate(&plan.programs.subject)], &[work(64), work(256)])
 }
 
-/// What keys in two shards cost more than keys in one.
+/// Measures the extra cost of keys in two shards over keys in one.
 pub(crate) fn spans(plan: &Plan<'_>) -> Outcome<Section> {
     let verbs = [("MSET", Verb::Mset), ("MULTI, SET, SET, EXEC", Verb::Exec), ("MGET", Verb::Mget)];
     let mut works = Vec::new();
@@ -122,9 +122,9 @@ fn section(
     Section { id, title, method, metrics: metrics(), systems, cells: Vec::new(), notes: Vec::new() }
 }
 
-/// Two ways to use the same cluster, as the report's reader sees them.
+/// Labels two ways of using one cluster for the report.
 fn variants(names: [&str; 2]) -> Vec<Competitor> {
-    names.map(|name| Competitor { name: name.into(), promise: PROMISE, equal: true }).into()
+    names.map(|name| Competitor { name: name.into(), guarantee: GUARANTEE, equal: true }).into()
 }
 
 /// Starts and loads a cluster of each product, and measures all workloads.
@@ -173,9 +173,9 @@ fn metrics() -> Vec<Metric> {
     metrics
 }
 
-/// A cluster as the report's reader sees it.
+/// Labels a cluster for the report.
 pub(crate) fn competitor(product: Product<'_>) -> Competitor {
-    Competitor { name: product.name(), promise: PROMISE, equal: true }
+    Competitor { name: product.name(), guarantee: GUARANTEE, equal: true }
 }
 
 fn measure(
@@ -245,7 +245,7 @@ fn measure(
     })
 }
 
-/// One run: what it measured, and the generator's CPU for a request in microseconds.
+/// Runs once. Returns the sample and the generator's CPU per request in microseconds.
 fn run_once(
     cluster: &mut Cluster<'_>,
     driver: &mut Driver,
@@ -255,7 +255,7 @@ fn run_once(
 ) -> Outcome<(Sample, f64)> {
     cluster.check_alive()?;
     if matches!(action, Action::GetLed(_)) {
-        // They may have moved since the last run.
+        // Leaders may have moved since the last run.
         driver.learn_leaders(&cluster.ports())?;
     }
     let own_pid = std::process::id();

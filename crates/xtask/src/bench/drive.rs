@@ -17,8 +17,8 @@ use super::leaders::Leaders;
 use super::session::{Protocol, Session, runtime};
 use crate::Outcome;
 
-/// Room for latencies that a client starts with.
-const LATENCIES_ROOM: usize = 4096;
+/// The initial capacity of a client's latency vector.
+const LATENCIES_CAPACITY: usize = 4096;
 
 /// What the clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,13 +27,13 @@ pub(crate) enum Action {
     Put,
     /// Read a random key, which must be there.
     Get,
-    /// The same among the keys that the client's node leads, or among the others.
+    /// Read a key that the client's node leads (`true`) or does not lead (`false`).
     GetLed(bool),
-    /// Do something to two keys at once.
+    /// Access two keys atomically.
     Both(Verb, Place),
 }
 
-/// What is done to two keys.
+/// The operation on two keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verb {
     Mset,
@@ -42,16 +42,16 @@ pub(crate) enum Verb {
     Exec,
 }
 
-/// Where two keys lie.
+/// The placement of two keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
     /// A common tag puts them together.
     OneShard,
-    /// In two shards, one time in so many as there are shards in one.
+    /// Untagged keys, which share a shard only by chance.
     TwoShards,
 }
 
-/// What a run measured.
+/// The results of a run.
 #[derive(Debug)]
 pub(crate) struct Driven {
     pub(crate) requests: u64,
@@ -63,7 +63,7 @@ pub(crate) struct Driven {
 /// Connected clients.
 pub(crate) struct Driver {
     runtime: Runtime,
-    /// What serves connections that clients share.
+    /// The tasks that drive shared connections.
     tasks: LocalSet,
     clients: Vec<Client>,
 }
@@ -71,7 +71,7 @@ pub(crate) struct Driver {
 struct Client {
     /// One, or one to each node.
     sessions: Vec<Session>,
-    /// The node of the first.
+    /// The node of the first session.
     node: usize,
     /// Which node leads a key, if the client knows it; else it takes its sessions in turn.
     leaders: Option<Rc<Leaders>>,
@@ -82,12 +82,11 @@ struct Client {
 #[derive(Clone)]
 enum Until {
     Time(Instant),
-    /// So many keys from 0 are stored, by all clients together.
+    /// When all clients together have stored this many keys.
     Stored(Rc<Cell<u64>>, u64),
 }
 
 impl Driver {
-    /// Connects so many clients.
     pub(crate) fn connect(protocol: Protocol, ports: &[u16], clients: usize) -> Outcome<Self> {
         let runtime = runtime()?;
         let tasks = LocalSet::new();
@@ -96,7 +95,7 @@ impl Driver {
         Ok(Self { runtime, tasks, clients })
     }
 
-    /// Tells the clients which node leads which key, for [`Action::GetLed`].
+    /// Fetches the slot map for [`Action::GetLed`].
     pub(crate) fn learn_leaders(&mut self, ports: &[u16]) -> Outcome<()> {
         let leaders = Rc::new(Leaders::ask(ports).map_err(|e| format!("no leaders: {e}"))?);
         self.clients.iter_mut().for_each(|client| client.leaders = Some(Rc::clone(&leaders)));
@@ -108,7 +107,7 @@ impl Driver {
         self.drive(Action::Put, &Until::Stored(Rc::new(Cell::new(0)), count), count).map(|_| ())
     }
 
-    /// Works on keys `0..keys` for so long. Ends at the first failure.
+    /// Runs `action` on keys `0..keys` for `time`. Stops at the first failure.
     pub(crate) fn run(&mut self, action: Action, keys: u64, time: Duration) -> Outcome<Driven> {
         self.drive(action, &Until::Time(Instant::now() + time), keys)
     }
@@ -145,7 +144,7 @@ impl Driver {
     }
 }
 
-/// Where the given percentage of sorted nanoseconds is reached, in milliseconds.
+/// Returns a percentile of sorted nanoseconds, in milliseconds.
 fn percentile_ms(sorted: &[u64], percent: usize) -> f64 {
     let rank = (sorted.len() * percent).div_ceil(100).max(1);
     sorted.get(rank - 1).map_or(0.0, |nanos| *nanos as f64 / 1e6)
@@ -188,9 +187,9 @@ async fn connect(
 }
 
 impl Client {
-    /// Sends one request after another; the nanoseconds that each took.
+    /// Sends requests sequentially and returns their latencies in nanoseconds.
     async fn work(mut self, action: Action, until: Until, keys: u64) -> Outcome<(Self, Vec<u64>)> {
-        let mut latencies = Vec::with_capacity(LATENCIES_ROOM);
+        let mut latencies = Vec::with_capacity(LATENCIES_CAPACITY);
         let mut start = Instant::now();
         loop {
             let index = match &until {

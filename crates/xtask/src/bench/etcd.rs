@@ -1,4 +1,4 @@
-//! The little of etcd's gRPC that the load needs: `KV/Put`, `KV/Range`, `Maintenance/Status`.
+//! A minimal etcd gRPC client: `KV/Put`, `KV/Range` and `Maintenance/Status`.
 //!
 //! A call is an HTTP/2 request whose body is one message, framed as
 //!
@@ -20,26 +20,26 @@ use tokio::net::TcpStream;
 
 use super::session::Failure;
 
-/// Bytes that the server may send on a connection before it waits for us.
+/// The HTTP/2 flow-control window.
 const WINDOW_BYTES: u32 = 4 << 20;
-/// The length of a message's frame.
+/// The length of a message's frame header.
 const PREFIX: usize = 5;
 
-/// A share of one connection. Shares are used side by side, each a stream at a time.
+/// A handle to a connection. Clones run concurrently, each with one stream at a time.
 #[derive(Clone)]
 pub(crate) struct EtcdSession {
     sender: SendRequest<Bytes>,
     heads: Rc<Heads>,
 }
 
-/// The head of each call, made once for a connection.
+/// The request headers of each method, built once per connection.
 struct Heads {
     put: Request<()>,
     range: Request<()>,
     status: Request<()>,
 }
 
-/// What a member says of itself.
+/// A member's status.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Status {
     pub(crate) member: u64,
@@ -50,13 +50,13 @@ pub(crate) struct Status {
 }
 
 impl EtcdSession {
-    /// Greets the server; a task of the current runtime serves the connection from here on.
+    /// Performs the handshake and spawns a task that drives the connection.
     pub(crate) async fn new(stream: TcpStream, port: u16) -> io::Result<Self> {
         let mut settings = client::Builder::new();
         settings.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
         let (sender, connection) = settings.handshake(stream).await.map_err(io::Error::other)?;
         tokio::spawn(async move {
-            // The end of the connection is seen by whoever waits for an answer.
+            // Pending calls observe a closed connection themselves.
             let _ = connection.await;
         });
         let call = |method: &str| {
@@ -107,7 +107,7 @@ impl EtcdSession {
         let mut answer = Vec::new();
         while let Some(chunk) = body.data().await {
             let chunk = chunk.map_err(failed)?;
-            // Fails only for a stream that is over.
+            // Fails only if the stream is closed.
             let _ = body.flow_control().release_capacity(chunk.len());
             answer.extend_from_slice(&chunk);
         }
@@ -121,7 +121,7 @@ impl EtcdSession {
     }
 }
 
-/// Whether the call succeeded, by the trailers of gRPC. A failed one may have been proposed.
+/// Checks the gRPC status in the trailers. A failed call may still have been proposed.
 fn check(trailers: &HeaderMap) -> Result<(), Failure> {
     let text = |name| trailers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
     match text("grpc-status") {
@@ -160,7 +160,7 @@ enum Field<'a> {
     Bytes(&'a [u8]),
 }
 
-/// The first field of this number; `None` if there is none, or the message is no such.
+/// Returns the first field with this number; `None` if it is absent or the message is malformed.
 fn field(message: &[u8], wanted: u64) -> Option<Field<'_>> {
     let mut rest = message;
     while !rest.is_empty() {

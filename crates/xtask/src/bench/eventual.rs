@@ -1,5 +1,5 @@
-//! The family `eventual`: three copies of an eventual space far apart, beside one node alone and beside Redis
-//! with two replicas as far away.
+//! The `eventual` family: three distant replicas of an eventual space, compared with a standalone
+//! node and with Redis and two equally distant replicas.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -13,20 +13,20 @@ use super::growth::Nodes;
 use super::machine::CpuTime;
 use super::relay::Relay;
 use super::report::{Cell, Competitor, Metric, Section, grouped};
-use super::servers::{Program, Promise, Server, System};
+use super::servers::{Guarantee, Program, Server, System};
 use super::session::Protocol;
 use super::stats::{Better, order, summary};
 use crate::Outcome;
 
-/// From one region to another; a round trip takes twice as long.
+/// The one-way delay between regions.
 const DELAY: Duration = Duration::from_millis(40);
 const KEYS: u64 = 100_000;
 const CHANGED_KEYS: u64 = 1_000_000;
 const TIME: Duration = Duration::from_secs(4);
-/// Writes of which it is measured when they show elsewhere.
+/// Writes whose replication lag is measured.
 const PROBES: u64 = 50;
 const POLL: Duration = Duration::from_millis(1);
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 const WORKS: [(&str, Action, usize); 3] = [
     ("SET 64 B, 1 client", Action::Put, 1),
@@ -36,7 +36,7 @@ const WORKS: [(&str, Action, usize); 3] = [
 
 /// One of the systems, running.
 enum Setup<'a> {
-    Copies(Nodes<'a>),
+    Eventual(Nodes<'a>),
     /// The first takes the writes, and the others follow it through the relay.
     Servers(Vec<Server>, Option<Relay>),
 }
@@ -60,7 +60,7 @@ pub(crate) fn eventual(plan: &Plan<'_>) -> Outcome<Section> {
             let at = format!("round {}/{}: {}", round + 1, plan.runs, names[system]);
             plan.progress("eventual", &at);
             let setup = match (system, redis) {
-                (0, _) => Setup::copies(plan, round)?,
+                (0, _) => Setup::eventual(plan, round)?,
                 (2, Some(redis)) => Setup::servers(plan, redis, 2)?,
                 _ => Setup::servers(plan, subject, 0)?,
             };
@@ -77,9 +77,9 @@ pub(crate) fn eventual(plan: &Plan<'_>) -> Outcome<Section> {
             }
             if ports.len() > 1 {
                 lags[system][0].push(visible_after_ms(&ports)?);
-                setup.cut(true);
+                setup.set_partitioned(true);
                 load(ports[0], changed)?;
-                setup.cut(false);
+                setup.set_partitioned(false);
                 lags[system][1].push(wait_for_keys(&ports, changed)?);
             }
         }
@@ -93,7 +93,7 @@ pub(crate) fn eventual(plan: &Plan<'_>) -> Outcome<Section> {
             summary(equal)?.median
         ))
     };
-    let promise = Promise::Synced.words();
+    let guarantee = Guarantee::Synced.words();
     Ok(Section {
         id: "eventual",
         title: "Eventual spaces",
@@ -113,31 +113,34 @@ pub(crate) fn eventual(plan: &Plan<'_>) -> Outcome<Section> {
             },
         ],
         notes: names.iter().zip(&lags).filter_map(note).collect(),
-        systems: names.into_iter().map(|name| Competitor { name, promise, equal: true }).collect(),
+        systems: names
+            .into_iter()
+            .map(|name| Competitor { name, guarantee, equal: true })
+            .collect(),
         cells,
     })
 }
 
 impl<'a> Setup<'a> {
-    fn copies(plan: &Plan<'a>, round: usize) -> Outcome<Self> {
+    fn eventual(plan: &Plan<'a>, round: usize) -> Outcome<Self> {
         let directory = plan.run_directory.join(format!("eventual-{round}"));
-        let mut nodes = Nodes::start_apart(&plan.programs.subject, directory, Some(DELAY))?;
+        let mut nodes = Nodes::start_with_delay(&plan.programs.subject, directory, Some(DELAY))?;
         nodes.grow_to(3)?;
         let create = "QUORATE SPACE CREATE keys PREFIX key: CONSISTENCY eventual";
         nodes.ask(0, &Vec::from_iter(create.split(' ')))?;
         nodes.grow_to(3)?;
-        Ok(Self::Copies(nodes))
+        Ok(Self::Eventual(nodes))
     }
 
     fn servers(plan: &Plan<'_>, program: &Program, replicas: usize) -> Outcome<Self> {
         let start =
-            |_| Server::start(&System::steady(program, Promise::Synced), plan.run_directory);
+            |_| Server::start(&System::steady(program, Guarantee::Synced), plan.run_directory);
         let servers = (0..=replicas).map(start).collect::<Outcome<Vec<_>>>()?;
         if replicas == 0 {
             return Ok(Self::Servers(servers, None));
         }
         let relay = Relay::start(servers[0].port, DELAY)?;
-        // As much as copies keep for each other, and no pause before a whole data set is sent.
+        // Match Quorate's backlog, and start a full sync without delay.
         ask(servers[0].port, &["CONFIG", "SET", "repl-backlog-size", "256mb"])?;
         ask(servers[0].port, &["CONFIG", "SET", "repl-diskless-sync-delay", "0"])?;
         for replica in &servers[1..] {
@@ -152,20 +155,24 @@ impl<'a> Setup<'a> {
 
     fn ports_and_first_pid(&self) -> (Vec<u16>, u32) {
         match self {
-            Self::Copies(nodes) => (nodes.ports(), nodes.pids().next().expect("there are three")),
+            Self::Eventual(nodes) => (nodes.ports(), nodes.pids().next().expect("there are three")),
             Self::Servers(all, _) => (all.iter().map(|it| it.port).collect(), all[0].pid()),
         }
     }
 
-    fn cut(&self, is_cut: bool) {
+    fn set_partitioned(&self, is_partitioned: bool) {
         match self {
-            Self::Copies(nodes) => nodes.relays.iter().for_each(|relay| relay.cut(is_cut)),
-            Self::Servers(_, relay) => relay.iter().for_each(|relay| relay.cut(is_cut)),
+            Self::Eventual(nodes) => {
+                nodes.relays.iter().for_each(|relay| relay.set_partitioned(is_partitioned))
+            }
+            Self::Servers(_, relay) => {
+                relay.iter().for_each(|relay| relay.set_partitioned(is_partitioned))
+            }
         }
     }
 }
 
-/// The median time from the reply to a write at the first until the second shows it.
+/// Returns the median time from a write's reply at the first node until the second has it.
 fn visible_after_ms(ports: &[u16]) -> Outcome<f64> {
     let (key, mut times) = (super::client::key(0), Vec::new());
     let mut there = Client::connect(ports[1]).map_err(|error| error.to_string())?;
@@ -180,7 +187,7 @@ fn visible_after_ms(ports: &[u16]) -> Outcome<f64> {
     Ok(summary(&times).map_or(f64::NAN, |times| times.median))
 }
 
-/// Seconds until all have so many keys.
+/// Waits until every node has `keys` keys, and returns the seconds taken.
 fn wait_for_keys(ports: &[u16], keys: u64) -> Outcome<f64> {
     wait_until("the keys do not arrive", || {
         thread::sleep(20 * POLL);
@@ -188,11 +195,11 @@ fn wait_for_keys(ports: &[u16], keys: u64) -> Outcome<f64> {
     })
 }
 
-/// Seconds until something is true.
+/// Polls `is_true` and returns the seconds taken.
 fn wait_until(complaint: &str, mut is_true: impl FnMut() -> Outcome<bool>) -> Outcome<f64> {
     let begun = Instant::now();
     while !is_true()? {
-        if begun.elapsed() > PATIENCE {
+        if begun.elapsed() > TIMEOUT {
             return Err(complaint.into());
         }
         thread::sleep(POLL);

@@ -1,5 +1,5 @@
-//! The family `failover`: how long nobody can write after the leader is killed, and whether
-//! anything acknowledged is lost.
+//! The `failover` family: write downtime after the leader is killed, and whether any acknowledged
+//! write is lost.
 //!
 //! ```text
 //!   load ──────┬─────────────── 3 s and more ──────────────┬──── 2 s ────┬── stop, catch up
@@ -7,11 +7,10 @@
 //!           node that leads most
 //! ```
 //!
-//! The keyspace is cut into [`REGIONS`] equal ranges of hash slots, which are the shards of
-//! Quorate's default space; etcd, which has no shards, gets the same keys. A region's *gap* is the
-//! longest time between two acknowledgements in it. Each region has a client on each node, which
-//! writes there and nowhere else, so that a region without a leader keeps no other from being
-//! written to.
+//! The keyspace is divided into [`RANGES`] equal slot ranges, the shards of Quorate's default
+//! space; etcd, which has no shards, gets the same keys. A range's *gap* is the longest time
+//! between two acknowledgements in it. Each range has a dedicated client on each node, so a
+//! leaderless range does not block writes to the others.
 //!
 //! A client that is refused, or has no answer within [`GIVE_UP`], goes to the next node with a
 //! new connection. It returns to its own when the next load starts.
@@ -32,26 +31,26 @@ use super::session::{Failure, Protocol, Session, runtime};
 use super::stats::{Better, order};
 use crate::Outcome;
 
-/// Ranges of slots: Quorate's default space has so many shards.
-pub(crate) const REGIONS: usize = 16;
+/// Slot ranges: the number of shards in Quorate's default space.
+pub(crate) const RANGES: usize = 16;
 const SLOTS: u16 = 16_384;
-/// Leaders killed of each system.
+/// Kills per system.
 const KILLS: usize = 10;
 const QUICK_KILLS: usize = 2;
 /// How long writes go on before the kill.
 const BEFORE: Duration = Duration::from_secs(1);
-/// How long a killed node stays away, at least, and how long every region may take.
+/// The minimum downtime of a killed node, and the timeout for all ranges to recover.
 const AWAY: Duration = Duration::from_secs(3);
 const AWAY_MAX: Duration = Duration::from_secs(60);
-/// How long writes go on after it was started again.
+/// How long writes continue after the node restarts.
 const BACK: Duration = Duration::from_secs(2);
 /// How long a client waits for an answer.
 const GIVE_UP: Duration = Duration::from_millis(250);
-/// How long a client rests after an answer, and before it tries the next node.
+/// A client's pause after a reply, and before it tries the next node.
 const REST: Duration = Duration::from_millis(10);
-/// How often a question of the last check is repeated.
+/// Attempts per read in the final check.
 const CHECK_TRIES: usize = 50;
-/// What the project wants.
+/// The target for the longest gap.
 const WANTED_MS: f64 = 600.0;
 
 /// Kills leaders under load.
@@ -61,7 +60,7 @@ pub(crate) fn failover(plan: &Plan<'_>) -> Outcome<Section> {
     for product in Product::all(plan.programs) {
         plan.progress("failover", &format!("starting {}", product.name()));
         let cluster = Cluster::start(product, plan.run_directory, None)?;
-        trials.push(Trial { cluster, gaps: Vec::new(), books: Vec::new(), failed: None });
+        trials.push(Trial { cluster, gaps: Vec::new(), histories: Vec::new(), failed: None });
     }
     for round in 0..kills {
         for place in order(round, trials.len()) {
@@ -120,29 +119,29 @@ pub(crate) fn failover(plan: &Plan<'_>) -> Outcome<Section> {
 
 fn method(kills: usize) -> String {
     format!(
-        "The node that leads most of {REGIONS} shards is killed {kills} times. It stays away {} s \
+        "The node that leads most of {RANGES} shards is killed {kills} times. It stays away {} s \
          and catches up before the next kill. Meanwhile {} clients, {NODES} for each shard, write \
          new keys and counters every {} ms, and try the next node after an error or {} ms. \
          *Without writes* is the longest time between two acknowledged writes to a shard (etcd: \
          to the same range of keys), or to any. At the end all is read back.",
         AWAY.as_secs(),
-        NODES * REGIONS,
+        NODES * RANGES,
         REST.as_millis(),
         GIVE_UP.as_millis(),
     )
 }
 
-/// One system's part.
+/// One system's cluster and results.
 struct Trial<'a> {
     cluster: Cluster<'a>,
     /// The metrics of each kill.
     gaps: Vec<Option<Vec<f64>>>,
-    books: Vec<Book>,
+    histories: Vec<History>,
     failed: Option<String>,
 }
 
 impl Trial<'_> {
-    /// One kill and one return: the metrics in milliseconds.
+    /// Kills and restarts the leader once. Returns the metrics in milliseconds.
     fn kill_once(&mut self, round: usize) -> Outcome<Vec<f64>> {
         let cluster = &mut self.cluster;
         let load = Load::start(cluster.product.protocol(), cluster.ports(), round)?;
@@ -155,43 +154,43 @@ impl Trial<'_> {
         while !load.pulse.everywhere_since(killed) && load.pulse.now() < killed + micros(AWAY_MAX) {
             thread::sleep(REST);
         }
-        let [regions, all] = load.pulse.take_gaps();
+        let [ranges, all] = load.pulse.take_gaps();
         let recovered = load.pulse.everywhere_since(killed);
         cluster.restart(victim)?;
         thread::sleep(BACK);
         let [back, _] = load.pulse.take_gaps();
-        self.books.extend(load.stop()?);
+        self.histories.extend(load.stop()?);
         if !recovered {
             return Err(format!("no writes to some shard for {} s", AWAY_MAX.as_secs()));
         }
-        self.cluster.wait_until_whole(victim)?;
+        self.cluster.wait_until_caught_up(victim)?;
         let worst = |gaps: &[f64]| gaps.last().copied().unwrap_or(0.0);
-        Ok(vec![worst(&regions), regions[REGIONS / 2], worst(&all), worst(&back)])
+        Ok(vec![worst(&ranges), ranges[RANGES / 2], worst(&all), worst(&back)])
     }
 
     fn verdict(&self) -> Outcome<String> {
         let product = self.cluster.product;
-        read_back(product.protocol(), &self.cluster.ports(), &self.books, &product.name())
+        read_back(product.protocol(), &self.cluster.ports(), &self.histories, &product.name())
     }
 }
 
-/// Reads everything back: what became of the writes of the system with this `name`, in a sentence.
+/// Reads all writes back and summarises their outcomes in a sentence.
 pub(crate) fn read_back(
     protocol: Protocol,
     ports: &[u16],
-    books: &[Book],
+    histories: &[History],
     name: &str,
 ) -> Outcome<String> {
     let mut sum = Tally::default();
     let runtime = runtime()?;
     let tallies = runtime.block_on(LocalSet::new().run_until(async {
-        let mut by_client: BTreeMap<usize, Vec<Book>> = BTreeMap::new();
-        for (index, book) in books.iter().enumerate() {
-            by_client.entry(index % (NODES * REGIONS)).or_default().push(book.clone());
+        let mut by_client: BTreeMap<usize, Vec<History>> = BTreeMap::new();
+        for (index, history) in histories.iter().enumerate() {
+            by_client.entry(index % (NODES * RANGES)).or_default().push(history.clone());
         }
-        let check = |(client, books): (usize, Vec<Book>)| {
+        let check = |(client, histories): (usize, Vec<History>)| {
             let port = ports[client % ports.len()];
-            tokio::task::spawn_local(check(protocol, port, books))
+            tokio::task::spawn_local(check(protocol, port, histories))
         };
         let tasks: Vec<_> = by_client.into_iter().map(check).collect();
         let mut tallies = Vec::with_capacity(tasks.len());
@@ -206,8 +205,8 @@ pub(crate) fn read_back(
     Ok(sum.sentence(name))
 }
 
-/// When something was acknowledged, in each region and (the last entry) anywhere. Times are in
-/// microseconds since the start.
+/// The last acknowledgement and longest gap of each range and, in the last entry, overall. Times
+/// are in microseconds since the start.
 pub(crate) struct Pulse {
     started: Instant,
     last: Vec<AtomicU64>,
@@ -216,7 +215,7 @@ pub(crate) struct Pulse {
 
 impl Pulse {
     fn new() -> Self {
-        let zeros = || (0..=REGIONS).map(|_| AtomicU64::new(0)).collect();
+        let zeros = || (0..=RANGES).map(|_| AtomicU64::new(0)).collect();
         Self { started: Instant::now(), last: zeros(), gap: zeros() }
     }
 
@@ -224,9 +223,9 @@ impl Pulse {
         micros(self.started.elapsed())
     }
 
-    fn beat(&self, region: usize) {
+    fn beat(&self, range: usize) {
         let now = self.now();
-        for place in [region, REGIONS] {
+        for place in [range, RANGES] {
             let last = self.last[place].fetch_max(now, Ordering::SeqCst);
             self.gap[place].fetch_max(now.saturating_sub(last), Ordering::SeqCst);
         }
@@ -236,8 +235,8 @@ impl Pulse {
         self.last.iter().all(|last| last.load(Ordering::SeqCst) > time)
     }
 
-    /// The longest gaps since the last call, one that has not ended yet included, in
-    /// milliseconds: those of the regions, sorted, and that of all.
+    /// Returns the longest gaps since the last call in milliseconds, including open ones: sorted
+    /// per range, and overall.
     pub(crate) fn take_gaps(&self) -> [Vec<f64>; 2] {
         let now = self.now();
         let take = |(last, gap): (&AtomicU64, &AtomicU64)| {
@@ -245,7 +244,7 @@ impl Pulse {
             gap.swap(0, Ordering::SeqCst).max(open) as f64 / 1000.0
         };
         let mut gaps: Vec<f64> = self.last.iter().zip(&self.gap).map(take).collect();
-        let all = gaps.split_off(REGIONS);
+        let all = gaps.split_off(RANGES);
         gaps.sort_by(f64::total_cmp);
         [gaps, all]
     }
@@ -255,15 +254,15 @@ fn micros(duration: Duration) -> u64 {
     duration.as_micros() as u64
 }
 
-/// Clients at work on a thread of their own.
+/// Clients that write on a background thread.
 pub(crate) struct Load {
     pub(crate) pulse: Arc<Pulse>,
     stop: Arc<AtomicBool>,
-    thread: JoinHandle<Outcome<Vec<Book>>>,
+    thread: JoinHandle<Outcome<Vec<History>>>,
 }
 
 impl Load {
-    /// Starts clients that begin at all `ports` evenly. Keys of different rounds differ.
+    /// Starts clients, spread evenly over `ports`. Each round uses its own keys.
     pub(crate) fn start(protocol: Protocol, ports: Vec<u16>, round: usize) -> Outcome<Self> {
         let (pulse, stop) = (Arc::new(Pulse::new()), Arc::new(AtomicBool::new(false)));
         let tags = tags();
@@ -272,58 +271,58 @@ impl Load {
         let thread = thread::spawn(move || {
             runtime.block_on(LocalSet::new().run_until(async {
                 let mut tasks = Vec::new();
-                for index in 0..NODES * REGIONS {
+                for index in 0..NODES * RANGES {
                     let writer = Writer {
                         protocol,
                         ports: ports.clone(),
                         node: index % ports.len(),
-                        region: index / NODES,
+                        range: index / NODES,
                         pulse: Arc::clone(&thread_pulse),
                         stop: Arc::clone(&thread_stop),
-                        book: Book::new(&tags[index / NODES], index, round),
+                        history: History::new(&tags[index / NODES], index, round),
                     };
                     tasks.push(tokio::task::spawn_local(writer.work()));
                 }
-                let mut books = Vec::with_capacity(tasks.len());
+                let mut histories = Vec::with_capacity(tasks.len());
                 for task in tasks {
-                    books.push(task.await.map_err(|e| format!("a client failed: {e}"))?);
+                    histories.push(task.await.map_err(|e| format!("a client failed: {e}"))?);
                 }
-                Ok(books)
+                Ok(histories)
             }))
         });
         Ok(Self { pulse, stop, thread })
     }
 
-    /// Ends the clients; what they know.
-    pub(crate) fn stop(self) -> Outcome<Vec<Book>> {
+    /// Stops the clients and returns their histories.
+    pub(crate) fn stop(self) -> Outcome<Vec<History>> {
         self.stop.store(true, Ordering::SeqCst);
         self.thread.join().map_err(|_| "the load panicked".to_owned())?
     }
 }
 
-/// What became of a write.
+/// The outcome of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
-    /// It is there.
+    /// Applied.
     Acknowledged,
-    /// It is not there.
+    /// Not applied.
     Refused,
-    /// It is there once, or not at all.
+    /// Applied at most once.
     Unknown,
 }
 
 /// One client's writes during one kill.
 #[derive(Clone, Debug)]
-pub(crate) struct Book {
-    /// What its keys begin with.
+pub(crate) struct History {
+    /// The prefix of its keys.
     name: String,
-    /// Number *n* stored `n` under the key of this number.
+    /// Write `n` stores `n` under `key(n)`.
     sets: Vec<Fate>,
-    /// Each added one to the counter.
+    /// Increments of the counter.
     increments: Vec<Fate>,
 }
 
-impl Book {
+impl History {
     fn new(tag: &str, client: usize, round: usize) -> Self {
         let name = format!("failover:{{{tag}}}:{client}:{round}");
         Self { name, sets: Vec::new(), increments: Vec::new() }
@@ -343,14 +342,14 @@ struct Writer {
     protocol: Protocol,
     ports: Vec<u16>,
     node: usize,
-    region: usize,
+    range: usize,
     pulse: Arc<Pulse>,
     stop: Arc<AtomicBool>,
-    book: Book,
+    history: History,
 }
 
 impl Writer {
-    async fn work(mut self) -> Book {
+    async fn work(mut self) -> History {
         let mut session = None;
         while !self.stop.load(Ordering::SeqCst) {
             if session.is_none() {
@@ -362,25 +361,25 @@ impl Writer {
                 None => Fate::Refused,
             };
             if fate == Fate::Acknowledged {
-                self.pulse.beat(self.region);
+                self.pulse.beat(self.range);
             } else {
                 session = None;
                 self.node = (self.node + 1) % self.ports.len();
             }
             tokio::time::sleep(REST).await;
         }
-        self.book
+        self.history
     }
 
-    /// One write: a new key, or the counter if it is behind and there are counters.
+    /// Writes once. Alternates between a new key and the counter, if the protocol has counters.
     async fn write(&mut self, session: &mut Session) -> Fate {
-        let count =
-            self.protocol == Protocol::Resp && self.book.increments.len() < self.book.sets.len();
-        let number = self.book.sets.len();
+        let count = self.protocol == Protocol::Resp
+            && self.history.increments.len() < self.history.sets.len();
+        let number = self.history.sets.len();
         let (key, value) = if count {
-            (self.book.counter(), String::new())
+            (self.history.counter(), String::new())
         } else {
-            (self.book.key(number), number.to_string())
+            (self.history.key(number), number.to_string())
         };
         let write = async {
             if count {
@@ -394,27 +393,27 @@ impl Writer {
             Ok(Err(Failure::Refused(_))) => Fate::Refused,
             Ok(Err(Failure::Unknown(_))) | Err(_) => Fate::Unknown,
         };
-        let fates = if count { &mut self.book.increments } else { &mut self.book.sets };
+        let fates = if count { &mut self.history.increments } else { &mut self.history.sets };
         fates.push(fate);
         fate
     }
 }
 
-/// What the reading back found.
+/// The results of reading back.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Tally {
     acknowledged: u64,
     refused: u64,
     unknown: u64,
     lost: u64,
-    /// Refused but there, or there more often than it was written.
+    /// Writes that were applied although rejected, or applied twice.
     excess: u64,
 }
 
 impl Tally {
-    fn of(book: &Book) -> Self {
+    fn of(history: &History) -> Self {
         let mut tally = Self::default();
-        for fate in book.sets.iter().chain(&book.increments) {
+        for fate in history.sets.iter().chain(&history.increments) {
             *match fate {
                 Fate::Acknowledged => &mut tally.acknowledged,
                 Fate::Refused => &mut tally.refused,
@@ -432,7 +431,7 @@ impl Tally {
         self.excess += other.excess;
     }
 
-    /// A key that should hold `number`.
+    /// Checks a key that should hold `number`.
     fn judge_set(&mut self, fate: Fate, number: usize, found: Option<&[u8]>) {
         let right = found == Some(number.to_string().as_bytes());
         match fate {
@@ -443,7 +442,7 @@ impl Tally {
         }
     }
 
-    /// A counter between what was acknowledged and what may have been executed as well.
+    /// Checks that a counter is between the acknowledged and the possibly executed increments.
     fn judge_counter(&mut self, increments: &[Fate], found: u64) {
         let count = |wanted| increments.iter().filter(|fate| **fate == wanted).count() as u64;
         let least = count(Fate::Acknowledged);
@@ -467,26 +466,26 @@ impl Tally {
 }
 
 /// Reads one client's writes back.
-async fn check(protocol: Protocol, port: u16, books: Vec<Book>) -> Outcome<Tally> {
+async fn check(protocol: Protocol, port: u16, histories: Vec<History>) -> Outcome<Tally> {
     let mut sum = Tally::default();
     let mut session = None;
-    for book in books {
-        let mut tally = Tally::of(&book);
-        for (number, fate) in book.sets.iter().enumerate() {
-            let found = read(&mut session, protocol, port, &book.key(number)).await?;
+    for history in histories {
+        let mut tally = Tally::of(&history);
+        for (number, fate) in history.sets.iter().enumerate() {
+            let found = read(&mut session, protocol, port, &history.key(number)).await?;
             tally.judge_set(*fate, number, found.as_deref());
         }
-        if !book.increments.is_empty() {
-            let found = read(&mut session, protocol, port, &book.counter()).await?;
+        if !history.increments.is_empty() {
+            let found = read(&mut session, protocol, port, &history.counter()).await?;
             let found = found.and_then(|found| String::from_utf8(found).ok()?.parse().ok());
-            tally.judge_counter(&book.increments, found.unwrap_or(0));
+            tally.judge_counter(&history.increments, found.unwrap_or(0));
         }
         sum.add(&tally);
     }
     Ok(sum)
 }
 
-/// Reads a key; tries again when there is no answer, as this is not about patience.
+/// Reads a key with retries, as the check is about durability and not latency.
 async fn read(
     session: &mut Option<Session>,
     protocol: Protocol,
@@ -510,13 +509,13 @@ async fn read(
     Err(format!("{key} cannot be read: {reason}"))
 }
 
-/// For each region a hash tag whose slot lies in it.
+/// Returns a hash tag for each slot range.
 fn tags() -> Vec<String> {
-    let tags: BTreeMap<usize, String> = (0..100 * REGIONS)
+    let tags: BTreeMap<usize, String> = (0..100 * RANGES)
         .map(|number| format!("t{number}"))
-        .map(|tag| (usize::from(slot_of(&tag)) * REGIONS / usize::from(SLOTS), tag))
+        .map(|tag| (usize::from(slot_of(&tag)) * RANGES / usize::from(SLOTS), tag))
         .collect();
-    assert_eq!(tags.len(), REGIONS, "some region has no tag");
+    assert_eq!(tags.len(), RANGES, "some region has no tag");
     tags.into_values().collect()
 }
 
@@ -538,22 +537,22 @@ mod tests {
     fn slots_are_those_of_redis_cluster() {
         assert_eq!(slot_of("123456789"), 0x31c3);
         assert_eq!(slot_of("foo"), 12_182);
-        assert_eq!(tags().len(), REGIONS);
+        assert_eq!(tags().len(), RANGES);
     }
 
     #[test]
     fn gaps_are_measured_per_region_and_for_all() {
         let pulse = Pulse::new();
         let at = |place: usize, time: u64| pulse.last[place].store(time, Ordering::SeqCst);
-        (0..=REGIONS).for_each(|place| at(place, 0));
+        (0..=RANGES).for_each(|place| at(place, 0));
         pulse.gap[3].store(7_000_000, Ordering::SeqCst);
-        let [regions, all] = pulse.take_gaps();
-        assert_eq!((regions.len(), all.len()), (REGIONS, 1));
-        assert_eq!(regions[REGIONS - 1], 7000.0);
-        let [regions, _] = pulse.take_gaps();
-        assert!(regions[REGIONS - 1] < 7000.0);
+        let [ranges, all] = pulse.take_gaps();
+        assert_eq!((ranges.len(), all.len()), (RANGES, 1));
+        assert_eq!(ranges[RANGES - 1], 7000.0);
+        let [ranges, _] = pulse.take_gaps();
+        assert!(ranges[RANGES - 1] < 7000.0);
         assert!(!pulse.everywhere_since(0));
-        (0..REGIONS).for_each(|region| pulse.beat(region));
+        (0..RANGES).for_each(|range| pulse.beat(range));
         assert!(pulse.everywhere_since(0));
     }
 

@@ -13,17 +13,17 @@ use super::client::{self, Client};
 use super::load::{Generator, KEYS, Run, Sample, Traffic, with_64_byte_values};
 use super::machine::write_back;
 use super::report::{Cell, Competitor, Goal, Metric, Section, grouped, spread};
-use super::servers::{Program, Programs, Promise, Server, System};
+use super::servers::{Guarantee, Program, Programs, Server, System};
 use super::stats::{Better, order, summary};
 use crate::Outcome;
 
-/// What every family needs to know.
+/// Settings shared by all families.
 pub(crate) struct Plan<'a> {
     pub(crate) programs: &'a Programs,
     pub(crate) runs: usize,
     /// Divides every amount of work; 1 except for a smoke test.
     pub(crate) divide: u64,
-    /// What `growth` begins with.
+    /// The initial number of values in `growth` and `backup`.
     pub(crate) values: u64,
     pub(crate) run_directory: &'a Path,
 }
@@ -34,7 +34,7 @@ impl Plan<'_> {
         (amount / self.divide).max(1000)
     }
 
-    /// A line for the person who waits.
+    /// Prints a progress line.
     pub(crate) fn progress(&self, family: &str, text: &str) {
         eprintln!("[{family}] {text}");
     }
@@ -43,7 +43,7 @@ impl Plan<'_> {
 /// Above this median the report says that the machine was not idle. The kernel's own work for
 /// sockets and disk is part of it.
 const OTHERS_BUSY_LIMIT_PERCENT: f64 = 25.0;
-/// Places in [`METRICS`].
+/// Indexes into [`METRICS`].
 pub(crate) const OPS: usize = 0;
 pub(crate) const P99: usize = 2;
 pub(crate) const CPU: usize = 3;
@@ -120,7 +120,7 @@ pub(crate) fn durable(plan: &Plan<'_>, generator: &Generator) -> Outcome<Section
         "SET of 64-byte values on {} random keys, one request in flight for each client.",
         grouped(KEYS as f64, 0)
     );
-    throughput(plan, generator, "durable", "Durable writes", method, Promise::Synced, &works)
+    throughput(plan, generator, "durable", "Durable writes", method, Guarantee::Synced, &works)
 }
 
 /// SET and GET with disk writes about a second behind.
@@ -150,8 +150,8 @@ pub(crate) fn relaxed(plan: &Plan<'_>, generator: &Generator) -> Outcome<Section
          generator is the limit, so compare the server's CPU there.",
         grouped(KEYS as f64, 0)
     );
-    let promise = Promise::WithinSecond;
-    throughput(plan, generator, "relaxed", "Relaxed reads and writes", method, promise, &works)
+    let guarantee = Guarantee::WithinSecond;
+    throughput(plan, generator, "relaxed", "Relaxed reads and writes", method, guarantee, &works)
 }
 
 /// redis-benchmark's own tests of other types.
@@ -185,8 +185,8 @@ pub(crate) fn commands(plan: &Plan<'_>, generator: &Generator) -> Outcome<Sectio
         "redis-benchmark's own tests with {BYTES}-byte values and `-r {KEYS}`, 50 clients. The \
          list, the hash and the sorted set are one key each; LRANGE reads 100 elements."
     );
-    let promise = Promise::WithinSecond;
-    throughput(plan, generator, "commands", "Other commands", method, promise, &works)
+    let guarantee = Guarantee::WithinSecond;
+    throughput(plan, generator, "commands", "Other commands", method, guarantee, &works)
 }
 
 /// Lua scripts, called by their SHA-1.
@@ -211,10 +211,10 @@ pub(crate) fn scripts(plan: &Plan<'_>, generator: &Generator) -> Outcome<Section
          are GET and SET twice, and STRLEN.",
         grouped(KEYS as f64, 0)
     );
-    throughput(plan, generator, "scripts", "Scripts", method, Promise::WithinSecond, &works)
+    throughput(plan, generator, "scripts", "Scripts", method, Guarantee::WithinSecond, &works)
 }
 
-/// What TLS costs: the subject with it, beside itself without.
+/// Compares Quorate with and without TLS.
 pub(crate) fn tls(plan: &Plan<'_>, generator: &Generator) -> Outcome<Section> {
     let mut works = Vec::new();
     for test in ["set", "get"] {
@@ -227,11 +227,11 @@ pub(crate) fn tls(plan: &Plan<'_>, generator: &Generator) -> Outcome<Section> {
             });
         }
     }
-    let plain = System::steady(&plan.programs.subject, Promise::WithinSecond);
+    let plain = System::steady(&plan.programs.subject, Guarantee::WithinSecond);
     let systems = [(System { tls: true, ..plain }, "TLS"), (plain, "plain text")];
     let named = |&(system, name): &(System<'_>, &str)| Competitor {
         name: name.into(),
-        ..competitor(&system, system.promise)
+        ..competitor(&system, system.guarantee)
     };
     let method = "As in *relaxed*, Quorate with TLS 1.3 and without. The load generator encrypts, too, \
                   on its one thread.";
@@ -244,22 +244,22 @@ struct Contender<'a> {
     server: Server,
 }
 
-/// The subject beside Redis and Valkey.
+/// Compares Quorate with Redis and Valkey.
 fn throughput(
     plan: &Plan<'_>,
     generator: &Generator,
     id: &'static str,
     title: &'static str,
     method: String,
-    promise: Promise,
+    guarantee: Guarantee,
     works: &[Work],
 ) -> Outcome<Section> {
-    let mut systems = same_promise(plan.programs.all(), promise);
-    if promise != Promise::Synced {
-        // Where the disk is not waited for, the generator may be what limits them all.
-        systems.push(System::steady(&plan.programs.baseline, Promise::Nothing));
+    let mut systems = same_guarantee(plan.programs.all(), guarantee);
+    if guarantee != Guarantee::Synced {
+        // Without a sync per write, the generator may be the bottleneck.
+        systems.push(System::steady(&plan.programs.baseline, Guarantee::Nothing));
     }
-    let competitors = systems.iter().map(|system| competitor(system, promise)).collect();
+    let competitors = systems.iter().map(|system| competitor(system, guarantee)).collect();
     fill(plan, generator, empty_section(id, title, method, competitors), &systems, works)
 }
 
@@ -286,7 +286,7 @@ fn fill(
     for &system in systems {
         plan.progress(id, &format!("loading {}", system.name()));
         let server = Server::start(&system, plan.run_directory)?;
-        if system.promise != Promise::Nothing {
+        if system.guarantee != Guarantee::Nothing {
             prepare(&server, plan.scaled(KEYS)).map_err(|e| format!("{}: {e}", system.name()))?;
         }
         contenders.push(Contender { system, server });
@@ -301,7 +301,7 @@ fn fill(
     Ok(section)
 }
 
-/// A warning if other programs took part in what was measured.
+/// Returns a warning if other programs used significant CPU during the runs.
 pub(crate) fn disturbance(cells: &[Cell]) -> Option<String> {
     let rounds = cells.iter().flat_map(|cell| &cell.values).flatten().flatten();
     let others: Vec<f64> = rounds.map(|values| values[OTHERS]).collect();
@@ -312,7 +312,7 @@ pub(crate) fn disturbance(cells: &[Cell]) -> Option<String> {
     ))
 }
 
-/// All rounds of one workload. A system that refuses it is left out of the workload, with a note.
+/// Runs all rounds of a workload. A system that rejects it is left out, with a note.
 fn measure(
     plan: &Plan<'_>,
     generator: &Generator,
@@ -411,21 +411,21 @@ fn goals(programs: &Programs, work: &Work) -> Vec<Goal> {
     work.wanted.iter().filter_map(goal).collect()
 }
 
-/// A system as the report's reader sees it, beside a subject with the given promise.
-pub(crate) fn competitor(system: &System<'_>, subject_promise: Promise) -> Competitor {
+/// Labels a system for the report, noting whether its guarantee equals the subject's.
+pub(crate) fn competitor(system: &System<'_>, subject_guarantee: Guarantee) -> Competitor {
     Competitor {
         name: system.name(),
-        promise: system.promise.words(),
-        equal: system.promise == subject_promise,
+        guarantee: system.guarantee.words(),
+        equal: system.guarantee == subject_guarantee,
     }
 }
 
-/// The systems of a family in which each program makes the same promise.
-pub(crate) fn same_promise<'a>(
+/// Configures each program for the same guarantee.
+pub(crate) fn same_guarantee<'a>(
     programs: impl Iterator<Item = &'a Program>,
-    promise: Promise,
+    guarantee: Guarantee,
 ) -> Vec<System<'a>> {
-    programs.map(|program| System::steady(program, promise)).collect()
+    programs.map(|program| System::steady(program, guarantee)).collect()
 }
 
 #[cfg(test)]

@@ -1,13 +1,12 @@
-//! The family `growth`: one node with data becomes several while clients write, and what they notice.
+//! The `growth` family: a loaded node grows into a cluster while clients write.
 //!
 //! ```text
-//!  one node ── data ── becomes a cluster ── two join ── a fourth joins ── splits ── one is emptied
+//!  one node ── data ── becomes a cluster ── two join ── a fourth joins ── splits ── one is drained
 //!                      └────────────── clients write, on all nodes that are there ───────────────┘
 //! ```
 //!
-//! Each step lasts until no copy has been made, or dropped, for [`REST`]; its time is that of the last
-//! such change. The longest time without an acknowledged write is that of `failover`, whose clients
-//! these are.
+//! A step ends when no replica has been added or removed for [`REST`]; its duration runs to the
+//! last such change. The clients and the write gaps are those of `failover`.
 
 use std::fs;
 use std::path::PathBuf;
@@ -18,7 +17,7 @@ use std::time::{Duration, Instant};
 use quorate_resp::Value;
 
 use super::client::{Client, load_large};
-use super::failover::{Load, REGIONS, read_back};
+use super::failover::{Load, RANGES, read_back};
 use super::families::Plan;
 use super::relay::Relay;
 use super::report::{Cell, Competitor, Metric, Section, grouped};
@@ -27,17 +26,17 @@ use super::session::Protocol;
 use super::stats::Better;
 use crate::Outcome;
 
-/// Values of a kibibyte that the first node has, unless somebody wants to see more go.
+/// The default number of 1 KiB values on the first node.
 pub(super) const VALUES: u64 = 500_000;
 /// The memory of each node: four of them share a machine.
 const MEMORY: &str = "3 GiB";
-/// Copies of each shard, if there are as many nodes.
-const COPIES: usize = 3;
-/// Nothing moves any more when nothing has for this long.
+/// Replicas per shard, given enough nodes.
+const REPLICAS: usize = 3;
+/// The quiet period after which the cluster counts as converged.
 const REST: Duration = Duration::from_secs(5);
 /// How often nodes are asked what they hold.
 const POLL: Duration = Duration::from_millis(100);
-/// The longest a step may take, for each [`VALUES`] that there are.
+/// The timeout of a step, per [`VALUES`] values.
 const STEP_MAX: Duration = Duration::from_secs(600);
 /// Steps, as the report calls them.
 const STEPS: [&str; 5] = [
@@ -47,7 +46,7 @@ const STEPS: [&str; 5] = [
     "every shard is split in two",
     "a node is emptied",
 ];
-/// The step that ends when a node holds nothing.
+/// The index of the drain step.
 const EMPTIES: usize = 4;
 
 /// Grows a cluster and shrinks it again.
@@ -66,15 +65,15 @@ pub(crate) fn growth(plan: &Plan<'_>) -> Outcome<Section> {
         plan.progress("growth", &format!("round {}/{}: loading {keys} keys", round + 1, plan.runs));
         let mut nodes = Nodes::start(program, plan.run_directory.join(format!("growth-{round}")))?;
         load_large(nodes.ports()[0], keys)?;
-        let mut books = Vec::new();
+        let mut histories = Vec::new();
         for (step, cell) in cells.iter_mut().enumerate() {
             let load = Load::start(Protocol::Resp, nodes.ports(), round * STEPS.len() + step)?;
             thread::sleep(Duration::from_secs(1));
             load.pulse.take_gaps();
             let seconds = nodes.step(step, keys)?;
-            let [regions, all] = load.pulse.take_gaps();
-            books.extend(load.stop()?);
-            let figures = vec![seconds, regions[REGIONS - 1], regions[REGIONS / 2], all[0]];
+            let [ranges, all] = load.pulse.take_gaps();
+            histories.extend(load.stop()?);
+            let figures = vec![seconds, ranges[RANGES - 1], ranges[RANGES / 2], all[0]];
             let text = format!(
                 "{}: {seconds:.1} s, worst shard without writes {:.0} ms",
                 STEPS[step], figures[1]
@@ -82,7 +81,7 @@ pub(crate) fn growth(plan: &Plan<'_>) -> Outcome<Section> {
             plan.progress("growth", &text);
             cell.values[0].push(Some(figures));
         }
-        notes.push(read_back(Protocol::Resp, &nodes.ports(), &books, &program.name)?);
+        notes.push(read_back(Protocol::Resp, &nodes.ports(), &histories, &program.name)?);
     }
     let metric = |name, decimals| Metric { name, better: Better::Lower, decimals, compared: false };
     Ok(Section {
@@ -97,7 +96,7 @@ pub(crate) fn growth(plan: &Plan<'_>) -> Outcome<Section> {
         ],
         systems: vec![Competitor {
             name: program.name.clone(),
-            promise: "on the disks of a majority before the reply",
+            guarantee: "on the disks of a majority before the reply",
             equal: true,
         }],
         cells,
@@ -111,7 +110,7 @@ fn method(keys: u64) -> String {
          all on one disk, with {MEMORY} of memory for each node. Meanwhile {} clients write as in \
          `failover`. At the end all is read back.",
         grouped(keys as f64, 0),
-        3 * REGIONS,
+        3 * RANGES,
     )
 }
 
@@ -120,7 +119,7 @@ pub(super) struct Nodes<'a> {
     program: &'a Program,
     directory: PathBuf,
     nodes: Vec<Node>,
-    /// How far they are apart, and what makes it so.
+    /// The one-way delay between nodes, which `relays` add.
     delay: Option<Duration>,
     pub(super) relays: Vec<Relay>,
 }
@@ -131,13 +130,13 @@ struct Node {
 }
 
 impl<'a> Nodes<'a> {
-    /// Starts the first.
+    /// Starts the first node.
     pub(super) fn start(program: &'a Program, directory: PathBuf) -> Outcome<Self> {
-        Self::start_apart(program, directory, None)
+        Self::start_with_delay(program, directory, None)
     }
 
-    /// The same for nodes that reach each other with a delay.
-    pub(super) fn start_apart(
+    /// Like [`Self::start`], with a network delay between nodes.
+    pub(super) fn start_with_delay(
         program: &'a Program,
         directory: PathBuf,
         delay: Option<Duration>,
@@ -155,16 +154,16 @@ impl<'a> Nodes<'a> {
         self.nodes.iter().map(|node| node.child.id())
     }
 
-    /// Makes it a cluster of so many, and waits until nothing moves any more.
+    /// Grows the cluster to `size` nodes and waits until it converges.
     pub(super) fn grow_to(&mut self, size: usize) -> Outcome<()> {
         drop(self.token()?);
         while self.nodes.len() < size {
             self.join()?;
         }
-        self.rest(Instant::now(), STEP_MAX, REGIONS, None).map(|_| ())
+        self.rest(Instant::now(), STEP_MAX, RANGES, None).map(|_| ())
     }
 
-    /// Does a step; how many seconds it took until nothing moved.
+    /// Runs a step and returns the seconds until the cluster converged.
     fn step(&mut self, step: usize, keys: u64) -> Outcome<f64> {
         let begun = Instant::now();
         match step {
@@ -175,34 +174,34 @@ impl<'a> Nodes<'a> {
             }
             2 => self.join()?,
             3 => {
-                // More than a half of a shard, and less than all of it.
-                let bytes = (keys * 1024 / REGIONS as u64 * 3 / 4).max(1 << 20).to_string();
+                // Between half a shard and a whole one, so that each splits once.
+                let bytes = (keys * 1024 / RANGES as u64 * 3 / 4).max(1 << 20).to_string();
                 self.ask(0, &["QUORATE", "CLUSTER", "SET", "SHARD-SIZE", &bytes])?;
             }
             _ => {
                 self.ask(0, &["QUORATE", "NODE", "DRAIN", "node-2"])?;
             }
         }
-        let shards = if step < 3 { REGIONS } else { 2 * REGIONS };
+        let shards = if step < 3 { RANGES } else { 2 * RANGES };
         let emptied = (step == EMPTIES).then_some(1);
-        let patience = STEP_MAX * keys.div_ceil(VALUES) as u32;
-        let seconds = self.rest(begun, patience, shards, emptied)?;
-        seconds.ok_or_else(|| format!("{}: not done after {} s", STEPS[step], patience.as_secs()))
+        let timeout = STEP_MAX * keys.div_ceil(VALUES) as u32;
+        let seconds = self.rest(begun, timeout, shards, emptied)?;
+        seconds.ok_or_else(|| format!("{}: not done after {} s", STEPS[step], timeout.as_secs()))
     }
 
-    /// Waits until every shard has its copies, `emptied` has none, and nothing has moved for
-    /// [`REST`]; the seconds from `begun` until the last move, if it comes to that.
+    /// Waits until every shard has its replicas, `emptied` has none, and nothing has moved for
+    /// [`REST`]. Returns the seconds from `begun` to the last move, or `None` on timeout.
     fn rest(
         &self,
         begun: Instant,
-        patience: Duration,
+        timeout: Duration,
         shards: usize,
         emptied: Option<usize>,
     ) -> Outcome<Option<f64>> {
-        let copies = self.nodes.len().min(COPIES) * shards;
+        let replicas = self.nodes.len().min(REPLICAS) * shards;
         let mut held = Vec::new();
         let mut moved = Instant::now();
-        while begun.elapsed() < patience {
+        while begun.elapsed() < timeout {
             let now = (0..self.nodes.len()).map(|at| self.held(at)).collect::<Outcome<Vec<_>>>()?;
             let is_emptied = emptied.is_none_or(|at| now[at].is_empty());
             let is_copied = now.iter().flatten().any(|(_, serves)| !serves);
@@ -210,7 +209,7 @@ impl<'a> Nodes<'a> {
                 (held, moved) = (now, Instant::now());
             } else if moved.elapsed() > REST
                 && is_emptied
-                && held.iter().map(Vec::len).sum::<usize>() >= copies
+                && held.iter().map(Vec::len).sum::<usize>() >= replicas
             {
                 return Ok(Some((moved - begun).as_secs_f64()));
             }
@@ -224,7 +223,7 @@ impl<'a> Nodes<'a> {
         self.add(&["--join", &address, "--token", &token])
     }
 
-    /// Where others join, and what lets them in.
+    /// Returns the join address and token.
     fn token(&self) -> Outcome<[String; 2]> {
         let text = |reply: &Value| match reply {
             Value::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
@@ -269,7 +268,7 @@ impl<'a> Nodes<'a> {
         Ok(())
     }
 
-    /// The shards that a node has copies of, and whether these serve already.
+    /// Returns the shards that a node has replicas of, and whether each is serving.
     fn held(&self, at: usize) -> Outcome<Vec<(String, bool)>> {
         let Value::Array(lines) = self.ask(at, &["QUORATE", "SHARDS"])? else {
             return Err("QUORATE SHARDS has another answer than it had".into());

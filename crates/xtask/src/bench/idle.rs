@@ -1,4 +1,4 @@
-//! The family `idle`: what ten thousand shards cost that nobody uses.
+//! The `idle` family: the cost of ten thousand idle shards.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -12,13 +12,13 @@ use crate::Outcome;
 
 /// Shards of the space, besides those of the default space.
 const SHARDS: u64 = 10_000;
-/// Rest after all shards have leaders.
+/// The pause after all shards have leaders.
 const SETTLE: Duration = Duration::from_secs(20);
 /// How long a measurement takes.
 const WATCH: Duration = Duration::from_secs(20);
 /// Both, in a smoke test.
 const QUICK: Duration = Duration::from_secs(3);
-/// What the project wants, in percent of a core.
+/// The CPU target, in percent of a core.
 const WANTED_PERCENT: f64 = 2.0;
 
 /// CPU and memory of three idle nodes.
@@ -71,7 +71,7 @@ pub(crate) fn idle(plan: &Plan<'_>) -> Outcome<Section> {
         ],
         systems: vec![Competitor {
             name: product.name(),
-            promise: super::cluster::PROMISE,
+            guarantee: super::cluster::GUARANTEE,
             equal: true,
         }],
         cells,

@@ -1,4 +1,4 @@
-//! The map of a cluster as cluster-aware clients learn it: which node leads the shard of a key.
+//! The slot map, as cluster-aware clients learn it.
 
 use std::io::{Error, Result};
 
@@ -9,7 +9,7 @@ use quorate_resp::Value;
 
 use super::client::Client;
 
-/// The place of the leading node for each slot.
+/// The index of each slot's leader node.
 pub(crate) struct Leaders(Vec<usize>);
 
 impl Leaders {
@@ -31,7 +31,7 @@ impl Leaders {
         leaders.into_iter().collect::<Option<_>>().map(Self).ok_or_else(strange)
     }
 
-    /// The place of the node that leads a key.
+    /// Returns the index of the node that leads `key`.
     pub(crate) fn of(&self, key: &[u8]) -> usize {
         self.0[usize::from(slot_of(key))]
     }

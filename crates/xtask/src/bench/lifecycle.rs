@@ -1,5 +1,4 @@
-//! The families that are not about throughput: how soon a restarted server answers, and how
-//! much memory a key costs.
+//! The `restart` and `memory` families.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -7,21 +6,21 @@ use std::time::{Duration, Instant};
 use quorate_resp::Value;
 
 use super::client::{self, Client, info_field, key, mix, value};
-use super::families::{Plan, competitor, same_promise};
+use super::families::{Plan, competitor, same_guarantee};
 use super::load::KEYS;
 use super::machine::{resident_bytes, write_back};
 use super::report::{Cell, Goal, Metric, Section};
-use super::servers::{Promise, Remains, Server, System};
+use super::servers::{Guarantee, Server, StoppedServer, System};
 use super::stats::{Better, order};
 use crate::Outcome;
 
 /// Keys in the restart family.
 const RESTART_KEYS: u64 = 5_000_000;
-/// What the project wants of a restart.
+/// The target for the restart time.
 const RESTART_LIMIT_MS: f64 = 1000.0;
-/// What it wants of a key in memory.
+/// The target for memory per key.
 const KEY_BYTES_LIMIT: f64 = 130.0;
-/// Time between two questions to a restarting server.
+/// The interval for polling a restarting server.
 const POLL: Duration = Duration::from_millis(1);
 /// Longest wait for the first answer of a restarted server.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(180);
@@ -37,10 +36,12 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) fn restart(plan: &Plan<'_>) -> Outcome<Section> {
     let keys = plan.scaled(RESTART_KEYS);
     let programs = plan.programs;
-    let mut systems: Vec<System<'_>> =
-        programs.all().map(|program| System::as_shipped(program, Promise::WithinSecond)).collect();
+    let mut systems: Vec<System<'_>> = programs
+        .all()
+        .map(|program| System::as_shipped(program, Guarantee::WithinSecond))
+        .collect();
     let snapshots = programs.redis.iter();
-    systems.extend(snapshots.map(|program| System::as_shipped(program, Promise::Snapshot)));
+    systems.extend(snapshots.map(|program| System::as_shipped(program, Guarantee::Snapshot)));
 
     let cell = |work: &str| Cell {
         work: work.to_owned(),
@@ -81,13 +82,13 @@ pub(crate) fn restart(plan: &Plan<'_>) -> Outcome<Section> {
             metric("all loaded ms", false),
             metric("stop ms", false),
         ],
-        systems: systems.iter().map(|s| competitor(s, Promise::WithinSecond)).collect(),
+        systems: systems.iter().map(|s| competitor(s, Guarantee::WithinSecond)).collect(),
         cells,
         notes,
     })
 }
 
-/// One crash and one clean stop of one system: the metrics of both.
+/// Measures one crash and one clean stop of a system.
 fn restart_once(
     plan: &Plan<'_>,
     system: &System<'_>,
@@ -123,9 +124,13 @@ fn restart_once(
     Ok([crash, clean])
 }
 
-/// Starts a server on what it left and polls it: milliseconds until the first correct GET, and
-/// until all is loaded.
-fn come_back(remains: Remains, system: &System<'_>, probe: u64) -> Outcome<(Server, Vec<f64>)> {
+/// Restarts a server on its data. Returns the milliseconds until the first correct GET and until
+/// loading ends.
+fn come_back(
+    remains: StoppedServer,
+    system: &System<'_>,
+    probe: u64,
+) -> Outcome<(Server, Vec<f64>)> {
     let start = Instant::now();
     let mut server = remains.start(system)?;
     let (key, value) = (key(probe), value(probe));
@@ -174,7 +179,7 @@ fn come_back(remains: Remains, system: &System<'_>, probe: u64) -> Outcome<(Serv
 fn rest(server: &mut Server, system: &System<'_>) -> Outcome<()> {
     thread::sleep(SYNC_WAIT);
     let mut client = Client::connect(server.port).map_err(|e| format!("cannot connect: {e}"))?;
-    if system.promise == Promise::Snapshot {
+    if system.guarantee == Guarantee::Snapshot {
         let saved = client.ask(&["SAVE"]);
         if !matches!(&saved, Ok(Value::Simple(ok)) if ok == "OK") {
             return Err(format!("SAVE answered {saved:?}"));
@@ -194,7 +199,7 @@ fn rest(server: &mut Server, system: &System<'_>) -> Outcome<()> {
     Err("background work does not end".into())
 }
 
-/// Reads scattered keys; what is wrong comes back as a note for the report.
+/// Verifies a sample of keys. Returns a note for the report if any is wrong.
 fn read_back(server: &Server, keys: u64, at: &str) -> Outcome<Option<String>> {
     let fail = |e: std::io::Error| format!("reading back: {e}");
     let mut client = Client::connect(server.port).map_err(fail)?;
@@ -210,8 +215,8 @@ fn read_back(server: &Server, keys: u64, at: &str) -> Outcome<Option<String>> {
 /// Resident memory per key.
 pub(crate) fn memory(plan: &Plan<'_>) -> Outcome<Section> {
     let keys = plan.scaled(KEYS);
-    let promise = Promise::WithinSecond;
-    let systems = same_promise(plan.programs.all(), promise);
+    let guarantee = Guarantee::WithinSecond;
+    let systems = same_guarantee(plan.programs.all(), guarantee);
     let mut cells = ["after loading", "after a restart"].map(|when| Cell {
         work: format!("{} keys, {when}", super::report::grouped(keys as f64, 0)),
         values: vec![vec![None; plan.runs]; systems.len()],
@@ -250,7 +255,7 @@ pub(crate) fn memory(plan: &Plan<'_>) -> Outcome<Section> {
                  that of the empty server."
                 .to_owned(),
         metrics: vec![metric("bytes per key", 1, true), metric("empty server MiB", 1, false)],
-        systems: systems.iter().map(|s| competitor(s, promise)).collect(),
+        systems: systems.iter().map(|s| competitor(s, guarantee)).collect(),
         cells: cells.into(),
         notes,
     })

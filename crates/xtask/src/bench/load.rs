@@ -21,13 +21,13 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(300);
 /// What redis-benchmark sends.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Traffic {
-    /// One of its own tests (`-t`), with values of so many bytes.
+    /// One of its built-in tests (`-t`), with the value size in bytes.
     Test(&'static str, usize),
     /// A command spelled out.
     Command(&'static [&'static str]),
 }
 
-/// One run: so many requests from so many clients, so many of them in flight on each.
+/// The parameters of one run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Run {
     pub(crate) traffic: Traffic,
@@ -36,7 +36,7 @@ pub(crate) struct Run {
     pub(crate) pipeline: u64,
 }
 
-/// What one run measured.
+/// The results of one run.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Sample {
     pub(crate) ops_per_second: f64,
@@ -44,11 +44,11 @@ pub(crate) struct Sample {
     pub(crate) p99_ms: f64,
     /// The server's CPU for one request, all its threads.
     pub(crate) cpu_us: f64,
-    /// The same by thread name.
+    /// `cpu_us` by thread name.
     pub(crate) threads_us: Vec<(String, f64)>,
     /// Share of the run's time that redis-benchmark was on a core, in percent.
     pub(crate) generator_busy_percent: f64,
-    /// What anything but server and generator used meanwhile, in percent of one core.
+    /// CPU used by all other processes, in percent of one core.
     pub(crate) others_busy_percent: f64,
 }
 

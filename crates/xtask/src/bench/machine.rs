@@ -1,5 +1,4 @@
-//! What the figures were measured on, read from `/proc` and a few system tools (Linux), and the
-//! CPU and memory a process has used.
+//! Describes the machine and reads the CPU and memory usage of processes (Linux only).
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -54,7 +53,7 @@ impl Machine {
         })
     }
 
-    /// What matters most beside a figure.
+    /// Returns the short description for the documentation.
     pub(crate) fn brief(&self) -> String {
         let day = self.date.split(' ').next().unwrap_or_default();
         format!(
@@ -63,7 +62,7 @@ impl Machine {
         )
     }
 
-    /// All of it but the figures of single processes, in one line.
+    /// Returns the full description, on one line.
     pub(crate) fn line(&self) -> String {
         format!(
             "{}; {} cores ({}), {:.0} GiB, {}; load before {}; data on {}, \
@@ -80,7 +79,7 @@ impl Machine {
         )
     }
 
-    /// The same, for programs.
+    /// Returns the full description as JSON.
     pub(crate) fn json(&self) -> Value {
         json!({
             "date": self.date, "cores": self.cores, "cpu": self.cpu, "kernel": self.kernel,
@@ -99,7 +98,7 @@ pub(crate) struct CpuTime {
 }
 
 impl CpuTime {
-    /// Reads what process `pid` has used until now.
+    /// Reads the CPU time of process `pid`.
     pub(crate) fn of(pid: u32) -> Outcome<Self> {
         let path = format!("/proc/{pid}/stat");
         let stat = fs::read_to_string(&path).map_err(|e| format!("cannot read {path}: {e}"))?;
@@ -115,7 +114,7 @@ impl CpuTime {
         Ok(Self { total, threads })
     }
 
-    /// What was used between `before` and `self`.
+    /// Returns the CPU time used since `before`.
     pub(crate) fn since(&self, before: &Self) -> Self {
         let used = |(name, after): (&String, &f64)| {
             (name.clone(), after - before.threads.get(name).unwrap_or(&0.0))

@@ -1,12 +1,12 @@
-//! `cargo xtask bench`: all figures of `docs/benchmarks.md` by one command.
+//! `cargo xtask bench`: produces the tables of `docs/benchmarks.md`.
 //!
-//! Starts Quorate and its peers, drives them in turn round by round, and prints ratios with
-//! their spread, the machine and the versions. Order of a run: [`servers`] finds the programs,
-//! [`machine`] surveys the machine, [`families`] and [`lifecycle`] measure through [`load`] and
-//! [`client`], [`report`] tells it with the statistics of [`stats`]. With several nodes, [`nodes`]
-//! starts them, [`cluster`], [`failover`] and [`idle`] measure through [`drive`] and [`session`].
-//! [`growth`], [`scale`], [`eventual`] and [`backup`] start their nodes themselves, and [`placement`] starts no server.
-//! [`baseline`] is a server without work, which shows what the generator reaches.
+//! Runs Quorate and its peers in alternating rounds, and prints ratios with their spread, the
+//! machine and the versions. [`servers`] finds the programs, [`machine`] surveys the machine, and
+//! [`report`] formats the results with [`stats`]. The standalone families ([`families`],
+//! [`lifecycle`]) use [`load`] and [`client`]. The cluster families ([`cluster`], [`failover`],
+//! [`idle`]) use [`nodes`], [`drive`] and [`session`]. [`growth`], [`scale`], [`eventual`] and
+//! [`backup`] start their own nodes, and [`placement`] needs none. [`baseline`] is a no-op server
+//! that shows the generator's ceiling.
 //!
 //! Everything a run creates lies in one directory, `run-PID` below `--dir`; it is removed at the
 //! end, and a leftover of a killed run is removed at the next start.
@@ -52,7 +52,7 @@ use servers::{Program, Programs};
 /// Divides the work of a smoke test.
 const QUICK_DIVIDE: u64 = 50;
 
-/// What `--help` says first.
+/// The introduction of `--help`.
 pub(crate) const LONG_ABOUT: &str = "\
 Measures Quorate beside Redis 7, Valkey 9 and etcd on this machine.
 
@@ -61,7 +61,7 @@ round by round, and prints medians with their spread (min–max). Ratios are tak
 and are above 1 when Quorate is better. Progress goes to stderr, the report (Markdown) to stdout. \
 Everything takes more than an hour; keep the machine otherwise idle.";
 
-/// What `--help` says last.
+/// The epilogue of `--help`.
 pub(crate) const AFTER_HELP: &str = "\
 Needs on Linux:
   apt-get install redis-server redis-tools libjemalloc2   Redis 7, redis-benchmark, jemalloc
@@ -89,11 +89,11 @@ pub(crate) struct BenchArgs {
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=100))]
     runs: u16,
 
-    /// Smoke test: one round, a fiftieth of the work. Its figures mean nothing
+    /// Smoke test: one round with 1/50 of the work; the figures are not meaningful
     #[arg(long, conflicts_with_all = ["runs", "out"])]
     quick: bool,
 
-    /// Where servers keep their data; decides which disk is measured [default: target/bench]
+    /// Data directory of the servers, on the disk to be measured [default: target/bench]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 
@@ -106,15 +106,15 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 
-    /// Use target/release/quorate as it is
+    /// Use target/release/quorate without rebuilding it
     #[arg(long)]
     no_build: bool,
 
-    /// Measure this binary, as `cargo xtask release` makes one, and build none
+    /// Measure this binary, for example from `cargo xtask release`, instead of building one
     #[arg(long, value_name = "FILE", conflicts_with = "no_build")]
     program: Option<PathBuf>,
 
-    /// Values of a kibibyte that `growth` and `backup` begin with
+    /// Initial number of 1 KiB values in `growth` and `backup`
     #[arg(long, value_name = "N", default_value_t = growth::VALUES)]
     values: u64,
 
@@ -123,12 +123,12 @@ pub(crate) struct BenchArgs {
     workers: Option<usize>,
 }
 
-/// What can be measured.
+/// A group of related benchmarks.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Family {
     /// SET with every write on disk before its reply; 1, 64 and 256 clients
     Durable,
-    /// SET and GET with the disk a second behind; pipeline 1, 16 and 64
+    /// SET and GET with a sync about once a second; pipeline 1, 16 and 64
     Relaxed,
     /// INCR, HSET, LPUSH, ZADD, LRANGE and MSET; pipeline 1 and 16
     Commands,
@@ -150,22 +150,22 @@ enum Family {
     Failover,
     /// Three nodes: CPU and memory of 10,000 idle shards
     Idle,
-    /// One node becomes four while clients write: time, and what they notice
+    /// One node grows to four under load: duration and write gaps
     Growth,
-    /// One node, three, five and seven: what a request costs all of them
+    /// Total CPU per request on one, three, five and seven nodes
     Scale,
-    /// Three copies of an eventual space, far apart: local speed, lag, catching up
+    /// Three distant replicas of an eventual space: throughput, lag and catch-up time
     Eventual,
-    /// One node with data: what clients notice of a backup, and how long making and restoring it takes
+    /// One node: a backup's impact on clients, and the time to create and restore it
     Backup,
-    /// Planning for 1,000 nodes and 100,000 shards: time, memory, rounds to rest
+    /// Planning for 1,000 nodes and 100,000 shards: time, memory and rounds to converge
     Placement,
     /// All of these
     All,
 }
 
 impl Family {
-    /// The real ones, in the report's order.
+    /// Every family but `All`, in report order.
     const EACH: [Family; 17] = [
         Family::Durable,
         Family::Relaxed,
@@ -237,7 +237,7 @@ impl Family {
 /// Runs the task.
 pub(crate) fn run(args: &BenchArgs) -> Outcome<()> {
     if let Some(out) = &args.out {
-        // A missing marker should be known before half an hour has passed.
+        // Detect a missing marker before spending time on measurements.
         splice(&read(out)?, &Family::IDS, &[])?;
     }
     let chosen: Vec<Family> = Family::EACH.into_iter().filter(|f| wants(args, *f)).collect();
@@ -277,12 +277,12 @@ pub(crate) fn run(args: &BenchArgs) -> Outcome<()> {
     let mut sections = Vec::new();
     let mut failures = Vec::new();
     for family in chosen {
-        // One family's failure, or an end by hand, does not take back the others' figures.
+        // Report after each family, so that a failure or an interrupt loses no earlier results.
         match measure(family, &plan, generator.as_ref()) {
             Ok(section) => {
                 let measured = measured(args, family, &plan, &machine, generator.as_ref());
                 sections.push((section, measured));
-                tell(args, &sections, &machine)?;
+                write_reports(args, &sections, &machine)?;
             }
             Err(reason) => failures.push(reason),
         }
@@ -361,7 +361,11 @@ fn measured(
 }
 
 /// Prints the newest section and brings the files up to date.
-fn tell(args: &BenchArgs, sections: &[(Section, String)], machine: &Machine) -> Outcome<()> {
+fn write_reports(
+    args: &BenchArgs,
+    sections: &[(Section, String)],
+    machine: &Machine,
+) -> Outcome<()> {
     let Some((newest, measured)) = sections.last() else { return Ok(()) };
     println!("{}", newest.markdown(measured));
     if let Some(path) = &args.json {

@@ -1,8 +1,7 @@
-//! Clusters of three nodes on this machine: Quorate's and etcd's, started, killed and asked alike.
+//! Local three-node clusters of Quorate or etcd, behind one interface.
 //!
-//! Each node has two ports, an own directory and an own log. Nodes are ended by their process
-//! ids, and whatever way a cluster goes out of scope, its processes are gone and its directory is
-//! removed.
+//! Each node has two ports, a directory and a log. Dropping a cluster kills its processes by id and
+//! removes its directory.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,12 +21,12 @@ use crate::Outcome;
 pub(crate) const NODES: usize = 3;
 /// Longest wait until a new cluster serves, or a restarted node has caught up.
 const READY_TIMEOUT: Duration = Duration::from_secs(300);
-/// Time between two questions to a node that is not ready.
+/// The interval for polling a node that is not ready.
 const POLL: Duration = Duration::from_millis(50);
-/// Keys that are asked for until every node answers for all of them: some of every shard.
+/// Keys that the readiness check reads from each node, enough to cover every shard.
 const PROBED_KEYS: u64 = 64;
 
-/// A program that makes clusters.
+/// A clustered system under test.
 #[derive(Clone, Copy)]
 pub(crate) enum Product<'a> {
     Quorate(&'a Program),
@@ -35,7 +34,7 @@ pub(crate) enum Product<'a> {
 }
 
 impl<'a> Product<'a> {
-    /// The subject, and etcd if it is here.
+    /// Returns Quorate, and etcd if it is installed.
     pub(crate) fn all(programs: &'a Programs) -> Vec<Self> {
         let etcd = programs.etcd.iter().map(Product::Etcd);
         std::iter::once(Product::Quorate(&programs.subject)).chain(etcd).collect()
@@ -49,7 +48,6 @@ impl<'a> Product<'a> {
         }
     }
 
-    /// What its clients speak.
     pub(crate) fn protocol(self) -> Protocol {
         match self {
             Product::Quorate(_) => Protocol::Resp,
@@ -65,12 +63,12 @@ impl<'a> Product<'a> {
     }
 }
 
-/// A replica of Quorate's, as `QUORATE SHARDS` tells of it.
+/// A Quorate replica, as `QUORATE SHARDS` reports it.
 #[derive(Debug, PartialEq, Eq)]
 struct Replica {
     leader: u64,
     leads: bool,
-    /// It serves, and has everything that it knows to be committed.
+    /// It is serving and has applied everything that it knows to be committed.
     whole: bool,
 }
 
@@ -114,7 +112,7 @@ impl<'a> Cluster<'a> {
         Ok(cluster)
     }
 
-    /// Where clients connect.
+    /// Returns the client ports.
     pub(crate) fn ports(&self) -> Vec<u16> {
         self.nodes.iter().map(|node| node.client_port).collect()
     }
@@ -146,12 +144,12 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    /// Starts a node on what it left, and returns at once.
+    /// Restarts a node on its data, without waiting for it.
     pub(crate) fn restart(&mut self, at: usize) -> Outcome<()> {
         self.spawn(at)
     }
 
-    /// The node that leads: most of the shards, if there are several.
+    /// Returns etcd's leader, or the Quorate node that leads the most shards.
     pub(crate) fn leader(&mut self) -> Outcome<usize> {
         self.until("no node leads", |cluster| match cluster.product {
             Product::Quorate(_) => {
@@ -168,7 +166,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Waits until a node that was restarted has caught up. Nothing must be written meanwhile.
-    pub(crate) fn wait_until_whole(&mut self, at: usize) -> Outcome<()> {
+    pub(crate) fn wait_until_caught_up(&mut self, at: usize) -> Outcome<()> {
         self.until("the restarted node does not catch up", |cluster| {
             let whole = match cluster.product {
                 Product::Quorate(_) => cluster.replicas(at)?.iter().all(|replica| replica.whole),
@@ -183,12 +181,12 @@ impl<'a> Cluster<'a> {
         })
     }
 
-    /// How many shards a node of Quorate's leads.
+    /// Returns the number of shards that a Quorate node leads.
     pub(crate) fn led(&self, at: usize) -> Outcome<usize> {
         Ok(self.replicas(at)?.iter().filter(|replica| replica.leads).count())
     }
 
-    /// Waits until each node of Quorate's knows a leader of each shard.
+    /// Waits until every Quorate node knows the leader of every shard.
     pub(crate) fn wait_until_elected(&mut self) -> Outcome<()> {
         self.until("not all shards have leaders", |cluster| {
             for at in 0..NODES {
@@ -222,7 +220,7 @@ impl<'a> Cluster<'a> {
         })
     }
 
-    /// Every node answers for keys all over the keyspace.
+    /// Waits until every node serves keys across the keyspace.
     fn wait_until_serving(&mut self) -> Outcome<()> {
         self.until("the cluster does not serve", |cluster| {
             let (protocol, ports) = (cluster.product.protocol(), cluster.ports());
@@ -240,7 +238,7 @@ impl<'a> Cluster<'a> {
         })
     }
 
-    /// Asks until the answer is good, all nodes that should run still do, and time is not over.
+    /// Retries `ask` until it succeeds. Fails on timeout or if a node exits.
     fn until<T>(&mut self, complaint: &str, ask: impl Fn(&Self) -> Outcome<T>) -> Outcome<T> {
         let deadline = Instant::now() + READY_TIMEOUT;
         loop {
@@ -256,7 +254,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Fails with the end of its log if a node has ended by itself.
+    /// Fails with the tail of its log if a node has exited unexpectedly.
     pub(crate) fn check_alive(&mut self) -> Outcome<()> {
         for at in 0..NODES {
             let directory = self.home(at);

@@ -1,7 +1,7 @@
-//! The family `placement`: what planning costs in a large cluster, and how soon it comes to rest.
+//! The `placement` family: the cost and convergence of planning in a large cluster.
 //!
-//! The planner is a pure function that no command of the binary calls with a state of one's own, so
-//! this family runs the example of its crate that measures it, and reads its lines.
+//! The binary cannot plan for an arbitrary state, so this family runs the placement crate's example
+//! and parses its output.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -13,9 +13,9 @@ use crate::Outcome;
 
 /// Nodes and shards of the cluster.
 const SIZE: (u64, u64) = (1000, 100_000);
-/// The same in a smoke test.
+/// The size in a smoke test.
 const QUICK: (u64, u64) = (100, 2000);
-/// What the project wants of the longest round, in ms.
+/// The target for the slowest round.
 const WANTED_MS: f64 = 500.0;
 /// Columns, with the names that the example gives them.
 const COLUMNS: [(&str, &str, usize); 7] = [
@@ -27,10 +27,10 @@ const COLUMNS: [(&str, &str, usize); 7] = [
     ("median_ms", "CPU ms/round, median", 1),
     ("max_ms", "CPU ms/round, longest", 1),
 ];
-/// The place of the longest round in [`COLUMNS`].
+/// The index of the slowest round in [`COLUMNS`].
 const LONGEST: usize = 6;
 
-/// Rounds, moves, time and memory after some things that happen to clusters.
+/// Measures rounds, moves, time and memory after typical cluster changes.
 pub(crate) fn placement(plan: &Plan<'_>) -> Outcome<Section> {
     let (nodes, shards) = if plan.divide > 1 { QUICK } else { SIZE };
     let (few, many) = ((nodes / 100).max(1), nodes / 10);
@@ -88,7 +88,7 @@ fn section(nodes: u64, shards: u64, cells: Vec<Cell>, memory: &(Vec<f64>, Vec<f6
             .collect(),
         systems: vec![Competitor {
             name: "planner".into(),
-            promise: "decides only; a model without a network carries the moves out",
+            guarantee: "decides only; a model without a network carries the moves out",
             equal: true,
         }],
         cells,
@@ -108,7 +108,7 @@ fn section(nodes: u64, shards: u64, cells: Vec<Cell>, memory: &(Vec<f64>, Vec<f6
 /// Figures by name.
 type Figures = BTreeMap<String, String>;
 
-/// Runs the example once; its figures by case.
+/// Runs the example once and returns its figures by case.
 fn measure(nodes: u64, shards: u64) -> Outcome<BTreeMap<String, Figures>> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let output = Command::new(cargo)

@@ -1,4 +1,4 @@
-//! A distance on one machine: a relay that passes on TCP connections with a delay, and can be cut.
+//! A TCP relay that simulates distance and network partitions on one machine.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::Outcome;
 
-/// Reads that are on their way in one direction, of up to so many bytes each.
+/// Chunks of up to [`READ_BYTES`] that may be in flight in each direction.
 const UNDER_WAY: usize = 4_096;
 const READ_BYTES: usize = 64 << 10;
 
@@ -21,12 +21,12 @@ pub(super) struct Relay {
 
 #[derive(Default)]
 struct State {
-    is_cut: bool,
+    is_partitioned: bool,
     streams: Vec<TcpStream>,
 }
 
 impl Relay {
-    /// One to the port `to`, which takes `delay` in each direction.
+    /// Starts a relay to port `to` with a one-way `delay`.
     pub(super) fn start(to: u16, delay: Duration) -> Outcome<Self> {
         let failed = |error| format!("cannot start a relay: {error}");
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).map_err(failed)?;
@@ -35,24 +35,24 @@ impl Relay {
         let shared = Arc::clone(&state);
         thread::spawn(move || {
             for near in listener.incoming().flatten() {
-                // Whoever is not passed on tries again.
+                // The peer retries a dropped connection.
                 let _ = connect(&mut lock(&shared), near, to, delay);
             }
         });
         Ok(Self { port, state })
     }
 
-    /// Ends all connections and takes no others, or takes them again.
-    pub(super) fn cut(&self, is_cut: bool) {
+    /// Starts or heals a partition. Either closes all current connections.
+    pub(super) fn set_partitioned(&self, is_partitioned: bool) {
         let mut state = lock(&self.state);
-        state.is_cut = is_cut;
+        state.is_partitioned = is_partitioned;
         state.streams.drain(..).for_each(|stream| drop(stream.shutdown(Shutdown::Both)));
     }
 }
 
 impl Drop for Relay {
     fn drop(&mut self) {
-        self.cut(true);
+        self.set_partitioned(true);
     }
 }
 
@@ -61,7 +61,7 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 }
 
 fn connect(state: &mut State, near: TcpStream, to: u16, delay: Duration) -> io::Result<()> {
-    if !state.is_cut {
+    if !state.is_partitioned {
         let far = TcpStream::connect((Ipv4Addr::LOCALHOST, to))?;
         pass_on(near.try_clone()?, far.try_clone()?, delay)?;
         pass_on(far.try_clone()?, near.try_clone()?, delay)?;

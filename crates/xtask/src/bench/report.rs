@@ -1,4 +1,4 @@
-//! What was measured, and how it is told: Markdown for people, JSON for programs.
+//! Benchmark results, rendered as Markdown or JSON.
 //!
 //! ```text
 //! Section   one family                     systems[0] is the subject, the rest are its peers
@@ -31,7 +31,7 @@ pub(crate) struct Metric {
     pub(crate) compared: bool,
 }
 
-/// What the project wants of a workload.
+/// A performance target for a workload. Only the terminal report lists targets.
 #[derive(Clone, Copy)]
 pub(crate) enum Goal {
     /// The subject's advantage over the system in `metric`.
@@ -49,11 +49,11 @@ pub(crate) struct Cell {
     pub(crate) goals: Vec<Goal>,
 }
 
-/// One competitor, as the reader sees it.
+/// A system's label in the report.
 pub(crate) struct Competitor {
     pub(crate) name: String,
-    pub(crate) promise: &'static str,
-    /// Whether it promises what the subject promises in this family.
+    pub(crate) guarantee: &'static str,
+    /// Whether its guarantee equals the subject's in this family.
     pub(crate) equal: bool,
 }
 
@@ -110,7 +110,7 @@ impl Section {
                 (_, true) => " (equal promise)",
                 (_, false) => " (**not** an equal promise)",
             };
-            line(&mut out, &format!("- {}: {}{equal}", system.name, system.promise));
+            line(&mut out, &format!("- {}: {}{equal}", system.name, system.guarantee));
         }
         out.push('\n');
         self.figures(&mut out);
@@ -123,7 +123,8 @@ impl Section {
         out.trim_end().to_owned() + "\n"
     }
 
-    /// The family for the documentation: medians only, and ratios to peers with an equal promise.
+    /// Renders the family for the documentation: medians, and ratios to peers with an equal
+    /// guarantee.
     pub(crate) fn brief(&self, measured: &str) -> String {
         let mut out = format!("### {}\n\n{}\n\n", self.title, self.method);
         let columns = self.columns();
@@ -146,7 +147,8 @@ impl Section {
         out
     }
 
-    /// Each metric of the subject and its equal peers; the ratios of the first, and those with a goal.
+    /// Chooses the columns: medians of the subject and its equal peers, plus ratios for the first
+    /// metric and for those with a goal.
     fn columns(&self) -> Vec<Column> {
         let compared: Vec<usize> = self.compared().map(|(metric, _)| metric).collect();
         let shown = if compared.is_empty() { (0..self.metrics.len()).collect() } else { compared };
@@ -261,7 +263,7 @@ impl Section {
         out.push('\n');
     }
 
-    /// What is wanted against a system, and whether it is reached: joined if there are several.
+    /// Formats the targets against a system, and whether each is met.
     fn verdict(&self, cell: &Cell, against: usize) -> (String, String) {
         let (mut all_wanted, mut all_met) = (Vec::new(), Vec::new());
         for goal in &cell.goals {
@@ -311,7 +313,7 @@ impl Section {
             let total: f64 = cell.threads_us.iter().map(|(_, us)| us).sum();
             let named = cell.threads_us.iter().filter(|(_, us)| *us >= THREAD_SHARE_MIN * total);
             let threads: Vec<_> = named.map(|(name, us)| format!("{name} {us:.2}")).collect();
-            // One busy thread is the whole figure of the first table again.
+            // A single busy thread would only repeat the first table.
             if threads.len() > 1 {
                 lines.push(format!("- {}: {}\n", cell.work, threads.join(", ")));
             }
@@ -326,12 +328,12 @@ impl Section {
         self.metrics.iter().enumerate().filter(|(_, metric)| metric.compared)
     }
 
-    /// The family for programs: every round, and the ratios that the Markdown quotes.
+    /// Renders the family as JSON, with every round and the ratios.
     pub(crate) fn json(&self) -> Value {
         let systems: Vec<_> = self
             .systems
             .iter()
-            .map(|s| json!({"name": s.name, "promise": s.promise, "equal_promise": s.equal}))
+            .map(|s| json!({"name": s.name, "promise": s.guarantee, "equal_promise": s.equal}))
             .collect();
         json!({
             "family": self.id, "method": self.method, "systems": systems, "notes": self.notes,

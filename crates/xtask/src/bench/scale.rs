@@ -1,8 +1,8 @@
-//! The family `scale`: what a request costs a cluster of more and more nodes.
+//! The `scale` family: the cost of a request as the cluster grows.
 //!
-//! All nodes share this machine's cores, so that more of them cannot serve more here. What can be
-//! seen is the processor time that a request takes on all nodes together. The last column follows
-//! from it and is not measured: what so many nodes would serve if each had a core of its own.
+//! All nodes share this machine's cores, so more nodes cannot raise throughput here. The family
+//! measures the CPU per request summed over all nodes, and computes from it the throughput with one
+//! core per node.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::Outcome;
 
 /// Sizes of clusters.
 const SIZES: [usize; 4] = [1, 3, 5, 7];
-/// Keys loaded before.
+/// Keys that are preloaded.
 const KEYS: u64 = 50_000;
 /// Clients of each node.
 const CLIENTS: usize = 32;
@@ -71,7 +71,7 @@ pub(crate) fn scale(plan: &Plan<'_>) -> Outcome<Section> {
         ],
         systems: vec![Competitor {
             name: program.name.clone(),
-            promise: "on the disks of a majority before the reply",
+            guarantee: "on the disks of a majority before the reply",
             equal: true,
         }],
         cells,

@@ -1,8 +1,8 @@
-//! Connections of the cluster families' load: one question after another, to Quorate over RESP
-//! or to etcd over gRPC, behind one face.
+//! Client sessions for the cluster families: sequential requests to Quorate (RESP) or etcd (gRPC),
+//! behind one interface.
 //!
-//! Everything runs on one thread, in a `tokio` runtime of its own. What a failure means is told
-//! apart, because writes that may have been executed are counted: see [`Failure`].
+//! Everything runs on a single-threaded `tokio` runtime. [`Failure`] distinguishes rejected writes
+//! from those that may have been executed.
 
 use std::future::Future;
 use std::io;
@@ -17,24 +17,23 @@ use super::etcd::EtcdSession;
 use super::shared::SharedSession;
 use crate::Outcome;
 
-/// Most bytes of a reply that are read at once.
 const READ_BYTES: usize = 4096;
 
-/// What a connection speaks.
+/// A connection's protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
     /// RESP2, to Quorate.
     Resp,
-    /// The same, over one connection a node for all.
+    /// RESP2, multiplexed over one connection per node.
     SharedResp,
     /// gRPC, to etcd.
     Etcd,
-    /// The same, with clients as streams of one connection a node.
+    /// gRPC, with clients as streams of one connection per node.
     SharedEtcd,
 }
 
 impl Protocol {
-    /// The same protocol over one connection a node for all clients.
+    /// Returns the multiplexed variant of this protocol.
     pub(crate) fn shared(self) -> Self {
         match self {
             Protocol::Resp | Protocol::SharedResp => Protocol::SharedResp,
@@ -43,7 +42,7 @@ impl Protocol {
     }
 }
 
-/// Why a request was not answered with what it asked for.
+/// Why a request failed.
 #[derive(Debug)]
 pub(crate) enum Failure {
     /// It was not executed.
@@ -53,7 +52,7 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    /// The server's words, or the system's.
+    /// Returns the error message.
     pub(crate) fn text(&self) -> &str {
         match self {
             Failure::Refused(text) | Failure::Unknown(text) => text,
@@ -67,7 +66,7 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// One connection, or a share of one.
+/// A connection, or a handle to a shared one.
 pub(crate) enum Session {
     Resp(RespSession),
     Shared(SharedSession),
@@ -88,7 +87,7 @@ impl Session {
         })
     }
 
-    /// Another user of the same connection, where the protocol lets several have one.
+    /// Returns another handle to the connection, if the protocol can multiplex.
     pub(crate) fn share(&self) -> Option<Self> {
         match self {
             Session::Resp(_) => None,
@@ -126,7 +125,7 @@ impl Session {
         }
     }
 
-    /// Stores two values: both or none. `None` where that takes a language of its own.
+    /// Stores two values atomically. Returns `None` if the session does not support that.
     pub(crate) async fn put_both(
         &mut self,
         keys: [&[u8]; 2],
@@ -148,7 +147,7 @@ impl Session {
         }
     }
 
-    /// Reads two values that were there at one moment.
+    /// Reads two values atomically.
     pub(crate) async fn get_both(&mut self, keys: [&[u8]; 2]) -> Result<Option<()>, Failure> {
         let Session::Resp(session) = self else { return Ok(None) };
         match session.ask(&[b"MGET", keys[0], keys[1]]).await? {
@@ -157,7 +156,7 @@ impl Session {
         }
     }
 
-    /// Adds one to a counter: what it is now, or `None` where there are no counters.
+    /// Increments a counter and returns its value, or `None` if the session has no counters.
     pub(crate) async fn increment(&mut self, key: &[u8]) -> Result<Option<i64>, Failure> {
         match self {
             Session::Resp(session) => match session.ask(&[b"INCR", key]).await? {
@@ -189,7 +188,7 @@ impl RespSession {
         self.ask_all(&[arguments]).await
     }
 
-    /// Sends commands at once; the reply to the last.
+    /// Pipelines the commands and returns the last reply.
     async fn ask_all(&mut self, commands: &[&[&[u8]]]) -> Result<Value, Failure> {
         self.request.clear();
         commands.iter().for_each(|arguments| write_request(&mut self.request, arguments));
@@ -247,7 +246,7 @@ pub(crate) fn runtime() -> Outcome<Runtime> {
     runtime.map_err(|e| format!("cannot start the load generator's runtime: {e}"))
 }
 
-/// Waits for one thing.
+/// Runs a future on a new runtime.
 pub(crate) fn block_on<T>(work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
     runtime()?.block_on(work)
 }

@@ -1,6 +1,5 @@
-//! A connection to Quorate that many callers share, as etcd's callers share theirs and as
-//! multiplexing clients of Redis do it (Lettuce, StackExchange.Redis, redis-rs): what is asked while
-//! the connection is busy leaves in one piece, and replies come in the order of the questions.
+//! A multiplexed connection to Quorate, as in Lettuce, StackExchange.Redis, redis-rs and etcd's
+//! clients. Requests that queue up are sent in one write, and replies arrive in request order.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -14,18 +13,17 @@ use quorate_resp::{ReplyDecoder, Value, write_request};
 
 use super::session::Failure;
 
-/// Most bytes of replies that are read at once.
 const READ_BYTES: usize = 64 << 10;
 
-/// A caller's share of the connection.
+/// A handle to the connection.
 #[derive(Clone)]
 pub(crate) struct SharedSession(Rc<Line>);
 
 struct Line {
     stream: TcpStream,
-    /// What waits to be sent.
-    questions: RefCell<Vec<u8>>,
-    /// Who waits for replies, the longest first. Nobody can be told once the connection is lost.
+    /// Encoded requests that have not been sent.
+    requests: RefCell<Vec<u8>>,
+    /// Callers waiting for replies, oldest first.
     callers: RefCell<VecDeque<oneshot::Sender<Value>>>,
     asked: Notify,
 }
@@ -35,13 +33,13 @@ impl SharedSession {
     pub(crate) fn new(stream: TcpStream) -> Self {
         let line = Rc::new(Line {
             stream,
-            questions: RefCell::default(),
+            requests: RefCell::default(),
             callers: RefCell::default(),
             asked: Notify::new(),
         });
         let served = Rc::clone(&line);
         tokio::task::spawn_local(async move {
-            // Callers learn of it as their questions are dropped.
+            // Dropping the senders reports the failure to the callers.
             let _ = served.serve().await;
             served.callers.borrow_mut().clear();
         });
@@ -50,7 +48,7 @@ impl SharedSession {
 
     pub(crate) async fn ask(&self, arguments: &[&[u8]]) -> Result<Value, Failure> {
         let (caller, reply) = oneshot::channel();
-        write_request(&mut self.0.questions.borrow_mut(), arguments);
+        write_request(&mut self.0.requests.borrow_mut(), arguments);
         self.0.callers.borrow_mut().push_back(caller);
         self.0.asked.notify_one();
         reply.await.map_err(|_| Failure::Unknown("the connection is lost".to_owned()))
@@ -62,7 +60,7 @@ impl Line {
         let mut replies = ReplyDecoder::default();
         let mut buffer = vec![0; READ_BYTES];
         loop {
-            let unsent = !self.questions.borrow().is_empty();
+            let unsent = !self.requests.borrow().is_empty();
             tokio::select! {
                 biased;
                 ready = self.stream.readable() => {
@@ -73,13 +71,13 @@ impl Line {
                         Err(e) if e.kind() == ErrorKind::WouldBlock => {}
                         Err(e) => return Err(e),
                     }
-                    self.tell(&mut replies)?;
+                    self.deliver(&mut replies)?;
                 }
                 ready = self.stream.writable(), if unsent => {
                     ready?;
-                    let mut questions = self.questions.borrow_mut();
-                    match self.stream.try_write(&questions) {
-                        Ok(sent) => drop(questions.drain(..sent)),
+                    let mut requests = self.requests.borrow_mut();
+                    match self.stream.try_write(&requests) {
+                        Ok(sent) => drop(requests.drain(..sent)),
                         Err(e) if e.kind() == ErrorKind::WouldBlock => {}
                         Err(e) => return Err(e),
                     }
@@ -89,8 +87,8 @@ impl Line {
         }
     }
 
-    /// Hands whole replies to who asked.
-    fn tell(&self, replies: &mut ReplyDecoder) -> std::io::Result<()> {
+    /// Delivers complete replies to their callers.
+    fn deliver(&self, replies: &mut ReplyDecoder) -> std::io::Result<()> {
         while let Some(reply) = replies.next_value().map_err(Error::other)? {
             let caller = self.callers.borrow_mut().pop_front();
             let caller = caller.ok_or_else(|| Error::other("a reply that nobody waits for"))?;

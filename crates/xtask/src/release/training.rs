@@ -1,7 +1,7 @@
-//! What a binary is asked while it counts what it executes.
+//! The training workload for profile-guided optimisation.
 //!
-//! Code that is not executed here is optimised for size and moved aside, so every common way to use a
-//! node belongs here: in a cluster and alone, with either durability, with pipelines and without, in TLS.
+//! Code that does not run here is treated as cold, so every common use belongs here: clustered and
+//! standalone, both durabilities, with and without pipelining, and TLS.
 
 use std::fs;
 use std::path::Path;
@@ -13,15 +13,15 @@ use crate::bench::drive::{Action, Driver, Place, Verb};
 use crate::bench::load::{Generator, Run, Traffic};
 use crate::bench::nodes::{Cluster, Product};
 use crate::bench::root;
-use crate::bench::servers::{Program, Promise, Server, System, quorate_at};
+use crate::bench::servers::{Guarantee, Program, Server, System, quorate_at};
 use crate::bench::session::Protocol;
 use quorate_resp::write_request;
 
-/// Clients at one time, and the keys that they use.
+/// Concurrent clients, and the keys that they use.
 const CLIENTS: usize = 64;
 const KEYS: u64 = 50_000;
 
-/// Rounds of [`COMMANDS`], each with another number for `#`; and how many wait at one time.
+/// Rounds of [`COMMANDS`], with `#` replaced by the round number, and rounds per batch.
 const ROUNDS: u64 = 8_000;
 const PIPELINE: u64 = 16;
 
@@ -53,15 +53,15 @@ const COMMANDS: &[&str] = &[
     "EVALSHA bfef805d9dcd9d3857da9372933ef22c17736f58 1 key:#",
 ];
 
-/// Uses the binary `program`, with its data below `target` meanwhile.
+/// Runs the workload on `program`, with temporary data below `target`.
 pub(super) fn train(program: &Path, target: &Path) -> Outcome<()> {
     let directory = &target.join("data");
     let _ = fs::remove_dir_all(directory);
     let program = quorate_at(&root(), program.to_owned(), None);
     use_cluster(&program, directory)?;
-    use_alone(&System::steady(&program, Promise::Synced), directory)?;
-    let relaxed = System::steady(&program, Promise::WithinSecond);
-    use_alone(&relaxed, directory)?;
+    use_standalone(&System::steady(&program, Guarantee::Synced), directory)?;
+    let relaxed = System::steady(&program, Guarantee::WithinSecond);
+    use_standalone(&relaxed, directory)?;
     match Generator::find() {
         Ok(generator) => use_tls(&System { tls: true, ..relaxed }, &generator, directory)?,
         Err(why) => eprintln!("TLS is not optimised: {why}"),
@@ -79,14 +79,14 @@ fn use_cluster(program: &Program, directory: &Path) -> Outcome<()> {
         driver.run(Action::Both(verb, Place::TwoShards), KEYS, Duration::from_secs(1))?;
     }
     exercise(ports[0]).map_err(|e| e.to_string())?;
-    // What ends by itself writes its counts.
+    // A process writes its profile only on a clean exit.
     for port in ports {
         let _ = Client::connect(port).and_then(|mut client| client.ask(&["SHUTDOWN"]));
     }
     cluster.wait_until_ended()
 }
 
-fn use_alone(system: &System<'_>, directory: &Path) -> Outcome<()> {
+fn use_standalone(system: &System<'_>, directory: &Path) -> Outcome<()> {
     let server = Server::start(system, directory)?;
     write_and_read(Protocol::Resp, &[server.port], 2)?;
     exercise(server.port).map_err(|e| e.to_string())?;
@@ -107,7 +107,7 @@ fn use_tls(system: &System<'_>, generator: &Generator, directory: &Path) -> Outc
     server.terminate().map(drop)
 }
 
-/// Writes for so many seconds, and reads for half as long.
+/// Writes for `seconds`, then reads for half as long.
 fn write_and_read(protocol: Protocol, ports: &[u16], seconds: u64) -> Outcome<()> {
     let mut driver = Driver::connect(protocol, ports, CLIENTS)?;
     driver.fill(KEYS)?;

@@ -2,7 +2,7 @@ use super::*;
 
 fn section() -> Section {
     let metric = |name, better, compared| Metric { name, better, decimals: 0, compared };
-    let competitor = |name: &str, equal| Competitor { name: name.into(), promise: "p", equal };
+    let competitor = |name: &str, equal| Competitor { name: name.into(), guarantee: "p", equal };
     let round = |ops: f64, ms: f64| Some(vec![ops, ms]);
     Section {
         id: "durable",
