@@ -125,8 +125,8 @@ impl Agreement {
                 continue;
             }
             return Err(format!(
-                "log agreement: node {} has another entry {} of term {} in shard {} than was \
-                 written before",
+                "log agreement: node {} wrote a conflicting entry at index {}, term {} of shard \
+                 {}",
                 node + 1,
                 entry.index,
                 entry.term,
@@ -195,8 +195,8 @@ impl Agreement {
             && after.is_none_or(|(_, t)| *t >= term);
         if !fits {
             return Err(format!(
-                "log agreement: node {} has applied entry {index} of term {term} in shard \
-                 {shard}, but committed are {before:?} and {after:?} (index, term)",
+                "log agreement: node {} applied entry {index} of term {term} in shard {shard}, \
+                 but the nearest committed entries are {before:?} and {after:?} (index, term)",
                 node + 1
             ));
         }
@@ -236,7 +236,7 @@ mod tests {
     fn a_single_voter_may_forget_a_term_that_nobody_heard_of() {
         let mut agreement = agreement(true);
         assert!(agreement.on_persist(0, 0, &[record(1, "a"), record(2, "a")]).is_ok());
-        assert!(agreement.on_persist(0, 0, &[record(1, "b")]).is_err(), "in the same life");
+        assert!(agreement.on_persist(0, 0, &[record(1, "b")]).is_err(), "without a restart");
         assert!(agreement.on_persist(0, 1, &[record(1, "b")]).is_ok());
         assert!(agreement.on_persist(1, 0, &[record(1, "a")]).is_err(), "another node had it");
         assert!(agreement.on_persist(1, 0, &[record(2, "a")]).is_ok());

@@ -53,7 +53,7 @@ impl EventualLoad {
             )),
             "prolonged" => Self::Prolonged,
             "clocks" => Self::Clocks,
-            other => panic!("{other} is no load of eventual spaces"),
+            other => panic!("{other} is not a load for eventual spaces"),
         }
     }
 

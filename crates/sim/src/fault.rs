@@ -87,7 +87,7 @@ impl FromStr for Kind {
     fn from_str(name: &str) -> Result<Self, String> {
         Self::ALL.into_iter().find(|kind| kind.name() == name).ok_or_else(|| {
             let names: Vec<_> = Self::ALL.iter().map(|kind| kind.name()).collect();
-            format!("there is no fault {name:?}; there are {}", names.join(", "))
+            format!("unknown fault {name:?}: expected one of {}", names.join(", "))
         })
     }
 }
@@ -376,13 +376,13 @@ impl fmt::Display for Planned {
                 write!(f, ": {} hours", by_us / (3_600 * SECOND))
             }
             Fault::ClockDrift { node, parts } => {
-                write!(f, " of node {} by {parts} in a million", node + 1)
+                write!(f, " of node {} by {parts} ppm", node + 1)
             }
             Fault::SlowLoop { node, by_us, for_us } => {
                 write!(f, " of node {} by {:.0} ms for {:.0} ms", node + 1, ms(*by_us), ms(*for_us))
             }
             Fault::DiskSlow { node, factor, for_us } => {
-                write!(f, " of node {} {factor} times for {:.0} ms", node + 1, ms(*for_us))
+                write!(f, " of node {} by a factor of {factor} for {:.0} ms", node + 1, ms(*for_us))
             }
             Fault::RotJournal { node, down_us, .. } | Fault::RotStore { node, down_us, .. } => {
                 write!(f, " of node {}, down for {:.0} ms", node + 1, ms(*down_us))

@@ -20,8 +20,8 @@ const BEFORE: usize = 100;
 /// recorded story.
 pub fn page(outcome: &Outcome, command: &str) -> Option<String> {
     let (verdict, body) = match (&outcome.failure, &outcome.story) {
-        (Some(failure), _) => ("breaks a promise", failed(outcome, failure, command)),
-        (None, Some(story)) => ("keeps every promise", sound(outcome, story, command)),
+        (Some(failure), _) => ("violates a guarantee", failed(outcome, failure, command)),
+        (None, Some(story)) => ("passes all checks", sound(outcome, story, command)),
         (None, None) => return None,
     };
     let seed = outcome.seed;
@@ -46,8 +46,8 @@ fn sound(outcome: &Outcome, story: &Story, command: &str) -> String {
     let shown = &notes[first.min(notes.len().saturating_sub(NOTES_MAX))..];
     let shown = &shown[..shown.len().min(NOTES_MAX)];
     format!(
-        "<p>{}; {} requests in {:.0} s. Run it again: <code>{}</code></p><p>Below are {} events from \
-         second {:.3} on. <code>--at SECONDS</code> draws another part.</p>{}",
+        "<p>{}; {} requests in {:.0} s. To reproduce: <code>{}</code></p><p>The diagram shows \
+         {} events starting at {:.3} s. Use <code>--at SECONDS</code> to see another part.</p>{}",
         cluster(outcome),
         outcome.stats.requests,
         outcome.stats.simulated_us as f64 / 1e6,
@@ -68,9 +68,9 @@ fn failed(outcome: &Outcome, failure: &Failure, command: &str) -> String {
     shown.extend(last);
     let faults: String = failure.faults.iter().map(|fault| format!("{fault}\n")).collect();
     format!(
-        "<p class=\"broken\">{}</p><p>{}. {} of {} planned faults are enough:</p><pre>{}</pre><p>Run \
-         it again: <code>{}</code></p><p>Below are the last {} events, and the faults before \
-         them.</p>{}",
+        "<p class=\"broken\">{}</p><p>{}. The failure reproduces with {} of {} scheduled \
+         faults:</p><pre>{}</pre><p>To reproduce: <code>{}</code></p><p>The diagram shows the \
+         last {} events and the faults before them.</p>{}",
         escape(&failure.shrunk_what),
         cluster(outcome),
         failure.faults.len(),
@@ -84,7 +84,7 @@ fn failed(outcome: &Outcome, failure: &Failure, command: &str) -> String {
 
 fn cluster(outcome: &Outcome) -> String {
     let crate::Shape { nodes, workers, shards, clients, .. } = outcome.shape;
-    format!("Nodes: {nodes}, workers of each: {workers}, shards: {shards}, clients: {clients}")
+    format!("Nodes: {nodes}, workers per node: {workers}, shards: {shards}, clients: {clients}")
 }
 
 impl Failure {

@@ -124,13 +124,13 @@ impl FinalView {
             .answers
             .get(at)
             .filter(|(asked, _)| asked == request)
-            .ok_or_else(|| Violation::new(format!("the last read {shown} was not made")))?;
+            .ok_or_else(|| Violation::new(format!("the final read {shown} was not made")))?;
         match Value::parse(bytes) {
             Ok(Value::Error(text)) => {
-                Err(Violation::new(format!("the last read {shown} failed: {text}")))
+                Err(Violation::new(format!("the final read {shown} failed: {text}")))
             }
             Ok(reply) => Ok(reply),
-            Err(why) => Err(Violation::new(format!("the last read {shown}: {why}"))),
+            Err(why) => Err(Violation::new(format!("the final read {shown}: {why}"))),
         }
     }
 }

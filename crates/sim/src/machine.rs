@@ -193,7 +193,7 @@ impl Machine {
 
     /// Clones a stopped machine with its disks.
     pub(crate) fn copy(&self) -> Self {
-        assert!(self.process.is_none(), "a backup is made of a node that does not run");
+        assert!(self.process.is_none(), "only a stopped node can be cloned");
         Self {
             index: self.index,
             clock: self.clock.clone(),
@@ -312,7 +312,7 @@ impl Machine {
         shape: &Shape,
         found: &mut Vec<String>,
     ) -> Result<(), String> {
-        assert!(self.process.is_none(), "node {} runs already", self.id());
+        assert!(self.process.is_none(), "node {} is already running", self.id());
         self.clock.restart(now);
         let config = Arc::new(shape.config(self.id(), self.map.as_ref()));
         let mut start = Start::new(&config, self.prng.next_u64());
@@ -323,7 +323,7 @@ impl Machine {
             if content.is_damaged() && self.notices_damage {
                 let done = start.lose(&mut journal, &mut recovered, shard);
                 done.map_err(|error| error.to_string())?;
-                found.push(format!("the table of shard {shard} is damaged and was dropped"));
+                found.push(format!("the table of shard {shard} is corrupt and was dropped"));
                 *content = Content::default();
             }
         }
@@ -389,7 +389,7 @@ impl Machine {
         if let Some(seed) = self.rot.take()
             && !rot(&mut disk, &options, seed)
         {
-            found.push("the journal had nothing that could rot".into());
+            found.push("the journal had no data to corrupt".into());
             self.damaged = false;
         }
         let (journal, recovered) = match Journal::open(disk, options.clone()) {
@@ -401,13 +401,13 @@ impl Machine {
                     start.begin_lost(&mut journal, &shards)?;
                     Ok(Journal::open(journal.into_disk(), options)?)
                 });
-                another.map_err(|error| format!("another journal cannot be made: {error}"))?
+                another.map_err(|error| format!("cannot create a new journal: {error}"))?
             }
-            opened => opened.map_err(|error| format!("the journal cannot be opened: {error}"))?,
+            opened => opened.map_err(|error| format!("cannot open the journal: {error}"))?,
         };
         let cut_bytes = recovered.report.cut_bytes;
         if cut_bytes > 0 {
-            found.push(format!("a torn tail of {cut_bytes} bytes was cut"));
+            found.push(format!("a torn tail of {cut_bytes} bytes was truncated"));
         }
         Ok((journal, recovered))
     }

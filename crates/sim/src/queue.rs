@@ -43,7 +43,7 @@ impl<T> Queue<T> {
     pub(crate) fn pop(&mut self) -> Option<(Micros, T)> {
         let Reverse((at, _, place)) = self.heap.pop()?;
         self.free.push(place);
-        Some((at, self.things[place].take().expect("it was put there when it was planned")))
+        Some((at, self.things[place].take().expect("every heap entry has an event")))
     }
 
     /// Returns the time of the next event.

@@ -297,7 +297,7 @@ fn make_load(seed: u64, shape: &Shape, faults: &[Planned], options: &Options) ->
         _ => load_options.tolerance_us,
     };
     load::by_name(name, load::Options { tolerance_us, ..load_options })
-        .expect("the names are those of the loads")
+        .expect("the load name is valid")
 }
 
 fn explain(

@@ -399,7 +399,7 @@ impl World {
             self.trace.tell(now, || Told::Node { node, what });
         }
         if let Err(error) = started {
-            return self.violate(format!("node {} does not start: {error}", node + 1));
+            return self.violate(format!("node {} failed to start: {error}", node + 1));
         }
         self.trace.tell(now, || Told::Running { node, runs: true });
         self.cue(Cue::Started { node });

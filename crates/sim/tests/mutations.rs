@@ -30,7 +30,7 @@ fn circumstances(mutation: Mutation) -> (Vec<Kind>, Option<&'static str>, u64) {
         Mutation::RotateByMajority => (vec![Kind::Partition], Some("counters"), 12),
         Mutation::Unguarded(_) => unreachable!("the tests of crates/log find these"),
         Mutation::Without(_) => unreachable!("the tests of crates/node find these"),
-        Mutation::Copies(_) => unreachable!("these have worlds of their own"),
+        Mutation::Copies(_) => unreachable!("these have their own test"),
     }
 }
 

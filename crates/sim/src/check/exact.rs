@@ -31,7 +31,7 @@ pub fn counter<R>(
         if let Some(result) = &operation.result {
             let sum = sum(result);
             if !sums.insert(sum) && operations.iter().all(|other| other.op > 0) {
-                return Err(format!("two additions were both told the sum {sum}"));
+                return Err(format!("two increments both returned {sum}"));
             }
         }
     }
@@ -42,8 +42,8 @@ pub fn counter<R>(
     let unknown = operations.iter().filter(|o| o.fate == Fate::Unknown).count();
     let wrong = if last < least { "an acknowledged one is lost" } else { "one was executed twice" };
     Err(format!(
-        "the counter ends at {last}, but {answered} acknowledged and {unknown} unknown additions \
-         allow {least} to {most}: {wrong}"
+        "the counter ends at {last}, but {answered} acknowledged and {unknown} unknown \
+         increments allow {least} to {most}: {wrong}"
     ))
 }
 
@@ -64,17 +64,17 @@ pub fn appends<E: Eq + Hash + Debug, R>(
         let place = places.remove(&operation.op);
         match (operation.fate, place) {
             (Fate::Answered, None) => {
-                return Err(format!("{:?} was acknowledged and is not in the list", operation.op));
+                return Err(format!("{:?} was acknowledged but is not in the list", operation.op));
             }
             (Fate::Refused, Some(_)) => {
-                return Err(format!("{:?} was refused and is in the list", operation.op));
+                return Err(format!("{:?} was refused but is in the list", operation.op));
             }
             (_, Some(place)) => by_place[place] = Some(operation),
             (_, None) => {}
         }
     }
     if let Some(element) = last.iter().find(|element| places.contains_key(element)) {
-        return Err(format!("{element:?} is in the list and nobody appended it"));
+        return Err(format!("{element:?} is in the list but was never appended"));
     }
     let mut earliest: Option<&Operation<E, R>> = None;
     let mut sent_first: HashMap<usize, &Operation<E, R>> = HashMap::new();
@@ -82,7 +82,7 @@ pub fn appends<E: Eq + Hash + Debug, R>(
         let first = sent_first.entry(operation.client).or_insert(operation);
         if first.is_ahead_of(operation) {
             return Err(format!(
-                "{:?} stands before {:?}, which its client had sent first",
+                "{:?} precedes {:?}, which the same client sent first",
                 operation.op, first.op
             ));
         }
@@ -91,7 +91,7 @@ pub fn appends<E: Eq + Hash + Debug, R>(
         }
         if let Some(later) = earliest.filter(|later| later.precedes(operation)) {
             return Err(format!(
-                "{:?} stands before {:?}, which was acknowledged before the other was sent",
+                "{:?} precedes {:?}, but was sent after that was acknowledged",
                 operation.op, later.op
             ));
         }
@@ -124,9 +124,9 @@ pub fn last_write<O, R, V: PartialEq + Debug>(
         }
     }
     match (source_returned, overwritten) {
-        (None, _) => Err(format!("the last value {last:?} is one that nobody wrote")),
+        (None, _) => Err(format!("the final value {last:?} was never written")),
         (Some(returned), Some((called, value))) if returned < called => Err(format!(
-            "the last value is {last:?}, but {value:?} was written after it and acknowledged"
+            "the final value is {last:?}, but a later write of {value:?} was acknowledged"
         )),
         _ => Ok(()),
     }
@@ -154,7 +154,9 @@ impl<E: Eq + Hash + Debug, P, R> Queue<'_, E, P, R> {
         let popped = self.pops.iter().map(|pop| &pop.op);
         for element in popped.chain(self.left) {
             if !seen.insert(element) {
-                return Err(format!("{element:?} was popped twice, or popped and is still there"));
+                return Err(format!(
+                    "{element:?} was popped twice, or is still queued after its pop"
+                ));
             }
         }
         let mut missing = Vec::new();
@@ -163,19 +165,19 @@ impl<E: Eq + Hash + Debug, P, R> Queue<'_, E, P, R> {
             match push.fate {
                 Fate::Answered if !found => missing.push(&push.op),
                 Fate::Refused if found => {
-                    return Err(format!("{:?} was refused and came out of the queue", push.op));
+                    return Err(format!("{:?} was refused but appeared in the queue", push.op));
                 }
                 _ => {}
             }
         }
         let mut out = self.pops.iter().map(|pop| &pop.op).chain(self.left);
         if let Some(element) = out.find(|element| seen.contains(element)) {
-            return Err(format!("{element:?} came out of the queue and nobody pushed it"));
+            return Err(format!("{element:?} appeared in the queue but was never pushed"));
         }
         if missing.len() > self.unknown_pops {
             return Err(format!(
-                "{} acknowledged elements were neither popped nor are left, but only {} pops are \
-                 unknown; missing: {missing:?}",
+                "{} acknowledged elements are missing, but only {} pops have an unknown \
+                 outcome: {missing:?}",
                 missing.len(),
                 self.unknown_pops
             ));

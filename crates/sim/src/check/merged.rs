@@ -134,13 +134,13 @@ impl Group {
             let all = (0..self.writes.len()).filter(|n| ids.contains(&write_id(number, *n)));
             all.fold(0, |all, write| all | 1 << write)
         };
-        let last = self.views.last().expect("each group is read in the end");
+        let last = self.views.last().expect("each group has a final read");
         let lost = among(&mishaps.may_be_lost) & !last.has();
         let oracle = Oracle::new(self, among(&mishaps.adopted), lost, mishaps);
         for (nth, view) in self.views.iter().enumerate() {
             oracle.check(view, &self.views[..nth]).map_err(|why| {
-                let who = view.client.map_or("the last read".into(), |n| format!("client {n}"));
-                format!("{why}; {who} asked at {} µs and saw {:?}", view.asked_us, view.list)
+                let who = view.client.map_or("the final read".into(), |n| format!("client {n}"));
+                format!("{why}; {who} (sent at {} µs) saw {:?}", view.asked_us, view.list)
             })?;
         }
         let acknowledged = oracle.those(|write| matches!(write.fate, Fate::Acknowledged { .. }));
@@ -191,7 +191,7 @@ impl<'a> Oracle<'a> {
         let sum = has & self.those(|write| write.is_transaction);
         if values.sum != sum {
             return Err(format!(
-                "a transaction is half visible, or counts twice: the sum is {:#b}, not {sum:#b}",
+                "a transaction is partly visible or applied twice: the sum is {:#b}, not {sum:#b}",
                 values.sum
             ));
         }
@@ -203,14 +203,17 @@ impl<'a> Oracle<'a> {
             self.check_cell(has, cell, value).map_err(|why| {
                 let on_it = self.those(|write| write.acts.iter().any(|(at, _)| *at == cell));
                 let writes: Vec<_> = each(has & on_it).map(|write| self.tell(write)).collect();
-                format!("{}: {why}; of {}", CELLS[cell], writes.join(", "))
+                format!("{}: {why}; history: {}", CELLS[cell], writes.join(", "))
             })?;
         }
         let differs = |other: &&View| {
             other.values.as_ref().is_some_and(|it| it.cells != values.cells) && other.has() == has
         };
         if let Some(other) = earlier.iter().find(differs).filter(|_| has & self.adopted == 0) {
-            return Err(format!("the same writes make {values:?} and {:?}", other.values));
+            return Err(format!(
+                "the same writes merged to both {values:?} and {:?}",
+                other.values
+            ));
         }
         self.check_lease(view, values.has_lease)
     }
@@ -223,18 +226,21 @@ impl<'a> Oracle<'a> {
             } else if self.group.writes[write].fate == Fate::Refused {
                 return Err(format!("a refused write was executed: {}", self.tell(write)));
             } else if let Some(cause) = first(self.saw[write] & !before) {
-                return Err(format!("write {cause} is not before {}", self.tell(write)));
+                return Err(format!(
+                    "causal order is violated: write {cause} does not precede {}",
+                    self.tell(write)
+                ));
             }
             before |= 1 << write;
         }
         if let Some(write) = first(view.floor & !before & !self.lost) {
-            return Err(format!("a session goes back in time, before {}", self.tell(write)));
+            return Err(format!("a session no longer sees {}", self.tell(write)));
         }
-        let last = self.group.views.last().expect("this is one");
+        let last = self.group.views.last().expect("there is at least one view");
         let both = before & last.has();
         let shared = |write: &&usize| both & 1 << **write != 0;
         if !view.list.iter().filter(shared).eq(last.list.iter().filter(shared)) {
-            return Err(format!("the list has another order in the end: {:?}", last.list));
+            return Err(format!("the final list has a different order: {:?}", last.list));
         }
         Ok(())
     }
@@ -249,26 +255,34 @@ impl<'a> Oracle<'a> {
         let must_stay = !replaced_by(puts | removals, &self.may_have_seen) & !outranked;
         let Some(value) = value else {
             let missing = first((puts | adds) & must_stay);
-            return missing.map_or(Ok(()), |n| Err(format!("write {n} is gone, and none saw it")));
+            return missing.map_or(Ok(()), |n| {
+                Err(format!("write {n} is missing, but no write superseded it"))
+            });
         };
         if MEMBERS.contains(&cell) {
-            return if puts & may_stay == 0 { Err("it is back".into()) } else { Ok(()) };
+            return if puts & may_stay == 0 {
+                Err("the member is present without a surviving add".into())
+            } else {
+                Ok(())
+            };
         }
         let added = value & (put_value(0) - 1);
         if let Some(write) = first(added & !(adds & may_stay)) {
-            return Err(format!("what write {write} has added is back, or never was there"));
+            return Err(format!("the increment of write {write} should not be visible"));
         } else if let Some(write) = first(adds & must_stay & !added) {
-            return Err(format!("what write {write} has added is gone, and none saw it"));
+            return Err(format!(
+                "the increment of write {write} is missing, but no write superseded it"
+            ));
         }
         let Some(shown) = ((value >> WRITES_MAX) as usize).checked_sub(1) else {
             return match first(puts & must_stay) {
-                Some(write) => Err(format!("write {write} is gone, and none saw it")),
-                None if added == 0 => Err("it is 0, which nobody wrote".into()),
+                Some(write) => Err(format!("write {write} is missing, but no write superseded it")),
+                None if added == 0 => Err("the value 0 was never written".into()),
                 None => Ok(()),
             };
         };
         if shown >= WRITES_MAX || puts & may_stay & 1 << shown == 0 {
-            return Err(format!("write {shown} is back, or never was there"));
+            return Err(format!("write {shown} should not be visible"));
         }
         let is_later = |write: &usize| self.is_later(*write, shown);
         match each(puts & must_stay).find(is_later) {
@@ -311,7 +325,7 @@ impl<'a> Oracle<'a> {
         let counts =
             if self.mishaps.clock_set_back { 0 } else { did & !self.adopted_by_old_rules() };
         if let Some(write) = first(has & counts).filter(|_| !has_lease) {
-            return Err(format!("a key has expired in spite of {}", self.tell(write)));
+            return Err(format!("a key expired despite {}", self.tell(write)));
         }
         let is_over = match maker.fate {
             Fate::Acknowledged { at_us } if !self.mishaps.clocks_differ => {
@@ -320,7 +334,7 @@ impl<'a> Oracle<'a> {
             _ => false,
         };
         if has_lease && (has & 1 == 0 || is_over && has & may_have == 0) {
-            return Err(format!("a key is there after its {} ms", self.group.lease_ms));
+            return Err(format!("a key outlived its TTL of {} ms", self.group.lease_ms));
         }
         Ok(())
     }
@@ -334,7 +348,7 @@ impl<'a> Oracle<'a> {
         let Write { sent_us, fate, acts, saw, .. } = &self.group.writes[number];
         let acts: Vec<_> = acts.iter().map(|(at, act)| format!("{act:?} {}", CELLS[*at])).collect();
         let saw = saw.map_or("?".into(), |saw| format!("{:?}", Vec::from_iter(each(saw))));
-        let anew = if self.adopted & 1 << number == 0 { "" } else { ", made anew" };
+        let anew = if self.adopted & 1 << number == 0 { "" } else { ", adopted" };
         format!(
             "write {number} ({}; sent at {sent_us} µs, {fate:?}, saw {saw}{anew})",
             acts.join(", ")

@@ -464,6 +464,10 @@ fn pipelined<O, R>(operations: &[&Operation<O, R>]) -> Vec<Vec<usize>> {
 impl std::fmt::Display for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (explained, of) = self.explained;
-        write!(f, "no order explains more than {explained} of {of} answers:\n{}", self.what)
+        write!(
+            f,
+            "not linearizable: no order explains more than {explained} of {of} replies:\n{}",
+            self.what
+        )
     }
 }

@@ -285,10 +285,10 @@ pub(crate) fn legend(marks: &[&Mark]) -> String {
     let key = |mark: &&Mark| match mark.what {
         Drawn::Arrow(Arrow { arrives: Some(_), .. }) => Some(("arrow", "a message")),
         Drawn::Arrow(Arrow { arrives: None, .. }) => Some(("arrow lost", "a lost message")),
-        Drawn::Begin(Band::Cut(_)) => Some(("cut", "the network is cut")),
+        Drawn::Begin(Band::Cut(_)) => Some(("cut", "a network partition")),
         Drawn::Begin(Band::Down(_)) => Some(("down", "the node is down")),
-        Drawn::Begin(Band::Leads(_)) => Some(("leads", "the node leads")),
-        Drawn::Begin(Band::Slow(_)) => Some(("slow", "its disk is slow")),
+        Drawn::Begin(Band::Leads(_)) => Some(("leads", "the node is leader")),
+        Drawn::Begin(Band::Slow(_)) => Some(("slow", "the disk is slow")),
         _ => None,
     };
     for (class, meaning) in marks.iter().filter_map(key).collect::<BTreeMap<_, _>>() {

@@ -155,7 +155,10 @@ impl Bench {
             if let Some(failure) = self.stage.failure() {
                 return Err(Error::Stopped(failure.into()));
             } else if self.now() >= end {
-                return Err(Error::Stopped(format!("waited {} for {what}", span(PATIENCE_US))));
+                return Err(Error::Stopped(format!(
+                    "timed out after {} waiting for {what}",
+                    span(PATIENCE_US)
+                )));
             }
             self.tick(TICK_US);
         }
@@ -368,7 +371,7 @@ impl Bench {
     /// Cuts each side off from the others.
     pub(super) fn split(&mut self, sides: &[Vec<usize>]) {
         let side = |node| sides.iter().position(|side| side.contains(&node));
-        self.cut_links("the network is cut", |a, b| side(a) != side(b));
+        self.cut_links("the network splits", |a, b| side(a) != side(b));
     }
 
     pub(super) fn heal(&mut self) {
@@ -437,9 +440,10 @@ impl Bench {
     /// Describes the quorum and the initial leader of the strong shard.
     pub(super) fn scene(&self) -> String {
         let majority = self.roles().majority();
-        let mut scene = format!("Each node has a replica, and {majority} are a majority.");
+        let mut scene =
+            format!("Each node holds a replica, and any {majority} form a quorum (a majority).");
         if let Some((leader, term)) = self.first_leader {
-            scene += &format!(" Node {} leads, in term {term}.", leader + 1);
+            scene += &format!(" Node {} is the leader in term {term}.", leader + 1);
         }
         scene
     }

@@ -67,7 +67,7 @@ impl Call {
         match self.reply {
             Some(_) => {
                 let (said, took) = (self.said(), span(self.took()));
-                format!("{name}'s `{command}` is answered `{said}` after {took}")
+                format!("{name}'s `{command}` returns `{said}` after {took}")
             }
             None => format!("{name}'s `{command}` gets no reply"),
         }
@@ -148,7 +148,7 @@ impl Calls {
             number => format!(" and {number} in doubt"),
         };
         let text = format!(
-            "No write is lost or doubled: with {} acknowledged{doubt}, `{counter}` is {value}.",
+            "No write is lost or duplicated: with {} acknowledged{doubt}, `{counter}` is {value}.",
             count(self.acknowledged(), "increment")
         );
         Check::new(self.add_up_to(value), text)

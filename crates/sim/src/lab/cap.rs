@@ -10,16 +10,17 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "cap",
-    title: "A partition, and CAP's two answers side by side",
-    watch: "A node that is cut off can refuse, and stay consistent, or answer, and risk being wrong: \
-            the CAP theorem says that it cannot avoid both. Alice and Bob each add to two counters, \
-            `n` in a strong space and `ev:n` in an eventual one. Watch who is served during the \
-            cut, what they read, and what a write takes while nothing is broken.",
+    title: "The CAP theorem: consistency or availability in a partition",
+    watch: "A partitioned node can reject requests and stay consistent, or stay available and \
+         risk returning stale data. The CAP theorem says that it must choose. Alice and Bob each \
+         increment two counters: `n` in a strong space, which uses consensus, and `ev:n` in an \
+         eventual space, which uses CRDTs. Watch who is served during the partition, what they \
+         read, and how long a write takes on a healthy network.",
     options: &["--nodes", "--cut", "--for", "--latency", "--consensus"],
     variations: &[
-        ("--cut leader", "What if the strong space's leader is the one that is cut off?"),
-        ("--cut 1 --cut 2", "What if every node is alone?"),
-        ("--latency 50ms", "What does each answer cost across an ocean?"),
+        ("--cut leader", "What if the partition isolates the strong space's leader?"),
+        ("--cut 1 --cut 2", "What if every node is isolated?"),
+        ("--latency 50ms", "What does each choice cost across an ocean?"),
     ],
     nodes: 3..=7,
     play,
@@ -50,8 +51,8 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let keys = ["n".to_owned(), format!("{EVENTUAL}n")];
     let whys = [
         leaders::way_of_a_write(&roles, clients[0]),
-        "Her node answers once its own disk has the write, and tells the others afterwards. From \
-         now on Alice adds to both counters ten times a second, and Bob five times."
+        "Her node replies once the write is on its own disk, and replicates it asynchronously. \
+         From now on Alice increments both counters ten times a second, and Bob five times."
             .into(),
     ];
     let mut firsts = Vec::new();
@@ -102,13 +103,20 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let (all_strong, all_eventual) = (all(&strong, &firsts[0]), all(&eventual, &firsts[1]));
 
     let (of_strong, of_eventual) = (strong.tell_writes(read_at), eventual.tell_writes(read_at));
-    bench.tell_at(read_at, format!("The writes since the cut. {of_strong} {of_eventual}"));
+    bench.tell_at(
+        read_at,
+        format!("Both have kept writing during the partition. {of_strong} {of_eventual}"),
+    );
     let (of_strong, of_eventual) = (strong.tell_reads(healed), eventual.tell_reads(healed));
-    bench.tell_at(healed - 1, format!("Both stop writing, and read. {of_strong} {of_eventual}"));
+    bench.tell_at(
+        healed - 1,
+        format!("Both stop writing and read the counters. {of_strong} {of_eventual}"),
+    );
     bench.tell_at(healed, "The network heals.");
     let [alice, bob] = eventual.values;
     let text = format!(
-        "The copies have exchanged what each lacked: `{}` is {alice} for Alice and {bob} for Bob.",
+        "The replicas have exchanged their missing increments: `{}` is {alice} for Alice and \
+         {bob} for Bob.",
         eventual.key
     );
     bench.tell_at(merged, text);
@@ -116,7 +124,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     bench.tell(match waited.len() {
         0 => format!("`n` is {}.", strong.values[0]),
         _ => format!(
-            "`n` is {}. Of its writes that were waiting when the network healed: {}.",
+            "`n` is {}. Writes to it that were still pending when the network healed: {}.",
             strong.values[0],
             waited.tally(bench.now())
         ),
@@ -127,12 +135,16 @@ fn play(settings: &Settings) -> Result<Report, Error> {
         |name: &str, cell: &dyn Fn(&Counter) -> String| row![name, cell(&strong), cell(&eventual)];
     let table = vec![
         row!["", "strong", "eventual"],
-        row!["Alice's write, before the cut", span(firsts[0].took()), span(firsts[1].took())],
-        both("Alice's writes served in the cut", &|it| it.served(0, healed)),
-        both("Bob's writes served in the cut", &|it| it.served(1, healed)),
+        row![
+            "Alice's latency before the partition",
+            span(firsts[0].took()),
+            span(firsts[1].took())
+        ],
+        both("Alice's writes served in the partition", &|it| it.served(0, healed)),
+        both("Bob's writes served in the partition", &|it| it.served(1, healed)),
         both("Alice reads", &|it| it.read(0, healed)),
         both("Bob reads", &|it| it.read(1, healed)),
-        both("in the end", &|it| it.values[0].to_string()),
+        both("final value", &|it| it.values[0].to_string()),
     ];
     let served = |counter: &Counter, nth: usize| counter.served_by(nth, healed);
     let in_minority = |nth: &usize| !roles.has_majority(seats[*nth]);
@@ -143,7 +155,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
         Check::new(
             wrongly == 0,
             format!(
-                "A side without a majority acknowledges no strong write: it acknowledged {wrongly}."
+                "A side without a quorum acknowledges no strong write: it acknowledged {wrongly}."
             ),
         ),
         Check::new(
@@ -154,21 +166,23 @@ fn play(settings: &Settings) -> Result<Report, Error> {
         all_eventual.check_counter(&eventual.key, eventual.values[0]),
         Check::new(
             [&strong, &eventual].iter().all(|it| it.values[0] == it.values[1]),
-            "In the end Alice and Bob read the same, in both spaces.",
+            "After the partition Alice and Bob read the same values in both spaces.",
         ),
     ];
     let unserved: usize = (0..2).map(|nth| strong.writes[nth].len() - served(&strong, nth)).sum();
     let seen = eventual.reads[0].said().parse().unwrap_or(0);
     let cost = format!(
-        "Consistency cost {} that the cut left unserved, and {} for a write instead of {} even \
-         without one. Availability cost the truth: Alice read {seen} when {} had been acknowledged.",
+        "Choosing consistency left {} unserved during the partition, and even on a healthy \
+         network a write took {} instead of {}. Choosing availability allowed stale reads: Alice \
+         read {seen} when {} increments had been acknowledged.",
         count(unserved, "write"),
         span(firsts[0].took()),
         span(firsts[1].took()),
         all_eventual.only(|call| call.ended <= eventual.reads[0].sent).acknowledged()
     );
     let scene = format!(
-        "{} Every node has a copy of the eventual space. Alice uses node {}, and Bob node {}.",
+        "{} Every node also holds a replica of the eventual space. Alice uses node {}, and Bob \
+         node {}.",
         bench.scene(),
         clients[0].node + 1,
         clients[1].node + 1
@@ -199,12 +213,12 @@ impl Counter {
 
     fn read(&self, nth: usize, at: Micros) -> String {
         let read = &self.reads[nth];
-        if read.ended <= at { format!("`{}`", read.said()) } else { "no answer yet".into() }
+        if read.ended <= at { format!("`{}`", read.said()) } else { "no reply yet".into() }
     }
 
     fn tell_writes(&self, at: Micros) -> String {
         let [alice, bob] = self.writes.each_ref().map(|writes| writes.tally(at));
-        format!("To `{}`, Alice has {alice}; Bob has {bob}.", self.key)
+        format!("Writes to `{}`: Alice has {alice}; Bob has {bob}.", self.key)
     }
 
     fn tell_reads(&self, at: Micros) -> String {

@@ -12,14 +12,15 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "crash",
-    title: "A lone node crashes: what is an acknowledgement worth?",
-    watch: "Memory is gone when the power fails, and a disk keeps only what it was told to sync. One \
-            node counts visits and loses power, twice: first it answers after the sync, then \
-            before. Watch the last number that Alice was told, and the one she finds afterwards.",
+    title: "Durability: does an acknowledged write survive a crash?",
+    watch: "A power failure erases memory, and only data that was synced to disk is sure to \
+         survive. A standalone node counts visits and loses power in two runs: in the first it \
+         replies after the sync, in the second before it. Compare the last count that Alice \
+         received with the one she reads after the restart.",
     options: &["--sync", "--for"],
     variations: &[
         ("--sync 30ms", "What does durability cost on a slow disk?"),
-        ("--seed 2", "Does another moment lose more, or less?"),
+        ("--seed 2", "Does a crash at a different time lose more, or less?"),
     ],
     nodes: 1..=1,
     play,
@@ -50,9 +51,9 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let (sync, relaxed) = (crash(settings, false)?, crash(settings, true)?);
     let table = vec![
         row!["", "`sync`", "`relaxed`"],
-        row!["a write takes", sync.writes.median(), relaxed.writes.median()],
+        row!["median write latency", sync.writes.median(), relaxed.writes.median()],
         row!["acknowledged", sync.writes.acknowledged(), relaxed.writes.acknowledged()],
-        row!["found afterwards", sync.found, relaxed.found],
+        row!["found after restart", sync.found, relaxed.found],
         row!["acknowledged and lost", sync.lost(), relaxed.lost()],
     ];
     let old = relaxed.writes.only(|call| call.ended + RELAXED_US <= relaxed.crashed).acknowledged();
@@ -68,8 +69,8 @@ fn play(settings: &Settings) -> Result<Report, Error> {
         ),
     ];
     let cost = format!(
-        "Waiting for the disk made a write take {} instead of {}; not waiting cost {}. And with no \
-         second node, nobody was served for {}.",
+        "Waiting for the sync made a write take {} instead of {}; not waiting cost {}. With no \
+         second node to take over, the database was also unavailable for {}.",
         sync.writes.median(),
         relaxed.writes.median(),
         match relaxed.lost() {
@@ -90,10 +91,13 @@ fn crash(settings: &Settings, relaxed: bool) -> Result<Outcome, Error> {
     let load = bench.load(alice, &["INCR visits"], 5 * MILLISECOND, Pace::OneAtATime);
     let first = bench.wait_for_first(load)?;
     let why = match relaxed {
-        false => "The node has appended the write to its journal and waited for the sync.",
-        true => "The node answers from memory, and syncs its journal now and then.",
+        false => {
+            "The node appended the write to its journal (a write-ahead log) and waited for \
+             the sync."
+        }
+        true => "The node replies from memory and syncs its journal periodically.",
     };
-    bench.tell_at(first.ended, format!("{}. {why} She goes on counting.", first.story()));
+    bench.tell_at(first.ended, format!("{}. {why} Alice keeps counting.", first.story()));
 
     bench.run_until(between(&mut part(settings.seed, 1), 1_200, 1_800) * MILLISECOND);
     bench.stop_loads();
@@ -104,27 +108,32 @@ fn crash(settings: &Settings, relaxed: bool) -> Result<Outcome, Error> {
     let told = writes.acknowledged();
     let under_way = match writes.in_doubt() {
         0 => "",
-        _ => " One more write is under way, and will never get a reply.",
+        _ => " One more write is in flight and will never get a reply.",
     };
-    bench.tell_at(crashed, format!("The power fails. Alice has been told `{told}`.{under_way}"));
+    bench.tell_at(
+        crashed,
+        format!("The power fails. The last count that Alice received is `{told}`.{under_way}"),
+    );
 
     bench.run_until(crashed + settings.lasts.unwrap_or(SECOND));
     bench.start(0);
-    bench.tell("The power is back. The node replays the journal that it finds on its disk.");
+    bench.tell("Power returns. The node recovers by replaying its journal.");
     let found = bench.counter(0, "visits")?;
     let read = bench.ask(alice, "GET visits")?;
     let verdict = match told.checked_sub(found) {
-        Some(0) => "Everything that was acknowledged is there.".into(),
-        Some(lost) => format!("The crash took {}.", count(lost, "acknowledged write")),
-        None => "The write without a reply had reached the disk: no reply does not mean no effect."
-            .to_owned(),
+        Some(0) => "Every acknowledged write survived.".into(),
+        Some(lost) => format!("The crash lost {}.", count(lost, "acknowledged write")),
+        None => {
+            "The unanswered write had reached the disk: a write can take effect without a reply."
+                .to_owned()
+        }
     };
     bench.tell(format!("{}. {verdict}", read.story()));
 
     let title = match relaxed {
-        false => "Durability `sync`: disk first, then the answer",
-        true => "Durability `relaxed`: the answer first",
+        false => "Durability `sync`: sync first, then reply",
+        true => "Durability `relaxed`: reply first, sync later",
     };
-    let run = bench.finish(title, format!("A sync of the disk takes about {}.", span(sync_us)))?;
+    let run = bench.finish(title, format!("A disk sync takes about {}.", span(sync_us)))?;
     Ok(Outcome { run, writes, crashed, down_us: read.ended - crashed, found })
 }

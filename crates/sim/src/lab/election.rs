@@ -12,15 +12,16 @@ use std::collections::BTreeSet;
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "election",
-    title: "An election: who leads when the leader is gone?",
-    watch: "A leader orders all writes, and one counts when a majority has it on disk. When the \
-            leader dies nobody is told: the others notice only that its heartbeats have stopped. \
-            Watch how long they wait, who asks for votes, and how long Alice's writes pause.",
+    title: "Leader election: who takes over when the leader fails?",
+    watch: "In a consensus protocol such as Raft, a leader orders all writes, and a write is \
+         committed once a quorum has it on disk. When the leader crashes, its followers notice \
+         only that its heartbeats have stopped. They then elect a leader for a new term. Watch \
+         how long they wait, who asks for votes, and how long Alice's writes stall.",
     options: &["--nodes", "--cut", "--for", "--latency", "--consensus"],
     variations: &[
         ("--cut leader,follower", "What if a majority loses power?"),
         ("--nodes 5 --cut leader,follower", "Do five nodes survive the loss of two?"),
-        ("--cut follower", "Does anybody notice the loss of a follower?"),
+        ("--cut follower", "Do clients notice the loss of a follower?"),
     ],
     nodes: 3..=7,
     play,
@@ -37,7 +38,10 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let load = bench.load(alice, &["INCR orders"], 20 * MILLISECOND, Pace::Steady);
     let first = bench.wait_for_first(load)?;
     let way = leaders::way_of_a_write(&roles, alice);
-    bench.tell_at(first.ended, format!("{}. {way} She goes on, 50 times a second.", first.story()));
+    bench.tell_at(
+        first.ended,
+        format!("{}. {way} Alice keeps writing, 50 times a second.", first.story()),
+    );
 
     bench.run_until(315 * MILLISECOND);
     down.iter().for_each(|node| bench.power_off(*node));
@@ -50,9 +54,9 @@ fn play(settings: &Settings) -> Result<Report, Error> {
         left.len(),
         roles.nodes,
         match (has_majority, hits_leader) {
-            (true, true) => "a majority without a leader",
-            (true, false) => "a majority with its leader",
-            (false, _) => "which is no majority",
+            (true, true) => "a quorum without a leader",
+            (true, false) => "a quorum that includes the leader",
+            (false, _) => "so there is no quorum",
         }
     ));
 
@@ -60,7 +64,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     if has_majority {
         // `--for` does not cut an election short.
         let is_served = |bench: &Bench| served_after(bench, load, failed).is_some();
-        bench.wait_until("a majority to serve a write", is_served)?;
+        bench.wait_until("a quorum to commit a write", is_served)?;
     }
     let back = bench.now();
     let meanwhile = bench.calls(&[load]).only(|call| call.sent > failed);
@@ -83,7 +87,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     bench.tell_at(
         resumed,
         format!(
-            "{} after the failure, a write that Alice has sent since is acknowledged.",
+            "{} after the failure, Alice gets her first acknowledgement of a new write.",
             span(resumed - failed)
         ),
     );
@@ -95,24 +99,26 @@ fn play(settings: &Settings) -> Result<Report, Error> {
         let text = format!("A minority acknowledges no write: it acknowledged {acknowledged}.");
         checks.push(Check::new(acknowledged == 0, text));
         format!(
-            "Without a majority no write was acknowledged for {}. The nodes that were left cannot \
-             tell a crash from a cut, behind which the others might go on.",
+            "Without a quorum, no write was acknowledged for {}. The surviving nodes cannot \
+             distinguish a crash from a partition, in which the other side might still be \
+             committing writes.",
             span(pause_us)
         )
     } else if let Some(won) = leaders::elected_after(&bench, failed).filter(|won| won.at <= resumed)
     {
         let noticed = first_campaign(&bench, failed).map_or(won.at, |(at, _)| at);
         format!(
-            "Writes paused for {}. It took {} to notice the silence, and {} to elect. A shorter \
-             timeout would notice sooner, and depose more leaders that are only slow.",
+            "Writes stalled for {}. It took {} to detect the failure and {} to elect a leader. \
+             A shorter election timeout would detect it sooner, but would also depose more \
+             leaders that are merely slow.",
             span(pause_us),
             span(noticed - failed),
             span(won.at - noticed)
         )
     } else {
         format!(
-            "No election was needed, and the longest time between two of Alice's replies was {}. \
-             The price is paid in advance: {} disks write everything.",
+            "No election was needed, and the longest gap between replies to Alice was {}. The \
+             price is paid in advance: every write goes to {} disks.",
             span(pause_us),
             roles.nodes
         )
@@ -136,8 +142,9 @@ fn first_campaign(bench: &Bench, since: Micros) -> Option<(Micros, usize)> {
 fn tell_campaigns(bench: &mut Bench, failed: Micros) {
     if let Some((at, node)) = first_campaign(bench, failed) {
         let text = format!(
-            "{} after the failure, node {} hears no leader, and asks whether the others would vote \
-             for it. This pre-vote binds nobody, so a node that is merely cut off disturbs no leader.",
+            "{} after the failure, node {} times out waiting for a leader and asks whether the \
+             others would vote for it. This pre-vote does not start a new term, so a node that \
+             is merely partitioned cannot disrupt a working leader.",
             span(at - failed),
             node + 1
         );
@@ -150,8 +157,8 @@ fn tell_campaigns(bench: &mut Bench, failed: Micros) {
         {
             let rule = match told.len() {
                 1 => {
-                    " A node has one vote in a term, and denies it to a candidate whose log is \
-                      older than its own."
+                    " Each node votes once per term, and rejects a candidate whose log is less \
+                     up to date than its own."
                 }
                 _ => "",
             };
@@ -165,12 +172,12 @@ fn tell_campaigns(bench: &mut Bench, failed: Micros) {
 fn tell_return(bench: &mut Bench, down: &[usize]) -> Result<(), Error> {
     let commit = |bench: &Bench, node| bench.view(node).map(|view| view.commit);
     let goal = bench.leader().and_then(|leader| commit(bench, leader)).unwrap_or(0);
-    bench.wait_until("the nodes that were down to catch up", |bench| {
+    bench.wait_until("the restarted nodes to catch up", |bench| {
         down.iter().all(|node| commit(bench, *node) >= Some(goal))
     })?;
     if let Some(leader) = bench.leader() {
         bench.tell(format!(
-            "{} {} caught up with the log, to entry {goal}. Node {} leads.",
+            "{} {} caught up to log index {goal}. Node {} is the leader.",
             capital(&nodes(down)),
             form(down, "has", "have"),
             leader + 1

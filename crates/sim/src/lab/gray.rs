@@ -13,16 +13,16 @@ use quorate_node::peer::Says;
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "gray",
-    title: "A gray failure: alive, and too slow to be of use",
-    watch: "A node with a dying disk is worse than a dead one: it keeps sending heartbeats, so no \
-            timeout removes it. Quorate's nodes watch their own disks, and one whose sync takes \
-            half a second gives up what it leads. Watch how long Alice's writes take, and who \
-            notices.",
+    title: "Gray failure: a node that is alive but too slow to be useful",
+    watch: "A node with a failing disk is worse than a dead one: it keeps sending heartbeats, \
+         so no election timeout fires. Quorate's nodes monitor their own disks, and a leader \
+         whose sync takes half a second transfers its leadership. Watch the latency of Alice's \
+         writes, and which node detects the problem.",
     options: &["--nodes", "--slow", "--sync", "--for", "--latency", "--consensus"],
     variations: &[
-        ("--sync 200ms", "What if the disk is bad, but not bad enough to be noticed?"),
+        ("--sync 200ms", "What if the disk is slow, but below the detection threshold?"),
         ("--slow follower", "Does a slow follower hurt?"),
-        ("--slow leader,follower", "What if every majority has a slow disk?"),
+        ("--slow leader,follower", "What if every quorum includes a slow disk?"),
     ],
     nodes: 3..=7,
     play,
@@ -43,7 +43,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let load = bench.load(alice, &["INCR n"], 20 * MILLISECOND, Pace::OneAtATime);
     let first = bench.wait_for_first(load)?;
     let way = leaders::way_of_a_write(&roles, alice);
-    bench.tell_at(first.ended, format!("{}. {way} She goes on writing.", first.story()));
+    bench.tell_at(first.ended, format!("{}. {way} Alice keeps writing.", first.story()));
     bench.run_until(495 * MILLISECOND);
 
     let sync_us = settings.sync.unwrap_or(NOTICED_US);
@@ -61,7 +61,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     tell_suspicion(&mut bench, began);
     slow.iter().for_each(|node| bench.mend_disk(*node));
     bench.tell(format!(
-        "{} leads when the {}. Alice's writes meanwhile: {}.",
+        "{} is the leader when the {}. Alice's writes in the meantime: {}.",
         leader.map_or("Nobody".into(), |node| format!("Node {}", node + 1)),
         form(slow, "disk recovers", "disks recover"),
         bench.calls(&[load]).only(|call| call.ended > began).tally(ended)
@@ -87,13 +87,13 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     if has_way_out && sync_us >= NOTICED_US && ended - began >= 2 * SECOND {
         checks.push(Check::new(
             leader.is_some_and(|node| well.contains(&node)),
-            "A node whose syncs take a second does not lead while a majority is well.",
+            "A node whose syncs take a second does not stay leader if a healthy quorum exists.",
         ));
     }
     let (usual, median, slowest) = (before.median(), hit.median(), hit.slowest());
     let cost = match moved {
         _ if !has_way_out => format!(
-            "Every majority has a slow disk, so no choice of leader helps: {} in {}.{}",
+            "Every quorum includes a slow disk, so changing the leader cannot help: {} in {}.{}",
             count(hit.only(|call| call.ended <= ended).acknowledged(), "acknowledged write"),
             span(ended - began),
             match leader {
@@ -102,8 +102,9 @@ fn play(settings: &Settings) -> Result<Report, Error> {
             }
         ),
         Some(at) => format!(
-            "It took {} to get another leader, and the slowest write took {slowest} instead of \
-             {usual}. A lower threshold would act sooner, and also on every hiccup of a healthy disk.",
+            "Replacing the leader took {}, and the slowest write took {slowest} instead of \
+             {usual}. A lower threshold would react sooner, but also to every hiccup of a \
+             healthy disk.",
             span(at - began)
         ),
         None if roles.has_leader(slow) => format!(
@@ -111,8 +112,8 @@ fn play(settings: &Settings) -> Result<Report, Error> {
              leaves a gray zone below it."
         ),
         None => format!(
-            "A write took {median}, and {usual} before: the leader waits only for the fastest \
-             followers. What is lost is the reserve for the next failure."
+            "A write took {median}, compared with {usual} before: the leader waits only for the \
+             fastest quorum. The cost is a smaller margin for the next failure."
         ),
     };
     let (title, scene) = (bench.title(), bench.scene());
@@ -128,8 +129,8 @@ fn tell_suspicion(bench: &mut Bench, began: Micros) {
     let is_beat = |it: &&Message| it.from == asked.node && it.says == Says::Heartbeat;
     let beats = bench.record.messages.iter().filter(is_beat);
     let text = format!(
-        "For {} node {} has looked well to the others: it has sent them {}. Only the node itself \
-         sees how long it has been waiting for its disk.",
+        "For {}, node {} has looked healthy to its followers: it has sent them {}. Only the \
+         node itself can see how long it has been waiting for its disk.",
         span(asked.at - began),
         asked.node + 1,
         count(beats.filter(|it| (began..asked.at).contains(&it.at)).count(), "heartbeat")

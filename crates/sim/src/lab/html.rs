@@ -19,10 +19,10 @@ pub fn page(
     );
     let steps = report.runs.iter().flat_map(|run| &run.steps);
     body += &legend(&steps.flat_map(|step| &step.marks).collect::<Vec<_>>());
-    body += "<p class=\"legend\">The nodes run the real code, in simulated time. Messages that repeat \
-             are drawn once, heartbeats only when they are lost.</p>\n";
+    body += "<p class=\"legend\">The nodes run production code in simulated time. Repeated \
+         messages are drawn once, and heartbeats only when they are lost.</p>\n";
     body.extend(report.runs.iter().map(run));
-    body += "<h2>What came of it</h2>";
+    body += "<h2>Results</h2>";
     body.extend(report.table.iter().map(table));
     body += "<ul>";
     for check in &report.checks {

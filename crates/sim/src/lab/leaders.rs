@@ -43,18 +43,21 @@ pub(super) fn way_of_a_write(roles: &Roles, client: Client) -> String {
     let (node, majority) = (client.node + 1, roles.majority());
     let who = match roles.leader == Some(client.node) {
         true => format!("Node {node}, the leader,"),
-        false => format!("Node {node} passes it to the leader, which"),
+        false => format!("Node {node} forwards it to the leader, which"),
     };
-    format!("{who} appends it to the log and answers once {majority} replicas have it on disk.")
+    format!(
+        "{who} appends it to the log and replies once a quorum of {majority} replicas has \
+         it on disk."
+    )
 }
 
 /// Describes a partition, and which side has a quorum.
 pub(super) fn sides(roles: &Roles, sides: &[Vec<usize>]) -> String {
     let parts: Vec<String> = sides.iter().map(|side| nodes(side)).collect();
     let majority = match sides.iter().find(|side| roles.has_majority(side)) {
-        None => "No side has a majority.".into(),
+        None => "No side has a quorum.".into(),
         Some(side) => format!(
-            "{} are a majority, {} the leader.",
+            "{} form a quorum, {} the leader.",
             capital(&nodes(side)),
             if roles.has_leader(side) { "with" } else { "without" }
         ),
@@ -74,10 +77,10 @@ fn text(record: &Record, roles: &Roles, event: &Event) -> Option<String> {
             let mut voters = voters(record, event);
             voters.insert(event.node);
             let rival = event.rival.map_or(String::new(), |rival| {
-                format!(" Node {} still believes that it leads, in an older term.", rival + 1)
+                format!(" Node {} still considers itself the leader, in an older term.", rival + 1)
             });
             format!(
-                "Node {node} leads term {}, with {} of {} votes: those of {}.{rival}",
+                "Node {node} wins the election for term {} with {} of {} votes, from {}.{rival}",
                 event.term,
                 voters.len(),
                 roles.nodes,
@@ -89,20 +92,17 @@ fn text(record: &Record, roles: &Roles, event: &Event) -> Option<String> {
         }
         Kind::LeadershipLost => {
             let why = match last(&[Kind::MajorityLost, Kind::MajorityReached]) {
-                Some(Kind::MajorityLost) => "no longer hears from a majority, and ",
+                Some(Kind::MajorityLost) => "can no longer reach a quorum and ",
                 _ => "",
             };
-            let rollback = match last(&[
-                Kind::LeadershipGained,
-                Kind::Rebuilt,
-                Kind::LeadershipLost,
-            ]) {
-                Some(Kind::Rebuilt) => {
-                    " It takes back what it had executed without knowing it to be committed, and \
-                     has shown to nobody."
-                }
-                _ => "",
-            };
+            let rollback =
+                match last(&[Kind::LeadershipGained, Kind::Rebuilt, Kind::LeadershipLost]) {
+                    Some(Kind::Rebuilt) => {
+                        " It rolls back the writes that it executed but did not see committed. It \
+                     has not exposed them to any client."
+                    }
+                    _ => "",
+                };
             format!("Node {node} {why}steps down.{rollback}")
         }
         _ => return None,

@@ -11,15 +11,16 @@ use quorate_node::peer::Says;
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "lost-reply",
-    title: "A lost reply: the Two Generals, and exactly once",
-    watch: "Whoever gets no reply cannot know whether the request was lost or only the reply, and no \
-            further message settles that for sure: the Two Generals' problem. Giving up may lose a \
-            write, and repeating it may double it. Alice adds 1 to a counter four times, and each \
-            time something is lost. Watch what she is told, and how often each write counts.",
+    title: "Lost replies: the Two Generals and exactly-once writes",
+    watch: "A sender that gets no reply cannot know whether its request or only the reply was \
+         lost, and any further message may be lost too. This is the Two Generals' problem. \
+         Giving up may lose a write, and retrying may apply it twice. Alice increments a counter \
+         four times, and each time a message is lost. Watch which reply she gets, and how often \
+         each write is applied.",
     options: &["--nodes", "--for", "--latency"],
     variations: &[
-        ("--for 2s", "Does Alice notice anything if the link is back soon?"),
-        ("--nodes 5 --latency 30ms", "Does distance change any of it?"),
+        ("--for 2s", "Does Alice notice anything if the link recovers quickly?"),
+        ("--nodes 5 --latency 30ms", "Does latency change the outcome?"),
     ],
     nodes: 3..=7,
     play,
@@ -63,7 +64,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     ];
     leaders::tell(&mut bench, &roles);
 
-    let mut table = vec![row!["lost", "Alice is told", "she then", "it counts"]];
+    let mut table = vec![row!["lost", "Alice gets", "she then", "it is applied"]];
     let times = |attempt: &Attempt| words::times(attempt.counted);
     table.extend(attempts.iter().map(|it| row![it.lost, it.first.said(), it.remedy, times(it)]));
     let [answer, request, blind, named] = &attempts;
@@ -71,25 +72,31 @@ fn play(settings: &Settings) -> Result<Report, Error> {
         Check::new(
             answer.counted == 1 && request.counted == 1,
             format!(
-                "Whatever is lost between nodes, a write counts once: the first counted {}, the second {}.",
+                "A write is applied exactly once even if messages between nodes are lost: the \
+                 first was applied {}, the second {}.",
                 times(answer),
                 times(request)
             ),
         ),
         Check::new(
             named.counted == 1,
-            format!("A request that its client names counts once: it counted {}.", times(named)),
+            format!(
+                "A retried request with an idempotency key is applied exactly once: it was \
+                 applied {}.",
+                times(named)
+            ),
         ),
     ];
     let cost = format!(
-        "Nothing makes a lost message arrive: Alice was in doubt for {} and for {}. Exactly once \
-         costs a name for each write and a stored reply; without them, her blind retry counted {}.",
+        "No protocol can make a lost message arrive: Alice was in doubt for {} and for {}. \
+         Exactly-once semantics cost an id and a stored reply for each write. Without them, the \
+         write that she retried blindly was applied {}.",
         span(answer.took),
         span(request.took),
         times(blind)
     );
     let scene = format!(
-        "{} Alice talks to node {}, which passes her writes on to the leader.",
+        "{} Alice uses node {}, which forwards her writes to the leader.",
         bench.scene(),
         alice.node + 1
     );
@@ -119,19 +126,22 @@ fn between_nodes(
     let healed = bench.now() + lasts;
     bench.tell(match lost {
         Lost::Answer => format!(
-            "`n` is {before}, and Alice sends `INCR n`. Node {node} gives the write a name and \
-             passes it on. It reaches the leader, and then node {node} is cut off."
+            "`n` is {before}, and Alice sends `INCR n`. Node {node} gives the write a request \
+             id and forwards it. Just after it reaches the leader, a partition isolates node \
+             {node}."
         ),
         Lost::Request => format!(
-            "Alice sends a second `INCR n`. This time node {node} is cut off before it can pass \
-             the write on, and does not know it yet."
+            "Alice sends a second `INCR n`. This time node {node} is isolated before it can \
+             forward the write, but does not know that yet."
         ),
     });
     bench.run_for(100 * MILLISECOND + 4 * bench.latency());
     let meanwhile = bench.counter(elsewhere, "n")?;
-    let executed = if meanwhile > before { "has executed the write" } else { "has seen nothing" };
+    let executed =
+        if meanwhile > before { "has executed the write" } else { "has received nothing" };
     bench.tell(format!(
-        "The leader {executed}: `n` is {meanwhile}. Node {node} knows only that no answer has come."
+        "The leader {executed}: `n` is {meanwhile}. Node {node} knows only that no reply has \
+         arrived."
     ));
 
     bench.run_until(healed);
@@ -141,7 +151,7 @@ fn between_nodes(
     let remedy = resolve(bench, &first, meanwhile > before)?;
     let took = bench.record.calls.last().map_or(0, |last| last.ended) - first.sent;
     let counted = bench.counter(elsewhere, "n")?.saturating_sub(before);
-    let lost = if lost == Lost::Answer { "the leader's answer" } else { "the request to it" };
+    let lost = if lost == Lost::Answer { "the leader's reply" } else { "the forwarded request" };
     Ok(Attempt { lost, first, remedy, took, counted })
 }
 
@@ -150,26 +160,33 @@ fn resolve(bench: &mut Bench, first: &Call, was_executed: bool) -> Result<String
     let (alice, node) = (first.client, first.client.node + 1);
     if first.is_acknowledged() {
         let how = match was_executed {
-            true => "The leader knew that name, and repeated the reply it had stored",
-            false => "The leader did not know that name, and executed it",
+            true => "The leader recognized the id and returned the stored reply",
+            false => "The leader had not seen the id, so it executed the write",
         };
-        let text = format!("{}. Node {node} sent it again, under its name. {how}.", first.story());
+        let text =
+            format!("{}. Node {node} retried it with the same request id. {how}.", first.story());
         bench.tell_at(first.ended, text);
         return Ok("does nothing".into());
     }
-    let mut remedy = "repeats it";
+    let mut remedy = "retries";
     if let Some(id) = first.unknown_id() {
-        let text = format!("{}, with the write's name. Node {node} does not guess.", first.story());
+        let text = format!(
+            "{}, along with the request id. Node {node} does not guess the outcome.",
+            first.story()
+        );
         bench.tell_at(first.ended, text);
         bench.peek(alice.node, "GET n")?;
-        let asked = bench.send_as(alice, &["QUORATE", "OUTCOME", id], "QUORATE OUTCOME name");
+        let asked = bench.send_as(alice, &["QUORATE", "OUTCOME", id], "QUORATE OUTCOME id");
         let outcome = bench.wait_for(asked)?;
         if outcome.said().starts_with("EXECUTED") {
-            bench.tell(format!("{}: the stored reply. She must not repeat it.", outcome.story()));
-            return Ok("asks for the outcome".into());
+            bench.tell(format!(
+                "{}, which includes the stored reply. She must not retry.",
+                outcome.story()
+            ));
+            return Ok("queries the outcome".into());
         }
-        bench.tell(format!("{}. Now it never will be, so she can repeat it.", outcome.story()));
-        remedy = "asks, and repeats it";
+        bench.tell(format!("{}. That outcome is final, so she can safely retry.", outcome.story()));
+        remedy = "queries, then retries";
     } else {
         bench.tell_at(first.ended, format!("{}: it was not executed.", first.story()));
         bench.peek(alice.node, "GET n")?;
@@ -191,12 +208,12 @@ fn to_the_client(bench: &mut Bench, alice: Client, is_named: bool) -> Result<Att
     let first = bench.record.calls[call].clone();
     bench.tell(match is_named {
         false => {
-            "A third `INCR n` goes well, but the reply is lost between the node and Alice. No \
-                  node can help here: none knows that it was lost."
+            "A third `INCR n` succeeds, but the reply is lost between the node and Alice. The \
+             cluster cannot help, because no node knows of the loss."
         }
         true => {
-            "The same once more, but Alice names the request herself: a script executes `INCR \
-                 n` only if it has no reply stored under 4711."
+            "The fourth reply is lost too, but this time Alice has supplied an idempotency key, \
+             4711: a script executes `INCR n` only if no reply is stored under that key."
         }
     });
     bench.run_for(SECOND);
@@ -206,13 +223,13 @@ fn to_the_client(bench: &mut Bench, alice: Client, is_named: bool) -> Result<Att
     bench.tell_at(
         again.ended,
         format!(
-            "After a second she sends the same again, as many client libraries do, and is \
-             answered `{}`. `n` was {before}, so her one increment has counted {}.",
+            "After a second she retries, as many client libraries do, and gets `{}`. `n` was \
+             {before}, so her increment was applied {}.",
             again.said(),
             words::times(counted)
         ),
     );
-    let remedy = if is_named { "repeats it, with a name" } else { "repeats it blindly" }.into();
+    let remedy = if is_named { "retries with a key" } else { "retries blindly" }.into();
     Ok(Attempt {
         lost: "the reply to Alice",
         took: again.ended - first.sent,

@@ -16,11 +16,12 @@ use quorate_resp::Value;
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "merge",
-    title: "Eventual merges: an update that a naive store loses",
-    watch: "If both sides of a cut take writes, somebody has to merge them. The naive way is to keep \
-            the value that was written last. Quorate merges the changes instead, by the rules of \
-            each type (CRDTs). Alice and Bob edit the same keys, and a small model of a naive store \
-            is given the same commands. Watch whose changes survive.",
+    title: "CRDTs: merging updates that last-writer-wins would lose",
+    watch: "If both sides of a partition accept writes, the replicas diverge and must be \
+         merged. The naive rule is last-writer-wins: keep the newest value of each key. Quorate \
+         uses conflict-free replicated data types (CRDTs), which merge the changes themselves. \
+         Alice and Bob edit the same keys, and a small model of a naive store gets the same \
+         commands. Watch whose changes survive.",
     options: &["--nodes", "--cut", "--for", "--latency"],
     variations: &[
         ("--seed 2", "The seed decides who writes last. Which results depend on that?"),
@@ -115,8 +116,8 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     })?;
     let merged_us = bench.now() - healed;
     bench.tell(
-        "Each copy has sent the changes that the others lack. The model's copies exchange whole \
-         values, and keep the later one of each key.",
+        "Each replica has sent the changes that the others were missing. The model's replicas \
+         exchange whole values instead, and keep the newer one for each key.",
     );
     let after = read_all(&mut bench, clients[0].node)?;
     let mut table = vec![row!["key", "Alice", "Bob", "naive model", "Quorate"]];
@@ -133,12 +134,12 @@ fn play(settings: &Settings) -> Result<Report, Error> {
 
     let mergeable = EDITS.iter().filter(|edit| edit.both.is_some()).count();
     let checks = vec![
-        Check::new(agree, format!("The {} copies end up with the same values.", roles.nodes)),
+        Check::new(agree, format!("All {} replicas converge on the same values.", roles.nodes)),
         Check::new(
             lost_here == 0,
             format!(
-                "No update to a counter or a set is lost: {} of {mergeable} keys have both changes, \
-                 and in the model {}.",
+                "No update to a counter or a set is lost: {} of {mergeable} keys have both \
+                 changes, compared with {} in the model.",
                 mergeable - lost_here,
                 mergeable - lost_in_model
             ),
@@ -146,15 +147,15 @@ fn play(settings: &Settings) -> Result<Report, Error> {
         conflict,
     ];
     let cost = format!(
-        "Alice and Bob saw different values for {}, of which {} came after the network had healed. \
-         Each copy had to keep its changes until the others had them, and of two strings one still \
-         had to go.",
+        "Alice and Bob saw different values for {}, including {} after the network healed. Each \
+         replica had to retain its changes until the others had them, and one of two concurrent \
+         writes to a string still lost.",
         span(healed - cut + merged_us),
         span(merged_us)
     );
     let scene = format!(
-        "Each has a copy of the eventual space `{EVENTUAL}`, and there is no leader. Alice uses node \
-         {}, and Bob node {}.",
+        "Each node holds a replica of the eventual space `{EVENTUAL}`, and there is no leader. \
+         Alice uses node {}, and Bob node {}.",
         clients[0].node + 1,
         clients[1].node + 1
     );
@@ -176,7 +177,7 @@ fn edit_apart(
         bench.run_for(APART_US);
         let call = bench.ask(clients[nth], &edit.command(edit.commands[nth]))?;
         if !call.is_acknowledged() {
-            return Err(Error::Stopped(format!("a copy does not serve: {}", call.story())));
+            return Err(Error::Stopped(format!("a replica is unavailable: {}", call.story())));
         }
         models[nth].execute(call.ended, edit.key, edit.commands[nth]);
         let sees = edit.value(bench, clients[nth].node)?;
@@ -195,7 +196,7 @@ fn check_conflict(
 ) -> Result<Check, Error> {
     let written = EDITS[3].commands.map(|command| command.trim_start_matches("SET "));
     let Value::Array(conflicts) = bench.peek(client.node, "QUORATE CONFLICTS ev")? else {
-        return Err(Error::Stopped("QUORATE CONFLICTS is answered with no list".into()));
+        return Err(Error::Stopped("QUORATE CONFLICTS did not return an array".into()));
     };
     let lost = |conflict: &Value| {
         let Value::Array(fields) = conflict else { return None };
@@ -204,8 +205,8 @@ fn check_conflict(
     };
     let lost: Vec<String> = conflicts.iter().filter_map(lost).collect();
     let text = format!(
-        "Of two strings the later stays, and the other is on record: `{kept}` stays, and `QUORATE \
-         CONFLICTS` lists {}: {}.",
+        "For strings the last writer wins, and the losing value is recorded: `{kept}` won, and \
+         `QUORATE CONFLICTS` lists {}: {}.",
         count(lost.len(), "value"),
         list(lost.iter().map(|value| format!("`{value}`")))
     );
@@ -240,8 +241,8 @@ impl Edit {
         let key = self.key;
         let Some(both) = self.both else {
             return format!(
-                "`{key}` is `{here}`, and in the model `{model}`. Two strings cannot be merged, so \
-                 one has to win, here too."
+                "`{key}` is `{here}`, and in the model `{model}`. Strings cannot be merged, so \
+                 Quorate also uses last-writer-wins for them."
             );
         };
         let judge = |value| if value == both { "it has both changes" } else { "an update is lost" };

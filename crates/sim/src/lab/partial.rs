@@ -16,15 +16,16 @@ use std::collections::BTreeSet;
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "partial",
-    title: "A partial partition, with Raft and with Paxos",
-    watch: "Networks also fail in part. Here all links break but those of one node, the hub, which \
-            has missed some writes. It alone reaches a majority. By Raft's rule nobody votes for a \
-            node with an old log; by Paxos' rule a candidate gets what it lacks from its voters. \
-            Watch the answers to the hub's call for votes, in two runs with the same faults.",
+    title: "Partial partitions: Raft and Paxos compared",
+    watch: "Networks can also fail partially. Here all links break except those of one node, \
+         the hub, which has missed some writes. Only the hub can reach a quorum. In Raft, nodes \
+         do not vote for a candidate with a stale log; in Paxos, a candidate fetches the missing \
+         entries from its voters. Watch the responses to the hub's vote requests in two runs \
+         with the same faults.",
     options: &["--nodes", "--cut", "--for", "--latency"],
     variations: &[
-        ("--nodes 3", "Why does Raft get through this with three nodes?"),
-        ("--for 10s", "Does Raft find a leader if it is given more time?"),
+        ("--nodes 3", "Why does Raft cope when there are only three nodes?"),
+        ("--for 10s", "Does Raft elect a leader if it has more time?"),
     ],
     nodes: 3..=7,
     play,
@@ -64,7 +65,7 @@ impl Outcome {
 
 fn play(settings: &Settings) -> Result<Report, Error> {
     if settings.cut.concat().len() > 1 {
-        return Err(Error::Settings("--cut names one node here: the hub".into()));
+        return Err(Error::Settings("--cut takes one node in this experiment: the hub".into()));
     }
     let (raft, paxos) = (star(settings, ElectionRule::Raft)?, star(settings, ElectionRule::Paxos)?);
     let served = |it: &Outcome| format!("{} of {}", it.served(), it.writes.len());
@@ -75,19 +76,21 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     ];
     let lasted = paxos.healed - paxos.began;
     let cost = format!(
-        "Of {} with a majority in reach, Raft spent {} without a leader and Paxos {}. {}",
+        "The hub could reach a quorum for {}. Raft had no leader for {} of that time, and Paxos \
+         for {}. {}",
         span(lasted),
         span(raft.leaderless_us()),
         span(paxos.leaderless_us()),
         match (raft.elected, paxos.elected) {
             (Some(_), _) if settings.nodes == Some(3) => {
-                "Of three nodes, the hub and any other are a majority, so one with a new log can win."
+                "With three nodes, the hub and any other node form a quorum, so a node with an \
+                 up-to-date log can win."
             }
             (Some(_), _) => "Raft's simpler rule was enough this time.",
             (None, Some(_)) =>
-                "Paxos pays with an election that moves log entries, and is harder \
-                                to get right.",
-            (None, None) => "It ended before either had finished an election.",
+                "The price of Paxos is an election that transfers log entries and is harder to \
+                 implement correctly.",
+            (None, None) => "The partition healed before either protocol finished an election.",
         }
     );
     let mut checks = Vec::new();
@@ -97,7 +100,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     }
     if lasted >= ELECTED_US {
         let text =
-            format!("Paxos finds a leader if any node reaches a majority: {}.", paxos.leader());
+            format!("Paxos elects a leader if any node can reach a quorum: {}.", paxos.leader());
         checks.push(Check::new(paxos.elected.is_some(), text));
     }
     Ok(Report { runs: vec![raft.run, paxos.run], table: Some(table), checks, cost })
@@ -113,7 +116,11 @@ fn star(settings: &Settings, elections: ElectionRule) -> Result<Outcome, Error> 
     bench.arrange(&sides);
 
     bench.split(&sides);
-    bench.tell(format!("Node {} is cut off. Bob writes at node {}.", hub + 1, bob.node + 1));
+    bench.tell(format!(
+        "A partition isolates node {}. Bob writes through node {}.",
+        hub + 1,
+        bob.node + 1
+    ));
     bench.run_for(MILLISECOND);
     let early = bench.load(bob, &["INCR n"], 100 * MILLISECOND, Pace::OneAtATime);
     bench.run_for(SECOND);
@@ -130,8 +137,8 @@ fn star(settings: &Settings, elections: ElectionRule) -> Result<Outcome, Error> 
     bench.cut_links(&format!("only links to node {} work", hub + 1), |a, b| a != hub && b != hub);
     let began = bench.now();
     bench.tell(format!(
-        "The links of node {} come back: it is the hub. It reaches all {} replicas; any other node \
-         reaches only the hub. Alice writes at the hub, ten times a second.",
+        "The links of node {} recover, making it the hub. It can reach all {} replicas; every \
+         other node can reach only the hub. Alice writes through the hub, ten times a second.",
         hub + 1,
         roles.nodes
     ));
@@ -178,7 +185,7 @@ fn tell_campaign(bench: &mut Bench, hub: usize, began: Micros) {
     let won = leaders::elected_after(bench, began).map_or(Micros::MAX, |won| won.at);
     if let Some((at, voters)) = refused.filter(|(at, _)| *at < won && helped.is_none()) {
         let text = format!(
-            "The hub asks who would vote for it, and gets a no from {voters}: its log is older."
+            "The hub requests pre-votes and is rejected by {voters}, because its log is stale."
         );
         bench.tell_at(at, text);
     }
@@ -187,8 +194,8 @@ fn tell_campaign(bench: &mut Bench, hub: usize, began: Micros) {
         |it: &&Message| it.at >= began && it.from == hub && it.says == Says::PreVoted(true);
     if let Some(yes) = bench.record.messages.iter().find(is_yes).filter(|_| is_stuck) {
         let text = format!(
-            "Node {} asks too, and the hub would vote for it. But it reaches nobody else: that is 2 \
-             votes, and it needs {}.",
+            "Node {} also campaigns, and the hub would vote for it. But it can reach no other \
+             node: that is 2 votes, and it needs {}.",
             yes.to + 1,
             bench.roles().majority()
         );
@@ -196,8 +203,8 @@ fn tell_campaign(bench: &mut Bench, hub: usize, began: Micros) {
     }
     if let Some((at, voters)) = helped {
         let text = format!(
-            "The hub asks for votes. Its log is too old for that, but it gets the entries that it \
-             lacks from {voters}."
+            "The hub asks for votes. It is too far behind to win yet, but it receives the \
+             missing entries from {voters}."
         );
         bench.tell_at(at, text);
     }

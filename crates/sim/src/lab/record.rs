@@ -159,7 +159,7 @@ fn event_marks(event: &Event, has_one_shard: bool) -> Vec<(Mark, Weight)> {
     let band = |what| (Mark { at, what }, Weight::Always);
     match (kind, has_one_shard) {
         (Kind::LeadershipGained, true) => vec![
-            note(format!("leads, term {term}"), Weight::TurningPoint),
+            note(format!("leader, term {term}"), Weight::TurningPoint),
             band(Drawn::Begin(Band::Leads(node))),
         ],
         (Kind::LeadershipLost, true) => {

@@ -62,7 +62,7 @@ impl FromStr for Who {
             other => match other.parse::<usize>() {
                 Ok(number @ 1..) => Ok(Self::Node(number - 1)),
                 _ => Err(format!(
-                    "{text:?} is no node: write leader, follower or a number from 1 on"
+                    "invalid node {text:?}: expected leader, follower or a number starting at 1"
                 )),
             },
         }
@@ -95,7 +95,7 @@ impl Settings {
         if let Some((option, _)) = given.iter().find(|(it, given)| *given && !options.contains(it))
         {
             let options = list(options.iter().chain(&["--seed"]));
-            return Err(format!("{option} changes nothing in {name}, which takes {options}"));
+            return Err(format!("{option} does not apply to {name}, which takes {options}"));
         }
         if let Some(given) = self.nodes.filter(|given| !nodes.contains(given)) {
             let (least, most) = (nodes.start(), nodes.end());
@@ -137,7 +137,7 @@ pub(super) fn within(
 ) -> Result<(), String> {
     let Some(given) = given.filter(|given| !range.contains(given)) else { return Ok(()) };
     let (least, most) = range.into_inner();
-    Err(format!("{option} is {} to {} here, not {}", span(least), span(most), span(given)))
+    Err(format!("{option} must be between {} and {}, not {}", span(least), span(most), span(given)))
 }
 
 /// The initial roles of the nodes. Every node has a replica.
@@ -164,16 +164,22 @@ impl Roles {
             let node = match (*who, self.leader) {
                 (Who::Node(node), _) if node < self.nodes => node,
                 (Who::Node(node), _) => {
-                    return Err(format!("there is no node {} among {}", node + 1, self.nodes));
+                    return Err(format!(
+                        "there is no node {} in a cluster of {}",
+                        node + 1,
+                        self.nodes
+                    ));
                 }
                 (_, None) => {
                     return Err(
-                        "an eventual space has no leader or follower: name nodes by their numbers"
+                        "an eventual space has no leader or followers: specify nodes by number"
                             .into(),
                     );
                 }
                 (Who::Leader, Some(leader)) => leader,
-                (Who::Follower, _) => followers.next().ok_or("there are not so many followers")?,
+                (Who::Follower, _) => {
+                    followers.next().ok_or("the cluster does not have that many followers")?
+                }
             };
             let role = if Some(node) == self.leader { ", the leader," } else { "" };
             let twice = || format!("node {}{role} is named twice", node + 1);
@@ -183,7 +189,7 @@ impl Roles {
         let mut sides: Vec<Vec<usize>> = sides.collect::<Result<_, String>>().map_err(refuse)?;
         if rest.is_empty() {
             return Err(refuse(format!(
-                "that is all {} nodes: leave at least one out",
+                "all {} nodes are selected: leave at least one out",
                 self.nodes
             )));
         }

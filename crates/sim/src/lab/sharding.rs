@@ -15,14 +15,14 @@ use quorate_node::ShardEventKind as Kind;
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "sharding",
-    title: "Sharding, and a move under load",
-    watch: "Replicas make data safe, but each still does all the work. To spread it, keys are hashed \
-            to 16,384 slots, and ranges of slots form shards, each with a log and a leader of its \
-            own. A node joins while Alice writes to all shards. Watch the order in which a replica \
-            moves, and whether she notices.",
+    title: "Sharding: rebalancing under load",
+    watch: "Replication protects data, but every replica still handles every write. To spread \
+         the load, keys are hashed to 16,384 slots, and ranges of slots form shards. Each shard \
+         is a consensus group with its own log and leader. A node joins while Alice writes to \
+         all shards. Watch the steps in which a replica moves, and whether Alice notices.",
     options: &["--nodes", "--shards", "--latency", "--consensus"],
     variations: &[
-        ("--shards 1", "What does another node bring if there is only one shard?"),
+        ("--shards 1", "Does another node help if there is only one shard?"),
         ("--shards 8 --latency 20ms", "What does a move cost between regions?"),
     ],
     nodes: 3..=6,
@@ -57,8 +57,8 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     bench.tell_at(
         first.ended,
         format!(
-            "{}. The key hashes to slot {}, which belongs to shard {shard}, which node {} leads. \
-             She goes on, 50 times a second, with one key of each shard in turn.",
+            "{}. The key hashes to slot {} in shard {shard}, whose leader is node {}. Alice \
+             keeps writing 50 times a second, to one key of each shard in turn.",
             first.story(),
             slot_of(key.as_bytes()),
             bench.stage.leader(shard).map_or(0, |node| node + 1)
@@ -69,7 +69,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let joined = bench.now();
     bench.tell(format!("Node {} asks to join. It has no data.", newcomer + 1));
     let last_move = |bench: &Bench| bench.record.events.last().map_or(0, |it| it.at).max(joined);
-    bench.wait_until("the shards to come to rest", |it| it.now() >= last_move(it) + QUIET_US)?;
+    bench.wait_until("rebalancing to finish", |it| it.now() >= last_move(it) + QUIET_US)?;
     bench.end_loads()?;
 
     let events = bench.record.events.clone();
@@ -109,7 +109,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
         ),
         Check::new(
             exact == shards,
-            format!("No write is lost or doubled: {exact} of {shards} counters are exact."),
+            format!("No write is lost or duplicated: {exact} of {shards} counters are exact."),
         ),
         Check::new(
             whole == shards as usize,
@@ -120,14 +120,13 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let (calm, moving) =
         (writes.only(|it| it.ended <= joined), writes.only(|it| it.ended > joined));
     let cost = match moved {
-        0 => {
-            "Nothing moved, and nothing was gained: a shard is the unit of work, and there are too \
-              few to share with another node."
-                .into()
-        }
+        0 => "Nothing moved, so the new node adds no capacity: load is balanced in whole shards, \
+             and there are too few of them."
+            .into(),
         _ => format!(
-            "Moving {} took {}. Meanwhile the slowest write took {}; before, it was {}. These shards \
-             are tiny: a real one takes as long as its bytes need to cross the network.",
+            "Moving {} took {}. The slowest write took {} during rebalancing and {} before it. \
+             These shards are tiny; moving a real one takes as long as sending its data over the \
+             network.",
             count(moved, "replica"),
             span(last_move(&bench) - joined),
             moving.slowest(),
@@ -167,20 +166,21 @@ fn tell(event: &Event, is_first: bool) -> Option<String> {
     let (node, shard) = (event.node + 1, event.shard);
     let (what, why) = match event.kind {
         Kind::ReplicaBegun => (
-            format!("Node {node} begins a replica of shard {shard}."),
-            "It is a learner first: it has no vote, so no write waits for it to catch up.",
+            format!("Node {node} creates a replica of shard {shard}."),
+            "The replica starts as a learner: it is not part of any quorum, so no write waits \
+             for it to catch up.",
         ),
         Kind::SnapshotInstalled => (
-            format!("Node {node} has a snapshot of shard {shard}."),
-            "The log brings what was written since.",
+            format!("Node {node} installs a snapshot of shard {shard}."),
+            "Later writes reach it through the log.",
         ),
         Kind::LeadershipGained => (
             format!("Node {node} takes over as leader of shard {shard}."),
-            "Writes that were on their way go to the new leader, and count once.",
+            "Writes in flight are retried at the new leader and applied exactly once.",
         ),
         Kind::ReplicaRemoved => (
             format!("Node {node} drops its replica of shard {shard}."),
-            "The old one goes last, so the shard never has fewer replicas than it should.",
+            "The old replica is removed last, so the shard is never under-replicated.",
         ),
         _ => return None,
     };

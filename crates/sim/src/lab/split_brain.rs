@@ -11,16 +11,16 @@ use std::collections::BTreeSet;
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "split-brain",
-    title: "Split brain, and why it does not happen",
-    watch: "A leader that is cut off does not know it at first, and the other side may elect its own. \
-            If both acknowledged writes, there would be two truths. Alice and Bob, on different \
-            sides, try to take the same lock just as the network splits. Watch the old leader: \
-            what it does with the request, and what it does not say.",
+    title: "Split brain, and how quorums prevent it",
+    watch: "A partitioned leader does not notice at first, and the other side may elect a new \
+         one. If both acknowledged writes, their histories would diverge: a split brain. Alice \
+         and Bob, on different sides, try to take the same lock just as the network splits. \
+         Watch what the old leader does with the request, and why it does not reply.",
     options: &["--nodes", "--cut", "--for", "--latency", "--consensus"],
     variations: &[
         ("--cut follower,follower", "What if the leader is on the larger side?"),
-        ("--nodes 4 --cut leader,follower", "What if no side has a majority?"),
-        ("--for 8s", "What is Alice told if the cut lasts longer than her node waits?"),
+        ("--nodes 4 --cut leader,follower", "What if no side has a quorum?"),
+        ("--for 8s", "What reply does Alice get if the partition outlasts the request timeout?"),
     ],
     nodes: 3..=7,
     play,
@@ -61,14 +61,14 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     for read in &reads {
         let why = match read.is_acknowledged() {
             true => "",
-            false => " That node could answer from its own replica, but it might be out of date.",
+            false => " The node does not read from its own replica, which might be stale.",
         };
         bench.tell_at(read.ended, format!("{}.{why}", read.story()));
     }
     let read_at = |node| bench.peek(node, "GET lock").map(|value| words::reply(&value));
     let values = (0..roles.nodes).map(read_at).collect::<Result<BTreeSet<_>, _>>()?;
     let values = list(values.iter().map(|value| format!("`{value}`")));
-    bench.tell(format!("`GET lock` at each of the {} nodes gives {values}.", roles.nodes));
+    bench.tell(format!("`GET lock` returns {values} on each of the {} nodes.", roles.nodes));
     leaders::tell(&mut bench, &roles);
 
     let is_minority = |call: &&Call| {
@@ -81,13 +81,15 @@ fn play(settings: &Settings) -> Result<Report, Error> {
             holders.len() <= 1 && values == format!("`{}`", holders.first().unwrap_or(&"nil")),
             format!(
                 "At most one client gets the lock, and all nodes agree: it went to {}, and they \
-                 say {values}.",
+                 return {values}.",
                 if holders.is_empty() { "nobody".into() } else { list(&holders) }
             ),
         ),
         Check::new(
             answered == 0,
-            format!("A side without a majority serves no write and no read: it served {answered}."),
+            format!(
+                "A side without a quorum serves neither reads nor writes: it served {answered}."
+            ),
         ),
         leaders::check(&bench),
     ];
@@ -99,14 +101,14 @@ fn play(settings: &Settings) -> Result<Report, Error> {
 fn ask_for_lock(roles: &Roles, sides: &[Vec<usize>], client: Client) -> String {
     let side = sides.iter().find(|side| side.contains(&client.node)).expect("each node has a side");
     let then = match (roles.leader == Some(client.node), roles.has_majority(side)) {
-        (true, true) => "which leads, and sends the write to its followers".into(),
+        (true, true) => "which is the leader and replicates the write to its followers".into(),
         (true, false) => format!(
-            "which believes that it leads. It executes the write, but answers only when {} \
-             replicas have it, and it reaches {}",
+            "which still considers itself the leader. It executes the write, but needs a quorum \
+             of {} replicas to commit it and can reach only {}",
             roles.majority(),
             side.len()
         ),
-        (false, _) => "whose way to the leader is cut".to_owned(),
+        (false, _) => "which cannot reach the leader".to_owned(),
     };
     format!("{} asks for the lock at node {}, {then}.", client.name, client.node + 1)
 }
@@ -118,13 +120,13 @@ fn has_lock(bench: &mut Bench, call: &Call) -> Result<bool, Error> {
     let meaning = match call.said().as_str() {
         "OK" => format!("{name} has the lock"),
         "nil" => "the lock is taken".into(),
-        "UNKNOWN" => "the node cannot tell whether it will count".into(),
+        "UNKNOWN" => "the node does not know whether the write will commit".into(),
         _ => "it was not executed".into(),
     };
     bench.tell_at(call.ended, format!("{}: {meaning}.", call.story()));
     let Some(id) = call.unknown_id() else { return Ok(call.said() == "OK") };
     bench.peek(call.client.node, "GET lock")?;
-    let asked = bench.send_as(call.client, &["QUORATE", "OUTCOME", id], "QUORATE OUTCOME name");
+    let asked = bench.send_as(call.client, &["QUORATE", "OUTCOME", id], "QUORATE OUTCOME id");
     let outcome = bench.wait_for(asked)?;
     bench.tell(format!("{}.", outcome.story()));
     Ok(outcome.said() == "EXECUTED OK")
@@ -133,15 +135,15 @@ fn has_lock(bench: &mut Bench, call: &Call) -> Result<bool, Error> {
 fn cost(tries: &[Call; 2], healed: Micros) -> String {
     let waits = tries.iter().map(|call| {
         let how = match call.is_acknowledged() {
-            true if call.ended > healed => "for an answer, which came after the cut",
-            true => "for an answer",
+            true if call.ended > healed => "for a reply, which came after the partition healed",
+            true => "for a reply",
             false => "for an error",
         };
         format!("{} waited {} {how}", call.client.name, span(call.took()))
     });
     format!(
-        "{}. Any two majorities share a node, so there is only one truth; the price is that a \
-         side without a majority serves nobody, though all its machines are well.",
+        "{}. Any two quorums share a node, so at most one side can commit. The price is that a \
+         side without a quorum is unavailable, even though all its machines are healthy.",
         waits.collect::<Vec<_>>().join("; ")
     )
 }

@@ -93,7 +93,7 @@ impl Backups {
     }
 
     fn check(&self, cut: &Cut) -> Result<(), Violation> {
-        let wrong = |why| Violation::new(format!("the backup of moment {}: {why}", cut.time));
+        let wrong = |why| Violation::new(format!("the backup at marker {}: {why}", cut.time));
         let mut node = restored(&self.records, cut).map_err(wrong)?;
         // An earlier clock would show keys that had expired and were not removed yet.
         node.now = node.now.max(Time::from_us(EPOCH + cut.time * 1_000, 0));
@@ -102,7 +102,7 @@ impl Backups {
         let amounts = text.split('|').filter_map(|part| part.parse::<i64>().ok());
         let sum = amounts.sum::<i64>();
         if sum != 0 {
-            return Err(wrong(format!("the accounts have {sum} together: {text}")));
+            return Err(wrong(format!("the balances sum to {sum} instead of 0: {text}")));
         }
         let client = node.client();
         for (request, reply) in self.left.iter().flatten() {
@@ -116,7 +116,7 @@ impl Backups {
             }
             if found != *reply {
                 let [request, found, reply] = [request, &found, reply].map(|bytes| shorten(bytes));
-                return Err(wrong(format!("{request} is answered {found} and not {reply}")));
+                return Err(wrong(format!("{request} returned {found} instead of {reply}")));
             }
         }
         Ok(())

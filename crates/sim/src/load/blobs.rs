@@ -147,10 +147,10 @@ impl BlobKind {
         while let Some((number, _)) = value.split_first_chunk() {
             let number = u64::from_le_bytes(*number);
             let block = if number <= self.blocks { self.block(number) } else { Vec::new() };
-            value =
-                value.strip_prefix(&block[..]).filter(|_| !block.is_empty()).ok_or_else(|| {
-                    format!("behind the blocks {numbers:?} comes nothing that was written")
-                })?;
+            value = value
+                .strip_prefix(&block[..])
+                .filter(|_| !block.is_empty())
+                .ok_or_else(|| format!("the value is corrupt after blocks {numbers:?}"))?;
             numbers.push(number);
         }
         if value.is_empty() { Ok(numbers) } else { Err("a value ends within a block".into()) }
@@ -165,7 +165,7 @@ impl BlobKind {
         let mut value = Vec::new();
         for element in elements {
             let Reply::Bulk(bytes) = element else {
-                return Err(format!("{element:?} is no value"));
+                return Err(format!("expected a bulk string, got {element:?}"));
             };
             value.extend_from_slice(bytes);
         }
@@ -235,7 +235,7 @@ impl Kind for BlobKind {
             (Blob::Replace(_) | Blob::Leave | Blob::Return, [reply]) if reply.is_simple("OK") => {
                 Ok(Told::Done(true))
             }
-            _ => Err(format!("{op:?} is answered {replies:?}")),
+            _ => Err(format!("unexpected reply to {op:?}: {replies:?}")),
         }
     }
 
@@ -266,7 +266,7 @@ impl Kind for BlobKind {
         match self.read_blocks(last)?.into_iter().find(|block| !written.remove(block)) {
             None => Ok(()),
             Some(block) => {
-                Err(format!("block {block} was refused or written elsewhere, or is there twice"))
+                Err(format!("block {block} was refused, belongs to another key, or is duplicated"))
             }
         }
     }

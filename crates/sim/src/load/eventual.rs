@@ -145,7 +145,7 @@ impl Eventual {
 
     /// Parses the replies to [`reads`], or to the first of them.
     fn view(&self, group: usize, asked_us: u64, replies: &[Reply]) -> Result<View, String> {
-        let wrong = || format!("group {group} is read as {replies:?}");
+        let wrong = || format!("malformed read of group {group}: {replies:?}");
         let write = |element: &Reply| {
             let Reply::Bulk(bytes) = element else { return None };
             let write = writes_in(bytes).next()?.checked_sub(write_id(group, 0))? as usize;
@@ -214,7 +214,7 @@ impl Play for Eventual {
             (Tag::Exec { group, write, asked_us }, Some(Reply::Array(replies))) => {
                 let (changes, read) = replies.split_at(replies.len().saturating_sub(READS));
                 if let Some(error) = changes.iter().find(|it| matches!(it, Reply::Error(_))) {
-                    return Err(format!("a change of group {group} gets {error:?}"));
+                    return Err(format!("a write to group {group} failed: {error:?}"));
                 }
                 let view = self.view(group, asked_us, read)?;
                 if let Some(number) = write {
@@ -237,7 +237,7 @@ impl Play for Eventual {
                     *self.floors[client].entry(group).or_default() |= writes;
                 }
             }
-            (_, Some(reply)) => return Err(format!("{reply:?} is no answer to what was asked")),
+            (_, Some(reply)) => return Err(format!("unexpected reply {reply:?}")),
         }
         Ok(())
     }

@@ -50,7 +50,7 @@ impl Finale {
                 continue;
             }
             let Some(request) = self.requests.get(self.view.answers.len()) else {
-                return Err(format!("{} answers no request", reply.escape_ascii()));
+                return Err(format!("unsolicited reply {}", reply.escape_ascii()));
             };
             self.view.answers.push((request.clone(), reply.to_vec()));
             self.view.ended_us = now_us;

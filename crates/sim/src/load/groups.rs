@@ -166,19 +166,19 @@ impl Groups {
 
 /// Checks a stream's history against the replies to [`Groups::last_reads`].
 fn judge(operations: &[Operation<Act, Told>], replies: &[Reply]) -> Result<(), String> {
-    let entries = entries(&replies[0]).ok_or("its entries make no sense")?;
+    let entries = entries(&replies[0]).ok_or("malformed XRANGE reply")?;
     let adds: Vec<_> = operations.iter().filter_map(added).collect();
     appends(&adds, &entries.iter().map(|(_, number)| *number).collect::<Vec<_>>())?;
     let [_, pending, about] = replies else { return Ok(()) };
-    let pending = pending_entries(pending).ok_or("its pending entries make no sense")?;
-    let (count, last) = about_group(about).ok_or("its group makes no sense")?;
+    let pending = pending_entries(pending).ok_or("malformed XPENDING reply")?;
+    let (count, last) = about_group(about).ok_or("malformed XINFO GROUPS reply")?;
     if count != pending.len() {
-        return Err(format!("{count} entries are pending, and {} are listed", pending.len()));
+        return Err(format!("{count} entries are pending, but {} are listed", pending.len()));
     }
     let group = Group { operations, pending, last };
     let ids: BTreeSet<Id> = entries.iter().map(|(id, _)| *id).collect();
     if let Some(id) = group.pending.keys().find(|id| !ids.contains(*id)) {
-        return Err(format!("{} is pending and not there", shown(*id)));
+        return Err(format!("{} is pending but not in the stream", shown(*id)));
     }
     let mut all = ids.into_iter();
     all.try_for_each(|id| group.judge(id).map_err(|why| format!("entry {} {why}", shown(id))))
@@ -206,13 +206,17 @@ impl Group<'_> {
         let may_be = of(Act::Acknowledge(id)).any(|o| o.fate == Fate::Unknown);
         if reads > 1 || acknowledged.len() > 1 {
             return Err(format!(
-                "was delivered as a new one {reads} times and acknowledged {} times",
+                "was delivered as new {reads} times and acknowledged {} times",
                 acknowledged.len()
             ));
         }
         if id > self.last {
             let is_known = reads > 0 || self.pending.contains_key(&id);
-            return if is_known { Err("was delivered, which is forgotten".into()) } else { Ok(()) };
+            return if is_known {
+                Err("was delivered, but is after the last delivered id".into())
+            } else {
+                Ok(())
+            };
         }
         if let Some(owner) = self.pending.get(&id) {
             let may_have = |o: &Operation<Act, Told>| {
@@ -221,15 +225,19 @@ impl Group<'_> {
                     && (got(o) || o.fate == Fate::Unknown)
             };
             return if of(Act::Acknowledge(id)).any(|o| o.fate == Fate::Answered) {
-                Err("was acknowledged and is pending".into())
+                Err("was acknowledged but is still pending".into())
             } else if !self.operations.iter().any(may_have) {
-                Err(format!("is pending for c{owner}, who never asked for it"))
+                Err(format!("is pending for c{owner}, which never read or claimed it"))
             } else {
                 Ok(())
             };
         }
         let Some(acknowledged) = acknowledged.first() else {
-            return if may_be { Ok(()) } else { Err("was delivered, and nobody has it".into()) };
+            return if may_be {
+                Ok(())
+            } else {
+                Err("was delivered, but is neither pending nor acknowledged".into())
+            };
         };
         match of(Act::Claim).find(|o| got(o) && acknowledged.precedes(o)) {
             Some(claim) => Err(format!("was acknowledged before c{} claimed it", claim.client)),
@@ -381,7 +389,7 @@ impl Play for Groups {
                 _ => None,
             },
         };
-        let told = told.ok_or_else(|| format!("{reply:?} is no answer"))?;
+        let told = told.ok_or_else(|| format!("unexpected reply {reply:?}"))?;
         if let Told::Got(ids) = &told {
             self.holds[client].extend(ids.iter().map(|id| (stream, *id)));
         }

@@ -188,7 +188,9 @@ impl<K: Kind> Keyed<K> {
             Draw::Alone(op) => {
                 let commands = self.kind.commands(&self.keys[key], &op);
                 let operation = self.history.call(client, key, op, now_us);
-                let [command] = &commands[..] else { panic!("{} commands alone", commands.len()) };
+                let [command] = &commands[..] else {
+                    panic!("{} commands outside a transaction", commands.len())
+                };
                 requests.send(command, Tag::Alone(operation));
                 true
             }
@@ -267,7 +269,7 @@ impl<K: Kind> Keyed<K> {
             Answer::Wrong(text) => {
                 let op = &self.history.operation(operation).op;
                 let result = self.kind.failed(op, &text);
-                let result = result.ok_or_else(|| format!("{op:?} is answered -{text}"))?;
+                let result = result.ok_or_else(|| format!("{op:?} failed: -{text}"))?;
                 self.history.answered(operation, Some(result), now_us);
             }
         }
@@ -286,7 +288,7 @@ impl<K: Kind> Keyed<K> {
             (Sent::Alone, reply) => self.kind.result(op, &[reply]),
             (_, Reply::Array(replies)) => self.kind.result(op, &replies),
             (Sent::Watching, Reply::Null) => self.kind.aborted().ok_or("EXEC is aborted".into()),
-            (_, reply) => Err(format!("EXEC is answered {reply:?}")),
+            (_, reply) => Err(format!("unexpected reply to EXEC: {reply:?}")),
         }
     }
 
@@ -374,7 +376,7 @@ enum Outcome {
 }
 
 fn outcome(reply: Reply) -> Result<Outcome, String> {
-    let shown = format!("QUORATE OUTCOME is answered {reply:?}");
+    let shown = format!("unexpected reply to QUORATE OUTCOME: {reply:?}");
     let mut words = match reply {
         Reply::Array(words) => words,
         Reply::Error(_) => return Ok(Outcome::Open),

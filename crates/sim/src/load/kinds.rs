@@ -18,7 +18,7 @@ fn number(reply: &Reply) -> Result<i64, String> {
         Reply::Bulk(bytes) => std::str::from_utf8(bytes).ok().and_then(|text| text.parse().ok()),
         _ => None,
     }
-    .ok_or_else(|| format!("{reply:?} is no number"))
+    .ok_or_else(|| format!("expected a number, got {reply:?}"))
 }
 
 /// Parses a number or nil.
@@ -47,7 +47,7 @@ fn numbers(reply: &Reply) -> Result<Vec<u64>, String> {
         Reply::Array(replies) => {
             replies.iter().map(|reply| number(reply).map(|number| number as u64)).collect()
         }
-        _ => Err(format!("{reply:?} is no array")),
+        _ => Err(format!("expected an array, got {reply:?}")),
     }
 }
 
@@ -436,7 +436,7 @@ impl Kind for SetKind {
         let mut mask = 0;
         for member in numbers(reply)? {
             if member >= u64::from(MEMBERS) || mask >> member & 1 == 1 {
-                return Err(format!("a set is said to be {reply:?}"));
+                return Err(format!("unknown or duplicate set member in {reply:?}"));
             }
             mask |= 1 << member;
         }
@@ -464,7 +464,7 @@ impl Kind for SetKind {
                 _ => None,
             };
             exact::last_write(operations, write, &false, &last.contains(&u64::from(member)))
-                .map_err(|why| format!("whether {member} is a member: {why}"))
+                .map_err(|why| format!("membership of {member}: {why}"))
         })
     }
 }
@@ -523,7 +523,7 @@ impl Kind for TransferKind {
                 }
                 Ok(Seen::Value((a, b)))
             }
-            _ => Err(format!("{op:?} is answered {replies:?}")),
+            _ => Err(format!("unexpected reply to {op:?}: {replies:?}")),
         }
     }
 
@@ -639,7 +639,7 @@ impl Kind for ExpiryKind {
         let wrote = |operation: &&Operation<Expiry<u64>, _>| matches!(operation.op, Expiry::Write(value, _) if value == last);
         match operations.iter().find(wrote) {
             Some(write) if write.fate != Fate::Refused => Ok(()),
-            _ => Err(format!("the last value {last} is one that nobody wrote")),
+            _ => Err(format!("the final value {last} was never written")),
         }
     }
 }

@@ -69,7 +69,7 @@ impl Key {
                 command.iter().map(|word| word.escape_ascii().to_string()).collect();
             let asked = words.join(" ");
             return Err(format!(
-                "{asked} is answered {reply:?}, expected is one of {expected:?} ({} unknown operations)",
+                "{asked} returned {reply:?}, expected one of {expected:?} ({} unknown operations)",
                 self.unknown.len()
             ));
         }
@@ -167,7 +167,7 @@ impl Mixed {
             Answer::Refused => self.tally.refused += 1,
             Answer::Unknown(_) => self.on_unknown(at, command),
             Answer::Wrong(text) => {
-                return Err(format!("{} is answered -{text}", command[0].escape_ascii()));
+                return Err(format!("{} failed: -{text}", command[0].escape_ascii()));
             }
         }
         Ok(())

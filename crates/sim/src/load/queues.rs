@@ -149,19 +149,27 @@ fn element(reply: &Reply) -> Option<u64> {
 }
 
 fn elements(reply: &Reply) -> Result<Vec<u64>, String> {
-    let Reply::Array(replies) = reply else { return Err(format!("{reply:?} is no list")) };
-    replies.iter().map(element).collect::<Option<_>>().ok_or(format!("{reply:?} is in a queue"))
+    let Reply::Array(replies) = reply else {
+        return Err(format!("expected an array, got {reply:?}"));
+    };
+    replies
+        .iter()
+        .map(element)
+        .collect::<Option<_>>()
+        .ok_or(format!("malformed queue element in {reply:?}"))
 }
 
 /// Which queue of a pair gave which element.
 fn popped_element(reply: &[Reply]) -> Result<(usize, u64), String> {
-    let [Reply::Bulk(key), popped] = reply else { return Err(format!("{reply:?} is no pop")) };
+    let [Reply::Bulk(key), popped] = reply else {
+        return Err(format!("malformed BLPOP reply {reply:?}"));
+    };
     let side = match key.last() {
         Some(b'0') => 0,
         Some(b'1') => 1,
-        _ => return Err(format!("{reply:?} names no queue")),
+        _ => return Err(format!("unknown queue in {reply:?}")),
     };
-    element(popped).map(|element| (side, element)).ok_or(format!("{reply:?} is no pop"))
+    element(popped).map(|element| (side, element)).ok_or(format!("malformed BLPOP reply {reply:?}"))
 }
 
 impl Play for Queues {
@@ -198,7 +206,7 @@ impl Play for Queues {
                 let popped = popped_element(&popped)?;
                 self.pops.answered(operation, Some(Some(popped)), now_us);
             }
-            (Answer::Executed(reply), _) => return Err(format!("{reply:?} is no answer")),
+            (Answer::Executed(reply), _) => return Err(format!("unexpected reply {reply:?}")),
             (Answer::Refused, Tag::Push(operation)) => self.pushes.refused(operation),
             (Answer::Refused, Tag::Pop(operation)) => self.pops.refused(operation),
             (Answer::Unknown(_), _) => {}

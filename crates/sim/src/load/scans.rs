@@ -119,18 +119,20 @@ impl Scans {
 
     fn on_page(&mut self, client: usize, page: &[Reply]) -> Result<(), String> {
         let [Reply::Bulk(cursor), Reply::Array(names)] = page else {
-            return Err(format!("{page:?} is no page"));
+            return Err(format!("malformed SCAN reply {page:?}"));
         };
         let cursor = std::str::from_utf8(cursor).ok().and_then(|cursor| cursor.parse().ok());
-        let cursor: u64 = cursor.ok_or("the cursor is no number")?;
+        let cursor: u64 = cursor.ok_or("the cursor is not a number")?;
         let walk = &mut self.walks[client];
         for name in names {
-            let Reply::Bulk(name) = name else { return Err(format!("{name:?} is no name")) };
+            let Reply::Bulk(name) = name else {
+                return Err(format!("expected a key, got {name:?}"));
+            };
             walk.seen.insert(name.clone());
         }
         walk.pages += 1;
         if walk.pages > PAGES_MAX {
-            return Err("a walk does not end".into());
+            return Err("a scan does not terminate".into());
         }
         let came_from = std::mem::replace(&mut walk.cursor, cursor);
         let promises = self.options.ranked_walks || !(1..RANKED_BELOW).contains(&came_from);
@@ -144,14 +146,15 @@ impl Scans {
             match *state {
                 State::There(since) if since <= walk.began_us && !is_seen => {
                     return Err(format!(
-                        "the walk that began at {} µs, of {} pages, lacks {name}, which was there \
-                         since {since} µs",
+                        "the scan that started at {} µs ({} pages) missed {name}, which has \
+                         existed since {since} µs",
                         walk.began_us, walk.pages
                     ));
                 }
                 State::Gone(since) if since <= walk.began_us && is_seen => {
                     return Err(format!(
-                        "the walk that began at {} µs has {name}, which was gone since {since} µs",
+                        "the scan that started at {} µs returned {name}, which has been absent \
+                         since {since} µs",
                         walk.began_us
                     ));
                 }
@@ -194,7 +197,7 @@ impl Play for Scans {
         }
         match (answer, tag) {
             (Answer::Executed(Reply::Array(page)), Tag::Page) => self.on_page(client, &page),
-            (Answer::Executed(reply), Tag::Page) => Err(format!("{reply:?} is no page")),
+            (Answer::Executed(reply), Tag::Page) => Err(format!("malformed SCAN reply {reply:?}")),
             // Retry with the same cursor.
             (_, Tag::Page) => Ok(()),
             (Answer::Executed(_), Tag::Change(at, old, stays)) => {
@@ -239,10 +242,13 @@ impl Play for Scans {
             let is_there = view.answer(at, request)? != Reply::Null;
             match key.state {
                 State::There(_) if !is_there => {
-                    return Err(Violation::new(format!("{} is gone in the end", key.name)));
+                    return Err(Violation::new(format!("{} is missing at the end", key.name)));
                 }
                 State::Gone(_) if is_there => {
-                    return Err(Violation::new(format!("{} is there in the end", key.name)));
+                    return Err(Violation::new(format!(
+                        "{} should not exist at the end",
+                        key.name
+                    )));
                 }
                 _ => {}
             }

@@ -100,7 +100,7 @@ impl<T> Connection<T> {
                 (Some(tag), reply) => replies.push((tag, reply)),
                 // A server may say why it is about to close the connection.
                 (None, Reply::Error(_)) => {}
-                (None, reply) => return Err(format!("{reply:?} answers no request")),
+                (None, reply) => return Err(format!("unsolicited reply {reply:?}")),
             }
         }
         Ok(replies)

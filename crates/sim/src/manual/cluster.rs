@@ -71,14 +71,14 @@ impl ManualCluster {
         let command = [&["QUORATE", "SPACE", "CREATE"], args].concat();
         let end = self.now() + SETTLE_US_MAX;
         loop {
-            let node = self.active().next().ok_or("no node runs")?;
+            let node = self.active().next().ok_or("no node is running")?;
             match self.ask(node, &command) {
                 Some(Value::Error(why)) if why.starts_with("TRYAGAIN") && self.now() < end => {
                     self.run_for(LOOK_US);
                 }
                 Some(Value::Error(why)) => return Err(why),
                 Some(_) => return self.settle(),
-                None => return Err(format!("{} does not answer", self.name(node))),
+                None => return Err(format!("{} did not reply", self.name(node))),
             }
         }
     }
@@ -110,7 +110,7 @@ impl ManualCluster {
                 return Ok(());
             } else if self.now() >= end {
                 let why = unsettled.unwrap_or_else(|| "replicas or leaders keep moving".into());
-                return Err(format!("the cluster does not settle: {why}"));
+                return Err(format!("the cluster did not settle: {why}"));
             }
         }
     }
@@ -199,7 +199,7 @@ impl ManualCluster {
         if let Some(node) = self.joining.waiting.clone().next() {
             return Some(format!("{} has not joined", self.name(node)));
         } else if !map.moving.is_empty() || !map.founders.is_empty() {
-            return Some("keys move between shards".into());
+            return Some("a migration is in progress".into());
         }
         let views: Vec<_> = (0..self.nodes()).flat_map(|node| self.replicas(node)).collect();
         map.shards_in_use().into_iter().find_map(|shard| {

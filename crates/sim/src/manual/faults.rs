@@ -45,7 +45,7 @@ impl ManualCluster {
     /// Cuts one direction.
     pub fn cut_one_way(&mut self, from: usize, to: usize) {
         if self.set_cut(from, to, true) {
-            let what = format!("nothing gets from {} to {}", self.name(from), self.name(to));
+            let what = format!("packets from {} to {} are dropped", self.name(from), self.name(to));
             self.tell(Told::Fault { node: None, what });
         }
     }
@@ -58,7 +58,7 @@ impl ManualCluster {
         }
         if cuts {
             let names: Vec<_> = side.iter().map(|node| self.name(*node)).collect();
-            let what = format!("cut off from the others: {}", names.join(", "));
+            let what = format!("partitioned from the other nodes: {}", names.join(", "));
             self.tell(Told::Fault { node: None, what });
         }
     }
@@ -95,7 +95,7 @@ impl ManualCluster {
             let (a, b, ms) = (self.name(a), self.name(b), extra_us / MILLISECOND);
             let what = match extra_us {
                 0 => format!("the link between {a} and {b} is fast again"),
-                _ => format!("the link between {a} and {b} takes {ms} ms more"),
+                _ => format!("the link between {a} and {b} has {ms} ms of extra latency"),
             };
             self.tell(Told::Fault { node: None, what });
         }
@@ -153,7 +153,7 @@ impl ManualCluster {
         if before != offset_us {
             self.world.machines[node].clock.jump(self.world.now, offset_us - before);
             let what = match offset_us {
-                0 => "its clock is right again".into(),
+                0 => "its clock is correct again".into(),
                 _ => format!("its clock is off by {:+} ms", offset_us / 1_000),
             };
             self.tell_fault(node, what);

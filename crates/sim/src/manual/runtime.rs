@@ -66,7 +66,7 @@ impl Observer {
 
     pub(super) fn on_unlinked(&mut self, node: usize, peer: usize, by_peer: bool) {
         let reason = if by_peer {
-            "the node there closed the connection".into()
+            "the peer closed the connection".into()
         } else {
             LinkError::Silent { silent_ms: SILENCE_MS }.to_string()
         };

@@ -142,15 +142,15 @@ impl Setup {
         let nodes = self.nodes.len();
         let names: BTreeSet<_> = self.nodes.iter().map(|site| &site.name).collect();
         if !(1..=NODES_MAX).contains(&nodes) {
-            Err(format!("a stage has 1 to {NODES_MAX} nodes, not {nodes}"))
+            Err(format!("a simulated cluster needs 1 to {NODES_MAX} nodes, not {nodes}"))
         } else if names.len() < nodes {
             Err("two nodes have the same name".into())
         } else if self.spare >= nodes {
-            Err("the first node cannot be a spare one".into())
+            Err("the first node cannot be a spare".into())
         } else if self.shards == 0 {
-            Err("a space has at least one shard".into())
+            Err("a space needs at least one shard".into())
         } else if !(1..=REPLICAS_MAX).contains(&self.replicas) {
-            Err(format!("a shard has 1 to {REPLICAS_MAX} replicas, not {}", self.replicas))
+            Err(format!("a shard needs 1 to {REPLICAS_MAX} replicas, not {}", self.replicas))
         } else {
             Ok(())
         }
@@ -163,7 +163,9 @@ impl Setup {
         }
         let joins = |it: &&Distance| it.regions.contains(a) && it.regions.contains(b);
         let distance = self.distances.iter().find(joins);
-        distance.map(|it| it.us).ok_or_else(|| format!("there is no distance from {a} to {b}"))
+        distance
+            .map(|it| it.us)
+            .ok_or_else(|| format!("no latency is configured between regions {a} and {b}"))
     }
 
     /// Returns production settings, with smaller disk sizes because the disks are in memory.

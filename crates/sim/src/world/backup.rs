@@ -53,7 +53,7 @@ impl World {
                 return;
             } else if self.now >= end {
                 return self.violate(format!(
-                    "liveness: no backup within {} s though nothing is wrong{}",
+                    "liveness: no backup completed within {} s after the faults ended{}",
                     BACKUP_MAX / SECOND,
                     self.troubles()
                 ));

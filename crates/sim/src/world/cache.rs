@@ -45,7 +45,8 @@ impl World {
             let since = *self.oversized.since.entry(node).or_insert(self.now);
             if self.now > since + OVERSIZED_US_MAX + replicas * PER_REPLICA_US {
                 self.violate(format!(
-                    "cache: node {} has {keys} keys where {CAPACITY_KEYS} fit, and too many since {since} µs",
+                    "cache: node {} has {keys} keys but a capacity of {CAPACITY_KEYS}, and has \
+                     been over the limit since {since} µs",
                     node + 1
                 ));
             }

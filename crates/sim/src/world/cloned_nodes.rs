@@ -81,10 +81,10 @@ impl World {
                 self.end_copy();
             }
         } else if is_met && !self.healed {
-            let backup = copies.backup.take().expect("it was just looked at");
+            let backup = copies.backup.take().expect("`is_met` implies a backup");
             copies.ends_at = now + between(&mut copies.prng, SECOND, 5 * SECOND);
-            *self.happened.entry("copies started beside their node").or_default() += 1;
-            let what = format!("a copy of node {} starts", backup.index + 1);
+            *self.happened.entry("cloned nodes started").or_default() += 1;
+            let what = format!("a clone of node {} starts", backup.index + 1);
             self.trace.tell(now, || Told::Fault { node: None, what });
             // Ignore events scheduled for the previous clone.
             let life = self.machines[at].life + 1;

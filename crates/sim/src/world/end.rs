@@ -65,8 +65,8 @@ impl World {
             if self.now >= end {
                 let waiting: Vec<_> = self.clients.waiting().collect();
                 return self.violate(format!(
-                    "liveness: no answer within {} s though nothing is wrong, for clients \
-                     (with the time they asked at, in µs) {waiting:?}{}",
+                    "liveness: no reply within {} s after the faults ended; waiting (client, \
+                     sent at µs): {waiting:?}{}",
                     ANSWER_MAX / SECOND,
                     self.troubles()
                 ));
@@ -89,8 +89,7 @@ impl World {
             }
             if self.now >= end {
                 return self.violate(format!(
-                    "liveness: one of the last reads got no answer within {} s though nothing is \
-                     wrong{}",
+                    "liveness: a final read got no reply within {} s after the faults ended{}",
                     ANSWER_MAX / SECOND,
                     self.troubles()
                 ));
@@ -125,7 +124,7 @@ impl World {
         while self.violation.is_none() && !self.are_stopped() {
             if self.now >= end {
                 return self.violate(format!(
-                    "liveness: nodes did not stop within {} s of being asked",
+                    "liveness: the nodes did not shut down within {} s",
                     STOP_MAX / SECOND
                 ));
             }
@@ -143,7 +142,8 @@ impl World {
             if is_here && !table.is_damaged() && applied < commit {
                 let node = node + 1;
                 return self.violate(format!(
-                    "node {node} stopped with {applied} of shard {shard}, and knew of {commit}"
+                    "node {node} shut down with shard {shard} flushed to index {applied}, below \
+                     its commit index {commit}"
                 ));
             }
         }
@@ -209,7 +209,7 @@ impl World {
                 }
             }
         }
-        let mut view = self.clients.final_view().expect("the last reads have ended").clone();
+        let mut view = self.clients.final_view().expect("the final reads are complete").clone();
         view.mishaps = self.mishaps();
         let judged = self.clients.load.finish(&view);
         self.tally = self.clients.load.tally();
@@ -266,7 +266,7 @@ fn difference_of_copies(shard: u32, there: &Held, here: &Held) -> Option<String>
         })?;
         let (key, a, b) = (entry.key.escape_ascii(), a.node, b.node);
         Some(format!(
-            "copies differ: {key} of shard {shard} is {:?} on node {a}, and {:?} on node {b}",
+            "replicas diverged: {key} of shard {shard} is {:?} on node {a}, but {:?} on node {b}",
             value(entry),
             other.map(value)
         ))
@@ -277,16 +277,17 @@ fn difference(shard: u32, there: &Held, here: &Held) -> Option<String> {
     let mut what = if there.dump != here.dump {
         "replicas differ"
     } else if there.requests != here.requests {
-        "replicas remember other requests as executed"
+        "replicas differ in their records of executed requests"
     } else if there.applied == here.applied && there.spanning != here.spanning {
-        "replicas remember other transactions over several shards"
+        "replicas differ in their records of cross-shard transactions"
     } else {
         return None;
     }
     .to_owned();
     for held in [there, here] {
         what += &format!(
-            "; node {} has applied {} of shard {shard}, holds {} keys and {} bytes of requests",
+            "; node {} has applied index {} of shard {shard}, and holds {} keys and {} bytes of \
+             requests",
             held.node,
             held.applied,
             held.dump.keys,

@@ -159,8 +159,8 @@ impl World {
         let forgotten_at = now + magnitude(&mut operator.prng, 100 * MILLISECOND, 6 * SECOND);
         (operator.loses, operator.lost) = (false, Some((id, forgotten_at)));
         let node = id as usize - 1;
-        self.trace.tell(now, || Told::Fault { node: Some(node), what: "gone for good".into() });
-        *self.happened.entry("nodes gone for good").or_default() += 1;
+        self.trace.tell(now, || Told::Fault { node: Some(node), what: "lost permanently".into() });
+        *self.happened.entry("nodes lost permanently").or_default() += 1;
         self.witness.on_lost(node);
         self.machines[node].removed = true;
         self.stop(node, End::PowerLoss, SECOND);
@@ -175,9 +175,9 @@ impl World {
     pub(super) fn undone(&self, map: &ClusterMap) -> Option<String> {
         let lost = self.operator.as_ref()?.lost;
         if space(map).is_none() {
-            return Some("the eventual space is not made".into());
+            return Some("the eventual space has not been created".into());
         } else if let Some((node, _)) = lost.filter(|(node, _)| map.nodes.contains_key(node)) {
-            return Some(format!("node {node} is not forgotten"));
+            return Some(format!("node {node} has not been forgotten"));
         }
         let holding = map.nodes.values().filter(|member| holds_data(member)).count();
         map.copies.iter().find_map(|(&shard, copies)| {
@@ -186,7 +186,10 @@ impl World {
             let (holders, wanted) = (self.holders(shard), self.copies_wanted(map, shard)?);
             let is_whole = serving == holders && copies.all.len() == serving.len();
             (!is_whole || serving.len() != wanted.min(holding)).then(|| {
-                format!("shard {shard} is to have {wanted} copies, is on {holders:?}: {copies:?}")
+                format!(
+                    "shard {shard} should have {wanted} replicas, but is on {holders:?}: \
+                     {copies:?}"
+                )
             })
         })
     }
@@ -212,8 +215,9 @@ impl World {
             } else if self.now >= end {
                 let migrating = Vec::from_iter(migrating.iter().map(|it| self.migrations(*it)));
                 return self.violate(format!(
-                    "liveness: copies still keep changes {} s after the last write (node, shard): {left:?}; \
-                     shards that have not cleaned up after a migration: {migrating:?}",
+                    "liveness: replicas still have uncompacted changes {} s after the last \
+                     write (node, shard): {left:?}; shards that have not cleaned up after a \
+                     migration: {migrating:?}",
                     AT_REST_MAX / SECOND
                 ));
             }

@@ -224,7 +224,7 @@ impl World {
         match ending {
             Ending::Cut(pairs) => {
                 self.mend(&pairs);
-                self.trace.tell(now, || Told::Fault { node: None, what: "links mended".into() });
+                self.trace.tell(now, || Told::Fault { node: None, what: "links healed".into() });
             }
             Ending::Star { pairs, until } => {
                 let before = (self.clients.replies, self.clients.errors);
@@ -232,7 +232,7 @@ impl World {
             }
             Ending::StarEnds { pairs, before: (replies, errors) } => {
                 self.mend(&pairs);
-                self.trace.tell(now, || Told::Fault { node: None, what: "links mended".into() });
+                self.trace.tell(now, || Told::Fault { node: None, what: "links healed".into() });
                 let stars = self.stars.entry(name_of(self.shape.elections)).or_default();
                 stars.0 += self.clients.replies - replies;
                 stars.1 += self.clients.errors - errors;

@@ -145,7 +145,7 @@ impl World {
     /// Starts a node that was admitted as `id`.
     pub(super) fn on_welcome(&mut self, newcomer: usize, id: NodeId, map: ClusterMap) {
         if id != newcomer as NodeId + 1 {
-            return self.violate(format!("node {} was let in as {id}", newcomer + 1));
+            return self.violate(format!("node {} was admitted with id {id}", newcomer + 1));
         }
         let Some(growth) = &mut self.growth else { return };
         // A retried join may be answered twice.
@@ -283,7 +283,7 @@ impl World {
             let Some(wrong) = self.misplaced() else { return };
             if self.now >= end {
                 return self.violate(format!(
-                    "placement: within {} s, though nothing is wrong, {wrong}{}",
+                    "placement: incomplete after {} s without faults: {wrong}{}",
                     PLACED_MAX / SECOND,
                     self.troubles()
                 ));
@@ -303,13 +303,13 @@ impl World {
             map.nodes.iter().filter(|(_, m)| holds_data(m)).map(|(id, _)| *id).collect();
         let wanted = if holding.len() >= 3 { 3 } else { 1 };
         if map.level < LEVEL {
-            return Some(format!("the cluster is still at level {}", map.level));
+            return Some(format!("the cluster is still at feature level {}", map.level));
         }
         if !map.moving.is_empty() || !map.founders.is_empty() {
             let shards = map.moving.iter().flat_map(|migration| [migration.from, migration.to]);
             let states: Vec<String> = shards.map(|shard| self.migrations(shard)).collect();
             return Some(format!(
-                "{:?} are to be handed over, {:?} founded; {}",
+                "unfinished migrations {:?} and new shards {:?}; {}",
                 map.moving,
                 map.founders,
                 states.join("; ")
@@ -325,7 +325,7 @@ impl World {
             let crowded = zones(map, &holders) < zones(map, &holding).min(wanted);
             (misplaced || crowded || holders.len() < wanted).then(|| {
                 format!(
-                    "shard {shard} is on {holders:?}, and {holding:?} are to hold data: {}",
+                    "shard {shard} is on {holders:?}, and the data nodes are {holding:?}: {}",
                     self.migrations(shard)
                 )
             })
@@ -337,7 +337,7 @@ impl World {
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         let mut slots = processes.flat_map(|process| &process.slots);
         let found = slots.find_map(|slot| slot.worker.migrations(shard));
-        let found = found.unwrap_or_else(|| "nobody leads it".into());
+        let found = found.unwrap_or_else(|| "no leader".into());
         let views =
             self.machines.iter().filter_map(|machine| machine.process.as_ref()).map(|process| {
                 let slots = process.slots.iter();
@@ -355,7 +355,7 @@ impl World {
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         let mut slots = processes.flat_map(|process| &process.slots);
         let found = slots.find_map(|slot| slot.worker.explanation(shard));
-        found.unwrap_or_else(|| "nobody knows why".into())
+        found.unwrap_or_else(|| "no placement explanation".into())
     }
 
     /// Returns the number of shards ever created, including the meta group.

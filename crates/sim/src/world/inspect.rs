@@ -46,7 +46,7 @@ impl World {
         let mut out = String::new();
         for (node, machine) in self.machines.iter().enumerate() {
             let Some(process) = &machine.process else {
-                out += &format!("; node {} does not run", node + 1);
+                out += &format!("; node {} is down", node + 1);
                 continue;
             };
             for view in process.slots.iter().flat_map(|slot| slot.worker.replicas()) {

@@ -136,7 +136,7 @@ impl World {
                 self.trace.add([self.now, node as u64, peer as u64, 21]);
                 match broken_by(error) {
                     Some(path) => self.reached.mark(path),
-                    None => self.violate(format!("node {} refuses a link: {error}", node + 1)),
+                    None => self.violate(format!("node {} rejected a link: {error}", node + 1)),
                 }
                 self.end_session(node, peer, true);
             }
@@ -179,9 +179,7 @@ impl World {
                 }
             }
             // The checksum passed, so a malformed batch is a bug.
-            None => {
-                self.violate(format!("node {} got a message batch that makes no sense", node + 1))
-            }
+            None => self.violate(format!("node {} received a malformed message batch", node + 1)),
         }
     }
 
@@ -293,7 +291,7 @@ impl World {
                 self.machines[node].starts.meet(id, process);
                 self.on_up(node, peer, Some(process));
             }
-            Ok(Greeted::Older) => self.violate(format!("node {} does not greet", peer + 1)),
+            Ok(Greeted::Older) => self.violate(format!("node {} sent no greeting", peer + 1)),
             Err(turned_away) => {
                 use TurnedAway::{ThemTwice, UsTwice};
                 let passes = matches!(turned_away, ThemTwice { .. } | UsTwice { .. });

@@ -96,7 +96,7 @@ impl World {
         }
         let old = machine.map.replace(map.clone());
         if !self.healed && old.is_some_and(|old| old.level < map.level) {
-            *self.happened.entry("nodes told of a higher level").or_default() += 1;
+            *self.happened.entry("feature level increases seen by nodes").or_default() += 1;
         }
         self.check_trust();
         let map = map.clone();
@@ -108,7 +108,7 @@ impl World {
     /// Stops a removed node.
     fn leave(&mut self, node: usize) {
         let now = self.now;
-        self.trace.tell(now, || Told::Node { node, what: "it was removed".into() });
+        self.trace.tell(now, || Told::Node { node, what: "removed from the cluster".into() });
         self.machines[node].removed = true;
         self.stop(node, End::Killed, SECOND);
     }

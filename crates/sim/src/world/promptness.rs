@@ -32,7 +32,8 @@ impl World {
         if let Some((client, sent_at)) = late {
             let node = self.clients.last_request(client).0 + 1;
             self.violate(format!(
-                "node {node} has its own copies, and has not answered what client {client} asked at {sent_at} µs"
+                "node {node} has local replicas, but has not answered the request that client \
+                 {client} sent at {sent_at} µs"
             ));
         }
     }
@@ -53,10 +54,10 @@ impl World {
         if let Some(error) = wrong.filter(|_| self.is_able(node)) {
             let (node, error) = (node + 1, error.escape_ascii());
             self.violate(format!(
-                "node {node} has its own copies, and tells client {client}: {error}"
+                "node {node} has local replicas, but sent client {client} an error: {error}"
             ));
         } else if (0..self.shape.nodes).all(|peer| self.net.end_of(node, peer).is_none()) {
-            *self.happened.entry("replies of a node that is cut off").or_default() += 1;
+            *self.happened.entry("replies from an isolated node").or_default() += 1;
         }
     }
 

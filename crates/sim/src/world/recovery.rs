@@ -45,13 +45,13 @@ impl World {
             let node = *node as usize - 1;
             self.machines[node].removed = true;
             self.stop(node, End::PowerLoss, SECOND);
-            *self.happened.entry("nodes gone for good").or_default() += 1;
+            *self.happened.entry("nodes lost permanently").or_default() += 1;
         }
         self.run_until(self.now + NOTICED);
         // Recover each shard from one survivor; the others follow it.
         let first = |(shard, holders): (&ShardId, &Vec<NodeId>)| {
             let left = holders.iter().find(|node| !lost.contains(node));
-            (*shard, *left.expect("one was left"))
+            (*shard, *left.expect("each shard has a surviving replica"))
         };
         let left: BTreeMap<ShardId, NodeId> = holders.iter().map(first).collect();
         self.recover(&left, &lost, map.meta);
@@ -70,12 +70,13 @@ impl World {
             }
             if self.now >= end {
                 return self.violate(format!(
-                    "recovery: shards {stuck:?} are not led, and nodes {known:?} not forgotten{}",
+                    "recovery: shards {stuck:?} have no leader, and nodes {known:?} have not \
+                     been forgotten{}",
                     self.troubles()
                 ));
             }
             if round == 0 {
-                let count = self.happened.entry("shards that went on with what was left");
+                let count = self.happened.entry("shards recovered after losing their quorum");
                 *count.or_default() += stuck.len() as u64;
             }
             for shard in &stuck {

@@ -61,11 +61,11 @@ impl World {
         let maps: Vec<_> = members.filter_map(|it| Some((it.id(), it.map.as_ref()?))).collect();
         let refusal = maps.iter().find_map(|(node, own)| {
             let (peer, _) = maps.iter().find(|(_, other)| !trusts(own, &other.secrets))?;
-            Some(format!("rotation: node {node} refuses the certificate of node {peer}"))
+            Some(format!("rotation: node {node} rejects the certificate of node {peer}"))
         });
         let completed = newest.ca.generation - u64::from(newest.ca.rotation.is_some());
         if completed > 0 {
-            self.happened.insert("rotations of the authority", completed);
+            self.happened.insert("certificate authority rotations", completed);
         }
         if let Some(what) = refusal {
             self.violate(what);
@@ -75,12 +75,12 @@ impl World {
     /// Returns why the last rotation is incomplete, if it is.
     pub(super) fn unrotated(&self, map: &ClusterMap) -> Option<String> {
         if let Some(rotation) = &map.ca.rotation {
-            return Some(format!("the rotation of the authority stays at {rotation:?}"));
+            return Some(format!("the CA rotation is stuck at {rotation:?}"));
         }
         let is_behind = |own: &ClusterMap| own.secrets != map.secrets || own.ca != map.ca;
         let mut members = self.machines.iter().filter(|it| map.nodes.contains_key(&it.id()));
         let behind = members.find(|machine| machine.map.as_ref().is_some_and(is_behind))?;
-        Some(format!("node {} has not completed the rotation of the authority", behind.id()))
+        Some(format!("node {} has not completed the CA rotation", behind.id()))
     }
 }
 

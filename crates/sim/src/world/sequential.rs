@@ -44,7 +44,7 @@ impl World {
         {
             if self.now >= end {
                 return self.violate(format!(
-                    "liveness: the load has not ended within {} s though nothing is wrong{}",
+                    "liveness: the load did not finish within {} s after the faults ended{}",
                     ENDING_MAX / SECOND,
                     self.troubles()
                 ));

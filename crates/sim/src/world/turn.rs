@@ -139,7 +139,7 @@ impl World {
             Effect::Send { conn, bytes } => {
                 let Some((client, _)) = process.conns.get(&conn).copied() else { return };
                 if self.shape.gateway == Some(node) && bytes[0] != b'-' {
-                    *self.happened.entry("replies of a gateway").or_default() += 1;
+                    *self.happened.entry("replies from a gateway").or_default() += 1;
                 }
                 self.trace.tell(now, || Told::Client {
                     client,
@@ -175,7 +175,10 @@ impl World {
             }
             Effect::Damage(what) => {
                 if !machine.damaged {
-                    self.violate(format!("node {} has sound disks and says: {what}", node + 1));
+                    self.violate(format!(
+                        "node {} reports corruption on healthy disks: {what}",
+                        node + 1
+                    ));
                 }
             }
             Effect::Shard(event) => {

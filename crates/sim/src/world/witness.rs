@@ -103,7 +103,9 @@ impl World {
             && self.agreement.is_eventual(shard)
             && !self.witness.has_new_rules
         {
-            self.violate(format!("shard {shard} logs a batch of format 3 before its level"));
+            self.violate(format!(
+                "shard {shard} logged a batch of format 3 before the feature level allowed it"
+            ));
         }
     }
 
@@ -118,21 +120,25 @@ impl World {
         let has_room = self.shape.knobs.backlog_bytes == BACKLOG_BYTES;
         let name = match kind {
             ShardEventKind::ReplicaDiffers => {
-                return self.violate(format!("node {} says of {}", node + 1, what()));
+                return self.violate(format!("node {} reports divergence in {}", node + 1, what()));
             }
             // The backlog is not full, so a replica has lost batches that it had sent, or has sent
             // a malformed one.
             ShardEventKind::ReplicaRetired if has_room => {
-                return self.violate(format!("node {} has room, and says of {}", node + 1, what()));
+                return self.violate(format!(
+                    "the backlog is not full, but node {} reports for {}",
+                    node + 1,
+                    what()
+                ));
             }
             ShardEventKind::ReplicaRemoved => {
                 self.witness.on_removed(node, shard);
-                "copies removed"
+                "eventual replicas removed"
             }
-            ShardEventKind::ReplicaRetired => "copies to be retired",
-            ShardEventKind::WritesAdopted => "writes of retired copies made anew",
-            ShardEventKind::SessionsLost => "sessions ended for another copy",
-            ShardEventKind::MigrationDone => "handovers of eventual shards",
+            ShardEventKind::ReplicaRetired => "replica retirements requested",
+            ShardEventKind::WritesAdopted => "adoptions from retired replicas",
+            ShardEventKind::SessionsLost => "sessions ended by a change of replica",
+            ShardEventKind::MigrationDone => "migrations of eventual shards",
             ShardEventKind::ClockAhead => "clocks far ahead",
             _ => return,
         };

@@ -45,14 +45,14 @@ fn copies_keep_their_promises() {
     (0..20).for_each(|seed| stats.add(&run_sound(seed, &options())));
     assert!(stats.tally.acknowledged > 5_000, "{stats:?}");
     for name in [
-        "replies of a node that is cut off",
+        "replies from an isolated node",
         "hours or days pass",
         "hours pass for timers too",
         "backups restored after the run",
         "power loss",
-        "copies removed",
-        "copies to be retired",
-        "handovers of eventual shards",
+        "eventual replicas removed",
+        "replica retirements requested",
+        "migrations of eventual shards",
     ] {
         assert!(stats.faults.contains_key(name), "no {name}: {:?}", stats.faults);
     }
@@ -91,9 +91,9 @@ fn each_load_meets_its_faults() {
             (Options { load: Some(load), faults_us: 10 * SECOND, ..options() }, Stats::default());
         (4..8).for_each(|seed| stats.add(&run_sound(seed, &options)));
         let expected = match *load {
-            "prolonged" => "writes of retired copies made anew",
+            "prolonged" => "adoptions from retired replicas",
             "clocks" => "clock step",
-            _ => "nodes told of a higher level",
+            _ => "feature level increases seen by nodes",
         };
         assert!(stats.faults.contains_key(expected) && stats.tally.keys > 100, "{load}: {stats:?}");
     }

@@ -38,7 +38,7 @@ fn when(report: &Report, says: &str) -> u64 {
     match steps(report, says)[..] {
         [step] => step.at,
         _ => panic!(
-            "{says:?} is not told once: {:#?}",
+            "{says:?} is not in exactly one step: {:#?}",
             steps(report, "").iter().map(|it| &it.text).collect::<Vec<_>>()
         ),
     }
@@ -81,7 +81,7 @@ fn there_is_an_election_if_one_is_needed_and_possible() {
         assert!(report.cost.starts_with("No election"), "{}", report.cost);
     }
     for report in reports("election", &cut(4, &[&[Who::Leader, Who::Follower]])) {
-        assert!(when(&report, "no majority") < when(&report, "start again"));
+        assert!(when(&report, "no quorum") < when(&report, "start again"));
         assert!(when(&report, "start again") < when(&report, "of 4 votes"));
     }
 }
@@ -89,16 +89,13 @@ fn there_is_an_election_if_one_is_needed_and_possible() {
 #[test]
 fn only_a_blind_retry_doubles_a_write() {
     for report in reports("lost-reply", &plain()) {
-        assert_eq!(
-            column(&report, "Alice is told"),
-            ["UNKNOWN", "UNKNOWN", "no reply", "no reply"]
-        );
-        assert_eq!(column(&report, "it counts"), ["once", "once", "twice", "once"]);
+        assert_eq!(column(&report, "Alice gets"), ["UNKNOWN", "UNKNOWN", "no reply", "no reply"]);
+        assert_eq!(column(&report, "it is applied"), ["once", "once", "twice", "once"]);
         assert!(when(&report, "`EXECUTED 1`") < when(&report, "`NOT-EXECUTED`"));
     }
     for report in reports("lost-reply", &Settings { lasts: Some(SECOND), ..plain() }) {
-        assert_eq!(column(&report, "Alice is told")[..2], ["1", "2"]);
-        assert!(when(&report, "knew that name") < when(&report, "did not know that name"));
+        assert_eq!(column(&report, "Alice gets")[..2], ["1", "2"]);
+        assert!(when(&report, "recognized the id") < when(&report, "had not seen the id"));
     }
 }
 
@@ -106,14 +103,14 @@ fn only_a_blind_retry_doubles_a_write() {
 fn the_lock_goes_to_the_side_with_a_majority() {
     for report in reports("split-brain", &plain()) {
         assert!(when(&report, "Bob has the lock") < when(&report, "heals"));
-        assert!(when(&report, "takes back") < when(&report, "the lock is taken"));
+        assert!(when(&report, "rolls back") < when(&report, "the lock is taken"));
     }
     for report in reports("split-brain", &cut(3, &[&[Who::Leader, Who::Follower]])) {
         assert!(when(&report, "Alice has the lock") < when(&report, "heals"));
         assert!(steps(&report, "steps down").is_empty());
     }
     for report in reports("split-brain", &cut(3, &[&[Who::Node(0)], &[Who::Node(1)]])) {
-        when(&report, "No side has a majority");
+        when(&report, "No side has a quorum");
         assert!(when(&report, "heals") < when(&report, "has the lock"));
     }
 }
@@ -122,14 +119,14 @@ fn the_lock_goes_to_the_side_with_a_majority() {
 #[ignore = "long"]
 fn a_minority_serves_the_eventual_space_only() {
     for report in reports("cap", &plain()) {
-        assert_eq!(row(&report, "Alice's writes served in the cut"), ["0 of 28", "28 of 28"]);
-        assert_eq!(row(&report, "Bob's writes served in the cut"), ["14 of 14", "14 of 14"]);
+        assert_eq!(row(&report, "Alice's writes served in the partition"), ["0 of 28", "28 of 28"]);
+        assert_eq!(row(&report, "Bob's writes served in the partition"), ["14 of 14", "14 of 14"]);
         let (alice, bob) = (row(&report, "Alice reads"), row(&report, "Bob reads"));
         assert_eq!(alice[0], "`NOQUORUM`");
         assert_ne!(alice[1], bob[1]);
     }
     for report in reports("cap", &cut(4, &[&[Who::Node(0), Who::Node(1)]])) {
-        assert_eq!(row(&report, "Bob's writes served in the cut"), ["0 of 14", "14 of 14"]);
+        assert_eq!(row(&report, "Bob's writes served in the partition"), ["0 of 14", "14 of 14"]);
     }
 }
 
@@ -151,9 +148,9 @@ fn only_paxos_elects_a_hub_with_an_old_log() {
     for report in reports("partial", &plain()) {
         let leader = row(&report, "leader");
         assert!(leader[0] == "none" && leader[1].starts_with("node "), "{leader:?}");
-        when(&report, "its log is older");
+        when(&report, "its log is stale");
         when(&report, "that is 2 votes, and it needs 3");
-        when(&report, "gets the entries that it lacks");
+        when(&report, "receives the missing entries");
     }
     for report in reports("partial", &Settings { nodes: Some(3), ..plain() }) {
         assert!(row(&report, "leader").iter().all(|leader| leader.starts_with("node ")));
@@ -164,7 +161,7 @@ fn only_paxos_elects_a_hub_with_an_old_log() {
 fn a_leader_hands_over_if_its_disk_is_slow_enough() {
     for report in reports("gray", &plain()) {
         assert!(when(&report, "heartbeats") < when(&report, "to take over"));
-        assert!(when(&report, "leads term") < when(&report, "recovers"));
+        assert!(when(&report, "wins the election") < when(&report, "recovers"));
     }
     let below_the_threshold = Settings { sync: Some(200 * MILLISECOND), ..plain() };
     for settings in [below_the_threshold, Settings { slow: vec![Who::Follower], ..plain() }] {
@@ -178,7 +175,7 @@ fn a_new_node_gets_replicas_if_there_are_shards_to_share() {
     for report in reports("sharding", &plain()) {
         assert_eq!(row(&report, "node 4")[2].split(' ').count(), 3);
         assert!(
-            steps(&report, "begins a replica")[0].at < steps(&report, "drops its replica")[0].at
+            steps(&report, "creates a replica")[0].at < steps(&report, "drops its replica")[0].at
         );
     }
     let report = play("sharding", &Settings { shards: Some(1), ..plain() }).expect("it runs");

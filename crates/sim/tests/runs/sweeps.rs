@@ -119,9 +119,9 @@ fn copies_of_nodes_that_start_beside_them_are_not_noticed() {
     for seed in 0..2 {
         let outcome = run_seed(seed, &options);
         assert_sound(&outcome);
-        started += outcome.stats.faults.get("copies started beside their node").unwrap_or(&0);
+        started += outcome.stats.faults.get("cloned nodes started").unwrap_or(&0);
     }
-    assert!(started > 0, "no copy was started");
+    assert!(started > 0, "no clone was started");
 }
 
 /// Rare paths of membership changes.
@@ -160,7 +160,9 @@ fn nodes_without_data_serve_and_older_ones_are_upgraded_while_a_cluster_grows() 
         let zones: BTreeSet<_> = outcome.shape.zones.iter().collect();
         shares_zones |= zones.len() < outcome.shape.nodes;
     }
-    for name in ["replies of a gateway", "nodes told of a higher level", "redirects followed"] {
+    for name in
+        ["replies from a gateway", "feature level increases seen by nodes", "redirects followed"]
+    {
         assert!(stats.faults.contains_key(name), "no {name}: {stats:?}");
     }
     assert!(shares_zones);
@@ -176,7 +178,7 @@ fn what_is_left_of_a_cluster_goes_on_with_all_that_was_acknowledged() {
         assert_sound(&outcome);
         stats.add(&outcome.stats);
     }
-    let name = "shards that went on with what was left";
+    let name = "shards recovered after losing their quorum";
     assert!(stats.faults.get(name).is_some_and(|count| *count > 5), "{stats:?}");
 }
 
@@ -266,7 +268,7 @@ fn nodes_trust_each_other_throughout_rotations_of_the_authority() {
     let rotates = |seed: &u64| {
         let outcome = run_seed(*seed, &options);
         assert_sound(&outcome);
-        outcome.stats.faults.contains_key("rotations of the authority")
+        outcome.stats.faults.contains_key("certificate authority rotations")
     };
     assert_eq!((12..60).filter(rotates).take(3).count(), 3);
 }
@@ -493,6 +495,6 @@ fn rare_paths_are_documented() {
     if std::env::var_os("QUORATE_BLESS").is_some() {
         std::fs::write(&path, format!("{before}{BEGIN}{list}{END}{after}")).unwrap();
     } else {
-        assert_eq!(found, list, "write it anew with QUORATE_BLESS=1");
+        assert_eq!(found, list, "regenerate the list with QUORATE_BLESS=1");
     }
 }

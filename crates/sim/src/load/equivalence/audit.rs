@@ -114,7 +114,7 @@ impl Stream {
         self.replay(client, call, &Value::Null)?;
         self.compare_all(&findings).map_err(|with| {
             let call = show(&call.args);
-            format!("{call} was neither executed ({with}) nor not executed ({without})")
+            format!("the data is wrong whether {call} was executed ({with}) or not ({without})")
         })
     }
 
@@ -186,7 +186,9 @@ impl Stream {
             };
             if self.cluster.now() > began + EVICTION_MAX && self.cluster.was_healthy(began) {
                 let key = read.args[1].escape_ascii();
-                return Err(format!("{key} of database {database} is kept beyond the size limit"));
+                return Err(format!(
+                    "{key} of database {database} was not evicted despite the size limit"
+                ));
             }
             self.cluster.sleep(SECOND / 2).await;
         }

@@ -52,7 +52,7 @@ impl Stream {
             } else if cluster.has_reply(pair.conn) {
                 let reply = cluster.reply(pair.conn).await;
                 if is_healthy || !matches!(reply, Some(Value::Error(_))) {
-                    return Err(format!("client {client} gets {reply:?}, which answers nothing"));
+                    return Err(format!("client {client} got an unsolicited reply: {reply:?}"));
                 }
             }
         }

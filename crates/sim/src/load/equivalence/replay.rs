@@ -67,7 +67,10 @@ impl Stream {
         if chosen.iter().all(|member| all.contains(member)) {
             return Ok(());
         }
-        Err(format!("{} is answered {reply:?}, which was not there", show(&call.args)))
+        Err(format!(
+            "{} returned {reply:?}, which the standalone node does not have",
+            show(&call.args)
+        ))
     }
 
     pub(super) fn with_reference_ids(&self, reply: &Value) -> Value {

@@ -302,10 +302,7 @@ impl Stream {
             _ => return self.confirm(client, call, reply, began).await.map(Fate::Executed),
         };
         if self.cluster.was_healthy(began) {
-            return Err(format!(
-                "{} is answered {reply:?} though nothing is wrong",
-                show(&call.args)
-            ));
+            return Err(format!("{} returned {reply:?} in a healthy cluster", show(&call.args)));
         } else if fate == Fate::Refused {
             self.count(|tally| &mut tally.refused);
             let queued = self.pairs[&client].queued.iter().filter(|_| call.is("exec"));
@@ -448,7 +445,7 @@ impl Stream {
         let queued = queued.iter().filter(|_| call.is("exec"));
         let queued: String = queued.map(|call| show(&call.args) + "; ").collect();
         Err(format!(
-            "the cluster answers {actual:?} and a standalone node {expected:?} to {queued}{}",
+            "the cluster returned {actual:?} but a standalone node {expected:?} for {queued}{}",
             show(&call.args)
         ))
     }
@@ -457,7 +454,7 @@ impl Stream {
         if self.history.len() == HISTORY_MAX {
             self.history.pop_front();
         }
-        let reply = reply.map_or("the connection ends".into(), |reply| format!("{reply:?}"));
+        let reply = reply.map_or("connection closed".into(), |reply| format!("{reply:?}"));
         let (now, call) = (self.cluster.now(), show(&call.args));
         self.history.push_back(format!("{now} µs, client {client}: {call} → {reply:.200}"));
     }

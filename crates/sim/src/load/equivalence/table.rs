@@ -92,7 +92,7 @@ pub(super) fn read(reference: &mut Reference) -> Vec<Entry> {
 }
 
 fn add_all(docs: &Value, entries: &mut Vec<Entry>) {
-    let Value::Map(commands) = docs else { panic!("COMMAND DOCS is answered {docs:?}") };
+    let Value::Map(commands) = docs else { panic!("COMMAND DOCS returned {docs:?}") };
     for (name, doc) in commands {
         if let Some(subcommands) = field(doc, "subcommands") {
             add_all(subcommands, entries);

@@ -109,7 +109,7 @@ impl Play for Cache {
     }
 
     fn finish(&mut self, view: &FinalView, _: Vec<Tag>) -> Result<(), Violation> {
-        let wrong = |why| Violation::new(format!("cache: in the end, {why}"));
+        let wrong = |why| Violation::new(format!("cache: final check: {why}"));
         let (mut written, mut kept) = (0, 0);
         for (n, found) in final_strings(view, &self.final_requests())?.iter().enumerate() {
             let is_written = matches!(self.writes[n], Fate::Acknowledged { .. });

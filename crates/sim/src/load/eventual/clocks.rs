@@ -112,7 +112,7 @@ impl Play for Clocks {
     fn finish(&mut self, view: &FinalView, _: Vec<Tag>) -> Result<(), Violation> {
         self.tally.keys = self.keys.len() as u64;
         for (n, found) in final_strings(view, &self.final_requests())?.iter().enumerate() {
-            let wrong = |why| Violation::new(format!("clocks: in the end, {}: {why}", key(n)));
+            let wrong = |why| Violation::new(format!("clocks: final check: {}: {why}", key(n)));
             let Key { written, expiry_ms } = &self.keys[n];
             if !exists(found, VALUE, *written).map_err(wrong)? && expiry_ms.is_some() {
                 return Err(wrong(format!("it expired early; {written:?}")));

@@ -66,6 +66,6 @@ pub(super) fn exists(found: &Reply, written: &str, write: Fate) -> Result<bool, 
         Reply::Null => Ok(false),
         _ if write == Fate::Refused => Err("it exists, but its write was refused".into()),
         Reply::Bulk(value) if value[..] == *written.as_bytes() => Ok(true),
-        other => Err(format!("it is {other:?}, which nobody wrote")),
+        other => Err(format!("its value {other:?} was never written")),
     }
 }

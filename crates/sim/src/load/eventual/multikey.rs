@@ -233,7 +233,7 @@ impl Play for Multikey {
                 Fate::Unknown | Fate::Refused => None,
             };
             self.check(row, known, &Vec::from_iter(values.by_ref().take(row.keys.len())))
-                .map_err(|why| Violation::new(format!("multikey: in the end, {why}")))?;
+                .map_err(|why| Violation::new(format!("multikey: final check: {why}")))?;
         }
         Ok(())
     }

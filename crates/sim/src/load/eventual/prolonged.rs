@@ -43,7 +43,9 @@ impl Key {
     fn check(&self, found: &Reply, now_us: u64) -> Result<(), String> {
         let is_due = matches!(self.created, Fate::Acknowledged { at_us } if at_us + 1_000 * (self.ttl_ms + 1) < now_us);
         match exists(found, VALUE, self.created)? {
-            false if self.prolonged_at_us.is_some() => Err("it was prolonged and is gone".into()),
+            false if self.prolonged_at_us.is_some() => {
+                Err("it is missing although its TTL was extended".into())
+            }
             true if is_due && self.attempts == 0 => Err("it has not expired".into()),
             _ => Ok(()),
         }

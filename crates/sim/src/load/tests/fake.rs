@@ -369,10 +369,10 @@ impl Fake {
         let conn = &mut self.conns[conn];
         conn.decoder.feed(bytes);
         while let Some(request) = conn.decoder.next_value().unwrap() {
-            let Reply::Array(words) = request else { panic!("{request:?} is no command") };
+            let Reply::Array(words) = request else { panic!("expected an array, got {request:?}") };
             let words = words.into_iter().map(|word| match word {
                 Reply::Bulk(bytes) => bytes,
-                word => panic!("{word:?} is no word"),
+                word => panic!("expected a bulk string, got {word:?}"),
             });
             conn.requests.push_back(words.collect());
         }
