@@ -214,7 +214,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn another_entry_at_the_same_place_is_noticed() {
+    fn a_conflicting_entry_is_detected() {
         let mut agreement = agreement(false);
         assert!(agreement.on_persist(0, 0, &[record(1, "a"), record(2, "b")]).is_ok());
         assert!(agreement.on_persist(1, 0, &[record(1, "a")]).is_ok());

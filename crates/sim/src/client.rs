@@ -52,7 +52,7 @@ struct Client {
     replies: ReplyDecoder,
     patience_us: Micros,
     /// The id of the current wake-up; earlier ones are ignored.
-    look: u64,
+    wake: u64,
     /// The latest arrival time in each direction.
     last_us: [Micros; 2],
     /// The client has opted in to redirects and awaits the reply.
@@ -63,11 +63,11 @@ struct Client {
 
 /// An action that a client asks the world to perform.
 #[derive(Debug)]
-pub(crate) enum Wish {
+pub(crate) enum Action {
     /// Send this to a node.
     Send { node: usize, conn: ConnId, what: ToNode, at: Micros },
     /// Wake the client up.
-    Look { at: Micros, look: u64 },
+    Wake { at: Micros, wake: u64 },
 }
 
 /// All clients of a run, and the load that drives them.
@@ -78,7 +78,7 @@ pub(crate) struct Clients {
     finale: Option<Finale>,
     prng: Prng,
     last_conn: ConnId,
-    last_look: u64,
+    last_wake: u64,
     one_way_us: Micros,
     think_us: Micros,
     /// Clients follow `MOVED` redirects.
@@ -107,7 +107,7 @@ impl Clients {
             sent_at: 0,
             replies: ReplyDecoder::default(),
             patience_us: between(prng, SECOND, 15 * SECOND),
-            look: 0,
+            wake: 0,
             last_us: [0; 2],
             greets: false,
             next: None,
@@ -118,7 +118,7 @@ impl Clients {
             load,
             prng,
             last_conn: 0,
-            last_look: 0,
+            last_wake: 0,
             one_way_us: shape.knobs.client_us,
             think_us: shape.knobs.think_us,
             follow: shape.follows,
@@ -175,16 +175,16 @@ impl Clients {
     }
 
     /// Wakes a client to connect, time out or send its next request.
-    pub(crate) fn look(
+    pub(crate) fn wake(
         &mut self,
         client: usize,
         now: Micros,
-        look: u64,
+        wake: u64,
         nodes: usize,
-    ) -> Vec<Wish> {
-        let mut wishes = Vec::new();
-        if look != 0 && self.all[client].look != look {
-            return wishes;
+    ) -> Vec<Action> {
+        let mut actions = Vec::new();
+        if wake != 0 && self.all[client].wake != wake {
+            return actions;
         }
         match self.all[client].state {
             State::Away if self.is_stopping(client) => {}
@@ -203,24 +203,24 @@ impl Clients {
                     ..self.all[client]
                 };
                 self.all[client] = new;
-                wishes.push(self.send(client, now, ToNode::Connect));
-                wishes.push(self.wake_at(client, now + SECOND));
+                actions.push(self.send(client, now, ToNode::Connect));
+                actions.push(self.wake_at(client, now + SECOND));
             }
-            State::Connecting => wishes.extend(self.give_up(client, now)),
+            State::Connecting => actions.extend(self.give_up(client, now)),
             State::Open if self.all[client].open_requests > 0 => {
                 let until = self.all[client].sent_at + self.all[client].patience_us;
                 if now >= until && !self.is_stopping(client) && self.load.sequential().is_none() {
-                    wishes.extend(self.give_up(client, now));
+                    actions.extend(self.give_up(client, now));
                 } else {
-                    wishes.push(self.wake_at(client, until.max(now + SECOND)));
+                    actions.push(self.wake_at(client, until.max(now + SECOND)));
                 }
             }
-            State::Open => self.go_on(client, now, &mut wishes),
+            State::Open => self.send_next(client, now, &mut actions),
         }
-        wishes
+        actions
     }
 
-    fn go_on(&mut self, client: usize, now: Micros, wishes: &mut Vec<Wish>) {
+    fn send_next(&mut self, client: usize, now: Micros, actions: &mut Vec<Action>) {
         if self.is_stopping(client) {
             return;
         }
@@ -230,25 +230,25 @@ impl Clients {
         };
         let Some(bytes) = bytes else {
             let at = now + between(&mut self.prng, MILLISECOND, 10 * MILLISECOND);
-            return wishes.push(self.wake_at(client, at));
+            return actions.push(self.wake_at(client, at));
         };
         let requests = count_requests(&bytes);
         self.requests += requests;
         self.all[client].open_requests += requests;
         self.all[client].sent_at = now;
-        wishes.push(self.send(client, now, ToNode::Bytes(bytes)));
-        wishes.push(self.wake_at(client, now + self.all[client].patience_us));
+        actions.push(self.send(client, now, ToNode::Bytes(bytes)));
+        actions.push(self.wake_at(client, now + self.all[client].patience_us));
     }
 
     /// Closes the connection and schedules a reconnect.
-    fn give_up(&mut self, client: usize, now: Micros) -> Vec<Wish> {
+    fn give_up(&mut self, client: usize, now: Micros) -> Vec<Action> {
         let leave = self.send(client, now, ToNode::Leave);
-        let mut wishes = vec![leave];
-        wishes.extend(self.broken(client, now));
-        wishes
+        let mut actions = vec![leave];
+        actions.extend(self.broken(client, now));
+        actions
     }
 
-    fn broken(&mut self, client: usize, now: Micros) -> Vec<Wish> {
+    fn broken(&mut self, client: usize, now: Micros) -> Vec<Action> {
         let was_open = self.all[client].state == State::Open;
         let state = &mut self.all[client];
         (state.state, state.open_requests, state.greets) = (State::Away, 0, false);
@@ -269,7 +269,7 @@ impl Clients {
         now: Micros,
         conn: ConnId,
         what: ToClient,
-    ) -> Vec<Wish> {
+    ) -> Vec<Action> {
         if !self.is_at(client, conn) {
             return Vec::new();
         }
@@ -331,18 +331,18 @@ impl Clients {
         *last
     }
 
-    fn send(&mut self, client: usize, now: Micros, what: ToNode) -> Wish {
+    fn send(&mut self, client: usize, now: Micros, what: ToNode) -> Action {
         let way = between(&mut self.prng, self.one_way_us / 2 + 1, self.one_way_us + 1);
         let client = &mut self.all[client];
         let at = (now + way).max(client.last_us[0]);
         client.last_us[0] = at;
-        Wish::Send { node: client.node, conn: client.conn, what, at }
+        Action::Send { node: client.node, conn: client.conn, what, at }
     }
 
-    fn wake_at(&mut self, client: usize, at: Micros) -> Wish {
-        self.last_look += 1;
-        self.all[client].look = self.last_look;
-        Wish::Look { at, look: self.last_look }
+    fn wake_at(&mut self, client: usize, at: Micros) -> Action {
+        self.last_wake += 1;
+        self.all[client].wake = self.last_wake;
+        Action::Wake { at, wake: self.last_wake }
     }
 }
 

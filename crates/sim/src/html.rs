@@ -4,7 +4,7 @@
 pub(crate) mod diagram;
 
 use crate::run::{Failure, Outcome};
-use crate::trace::{FRAME_HEAD_BYTES, Note, Story, Told};
+use crate::trace::{FRAME_HEAD_BYTES, Note, NoteKind, Story};
 use diagram::{Arrow, Band, Diagram, Drawn, Mark, Party, Tone};
 use quorate_node::peer::{Gist, Says};
 use std::collections::BTreeSet;
@@ -40,7 +40,7 @@ pub(crate) fn document(title: &str, body: &str) -> String {
 }
 
 fn sound(outcome: &Outcome, story: &Story, command: &str) -> String {
-    let notes: Vec<&Note> = story.notes.iter().filter(|note| says(note)).collect();
+    let notes: Vec<&Note> = story.notes.iter().filter(|note| is_worth_showing(note)).collect();
     let from = story.focus.unwrap_or(0);
     let first = notes.partition_point(|note| note.at < from).saturating_sub(BEFORE);
     let shown = &notes[first.min(notes.len().saturating_sub(NOTES_MAX))..];
@@ -59,9 +59,10 @@ fn sound(outcome: &Outcome, story: &Story, command: &str) -> String {
 }
 
 fn failed(outcome: &Outcome, failure: &Failure, command: &str) -> String {
-    let notes: Vec<&Note> = failure.story.notes.iter().filter(|note| says(note)).collect();
+    let notes: Vec<&Note> =
+        failure.story.notes.iter().filter(|note| is_worth_showing(note)).collect();
     let (before, last) = notes.split_at(notes.len().saturating_sub(NOTES_MAX));
-    let before = before.iter().filter(|note| matches!(note.what, Told::Fault { .. }));
+    let before = before.iter().filter(|note| matches!(note.what, NoteKind::Fault { .. }));
     let faults = failure.story.faults.iter().chain(before.copied());
     let mut shown: Vec<&Note> = faults.rev().take(FAULTS_MAX).collect();
     shown.reverse();
@@ -90,22 +91,28 @@ fn cluster(outcome: &Outcome) -> String {
 impl Failure {
     /// Returns the last events before the violation was detected, oldest first.
     pub fn last_notes(&self, count: usize) -> impl Iterator<Item = &Note> {
-        let mut notes: Vec<&Note> =
-            self.story.notes.iter().rev().filter(|note| says(note)).take(count).collect();
+        let mut notes: Vec<&Note> = self
+            .story
+            .notes
+            .iter()
+            .rev()
+            .filter(|note| is_worth_showing(note))
+            .take(count)
+            .collect();
         notes.reverse();
         notes.into_iter()
     }
 }
 
 /// Whether a note is worth showing. Empty frames that arrived intact are not.
-fn says(note: &Note) -> bool {
+fn is_worth_showing(note: &Note) -> bool {
     let idle = |bytes: usize| bytes <= FRAME_HEAD_BYTES;
-    !matches!(&note.what, Told::Packet { arrives: Some(_), bytes, damaged: false, .. } if idle(*bytes))
+    !matches!(&note.what, NoteKind::Packet { arrives: Some(_), bytes, damaged: false, .. } if idle(*bytes))
 }
 
 fn draw(outcome: &Outcome, notes: &[&Note]) -> String {
     // A cloned node runs on an extra machine.
-    let machines = outcome.shape.nodes + usize::from(outcome.shape.copies);
+    let machines = outcome.shape.nodes + usize::from(outcome.shape.clones);
     let lanes: Vec<Party> = (0..machines).map(Party::Node).collect();
     let marks = |note: &&Note| {
         let at = note.at;
@@ -117,11 +124,11 @@ fn draw(outcome: &Outcome, notes: &[&Note]) -> String {
     format!("{legend}<div class=\"fine\">{}{}</div>", diagram.head(), diagram.slice(&marks))
 }
 
-fn drawn(told: &Told) -> Vec<Drawn> {
+fn drawn(kind: &NoteKind) -> Vec<Drawn> {
     let note =
         |node: usize, text: &str, tone| Drawn::Note(Some(Party::Node(node)), text.into(), tone);
-    match told {
-        Told::Packet { from, to, arrives, bytes, damaged, gists } => {
+    match kind {
+        NoteKind::Packet { from, to, arrives, bytes, damaged, gists } => {
             let (label, tone) = match (damaged, summary(gists)) {
                 (true, _) => ("damaged".into(), Tone::Bad),
                 (false, Some(summary)) => summary,
@@ -130,24 +137,24 @@ fn drawn(told: &Told) -> Vec<Drawn> {
             let (from, to) = (Party::Node(*from), Party::Node(*to));
             vec![Drawn::Arrow(Arrow { from, to, arrives: *arrives, label, tone })]
         }
-        Told::Client { client, node, reply, said } => {
+        NoteKind::Client { client, node, reply, said } => {
             let way = if *reply { "to" } else { "from" };
             vec![note(*node, &format!("{way} client {client}: {said}"), Tone::Client)]
         }
-        Told::Fault { node, what } => {
+        NoteKind::Fault { node, what } => {
             vec![Drawn::Note(node.map(Party::Node), format!("✖ {}", what.trim()), Tone::Bad)]
         }
-        Told::Running { node, runs: true } => {
+        NoteKind::Running { node, runs: true } => {
             vec![note(*node, "starts", Tone::Strong), Drawn::End(Band::Down(*node))]
         }
-        Told::Running { node, runs: false } => {
+        NoteKind::Running { node, runs: false } => {
             vec![note(*node, "stops", Tone::Bad), Drawn::Begin(Band::Down(*node))]
         }
-        Told::Shard { node, event } => {
+        NoteKind::Shard { node, event } => {
             let text = format!("shard {}: {}", event.shard, event.kind.name().replace('_', " "));
             vec![note(*node, &text, Tone::Strong)]
         }
-        Told::Node { node, what } => vec![note(*node, what, Tone::Strong)],
+        NoteKind::Node { node, what } => vec![note(*node, what, Tone::Strong)],
     }
 }
 
@@ -182,7 +189,7 @@ mod tests {
 
     fn outcome() -> Outcome {
         let options = Options { nodes: Some(3), ..Options::default() };
-        let packet = |arrives, bytes, damaged| Told::Packet {
+        let packet = |arrives, bytes, damaged| NoteKind::Packet {
             from: 0,
             to: 2,
             arrives,
@@ -190,18 +197,18 @@ mod tests {
             damaged,
             gists: Vec::new(),
         };
-        let told = [
+        let kind = [
             packet(Some(30), 100, false),
             packet(Some(40), FRAME_HEAD_BYTES, false),
             packet(None, 100, false),
             packet(Some(900), 100, true),
-            Told::Client { client: 1, node: 2, reply: true, said: "<b> & \"\u{7}\"".into() },
-            Told::Fault { node: None, what: "partition 1→2".into() },
-            Told::Fault { node: Some(1), what: "kill".into() },
-            Told::Running { node: 1, runs: false },
-            Told::Node { node: 1, what: "a torn tail".into() },
+            NoteKind::Client { client: 1, node: 2, reply: true, said: "<b> & \"\u{7}\"".into() },
+            NoteKind::Fault { node: None, what: "partition 1→2".into() },
+            NoteKind::Fault { node: Some(1), what: "kill".into() },
+            NoteKind::Running { node: 1, runs: false },
+            NoteKind::Node { node: 1, what: "a torn tail".into() },
         ];
-        let notes = (1..).zip(told).map(|(at, what)| Note { at: at * 10, what });
+        let notes = (1..).zip(kind).map(|(at, what)| Note { at: at * 10, what });
         let failure = Failure {
             what: "first".into(),
             faults: vec![Planned { at: 5, fault: Fault::Kill { node: 1, down_us: 9 } }],
@@ -211,7 +218,7 @@ mod tests {
                 notes: notes.collect(),
                 faults: vec![Note {
                     at: 1,
-                    what: Told::Fault { node: None, what: "an early fault".into() },
+                    what: NoteKind::Fault { node: None, what: "an early fault".into() },
                 }],
                 focus: None,
             },
@@ -254,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_is_well_formed_whatever_is_told() {
+    fn a_page_is_well_formed_for_any_note() {
         let page = page(&outcome(), "quorate sim --seed 7 --grow").unwrap();
         let elements = elements(&page).unwrap_or_else(|problem| panic!("{problem}\n{page}"));
         assert!(elements.iter().any(|name| name == "svg"));
@@ -275,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn notes_are_told_in_a_line_each() {
+    fn each_note_is_one_line() {
         let failure = outcome().failure.unwrap();
         let lines: Vec<String> = failure.last_notes(6).map(ToString::to_string).collect();
         assert_eq!(lines.len(), 6);
@@ -287,10 +294,10 @@ mod tests {
     }
 
     #[test]
-    fn a_sound_run_is_shown_where_somebody_looks() {
+    fn a_passing_run_is_shown_around_its_focus() {
         let sound = |story| Outcome { failure: None, story, ..outcome() };
         assert_eq!(page(&sound(None), ""), None);
-        let note = |at| Note { at, what: Told::Node { node: 0, what: format!("<{at}>") } };
+        let note = |at| Note { at, what: NoteKind::Node { node: 0, what: format!("<{at}>") } };
         let shown = |focus| {
             let story = Story { notes: (0..2_000).map(note).collect(), faults: Vec::new(), focus };
             let page = page(&sound(Some(story)), "quorate sim --seed 42").unwrap();

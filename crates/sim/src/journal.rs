@@ -118,7 +118,7 @@ impl JournalProcess {
 
 /// Which writes a disk has space for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Room {
+pub(crate) enum FreeSpace {
     #[default]
     Everything,
     /// Overwrites only.
@@ -127,8 +127,8 @@ pub(crate) enum Room {
 }
 
 /// Makes a disk full or unlimited.
-pub(crate) fn set_room(disk: &mut MemoryDisk, room: Room) {
+pub(crate) fn set_free_space(disk: &mut MemoryDisk, free_space: FreeSpace) {
     let used: u64 = disk.list().map_or(0, |all| all.iter().map(|(_, bytes)| bytes).sum());
-    disk.capacity_bytes = if room == Room::Everything { 0 } else { used.max(1) };
-    disk.refuses_writes = room == Room::Nothing;
+    disk.capacity_bytes = if free_space == FreeSpace::Everything { 0 } else { used.max(1) };
+    disk.refuses_writes = free_space == FreeSpace::Nothing;
 }

@@ -60,4 +60,4 @@ pub use html::page;
 pub use queue::{MILLISECOND, Micros, SECOND};
 pub use run::{Failure, Options, Outcome, Stats, run_seed};
 pub use shape::{EventualSpace, NODES_MAX, Shape};
-pub use trace::{Note, Story, Told};
+pub use trace::{Note, NoteKind, Story};

@@ -296,7 +296,7 @@ pub fn by_name(name: &str, options: Options) -> Option<Box<dyn Load>> {
         "lists" => keyed(kinds::ListKind::new("list"), options),
         "sets" => keyed(kinds::SetKind, options),
         "transfers" => keyed(kinds::TransferKind::default(), options),
-        "spans" => keyed(kinds::TransferKind::apart(), options),
+        "spans" => keyed(kinds::TransferKind::cross_shard(), options),
         "together" => keyed(kinds::TogetherKind::new(options.pipeline_max == 1), options),
         "expiry" => keyed(kinds::ExpiryKind::new(options.tolerance_us), options),
         "queues" => play(queues::Queues::new(options, false), &options),

@@ -2,7 +2,7 @@
 
 use crate::chance::{between, ppm};
 use crate::clock::Clock;
-use crate::journal::{self, JournalProcess, Room};
+use crate::journal::{self, FreeSpace, JournalProcess};
 use crate::queue::{Micros, SECOND};
 use crate::shape::Shape;
 use crate::store::{self, SimTables, StoreProcess};
@@ -137,7 +137,7 @@ pub(crate) struct Machine {
     pub(crate) slow_us: Micros,
     pub(crate) slow_until: Micros,
     pub(crate) disk_fault: DiskFault,
-    pub(crate) room: Room,
+    pub(crate) free_space: FreeSpace,
     /// Durable state was corrupted and is not yet known to be repaired.
     pub(crate) damaged: bool,
     /// Since when the node can serve the eventual space locally (`world/promptness.rs`).
@@ -175,7 +175,7 @@ impl Machine {
             slow_us: 0,
             slow_until: 0,
             disk_fault: DiskFault::default(),
-            room: Room::default(),
+            free_space: FreeSpace::default(),
             damaged: false,
             able_since: None,
             level: shape.level,
@@ -192,7 +192,7 @@ impl Machine {
     }
 
     /// Clones a stopped machine with its disks.
-    pub(crate) fn copy(&self) -> Self {
+    pub(crate) fn clone_disks(&self) -> Self {
         assert!(self.process.is_none(), "only a stopped node can be cloned");
         Self {
             index: self.index,
@@ -205,7 +205,7 @@ impl Machine {
             slow_us: 0,
             slow_until: 0,
             disk_fault: DiskFault::default(),
-            room: Room::default(),
+            free_space: FreeSpace::default(),
             damaged: false,
             able_since: None,
             level: self.level,
@@ -234,7 +234,7 @@ impl Machine {
 
     /// Returns the new time of an event that fell due during a pause. Timers do not advance while
     /// the machine is suspended.
-    pub(crate) fn goes_on_at(&self, at: Micros, is_timer: bool) -> Micros {
+    pub(crate) fn resumes_at(&self, at: Micros, is_timer: bool) -> Micros {
         let slept = self.asleep_since.filter(|_| is_timer);
         let left = slept.map_or(0, |since| at.saturating_sub(since).min(TIMER_US_MAX));
         self.paused_until + left
@@ -277,17 +277,17 @@ impl Machine {
     }
 
     /// Fills or frees the disks.
-    pub(crate) fn set_room(&mut self, room: Room) {
-        self.room = room;
+    pub(crate) fn set_free_space(&mut self, free_space: FreeSpace) {
+        self.free_space = free_space;
         let is_full = self.is_full();
         if let Some(process) = &mut self.process {
-            journal::set_room(process.journal.disk_mut(), room);
+            journal::set_free_space(process.journal.disk_mut(), free_space);
             process.store.set_full(is_full);
         }
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.room != Room::Everything
+        self.free_space != FreeSpace::Everything
     }
 
     /// Makes the next disk operation fail.
@@ -299,7 +299,7 @@ impl Machine {
     }
 
     /// Cancels a pending disk failure.
-    pub(crate) fn mend_disk(&mut self) {
+    pub(crate) fn heal_disk(&mut self) {
         if let Some(process) = &mut self.process {
             process.journal.disk_mut().fail_at = 0;
         }
@@ -364,7 +364,7 @@ impl Machine {
             }),
             mail: BTreeMap::new(),
         };
-        journal::set_room(process.journal.disk_mut(), self.room);
+        journal::set_free_space(process.journal.disk_mut(), self.free_space);
         process.store.set_full(self.is_full());
         self.process = Some(process);
         Ok(())
@@ -385,7 +385,7 @@ impl Machine {
         };
         let mut disk = std::mem::take(&mut self.disk);
         // An operator would free space before starting a node.
-        journal::set_room(&mut disk, Room::Everything);
+        journal::set_free_space(&mut disk, FreeSpace::Everything);
         if let Some(seed) = self.rot.take()
             && !rot(&mut disk, &options, seed)
         {

@@ -26,7 +26,7 @@ pub use faults::Condition;
 pub use setup::{Distance, Setup, Site};
 
 use crate::queue::{MILLISECOND, Micros};
-use crate::trace::{Story, Told, Trace};
+use crate::trace::{NoteKind, Story, Trace};
 use crate::world::{What, World};
 use quorate_node::cluster::ClusterMap;
 use quorate_node::{Effect, ShardEvent, WorkerId};
@@ -43,7 +43,7 @@ pub struct ManualCluster {
     clients: clients::Connections,
     nodes: Vec<faults::Troubles>,
     joining: cluster::Joining,
-    outside: runtime::Observer,
+    observer: runtime::Observer,
     events: VecDeque<Event>,
 }
 
@@ -99,24 +99,24 @@ impl ManualCluster {
         world.net.drop_at_cuts();
         world.machines[0].map = setup.first_map(&world.shape);
         world.plan_start(0, 0);
-        let mut stage = Self {
+        let mut cluster = Self {
             world,
             clients: clients::Connections::default(),
             nodes: (0..nodes).map(|_| faults::Troubles::default()).collect(),
             joining: cluster::Joining::default(),
-            outside: runtime::Observer::new(nodes),
+            observer: runtime::Observer::new(nodes),
             events: VecDeque::new(),
         };
-        stage.set_time(setup.time_us);
+        cluster.set_time(setup.time_us);
         for _ in 1..nodes - setup.spare {
-            stage.join()?;
+            cluster.join()?;
         }
-        stage.settle()?;
-        stage.events.clear();
+        cluster.settle()?;
+        cluster.events.clear();
         if setup.story {
-            stage.world.trace = Trace::with_story();
+            cluster.world.trace = Trace::with_story();
         }
-        Ok(stage)
+        Ok(cluster)
     }
 
     /// Returns the number of nodes, including spares.
@@ -131,7 +131,7 @@ impl ManualCluster {
 
     /// Returns the time of the next scheduled event.
     pub fn next_at(&self) -> Micros {
-        let own = self.outside.next_at().min(self.joining.next_at());
+        let own = self.observer.next_at().min(self.joining.next_at());
         self.world.queue.next_at().map_or(own, |at| at.min(own))
     }
 
@@ -154,7 +154,7 @@ impl ManualCluster {
             return false;
         }
         self.world.now = self.now().max(at);
-        if at == self.outside.next_at() {
+        if at == self.observer.next_at() {
             self.observe();
         } else if at == self.joining.next_at() {
             self.ask_to_join();
@@ -200,8 +200,8 @@ impl ManualCluster {
     }
 
     /// Adds a note to the story, if one is kept.
-    pub fn tell(&mut self, what: Told) {
-        self.world.trace.tell(self.world.now, || what);
+    pub fn record(&mut self, what: NoteKind) {
+        self.world.trace.record(self.world.now, || what);
     }
 
     /// Takes the story, if one is kept, and starts a new story and trace hash.
@@ -227,15 +227,15 @@ impl ManualCluster {
 
     fn on_cue(&mut self, cue: Cue) {
         match cue {
-            Cue::Started { node } => self.outside.on_started(node),
+            Cue::Started { node } => self.observer.on_started(node),
             Cue::Linked { node, peer } => {
-                self.outside.on_linked(node, peer);
+                self.observer.on_linked(node, peer);
                 self.note(node, Happened::Link { peer, up: true });
             }
             // A dead process logs nothing.
             Cue::Unlinked { node, .. } if self.world.machines[node].process.is_none() => {}
             Cue::Unlinked { node, peer, by_peer } => {
-                self.outside.on_unlinked(node, peer, by_peer);
+                self.observer.on_unlinked(node, peer, by_peer);
                 self.note(node, Happened::Link { peer, up: false });
             }
             Cue::Effect { node, worker, effect } => self.carry_out(node, worker, effect),

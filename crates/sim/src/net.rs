@@ -12,7 +12,7 @@ use crate::chance::{between, ppm};
 use crate::fault::Noise;
 use crate::queue::{MILLISECOND, Micros};
 use crate::shape::Shape;
-use crate::trace::{Told, Trace};
+use crate::trace::{NoteKind, Trace};
 use quorate_base::Prng;
 use quorate_node::peer_session::Link;
 use quorate_node::process_identity::Greeting;
@@ -100,7 +100,7 @@ pub(crate) struct Net {
 impl Net {
     pub(crate) fn new(shape: &Shape, mut prng: Prng) -> Self {
         // Clones run in the first node's region.
-        let nodes = shape.nodes + usize::from(shape.copies);
+        let nodes = shape.nodes + usize::from(shape.clones);
         let region = |node: usize| shape.regions[node % shape.nodes];
         let pairs = (0..nodes * nodes).map(|i| (region(i / nodes), region(i % nodes)));
         Self {
@@ -137,8 +137,9 @@ impl Net {
         let (from, to) = (packet.from, packet.to);
         let frame = if let Payload::Frame(frame) = &packet.payload { &frame[..] } else { &[] };
         let (bytes, gists) = (frame.len(), trace.gists(frame));
-        let told =
-            |arrives, damaged| move || Told::Packet { from, to, arrives, bytes, damaged, gists };
+        let told = |arrives, damaged| {
+            move || NoteKind::Packet { from, to, arrives, bytes, damaged, gists }
+        };
         let base = self.latency_us[from * self.nodes + to];
         let jitter = self.prng.below(base * self.jitter / 1_000 + 1);
         let lane = &mut self.lanes[from * self.nodes + to];
@@ -148,7 +149,7 @@ impl Net {
         let is_frame = bytes > 0;
         if is_frame && ppm(&mut self.prng, noise.lose) || lane.cuts > 0 && self.cuts_drop {
             self.lost += 1;
-            trace.tell(now, told(None, false));
+            trace.record(now, told(None, false));
             return;
         }
         if ppm(&mut self.prng, noise.resend) {
@@ -167,7 +168,7 @@ impl Net {
             self.damaged += 1;
             flip(&mut packet, &mut self.prng);
         }
-        trace.tell(now, told(Some(at), damaged));
+        trace.record(now, told(Some(at), damaged));
         if is_frame && ppm(&mut self.prng, noise.double) {
             arrivals.push((at + self.prng.below(base + 1), packet.clone()));
         }

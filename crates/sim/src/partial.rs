@@ -29,11 +29,11 @@ pub(crate) fn schedule(prng: &mut Prng, shape: &Shape, end: Micros) -> Vec<Plann
             nodes.swap(left, prng.below(left as u64 + 1) as usize);
         }
         let hub = nodes[nodes.len() / 2];
-        let apart_us = between(prng, 300 * MILLISECOND, 2 * SECOND);
+        let partition_us = between(prng, 300 * MILLISECOND, 2 * SECOND);
         let pairs = nodes.iter().filter(|&&a| a != hub).flat_map(|&a| [(a, hub), (hub, a)]);
-        let fault = Fault::Cut { pairs: pairs.collect(), for_us: apart_us };
+        let fault = Fault::Cut { pairs: pairs.collect(), for_us: partition_us };
         planned.push(Planned { at, fault });
-        at += apart_us;
+        at += partition_us;
         let alone_us = between(prng, 1_200 * MILLISECOND, 1_600 * MILLISECOND);
         let fault = Fault::Cut { pairs: shape.pairs().collect(), for_us: alone_us };
         planned.push(Planned { at, fault });

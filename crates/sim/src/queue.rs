@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn things_happen_by_time_and_then_as_planned() {
+    fn events_are_ordered_by_time_then_insertion() {
         let mut queue = Queue::new();
         for (at, what) in [(5, 'c'), (3, 'a'), (5, 'd'), (4, 'b')] {
             queue.push(at, what);

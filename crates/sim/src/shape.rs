@@ -47,7 +47,7 @@ pub struct Shape {
     /// Shards are split and merged, and spaces are created and dropped.
     pub reshapes: bool,
     /// Clones of nodes are started next to the originals.
-    pub copies: bool,
+    pub clones: bool,
     /// The eventual space that holds the clients' keys, if any. Requires `grows`.
     pub eventual: Option<EventualSpace>,
     /// The node that holds no data, if any. Requires `grows`.
@@ -86,7 +86,7 @@ pub struct EventualSpace {
     /// Its shards.
     pub shards: u32,
     /// Replicas per shard.
-    pub copies: u8,
+    pub replicas: u8,
     /// What its clients do.
     pub load: EventualLoad,
     /// Clients, faults and changes begin this much later, so that they find the space replicated.
@@ -168,7 +168,7 @@ impl Shape {
             nodes,
             grows: options.grows,
             reshapes: options.reshapes,
-            copies: options.copies && !options.grows && nodes > 1,
+            clones: options.copies && !options.grows && nodes > 1,
             eventual: None,
             gateway: options.grows.then(|| draw_gateway(seed, nodes)).flatten(),
             zones: draw_zones(seed, nodes),
@@ -221,7 +221,7 @@ impl Shape {
             ..options.clone()
         };
         let mut shape = Self::draw(seed, &grown);
-        let (shards, copies) =
+        let (shards, replicas) =
             (between(&mut prng, 1, 3) as u32, one(&mut prng, &[2, 2, 3, 3, 3, 4, 5]));
         let load = EventualLoad::draw(seed, options);
         (shape.level, shape.follows) = (LEVEL, false);
@@ -234,7 +234,7 @@ impl Shape {
         load.fit(seed, &mut shape, options);
         let (shards, warm_up_us) =
             (options.shards.unwrap_or(shards).max(1), load.draw_warm_up(seed, &shape));
-        shape.eventual = Some(EventualSpace { shards, copies, load, warm_up_us });
+        shape.eventual = Some(EventualSpace { shards, replicas, load, warm_up_us });
         shape
     }
 

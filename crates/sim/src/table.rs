@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_takes_back_what_was_not_persisted() {
+    fn a_crash_loses_unpersisted_flushes() {
         let table = SimTable::default();
         table.write(put("a", 1));
         let snapshot = table.snapshot();

@@ -75,12 +75,12 @@ impl Roles {
 /// have only what the allies synced.
 fn forgetful_majority(plan: &mut Plan<'_>, roles: &Roles) {
     let after = plan.between_ms(50, 1_500);
-    let apart_us = after + plan.between_ms(500, 3_000);
-    plan.cut(&[roles.leader], &roles.others, apart_us);
+    let partition_us = after + plan.between_ms(500, 3_000);
+    plan.cut(&[roles.leader], &roles.others, partition_us);
     plan.slow_disks(&roles.allies, after);
     plan.at += after;
     plan.forget(&roles.allies);
-    plan.cut(&[roles.leader], &roles.allies, apart_us - after);
+    plan.cut(&[roles.leader], &roles.allies, partition_us - after);
 }
 
 /// A node that loses power after voting must not vote again in that term.
@@ -91,8 +91,8 @@ fn forgotten_vote(plan: &mut Plan<'_>, roles: &Roles) {
     plan.slow_disks(&roles.allies, after);
     plan.at += after;
     plan.forget(&roles.allies);
-    let apart_us = plan.between_ms(700, 2_000);
-    plan.cut(&roles.others, &roles.all_but_others(), apart_us);
+    let partition_us = plan.between_ms(700, 2_000);
+    plan.cut(&roles.others, &roles.all_but_others(), partition_us);
 }
 
 /// The allies commit under a new leader, lose power, and are left with the old leader, which lacks
@@ -103,8 +103,8 @@ fn changing_sides(plan: &mut Plan<'_>, roles: &Roles) {
     plan.slow_disks(&roles.allies, after);
     plan.at += after;
     plan.forget(&roles.allies);
-    let apart_us = plan.between_ms(700, 2_000);
-    plan.cut(&roles.others, &roles.all_but_others(), apart_us);
+    let partition_us = plan.between_ms(700, 2_000);
+    plan.cut(&roles.others, &roles.all_but_others(), partition_us);
 }
 
 /// Delayed acknowledgements keep reaching the leader after its outgoing links are cut.

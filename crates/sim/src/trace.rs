@@ -45,12 +45,12 @@ pub struct Note {
     /// The simulated time.
     pub at: Micros,
     /// The event.
-    pub what: Told,
+    pub what: NoteKind,
 }
 
 /// The content of a [`Note`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum NoteKind {
     /// A packet between two nodes.
     Packet {
         /// The sender.
@@ -111,7 +111,7 @@ impl fmt::Display for Note {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:11.6} s  ", self.at as f64 / 1e6)?;
         match &self.what {
-            Told::Packet { from, to, arrives, bytes, damaged, .. } => {
+            NoteKind::Packet { from, to, arrives, bytes, damaged, .. } => {
                 let fate = match arrives {
                     None => ", lost",
                     Some(_) if *damaged => ", damaged",
@@ -119,21 +119,21 @@ impl fmt::Display for Note {
                 };
                 write!(f, "node {} → node {}: {bytes} bytes{fate}", from + 1, to + 1)
             }
-            Told::Client { client, node, reply: false, said } => {
+            NoteKind::Client { client, node, reply: false, said } => {
                 write!(f, "client {client} → node {}: {said}", node + 1)
             }
-            Told::Client { client, node, reply: true, said } => {
+            NoteKind::Client { client, node, reply: true, said } => {
                 write!(f, "node {} → client {client}: {said}", node + 1)
             }
-            Told::Fault { node: Some(node), what } => write!(f, "node {}: {what}", node + 1),
-            Told::Fault { node: None, what } => f.write_str(what),
-            Told::Running { node, runs } => {
+            NoteKind::Fault { node: Some(node), what } => write!(f, "node {}: {what}", node + 1),
+            NoteKind::Fault { node: None, what } => f.write_str(what),
+            NoteKind::Running { node, runs } => {
                 write!(f, "node {} {}", node + 1, if *runs { "starts" } else { "stops" })
             }
-            Told::Shard { node, event } => {
+            NoteKind::Shard { node, event } => {
                 write!(f, "node {}, shard {}: {}", node + 1, event.shard, event.kind.text())
             }
-            Told::Node { node, what } => write!(f, "node {}: {what}", node + 1),
+            NoteKind::Node { node, what } => write!(f, "node {}: {what}", node + 1),
         }
     }
 }
@@ -168,12 +168,14 @@ impl Trace {
     }
 
     /// Adds a note to the story, if one is kept.
-    pub(crate) fn tell(&mut self, at: Micros, what: impl FnOnce() -> Told) {
+    pub(crate) fn record(&mut self, at: Micros, what: impl FnOnce() -> NoteKind) {
         if let Some(story) = self.story.as_mut().filter(|_| self.since_focus < NOTES_AFTER) {
             self.since_focus += usize::from(story.focus.is_some_and(|focus| at >= focus));
             if story.notes.len() >= NOTES_MAX {
                 let oldest = story.notes.pop_front();
-                story.faults.extend(oldest.filter(|note| matches!(note.what, Told::Fault { .. })));
+                story
+                    .faults
+                    .extend(oldest.filter(|note| matches!(note.what, NoteKind::Fault { .. })));
             }
             story.notes.push_back(Note { at, what: what() });
         }
@@ -209,7 +211,7 @@ mod tests {
     #[test]
     fn a_story_keeps_its_focus_however_long_the_run_goes_on() {
         let mut trace = Trace::with_story_around(70_000);
-        (0..200_000).for_each(|at| trace.tell(at, || Told::Running { node: 0, runs: true }));
+        (0..200_000).for_each(|at| trace.record(at, || NoteKind::Running { node: 0, runs: true }));
         let notes = trace.take_story().unwrap().notes;
         assert_eq!((notes[0].at, notes[notes.len() - 1].at), (20_000, 79_999));
     }

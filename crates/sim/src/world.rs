@@ -43,7 +43,7 @@ mod witness;
 
 use crate::agree::Agreement;
 use crate::chance::part;
-use crate::client::{Clients, ToClient, ToNode, Wish};
+use crate::client::{Action, Clients, ToClient, ToNode};
 use crate::fault::Planned;
 use crate::journal;
 use crate::load::Load;
@@ -53,7 +53,7 @@ use crate::net::{Net, Packet};
 use crate::queue::{MILLISECOND, Micros, Queue};
 use crate::shape::Shape;
 use crate::store;
-use crate::trace::{Told, Trace};
+use crate::trace::{NoteKind, Trace};
 use quorate_base::rare::Reached;
 use quorate_drivers::membership::MembershipDriver;
 use quorate_node::cluster::LEVEL;
@@ -106,9 +106,9 @@ pub(crate) enum What {
         peer: usize,
         session: u64,
     },
-    Look {
+    Wake {
         client: usize,
-        look: u64,
+        wake: u64,
     },
     ToNode {
         client: usize,
@@ -124,7 +124,7 @@ pub(crate) enum What {
     /// Check all replicas.
     Inspect,
     /// Start or stop a cloned node.
-    TryBackup,
+    TickClone,
     /// Make the next change to a growing cluster.
     Grow,
     /// Take the next step of the rolling upgrade.
@@ -153,10 +153,10 @@ impl What {
             | Self::ToNode { node, .. } => Some(*node),
             Self::Packet(packet) => Some(packet.to),
             Self::Start { .. }
-            | Self::Look { .. }
+            | Self::Wake { .. }
             | Self::ToClient { .. }
             | Self::Inspect
-            | Self::TryBackup
+            | Self::TickClone
             | Self::Grow
             | Self::Upgrade
             | Self::Fault(_)
@@ -192,7 +192,7 @@ pub(crate) struct World {
     growth: Option<growth::Growth>,
     upgrade: upgrade::Upgrade,
     rotations: Option<rotation::Rotations>,
-    copies: Option<cloned_nodes::Copies>,
+    clones: Option<cloned_nodes::Clones>,
     /// Present if there is an eventual space.
     operator: Option<eventual::Operator>,
     witness: witness::Witness,
@@ -241,11 +241,11 @@ impl World {
         for client in 0..world.clients.len() {
             world
                 .queue
-                .push(world.shape.warm_up_us() + 30 * MILLISECOND, What::Look { client, look: 0 });
+                .push(world.shape.warm_up_us() + 30 * MILLISECOND, What::Wake { client, wake: 0 });
         }
         world.queue.push(0, What::Inspect);
-        if world.copies.is_some() {
-            world.queue.push(0, What::TryBackup);
+        if world.clones.is_some() {
+            world.queue.push(0, What::TickClone);
         }
         for nth in 0..world.faults.len() {
             world.queue.push(world.faults[nth].at, What::Fault(nth));
@@ -255,7 +255,7 @@ impl World {
 
     /// Creates a world with no scheduled events.
     pub(crate) fn unplanned(seed: u64, shape: Shape, load: Box<dyn Load>, trace: Trace) -> Self {
-        let count = shape.nodes + usize::from(shape.copies);
+        let count = shape.nodes + usize::from(shape.clones);
         let machines = (0..count).map(|n| Machine::new(n, &shape, part(seed, 100 + n as u64)));
         Self {
             now: 0,
@@ -273,7 +273,7 @@ impl World {
             growth: None,
             rotations: None,
             upgrade: upgrade::Upgrade::new(seed, &shape),
-            copies: shape.copies.then(|| cloned_nodes::Copies::new(seed)),
+            clones: shape.clones.then(|| cloned_nodes::Clones::new(seed)),
             operator: shape.eventual.as_ref().map(|_| eventual::Operator::new(seed, &shape)),
             witness: witness::Witness::default(),
             oversized: cache::Oversized::default(),
@@ -295,7 +295,7 @@ impl World {
             if let Some(node) = what.node()
                 && self.machines[node].paused_until > at
             {
-                let at = self.machines[node].goes_on_at(at, what.is_timer());
+                let at = self.machines[node].resumes_at(at, what.is_timer());
                 self.queue.push(at, what);
                 continue;
             }
@@ -326,10 +326,10 @@ impl World {
             What::Dial { node, peer } => self.dial(node, peer),
             What::Packet(packet) => self.on_packet(packet),
             What::CheckLink { node, peer, session } => self.check_link(node, peer, session),
-            What::Look { client, look } => {
-                self.tell_conditions();
-                let wishes = self.clients.look(client, self.now, look, self.shape.nodes);
-                self.grant(client, wishes);
+            What::Wake { client, wake } => {
+                self.report_conditions();
+                let actions = self.clients.wake(client, self.now, wake, self.shape.nodes);
+                self.grant(client, actions);
             }
             What::ToNode { client, node, conn, what } => self.on_client(client, node, conn, what),
             What::ToClient { client, conn, what } => {
@@ -337,12 +337,12 @@ impl World {
                     self.trace.add([self.now, client as u64, 17]);
                     self.trace.add_bytes(bytes);
                 }
-                self.tell_conditions();
-                let wishes = self.clients.receive(client, self.now, conn, what);
-                self.grant(client, wishes);
+                self.report_conditions();
+                let actions = self.clients.receive(client, self.now, conn, what);
+                self.grant(client, actions);
             }
             What::Inspect => self.inspect(),
-            What::TryBackup => self.try_backup(),
+            What::TickClone => self.tick_clone(),
             What::Grow => self.grow(),
             What::Upgrade => self.upgrade(),
             What::Fault(nth) => self.begin_fault(nth),
@@ -358,12 +358,12 @@ impl World {
     /// Records a violation, which ends the run.
     pub(crate) fn violate(&mut self, what: String) {
         let at = self.now;
-        self.trace.tell(at, || Told::Fault { node: None, what: what.clone() });
+        self.trace.record(at, || NoteKind::Fault { node: None, what: what.clone() });
         self.violation.get_or_insert(what);
     }
 
     /// Whether a [`ManualCluster`](crate::manual::ManualCluster) drives this world.
-    pub(crate) fn is_staged(&self) -> bool {
+    pub(crate) fn is_manual(&self) -> bool {
         self.cues.is_some()
     }
 
@@ -396,12 +396,12 @@ impl World {
         let started = machine.start(now, &self.shape, &mut found);
         self.trace.add([now, node as u64, 1, u64::from(life)]);
         for what in found {
-            self.trace.tell(now, || Told::Node { node, what });
+            self.trace.record(now, || NoteKind::Node { node, what });
         }
         if let Err(error) = started {
             return self.violate(format!("node {} failed to start: {error}", node + 1));
         }
-        self.trace.tell(now, || Told::Running { node, runs: true });
+        self.trace.record(now, || NoteKind::Running { node, runs: true });
         self.cue(Cue::Started { node });
         for worker in 0..self.shape.workers {
             self.end_turn(node, worker, Vec::new());
@@ -435,7 +435,7 @@ impl World {
         self.back_up(node);
         let now = self.now;
         self.trace.add([now, node as u64, 2, end as u64]);
-        self.trace.tell(now, || Told::Running { node, runs: false });
+        self.trace.record(now, || NoteKind::Running { node, runs: false });
         for (conn, client) in conns {
             // A power loss closes no sockets, so the client notices later.
             let silence = if end == End::Killed { 0 } else { 500 * MILLISECOND };
@@ -447,7 +447,7 @@ impl World {
     /// Restarts a node after a fatal error.
     pub(crate) fn fatal(&mut self, node: usize, why: &str) {
         let now = self.now;
-        self.trace.tell(now, || Told::Node { node, what: format!("the node stops: {why}") });
+        self.trace.record(now, || NoteKind::Node { node, what: format!("the node stops: {why}") });
         self.stop(node, End::PowerLoss, 200 * MILLISECOND);
     }
 
@@ -581,20 +581,20 @@ impl World {
 
     // --- clients -----------------------------------------------------------------------------
 
-    fn grant(&mut self, client: usize, wishes: Vec<Wish>) {
-        for wish in wishes {
-            match wish {
-                Wish::Send { node, conn, what, at } => {
+    fn grant(&mut self, client: usize, actions: Vec<Action>) {
+        for action in actions {
+            match action {
+                Action::Send { node, conn, what, at } => {
                     self.queue.push(at, What::ToNode { client, node, conn, what });
                 }
-                Wish::Look { at, look } => self.queue.push(at, What::Look { client, look }),
+                Action::Wake { at, wake } => self.queue.push(at, What::Wake { client, wake }),
             }
         }
     }
 
     /// Sends an event to a client, leaving the node at `at`.
     fn send_to_client(&mut self, client: usize, conn: ConnId, what: ToClient, at: Micros) {
-        let at = if self.is_staged() {
+        let at = if self.is_manual() {
             at + self.shape.knobs.client_us
         } else {
             self.clients.arrival(client, at)
@@ -621,8 +621,8 @@ impl World {
                     return self.send_to_client(client, conn, ToClient::Closed, now);
                 };
                 let said = crate::trace::shorten;
-                let told = || Told::Client { client, node, reply: false, said: said(&bytes) };
-                self.trace.tell(now, told);
+                let told = || NoteKind::Client { client, node, reply: false, said: said(&bytes) };
+                self.trace.record(now, told);
                 (*worker, Input::Received(conn, bytes))
             }
             ToNode::Ended => {

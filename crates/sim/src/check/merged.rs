@@ -146,7 +146,7 @@ impl Group {
         let acknowledged = oracle.those(|write| matches!(write.fate, Fate::Acknowledged { .. }));
         let seen = self.views.iter().fold(0, |all, view| all | view.has());
         match first((acknowledged | seen) & !last.has() & !lost) {
-            Some(write) => Err(format!("a write is lost: {}", oracle.tell(write))),
+            Some(write) => Err(format!("a write is lost: {}", oracle.describe(write))),
             None => Ok(()),
         }
     }
@@ -202,7 +202,7 @@ impl<'a> Oracle<'a> {
         for (cell, value) in values.cells.into_iter().enumerate() {
             self.check_cell(has, cell, value).map_err(|why| {
                 let on_it = self.those(|write| write.acts.iter().any(|(at, _)| *at == cell));
-                let writes: Vec<_> = each(has & on_it).map(|write| self.tell(write)).collect();
+                let writes: Vec<_> = each(has & on_it).map(|write| self.describe(write)).collect();
                 format!("{}: {why}; history: {}", CELLS[cell], writes.join(", "))
             })?;
         }
@@ -222,19 +222,19 @@ impl<'a> Oracle<'a> {
         let mut before: Writes = 0;
         for &write in &view.list {
             if before & 1 << write != 0 {
-                return Err(format!("a write was executed twice: {}", self.tell(write)));
+                return Err(format!("a write was executed twice: {}", self.describe(write)));
             } else if self.group.writes[write].fate == Fate::Refused {
-                return Err(format!("a refused write was executed: {}", self.tell(write)));
+                return Err(format!("a refused write was executed: {}", self.describe(write)));
             } else if let Some(cause) = first(self.saw[write] & !before) {
                 return Err(format!(
                     "causal order is violated: write {cause} does not precede {}",
-                    self.tell(write)
+                    self.describe(write)
                 ));
             }
             before |= 1 << write;
         }
         if let Some(write) = first(view.floor & !before & !self.lost) {
-            return Err(format!("a session no longer sees {}", self.tell(write)));
+            return Err(format!("a session no longer sees {}", self.describe(write)));
         }
         let last = self.group.views.last().expect("there is at least one view");
         let both = before & last.has();
@@ -325,7 +325,7 @@ impl<'a> Oracle<'a> {
         let counts =
             if self.mishaps.clock_set_back { 0 } else { did & !self.adopted_by_old_rules() };
         if let Some(write) = first(has & counts).filter(|_| !has_lease) {
-            return Err(format!("a key expired despite {}", self.tell(write)));
+            return Err(format!("a key expired despite {}", self.describe(write)));
         }
         let is_over = match maker.fate {
             Fate::Acknowledged { at_us } if !self.mishaps.clocks_differ => {
@@ -344,13 +344,13 @@ impl<'a> Oracle<'a> {
         writes.filter(|(_, write)| is_one(write)).fold(0, |all, (n, _)| all | 1 << n)
     }
 
-    fn tell(&self, number: usize) -> String {
+    fn describe(&self, number: usize) -> String {
         let Write { sent_us, fate, acts, saw, .. } = &self.group.writes[number];
         let acts: Vec<_> = acts.iter().map(|(at, act)| format!("{act:?} {}", CELLS[*at])).collect();
         let saw = saw.map_or("?".into(), |saw| format!("{:?}", Vec::from_iter(each(saw))));
-        let anew = if self.adopted & 1 << number == 0 { "" } else { ", adopted" };
+        let adoption = if self.adopted & 1 << number == 0 { "" } else { ", adopted" };
         format!(
-            "write {number} ({}; sent at {sent_us} µs, {fate:?}, saw {saw}{anew})",
+            "write {number} ({}; sent at {sent_us} µs, {fate:?}, saw {saw}{adoption})",
             acts.join(", ")
         )
     }
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_without_a_reply_or_made_anew_may_have_seen_more() {
+    fn an_unanswered_or_adopted_write_may_have_seen_more() {
         for (saw, adopted, may_be_gone) in
             [(Some(0), &[][..], false), (None, &[], true), (Some(0), &[1], true)]
         {

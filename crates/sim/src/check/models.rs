@@ -26,7 +26,7 @@ pub enum Register<V> {
     /// SETNX
     WriteIfAbsent(V),
     /// GETSET
-    RedisSync(V),
+    GetSet(V),
     /// Compare-and-swap by WATCH and MULTI. It may abort spuriously, after a write of the same
     /// value or a failover.
     Swap(V, V),
@@ -64,7 +64,7 @@ impl<V: Clone + Eq + Hash + Debug> Model for Registers<V> {
                 let next = if absent { value } else { state };
                 agrees(result, &Seen::Done(absent)).then(|| next.clone())
             }
-            Register::RedisSync(value) => {
+            Register::GetSet(value) => {
                 agrees(result, &Seen::Value(state.clone())).then(|| value.clone())
             }
             Register::Swap(expected, value) => match result {

@@ -163,7 +163,7 @@ fn of_two_swaps_of_one_value_only_one_succeeds() {
     script.returns(one, Seen::Done(true));
     script.returns(two, Seen::Done(false));
     script.run(Register::WriteIfAbsent(Some(3)), Seen::Done(false));
-    script.run(Register::RedisSync(Some(4)), value(1));
+    script.run(Register::GetSet(Some(4)), value(1));
     script.good(&REGISTER);
     script.run(Register::Swap(Some(1), Some(5)), Seen::Done(true));
     script.bad(&REGISTER);
@@ -328,14 +328,14 @@ fn draw_register(prng: &mut Prng, n: u64) -> Register<Option<u64>> {
         0..4 => Register::Read,
         4..7 => Register::Write(Some(n)),
         7 => Register::WriteIfAbsent(Some(n)),
-        8 => Register::RedisSync(Some(n)),
+        8 => Register::GetSet(Some(n)),
         _ => Register::Swap(Some(n.saturating_sub(1 + prng.below(4))), Some(n)),
     }
 }
 
 fn answer_register(state: &Option<u64>, op: &Register<Option<u64>>) -> Seen<Option<u64>> {
     match op {
-        Register::Read | Register::RedisSync(_) => Seen::Value(*state),
+        Register::Read | Register::GetSet(_) => Seen::Value(*state),
         Register::Write(_) => Seen::Done(true),
         Register::WriteIfAbsent(_) => Seen::Done(state.is_none()),
         Register::Swap(expected, _) => Seen::Done(state == expected),
@@ -498,11 +498,11 @@ fn tiny_register(seed: u64) -> Ops<Registers<Option<u64>>> {
         |prng| match prng.below(5) {
             0 | 1 => Register::Read,
             2 => Register::Write(small(prng)),
-            3 => Register::RedisSync(small(prng)),
+            3 => Register::GetSet(small(prng)),
             _ => Register::Swap(small(prng), small(prng)),
         },
         |prng, op| match op {
-            Register::Read | Register::RedisSync(_) => Seen::Value(small(prng)),
+            Register::Read | Register::GetSet(_) => Seen::Value(small(prng)),
             _ => Seen::Done(prng.below(2) == 0),
         },
     )

@@ -11,7 +11,7 @@ use super::words::{self, span};
 use crate::html::diagram::{Arrow, Band, Drawn, Mark, Party, Tone};
 use crate::manual::{Conn, ManualCluster, Setup};
 use crate::queue::{MILLISECOND, Micros, SECOND};
-use crate::trace::{Note, Told};
+use crate::trace::{Note, NoteKind};
 use quorate_base::{ShardId, Term};
 use quorate_node::ReplicaView;
 use quorate_node::peer::Says;
@@ -33,7 +33,7 @@ pub(super) const EVENTUAL: &str = "ev:";
 
 /// A manual cluster, its clients, and a record of events.
 pub(super) struct Bench {
-    pub(super) stage: ManualCluster,
+    pub(super) cluster: ManualCluster,
     pub(super) record: Record,
     setup: Setup,
     began: Micros,
@@ -76,26 +76,26 @@ pub(super) enum Spaces {
 
 impl Bench {
     pub(super) fn new(setup: Setup, spaces: Spaces) -> Result<Self, Error> {
-        let mut stage = ManualCluster::new(&setup).map_err(Error::Stopped)?;
+        let mut cluster = ManualCluster::new(&setup).map_err(Error::Stopped)?;
         let mut shards: Vec<ShardId> = Vec::new();
         if spaces != Spaces::Eventual {
             shards.extend(0..setup.shards);
         }
         if spaces != Spaces::Strong {
             let args = ["ev", "PREFIX", EVENTUAL, "CONSISTENCY", "eventual", "SHARDS", "1"];
-            stage.create_space(&args).map_err(Error::Stopped)?;
-            shards.push(stage.shard_of(EVENTUAL.as_bytes()));
+            cluster.create_space(&args).map_err(Error::Stopped)?;
+            shards.push(cluster.shard_of(EVENTUAL.as_bytes()));
         }
         let mut bench = Self {
             record: Record::default(),
             began: 0,
             shards,
             first_leader: None,
-            order: (0..stage.nodes()).collect(),
+            order: (0..cluster.nodes()).collect(),
             loads: Vec::new(),
             waiting: Vec::new(),
             idle: Vec::new(),
-            stage,
+            cluster,
             setup,
         };
         // A node's first write to a shard opens a session. Keep that out of the story.
@@ -103,7 +103,7 @@ impl Bench {
             bench.peek(node, "SET warm up")?;
         }
         bench.run_for(100 * MILLISECOND);
-        (bench.record, bench.began) = (Record::default(), bench.stage.now());
+        (bench.record, bench.began) = (Record::default(), bench.cluster.now());
         if let Some(leader) = bench.leader().filter(|_| bench.setup.nodes.len() > 1) {
             bench.first_leader = bench.view(leader).map(|view| (leader, view.term));
             if bench.setup.shards == 1 {
@@ -115,7 +115,7 @@ impl Bench {
 
     /// Ends the run.
     pub(super) fn finish(self, title: &str, scene: String) -> Result<Run, Error> {
-        if let Some(failure) = self.stage.failure() {
+        if let Some(failure) = self.cluster.failure() {
             return Err(Error::Stopped(failure.into()));
         }
         let lane = |name| {
@@ -131,7 +131,7 @@ impl Bench {
     // --- time --------------------------------------------------------------------------------
 
     pub(super) fn now(&self) -> Micros {
-        self.stage.now() - self.began
+        self.cluster.now() - self.began
     }
 
     pub(super) fn run_for(&mut self, us: Micros) {
@@ -152,7 +152,7 @@ impl Bench {
     ) -> Result<(), Error> {
         let end = self.now() + PATIENCE_US;
         while !has_happened(self) {
-            if let Some(failure) = self.stage.failure() {
+            if let Some(failure) = self.cluster.failure() {
                 return Err(Error::Stopped(failure.into()));
             } else if self.now() >= end {
                 return Err(Error::Stopped(format!(
@@ -169,7 +169,7 @@ impl Bench {
         for load in 0..self.loads.len() {
             self.feed(load);
         }
-        self.stage.run_for(us);
+        self.cluster.run_for(us);
         self.take_replies();
         self.take_notes();
     }
@@ -191,12 +191,12 @@ impl Bench {
 
     /// Sends `words`, but records the command as `shown`.
     pub(super) fn send_as(&mut self, client: Client, words: &[&str], shown: &str) -> usize {
-        self.idle.retain(|(_, conn)| self.stage.is_open(*conn));
+        self.idle.retain(|(_, conn)| self.cluster.is_open(*conn));
         let conn = match self.idle.iter().position(|(whose, _)| *whose == client) {
             Some(at) => self.idle.remove(at).1,
-            None => self.stage.connect(0, client.node),
+            None => self.cluster.connect(0, client.node),
         };
-        self.stage.send(conn, words);
+        self.cluster.send(conn, words);
         let (command, sent, place) = (shown.into(), self.now(), self.record.calls.len());
         let call = Call { client, command, load: None, sent, ended: Micros::MAX, reply: None };
         self.record.calls.push(call);
@@ -220,7 +220,7 @@ impl Bench {
         let arrow = Arrow { from, to, arrives: None, label, tone: Tone::Bad };
         self.record.marks.push(Mark { at, what: Drawn::Arrow(arrow) });
         let (_, conn) = self.idle.pop().expect("its connection has just become idle");
-        self.stage.close(conn);
+        self.cluster.close(conn);
         Ok(())
     }
 
@@ -268,7 +268,7 @@ impl Bench {
         let (words, end) = (command.split(' ').collect::<Vec<_>>(), self.now() + PATIENCE_US);
         loop {
             let told = self.record.messages.len();
-            let reply = self.stage.ask(node, &words);
+            let reply = self.cluster.ask(node, &words);
             self.take_notes();
             // Keep unrelated messages in the record.
             let since = self.record.messages.split_off(told).into_iter();
@@ -279,7 +279,7 @@ impl Bench {
             match reply {
                 Some(Value::Error(_)) | None if self.now() < end => self.run_for(10 * TICK_US),
                 Some(Value::Error(_)) | None => {
-                    let why = self.stage.failure().map_or(format!("{reply:?}"), str::to_owned);
+                    let why = self.cluster.failure().map_or(format!("{reply:?}"), str::to_owned);
                     return Err(Error::Stopped(format!("node {}: {command}: {why}", node + 1)));
                 }
                 Some(value) => return Ok(value),
@@ -329,14 +329,14 @@ impl Bench {
     fn take_replies(&mut self) {
         for (place, conn) in std::mem::take(&mut self.waiting) {
             let (now, call) = (self.now(), &mut self.record.calls[place]);
-            if let Some(reply) = self.stage.reply(conn) {
+            if let Some(reply) = self.cluster.reply(conn) {
                 (call.ended, call.reply) = (reply.at - self.began, Some(reply.value));
                 self.idle.push((call.client, conn));
-            } else if self.stage.is_open(conn) {
+            } else if self.cluster.is_open(conn) {
                 self.waiting.push((place, conn));
             } else {
                 call.ended = now;
-                self.stage.close(conn);
+                self.cluster.close(conn);
             }
         }
     }
@@ -350,11 +350,11 @@ impl Bench {
 
     /// Cuts the links selected by `is_cut`, and heals all others.
     pub(super) fn cut_links(&mut self, note: &str, is_cut: impl Fn(usize, usize) -> bool) {
-        let all = self.stage.nodes();
-        self.stage.heal_links();
+        let all = self.cluster.nodes();
+        self.cluster.heal_links();
         for (a, b) in (0..all).flat_map(|a| (0..a).map(move |b| (a, b))) {
             if is_cut(a, b) {
-                self.stage.cut(a, b);
+                self.cluster.cut(a, b);
             }
         }
         self.lose_in_flight(|message| is_cut(message.from, message.to));
@@ -379,7 +379,7 @@ impl Bench {
     }
 
     pub(super) fn power_off(&mut self, node: usize) {
-        self.stage.power_off(node);
+        self.cluster.power_off(node);
         self.lose_in_flight(|message| message.to == node);
         self.draw(Drawn::Note(Some(Party::Node(node)), "power fails".into(), Tone::Bad));
         self.draw(Drawn::End(Band::Leads(node)));
@@ -387,19 +387,19 @@ impl Bench {
     }
 
     pub(super) fn start(&mut self, node: usize) {
-        self.stage.start(node);
+        self.cluster.start(node);
         self.draw(Drawn::Note(Some(Party::Node(node)), "starts".into(), Tone::Strong));
         self.draw(Drawn::End(Band::Down(node)));
     }
 
     pub(super) fn slow_disk(&mut self, node: usize, sync_us: Micros) {
-        self.stage.slow_disk(node, sync_us / self.setup.sync_us);
+        self.cluster.slow_disk(node, sync_us / self.setup.sync_us);
         self.draw(Drawn::Note(Some(Party::Node(node)), "disk slows down".into(), Tone::Bad));
         self.draw(Drawn::Begin(Band::Slow(node)));
     }
 
-    pub(super) fn mend_disk(&mut self, node: usize) {
-        self.stage.slow_disk(node, 1);
+    pub(super) fn heal_disk(&mut self, node: usize) {
+        self.cluster.slow_disk(node, 1);
         self.draw(Drawn::Note(Some(Party::Node(node)), "disk recovers".into(), Tone::Strong));
         self.draw(Drawn::End(Band::Slow(node)));
     }
@@ -414,16 +414,16 @@ impl Bench {
     // --- inspection and narration ------------------------------------------------------------
 
     pub(super) fn leader(&self) -> Option<usize> {
-        self.stage.leader(self.shards[0])
+        self.cluster.leader(self.shards[0])
     }
 
     /// Returns the state of a node's replica.
     pub(super) fn view(&self, node: usize) -> Option<ReplicaView> {
-        self.stage.replicas(node).into_iter().find(|view| view.shard == self.shards[0])
+        self.cluster.replicas(node).into_iter().find(|view| view.shard == self.shards[0])
     }
 
     pub(super) fn roles(&self) -> Roles {
-        Roles { nodes: self.stage.nodes(), leader: self.leader() }
+        Roles { nodes: self.cluster.nodes(), leader: self.leader() }
     }
 
     /// Returns the one-way latency between nodes.
@@ -449,11 +449,11 @@ impl Bench {
     }
 
     /// Adds a step that ends now.
-    pub(super) fn tell(&mut self, text: impl Into<String>) {
-        self.tell_at(self.now(), text);
+    pub(super) fn narrate(&mut self, text: impl Into<String>) {
+        self.narrate_at(self.now(), text);
     }
 
-    pub(super) fn tell_at(&mut self, at: Micros, text: impl Into<String>) {
+    pub(super) fn narrate_at(&mut self, at: Micros, text: impl Into<String>) {
         self.record.steps.push((at, text.into()));
     }
 
@@ -462,11 +462,11 @@ impl Bench {
     }
 
     fn take_notes(&mut self) {
-        for Note { at, what } in self.stage.take_story().unwrap_or_default().notes {
+        for Note { at, what } in self.cluster.take_story().unwrap_or_default().notes {
             let at = at - self.began;
             match what {
-                Told::Packet { from, to, arrives, gists, .. } => {
-                    let arrives = arrives.filter(|_| self.stage.condition(to).runs);
+                NoteKind::Packet { from, to, arrives, gists, .. } => {
+                    let arrives = arrives.filter(|_| self.cluster.condition(to).runs);
                     let arrives = arrives.map(|at| at - self.began);
                     for gist in gists {
                         if gist.shard.is_none_or(|shard| self.shards.contains(&shard)) {
@@ -475,14 +475,14 @@ impl Bench {
                         }
                     }
                 }
-                Told::Shard { node, event } if self.shards.contains(&event.shard) => {
+                NoteKind::Shard { node, event } if self.shards.contains(&event.shard) => {
                     let (shard, kind) = (event.shard, event.kind);
-                    let view = self.stage.replicas(node).into_iter().find(|it| it.shard == shard);
+                    let view = self.cluster.replicas(node).into_iter().find(|it| it.shard == shard);
                     let term = view.map_or(0, |view| view.term);
                     let peer = event.peer.map(|id| id as usize - 1);
                     let leads =
                         |it: &usize| *it != node && self.view(*it).is_some_and(|view| view.leads);
-                    let rival = (0..self.stage.nodes()).find(leads);
+                    let rival = (0..self.cluster.nodes()).find(leads);
                     self.record.events.push(Event { at, node, shard, kind, peer, term, rival });
                 }
                 _ => {}

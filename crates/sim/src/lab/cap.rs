@@ -44,13 +44,16 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let mut bench = Bench::new(settings.cluster(3, 20 * MILLISECOND), Spaces::Both)?;
     let roles = bench.roles();
     let sides = roles.sides("--cut", &settings.cut_or(&[Who::Follower]))?;
-    let seats = [&sides[0], &sides[sides.len() - 1]];
-    let clients = [Client::alice(roles.seat(seats[0])), Client::bob(roles.seat(seats[1]))];
+    let client_sides = [&sides[0], &sides[sides.len() - 1]];
+    let clients = [
+        Client::alice(roles.client_node(client_sides[0])),
+        Client::bob(roles.client_node(client_sides[1])),
+    ];
     bench.arrange(&sides);
 
     let keys = ["n".to_owned(), format!("{EVENTUAL}n")];
     let whys = [
-        leaders::way_of_a_write(&roles, clients[0]),
+        leaders::describe_write_path(&roles, clients[0]),
         "Her node replies once the write is on its own disk, and replicates it asynchronously. \
          From now on Alice increments both counters ten times a second, and Bob five times."
             .into(),
@@ -60,7 +63,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
         let first = bench.ask(clients[0], &format!("INCR {key}"))?;
         // A replica forwards a write once it is journaled, at the same time as the reply.
         bench.run_for(MILLISECOND);
-        bench.tell(format!("{}. {why}", first.story()));
+        bench.narrate(format!("{}. {why}", first.story()));
         bench.run_for(3 * bench.latency());
         firsts.push(first);
     }
@@ -73,7 +76,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     bench.run_for(595 * MILLISECOND);
 
     bench.split(&sides);
-    bench.tell(leaders::sides(&roles, &sides));
+    bench.narrate(leaders::sides(&roles, &sides));
     let cut = bench.now();
     let healed = cut + settings.lasts.unwrap_or(3 * SECOND);
     let read_at = healed - 250 * MILLISECOND;
@@ -102,26 +105,27 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     };
     let (all_strong, all_eventual) = (all(&strong, &firsts[0]), all(&eventual, &firsts[1]));
 
-    let (of_strong, of_eventual) = (strong.tell_writes(read_at), eventual.tell_writes(read_at));
-    bench.tell_at(
+    let (of_strong, of_eventual) =
+        (strong.describe_writes(read_at), eventual.describe_writes(read_at));
+    bench.narrate_at(
         read_at,
         format!("Both have kept writing during the partition. {of_strong} {of_eventual}"),
     );
-    let (of_strong, of_eventual) = (strong.tell_reads(healed), eventual.tell_reads(healed));
-    bench.tell_at(
+    let (of_strong, of_eventual) = (strong.describe_reads(healed), eventual.describe_reads(healed));
+    bench.narrate_at(
         healed - 1,
         format!("Both stop writing and read the counters. {of_strong} {of_eventual}"),
     );
-    bench.tell_at(healed, "The network heals.");
+    bench.narrate_at(healed, "The network heals.");
     let [alice, bob] = eventual.values;
     let text = format!(
         "The replicas have exchanged their missing increments: `{}` is {alice} for Alice and \
          {bob} for Bob.",
         eventual.key
     );
-    bench.tell_at(merged, text);
+    bench.narrate_at(merged, text);
     let waited = bench.calls(&strong.loads).only(|call| call.ended > healed);
-    bench.tell(match waited.len() {
+    bench.narrate(match waited.len() {
         0 => format!("`n` is {}.", strong.values[0]),
         _ => format!(
             "`n` is {}. Writes to it that were still pending when the network healed: {}.",
@@ -129,7 +133,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
             waited.tally(bench.now())
         ),
     });
-    leaders::tell(&mut bench, &roles);
+    leaders::narrate(&mut bench, &roles);
 
     let both =
         |name: &str, cell: &dyn Fn(&Counter) -> String| row![name, cell(&strong), cell(&eventual)];
@@ -147,7 +151,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
         both("final value", &|it| it.values[0].to_string()),
     ];
     let served = |counter: &Counter, nth: usize| counter.served_by(nth, healed);
-    let in_minority = |nth: &usize| !roles.has_majority(seats[*nth]);
+    let in_minority = |nth: &usize| !roles.has_majority(client_sides[*nth]);
     let wrongly: usize = (0..2).filter(in_minority).map(|nth| served(&strong, nth)).sum();
     let sent = eventual.writes[0].len() + eventual.writes[1].len();
     let available = served(&eventual, 0) + served(&eventual, 1);
@@ -216,12 +220,12 @@ impl Counter {
         if read.ended <= at { format!("`{}`", read.said()) } else { "no reply yet".into() }
     }
 
-    fn tell_writes(&self, at: Micros) -> String {
+    fn describe_writes(&self, at: Micros) -> String {
         let [alice, bob] = self.writes.each_ref().map(|writes| writes.tally(at));
         format!("Writes to `{}`: Alice has {alice}; Bob has {bob}.", self.key)
     }
 
-    fn tell_reads(&self, at: Micros) -> String {
+    fn describe_reads(&self, at: Micros) -> String {
         format!("For `{}`, Alice gets {} and Bob {}.", self.key, self.read(0, at), self.read(1, at))
     }
 }

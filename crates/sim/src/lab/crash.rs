@@ -97,7 +97,7 @@ fn crash(settings: &Settings, relaxed: bool) -> Result<Outcome, Error> {
         }
         true => "The node replies from memory and syncs its journal periodically.",
     };
-    bench.tell_at(first.ended, format!("{}. {why} Alice keeps counting.", first.story()));
+    bench.narrate_at(first.ended, format!("{}. {why} Alice keeps counting.", first.story()));
 
     bench.run_until(between(&mut part(settings.seed, 1), 1_200, 1_800) * MILLISECOND);
     bench.stop_loads();
@@ -110,14 +110,14 @@ fn crash(settings: &Settings, relaxed: bool) -> Result<Outcome, Error> {
         0 => "",
         _ => " One more write is in flight and will never get a reply.",
     };
-    bench.tell_at(
+    bench.narrate_at(
         crashed,
         format!("The power fails. The last count that Alice received is `{told}`.{under_way}"),
     );
 
     bench.run_until(crashed + settings.lasts.unwrap_or(SECOND));
     bench.start(0);
-    bench.tell("Power returns. The node recovers by replaying its journal.");
+    bench.narrate("Power returns. The node recovers by replaying its journal.");
     let found = bench.counter(0, "visits")?;
     let read = bench.ask(alice, "GET visits")?;
     let verdict = match told.checked_sub(found) {
@@ -128,7 +128,7 @@ fn crash(settings: &Settings, relaxed: bool) -> Result<Outcome, Error> {
                 .to_owned()
         }
     };
-    bench.tell(format!("{}. {verdict}", read.story()));
+    bench.narrate(format!("{}. {verdict}", read.story()));
 
     let title = match relaxed {
         false => "Durability `sync`: sync first, then reply",

@@ -32,13 +32,13 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let roles = bench.roles();
     let sides = roles.sides("--cut", &[settings.cut_or(&[Who::Leader]).concat()])?;
     let (down, left) = (&sides[0], &sides[1]);
-    let alice = Client::alice(roles.seat(left));
+    let alice = Client::alice(roles.client_node(left));
     bench.arrange(&[left.clone(), down.clone()]);
 
     let load = bench.load(alice, &["INCR orders"], 20 * MILLISECOND, Pace::Steady);
     let first = bench.wait_for_first(load)?;
-    let way = leaders::way_of_a_write(&roles, alice);
-    bench.tell_at(
+    let way = leaders::describe_write_path(&roles, alice);
+    bench.narrate_at(
         first.ended,
         format!("{}. {way} Alice keeps writing, 50 times a second.", first.story()),
     );
@@ -47,7 +47,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     down.iter().for_each(|node| bench.power_off(*node));
     let (failed, has_majority) = (bench.now(), roles.has_majority(left));
     let hits_leader = roles.has_leader(down);
-    bench.tell(format!(
+    bench.narrate(format!(
         "{} {} power. That leaves {} of {} replicas, {}.",
         capital(&nodes(down)),
         form(down, "loses", "lose"),
@@ -69,22 +69,22 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let back = bench.now();
     let meanwhile = bench.calls(&[load]).only(|call| call.sent > failed);
     down.iter().for_each(|node| bench.start(*node));
-    bench.tell(format!(
+    bench.narrate(format!(
         "{} {} again. Alice's writes since the failure: {}.",
         capital(&nodes(down)),
         form(down, "starts", "start"),
         meanwhile.tally(back)
     ));
     bench.wait_until("a write to be served", |bench| served_after(bench, load, back).is_some())?;
-    tell_return(&mut bench, down)?;
+    narrate_catch_up(&mut bench, down)?;
     bench.end_loads()?;
 
     let writes = bench.calls(&[load]);
     let resumed = served_after(&bench, load, failed).expect("it was waited for");
     let pause_us = writes.longest_pause();
-    tell_campaigns(&mut bench, failed);
-    leaders::tell(&mut bench, &roles);
-    bench.tell_at(
+    narrate_campaigns(&mut bench, failed);
+    leaders::narrate(&mut bench, &roles);
+    bench.narrate_at(
         resumed,
         format!(
             "{} after the failure, Alice gets her first acknowledgement of a new write.",
@@ -139,7 +139,7 @@ fn first_campaign(bench: &Bench, since: Micros) -> Option<(Micros, usize)> {
     messages.find(|it| it.says == Says::PreVote).map(|it| (it.at, it.from))
 }
 
-fn tell_campaigns(bench: &mut Bench, failed: Micros) {
+fn narrate_campaigns(bench: &mut Bench, failed: Micros) {
     if let Some((at, node)) = first_campaign(bench, failed) {
         let text = format!(
             "{} after the failure, node {} times out waiting for a leader and asks whether the \
@@ -148,7 +148,7 @@ fn tell_campaigns(bench: &mut Bench, failed: Micros) {
             span(at - failed),
             node + 1
         );
-        bench.tell_at(at, text);
+        bench.narrate_at(at, text);
     }
     let mut told = BTreeSet::new();
     for message in bench.record.messages.clone() {
@@ -163,20 +163,23 @@ fn tell_campaigns(bench: &mut Bench, failed: Micros) {
                 _ => "",
             };
             let node = message.from + 1;
-            bench.tell_at(message.at, format!("Node {node} asks for votes in term {term}.{rule}"));
+            bench.narrate_at(
+                message.at,
+                format!("Node {node} asks for votes in term {term}.{rule}"),
+            );
         }
     }
 }
 
 /// Waits until the restarted replicas reach the current commit index, and narrates that.
-fn tell_return(bench: &mut Bench, down: &[usize]) -> Result<(), Error> {
+fn narrate_catch_up(bench: &mut Bench, down: &[usize]) -> Result<(), Error> {
     let commit = |bench: &Bench, node| bench.view(node).map(|view| view.commit);
     let goal = bench.leader().and_then(|leader| commit(bench, leader)).unwrap_or(0);
     bench.wait_until("the restarted nodes to catch up", |bench| {
         down.iter().all(|node| commit(bench, *node) >= Some(goal))
     })?;
     if let Some(leader) = bench.leader() {
-        bench.tell(format!(
+        bench.narrate(format!(
             "{} {} caught up to log index {goal}. Node {} is the leader.",
             capital(&nodes(down)),
             form(down, "has", "have"),

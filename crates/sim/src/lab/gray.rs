@@ -37,19 +37,19 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let slow = if settings.slow.is_empty() { vec![Who::Leader] } else { settings.slow.clone() };
     let sides = roles.sides("--slow", &[slow])?;
     let (slow, well) = (&sides[0], &sides[1]);
-    let alice = Client::alice(roles.seat(well));
+    let alice = Client::alice(roles.client_node(well));
     bench.arrange(&[well.clone(), slow.clone()]);
 
     let load = bench.load(alice, &["INCR n"], 20 * MILLISECOND, Pace::OneAtATime);
     let first = bench.wait_for_first(load)?;
-    let way = leaders::way_of_a_write(&roles, alice);
-    bench.tell_at(first.ended, format!("{}. {way} Alice keeps writing.", first.story()));
+    let way = leaders::describe_write_path(&roles, alice);
+    bench.narrate_at(first.ended, format!("{}. {way} Alice keeps writing.", first.story()));
     bench.run_until(495 * MILLISECOND);
 
     let sync_us = settings.sync.unwrap_or(NOTICED_US);
     slow.iter().for_each(|node| bench.slow_disk(*node, sync_us));
     let began = bench.now();
-    bench.tell(format!(
+    bench.narrate(format!(
         "{} now {} about {} for a sync. Nothing has crashed, and no link is cut.",
         capital(&nodes(slow)),
         form(slow, "needs", "need"),
@@ -58,9 +58,9 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     bench.run_for(settings.lasts.unwrap_or(4 * SECOND));
     bench.stop_loads();
     let (ended, leader) = (bench.now(), bench.leader());
-    tell_suspicion(&mut bench, began);
-    slow.iter().for_each(|node| bench.mend_disk(*node));
-    bench.tell(format!(
+    narrate_slow_leader(&mut bench, began);
+    slow.iter().for_each(|node| bench.heal_disk(*node));
+    bench.narrate(format!(
         "{} is the leader when the {}. Alice's writes in the meantime: {}.",
         leader.map_or("Nobody".into(), |node| format!("Node {}", node + 1)),
         form(slow, "disk recovers", "disks recover"),
@@ -68,7 +68,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     ));
     bench.end_loads()?;
     let value = bench.counter(alice.node, "n")?;
-    leaders::tell(&mut bench, &roles);
+    leaders::narrate(&mut bench, &roles);
 
     let writes = bench.calls(&[load]);
     let moved = leaders::elected_after(&bench, began).map(|won| won.at).filter(|at| *at <= ended);
@@ -121,7 +121,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
 }
 
 /// If a slow leader transferred leadership, narrates how healthy it looked until then.
-fn tell_suspicion(bench: &mut Bench, began: Micros) {
+fn narrate_slow_leader(bench: &mut Bench, began: Micros) {
     let mut events = bench.record.events.iter();
     let Some(asked) = events.find(|it| it.kind == ShardEventKind::LeadershipHandedOver) else {
         return;
@@ -135,5 +135,5 @@ fn tell_suspicion(bench: &mut Bench, began: Micros) {
         asked.node + 1,
         count(beats.filter(|it| (began..asked.at).contains(&it.at)).count(), "heartbeat")
     );
-    bench.tell_at(asked.at - 1, text);
+    bench.narrate_at(asked.at - 1, text);
 }

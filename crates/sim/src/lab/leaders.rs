@@ -12,7 +12,7 @@ use quorate_node::peer::Says;
 use std::collections::BTreeSet;
 
 /// Adds a step for each change of leader so far.
-pub(super) fn tell(bench: &mut Bench, roles: &Roles) {
+pub(super) fn narrate(bench: &mut Bench, roles: &Roles) {
     let record = &bench.record;
     let step = |event: &Event| Some((event.at, text(record, roles, event)?));
     let steps: Vec<_> = record.events.iter().filter_map(step).collect();
@@ -39,7 +39,7 @@ pub(super) fn check(bench: &Bench) -> Check {
 }
 
 /// Describes the path of a write in a healthy cluster.
-pub(super) fn way_of_a_write(roles: &Roles, client: Client) -> String {
+pub(super) fn describe_write_path(roles: &Roles, client: Client) -> String {
     let (node, majority) = (client.node + 1, roles.majority());
     let who = match roles.leader == Some(client.node) {
         true => format!("Node {node}, the leader,"),

@@ -62,7 +62,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
         to_the_client(&mut bench, alice, false)?,
         to_the_client(&mut bench, alice, true)?,
     ];
-    leaders::tell(&mut bench, &roles);
+    leaders::narrate(&mut bench, &roles);
 
     let mut table = vec![row!["lost", "Alice gets", "she then", "it is applied"]];
     let times = |attempt: &Attempt| words::times(attempt.counted);
@@ -124,7 +124,7 @@ fn between_nodes(
     }
     bench.split(sides);
     let healed = bench.now() + lasts;
-    bench.tell(match lost {
+    bench.narrate(match lost {
         Lost::Answer => format!(
             "`n` is {before}, and Alice sends `INCR n`. Node {node} gives the write a request \
              id and forwards it. Just after it reaches the leader, a partition isolates node \
@@ -139,14 +139,14 @@ fn between_nodes(
     let meanwhile = bench.counter(elsewhere, "n")?;
     let executed =
         if meanwhile > before { "has executed the write" } else { "has received nothing" };
-    bench.tell(format!(
+    bench.narrate(format!(
         "The leader {executed}: `n` is {meanwhile}. Node {node} knows only that no reply has \
          arrived."
     ));
 
     bench.run_until(healed);
     bench.heal();
-    bench.tell("The network heals.");
+    bench.narrate("The network heals.");
     let first = bench.wait_for(call)?;
     let remedy = resolve(bench, &first, meanwhile > before)?;
     let took = bench.record.calls.last().map_or(0, |last| last.ended) - first.sent;
@@ -165,7 +165,7 @@ fn resolve(bench: &mut Bench, first: &Call, was_executed: bool) -> Result<String
         };
         let text =
             format!("{}. Node {node} retried it with the same request id. {how}.", first.story());
-        bench.tell_at(first.ended, text);
+        bench.narrate_at(first.ended, text);
         return Ok("does nothing".into());
     }
     let mut remedy = "retries";
@@ -174,25 +174,28 @@ fn resolve(bench: &mut Bench, first: &Call, was_executed: bool) -> Result<String
             "{}, along with the request id. Node {node} does not guess the outcome.",
             first.story()
         );
-        bench.tell_at(first.ended, text);
+        bench.narrate_at(first.ended, text);
         bench.peek(alice.node, "GET n")?;
         let asked = bench.send_as(alice, &["QUORATE", "OUTCOME", id], "QUORATE OUTCOME id");
         let outcome = bench.wait_for(asked)?;
         if outcome.said().starts_with("EXECUTED") {
-            bench.tell(format!(
+            bench.narrate(format!(
                 "{}, which includes the stored reply. She must not retry.",
                 outcome.story()
             ));
             return Ok("queries the outcome".into());
         }
-        bench.tell(format!("{}. That outcome is final, so she can safely retry.", outcome.story()));
+        bench.narrate(format!(
+            "{}. That outcome is final, so she can safely retry.",
+            outcome.story()
+        ));
         remedy = "queries, then retries";
     } else {
-        bench.tell_at(first.ended, format!("{}: it was not executed.", first.story()));
+        bench.narrate_at(first.ended, format!("{}: it was not executed.", first.story()));
         bench.peek(alice.node, "GET n")?;
     }
     let again = bench.ask(alice, "INCR n")?;
-    bench.tell(format!("{}.", again.story()));
+    bench.narrate(format!("{}.", again.story()));
     Ok(remedy.into())
 }
 
@@ -206,7 +209,7 @@ fn to_the_client(bench: &mut Bench, alice: Client, is_named: bool) -> Result<Att
     let call = send(bench);
     bench.lose_reply(call)?;
     let first = bench.record.calls[call].clone();
-    bench.tell(match is_named {
+    bench.narrate(match is_named {
         false => {
             "A third `INCR n` succeeds, but the reply is lost between the node and Alice. The \
              cluster cannot help, because no node knows of the loss."
@@ -220,7 +223,7 @@ fn to_the_client(bench: &mut Bench, alice: Client, is_named: bool) -> Result<Att
     let again = send(bench);
     let again = bench.wait_for(again)?;
     let counted = bench.counter(alice.node, "n")?.saturating_sub(before);
-    bench.tell_at(
+    bench.narrate_at(
         again.ended,
         format!(
             "After a second she retries, as many client libraries do, and gets `{}`. `n` was \

@@ -92,18 +92,18 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let values =
         EDITS.iter().zip(&before).map(|(edit, value)| format!("`{}` is `{value}`", edit.key));
     let parts: Vec<_> = sides.iter().map(|side| nodes(side)).collect();
-    bench.tell(format!("{}. The network splits: {}.", list(values), parts.join(" | ")));
+    bench.narrate(format!("{}. The network splits: {}.", list(values), parts.join(" | ")));
 
     let mut models = [model.clone(), model];
     let mut order = part(settings.seed, 2);
     let mut last = 0;
     for edit in &EDITS {
         last = order.below(2) as usize;
-        edit_apart(&mut bench, clients, &mut models, edit, last)?;
+        edit_partitioned(&mut bench, clients, &mut models, edit, last)?;
     }
     bench.run_until(cut + settings.lasts.unwrap_or(SECOND));
     bench.heal();
-    bench.tell("The network heals.");
+    bench.narrate("The network heals.");
     let healed = bench.now();
     let [alices, bobs] = models;
     let model = alices.merge(bobs);
@@ -115,7 +115,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
         Ok(read_everywhere(bench)?.windows(2).all(|pair| pair[0] == pair[1]))
     })?;
     let merged_us = bench.now() - healed;
-    bench.tell(
+    bench.narrate(
         "Each replica has sent the changes that the others were missing. The model's replicas \
          exchange whole values instead, and keep the newer one for each key.",
     );
@@ -128,7 +128,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
         lost_here += usize::from(edit.both.is_some_and(|both| both != value));
         lost_in_model += usize::from(edit.both.is_some_and(|both| both != model.read(edit.key)));
         bench.ask(clients[0], &edit.command(edit.read))?;
-        bench.tell(edit.verdict(value, &model.read(edit.key)));
+        bench.narrate(edit.verdict(value, &model.read(edit.key)));
     }
     let conflict = check_conflict(&mut bench, clients[0], last, &after[3])?;
 
@@ -164,17 +164,17 @@ fn play(settings: &Settings) -> Result<Report, Error> {
 }
 
 /// Both clients change a key, each on its side, in Quorate and in the model.
-fn edit_apart(
+fn edit_partitioned(
     bench: &mut Bench,
     clients: [Client; 2],
     models: &mut [Naive; 2],
     edit: &Edit,
     last: usize,
 ) -> Result<(), Error> {
-    const APART_US: Micros = 10 * MILLISECOND;
+    const INTERVAL_US: Micros = 10 * MILLISECOND;
     let mut told = Vec::new();
     for nth in [1 - last, last] {
-        bench.run_for(APART_US);
+        bench.run_for(INTERVAL_US);
         let call = bench.ask(clients[nth], &edit.command(edit.commands[nth]))?;
         if !call.is_acknowledged() {
             return Err(Error::Stopped(format!("a replica is unavailable: {}", call.story())));
@@ -183,7 +183,7 @@ fn edit_apart(
         let sees = edit.value(bench, clients[nth].node)?;
         told.push(format!("{} sends `{}` and sees `{sees}`", call.client.name, call.command));
     }
-    bench.tell(format!("{}. Then {}.", told[0], told[1]));
+    bench.narrate(format!("{}. Then {}.", told[0], told[1]));
     Ok(())
 }
 

@@ -112,11 +112,11 @@ fn star(settings: &Settings, elections: ElectionRule) -> Result<Outcome, Error> 
     let roles = bench.roles();
     let sides = roles.sides("--cut", &settings.cut_or(&[Who::Follower]))?;
     let hub = sides[0][0];
-    let (alice, bob) = (Client::alice(hub), Client::bob(roles.seat(&sides[1])));
+    let (alice, bob) = (Client::alice(hub), Client::bob(roles.client_node(&sides[1])));
     bench.arrange(&sides);
 
     bench.split(&sides);
-    bench.tell(format!(
+    bench.narrate(format!(
         "A partition isolates node {}. Bob writes through node {}.",
         hub + 1,
         bob.node + 1
@@ -128,7 +128,7 @@ fn star(settings: &Settings, elections: ElectionRule) -> Result<Outcome, Error> 
     bench.end_loads()?;
     bench.run_for(100 * MILLISECOND);
     bench.cut_links("all links fail", |_, _| true);
-    bench.tell(format!(
+    bench.narrate(format!(
         "Node {} has missed {}. Now all other links fail too.",
         hub + 1,
         count(bench.calls(&[early]).acknowledged(), "write")
@@ -136,7 +136,7 @@ fn star(settings: &Settings, elections: ElectionRule) -> Result<Outcome, Error> 
     bench.run_for(ALONE_US);
     bench.cut_links(&format!("only links to node {} work", hub + 1), |a, b| a != hub && b != hub);
     let began = bench.now();
-    bench.tell(format!(
+    bench.narrate(format!(
         "The links of node {} recover, making it the hub. It can reach all {} replicas; every \
          other node can reach only the hub. Alice writes through the hub, ten times a second.",
         hub + 1,
@@ -148,15 +148,15 @@ fn star(settings: &Settings, elections: ElectionRule) -> Result<Outcome, Error> 
     bench.run_until(began + settings.lasts.unwrap_or(ELECTED_US));
     bench.stop_loads();
     let healed = bench.now();
-    tell_campaign(&mut bench, hub, began);
+    narrate_campaign(&mut bench, hub, began);
     bench.heal();
-    bench.tell(format!(
+    bench.narrate(format!(
         "The network heals. Alice's writes: {}.",
         bench.calls(&[late]).tally(healed)
     ));
     bench.end_loads()?;
     let value = bench.counter(hub, "n")?;
-    leaders::tell(&mut bench, &roles);
+    leaders::narrate(&mut bench, &roles);
 
     let checks =
         vec![bench.calls(&[early, late]).check_counter("n", value), leaders::check(&bench)];
@@ -169,7 +169,7 @@ fn star(settings: &Settings, elections: ElectionRule) -> Result<Outcome, Error> 
 }
 
 /// Narrates the responses to the hub's campaign.
-fn tell_campaign(bench: &mut Bench, hub: usize, began: Micros) {
+fn narrate_campaign(bench: &mut Bench, hub: usize, began: Micros) {
     let heard = |says: Says| {
         let messages = bench.record.messages.iter().filter(|it| it.at >= began && it.to == hub);
         let mut heard =
@@ -187,7 +187,7 @@ fn tell_campaign(bench: &mut Bench, hub: usize, began: Micros) {
         let text = format!(
             "The hub requests pre-votes and is rejected by {voters}, because its log is stale."
         );
-        bench.tell_at(at, text);
+        bench.narrate_at(at, text);
     }
     let is_stuck = won == Micros::MAX && bench.roles().majority() > 2;
     let is_yes =
@@ -199,13 +199,13 @@ fn tell_campaign(bench: &mut Bench, hub: usize, began: Micros) {
             yes.to + 1,
             bench.roles().majority()
         );
-        bench.tell_at(yes.at, text);
+        bench.narrate_at(yes.at, text);
     }
     if let Some((at, voters)) = helped {
         let text = format!(
             "The hub asks for votes. It is too far behind to win yet, but it receives the \
              missing entries from {voters}."
         );
-        bench.tell_at(at, text);
+        bench.narrate_at(at, text);
     }
 }

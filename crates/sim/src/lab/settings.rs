@@ -212,7 +212,7 @@ impl Roles {
     }
 
     /// Returns the node that a client on this side connects to, preferring the leader.
-    pub(super) fn seat(&self, side: &[usize]) -> usize {
+    pub(super) fn client_node(&self, side: &[usize]) -> usize {
         self.leader.filter(|leader| side.contains(leader)).unwrap_or(side[0])
     }
 }

@@ -53,21 +53,21 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let load = bench.load(alice, &commands, 20 * MILLISECOND, Pace::Steady);
     let first = bench.wait_for_first(load)?;
     let key = first.command.trim_start_matches("INCR ");
-    let shard = bench.stage.shard_of(key.as_bytes());
-    bench.tell_at(
+    let shard = bench.cluster.shard_of(key.as_bytes());
+    bench.narrate_at(
         first.ended,
         format!(
             "{}. The key hashes to slot {} in shard {shard}, whose leader is node {}. Alice \
              keeps writing 50 times a second, to one key of each shard in turn.",
             first.story(),
             slot_of(key.as_bytes()),
-            bench.stage.leader(shard).map_or(0, |node| node + 1)
+            bench.cluster.leader(shard).map_or(0, |node| node + 1)
         ),
     );
     bench.run_until(SECOND);
-    bench.stage.join().map_err(Error::Stopped)?;
+    bench.cluster.join().map_err(Error::Stopped)?;
     let joined = bench.now();
-    bench.tell(format!("Node {} asks to join. It has no data.", newcomer + 1));
+    bench.narrate(format!("Node {} asks to join. It has no data.", newcomer + 1));
     let last_move = |bench: &Bench| bench.record.events.last().map_or(0, |it| it.at).max(joined);
     bench.wait_until("rebalancing to finish", |it| it.now() >= last_move(it) + QUIET_US)?;
     bench.end_loads()?;
@@ -75,12 +75,12 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let events = bench.record.events.clone();
     for (nth, event) in events.iter().enumerate() {
         let is_first = events[..nth].iter().all(|earlier| earlier.kind != event.kind);
-        if let Some(text) = tell(event, is_first) {
-            bench.tell_at(event.at, text);
+        if let Some(text) = describe(event, is_first) {
+            bench.narrate_at(event.at, text);
         }
     }
     let (writes, after) = (bench.calls(&[load]), holdings(&bench, shards));
-    bench.tell(format!(
+    bench.narrate(format!(
         "Nothing has moved for {}. Alice's writes: {}.",
         span(QUIET_US),
         writes.tally(bench.now())
@@ -142,18 +142,18 @@ fn play(settings: &Settings) -> Result<Report, Error> {
 
 fn key_in(bench: &Bench, shard: ShardId) -> String {
     let mut keys = (1..).map(|number| format!("user:{number}"));
-    keys.find(|key| bench.stage.shard_of(key.as_bytes()) == shard).expect("each shard has slots")
+    keys.find(|key| bench.cluster.shard_of(key.as_bytes()) == shard).expect("each shard has slots")
 }
 
 /// For each node: the shards that it has, and those that it leads.
 fn holdings(bench: &Bench, shards: u32) -> Vec<(Vec<ShardId>, Vec<ShardId>)> {
     let of_node = |node| {
-        let views = bench.stage.replicas(node);
+        let views = bench.cluster.replicas(node);
         let has = (0..shards).filter(|shard| views.iter().any(|view| view.shard == *shard));
-        let leads = (0..shards).filter(|shard| bench.stage.leader(*shard) == Some(node));
+        let leads = (0..shards).filter(|shard| bench.cluster.leader(*shard) == Some(node));
         (has.collect(), leads.collect())
     };
-    (0..bench.stage.nodes()).map(of_node).collect()
+    (0..bench.cluster.nodes()).map(of_node).collect()
 }
 
 fn numbers(shards: &[ShardId]) -> String {
@@ -162,7 +162,7 @@ fn numbers(shards: &[ShardId]) -> String {
 }
 
 /// Describes an event, with an explanation for the first of its kind.
-fn tell(event: &Event, is_first: bool) -> Option<String> {
+fn describe(event: &Event, is_first: bool) -> Option<String> {
     let (node, shard) = (event.node + 1, event.shard);
     let (what, why) = match event.kind {
         Kind::ReplicaBegun => (

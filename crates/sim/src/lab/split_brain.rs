@@ -32,23 +32,26 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let mut minority = vec![Who::Follower; (roles.nodes - 1) / 2];
     minority[0] = Who::Leader;
     let sides = roles.sides("--cut", &settings.cut_or(&minority))?;
-    let seats = [&sides[0], &sides[sides.len() - 1]];
-    let clients = [Client::alice(roles.seat(seats[0])), Client::bob(roles.seat(seats[1]))];
+    let client_sides = [&sides[0], &sides[sides.len() - 1]];
+    let clients = [
+        Client::alice(roles.client_node(client_sides[0])),
+        Client::bob(roles.client_node(client_sides[1])),
+    ];
     bench.arrange(&sides);
 
     bench.split(&sides);
-    bench.tell(leaders::sides(&roles, &sides));
+    bench.narrate(leaders::sides(&roles, &sides));
     bench.run_for(MILLISECOND);
     let tries = clients.map(|client| bench.send(client, &format!("SET lock {} NX", client.name)));
     bench.run_for(2 * MILLISECOND);
-    bench.tell(clients.map(|client| ask_for_lock(&roles, &sides, client)).join(" "));
+    bench.narrate(clients.map(|client| ask_for_lock(&roles, &sides, client)).join(" "));
 
     let healed = settings.lasts.unwrap_or(2 * SECOND);
     bench.run_until(healed - 300 * MILLISECOND);
     let reads = clients.map(|client| bench.send(client, "GET lock"));
     bench.run_until(healed);
     bench.heal();
-    bench.tell("The network heals.");
+    bench.narrate("The network heals.");
 
     let tries = [bench.wait_for(tries[0])?, bench.wait_for(tries[1])?];
     let reads = [bench.wait_for(reads[0])?, bench.wait_for(reads[1])?];
@@ -63,13 +66,13 @@ fn play(settings: &Settings) -> Result<Report, Error> {
             true => "",
             false => " The node does not read from its own replica, which might be stale.",
         };
-        bench.tell_at(read.ended, format!("{}.{why}", read.story()));
+        bench.narrate_at(read.ended, format!("{}.{why}", read.story()));
     }
     let read_at = |node| bench.peek(node, "GET lock").map(|value| words::reply(&value));
     let values = (0..roles.nodes).map(read_at).collect::<Result<BTreeSet<_>, _>>()?;
     let values = list(values.iter().map(|value| format!("`{value}`")));
-    bench.tell(format!("`GET lock` returns {values} on each of the {} nodes.", roles.nodes));
-    leaders::tell(&mut bench, &roles);
+    bench.narrate(format!("`GET lock` returns {values} on each of the {} nodes.", roles.nodes));
+    leaders::narrate(&mut bench, &roles);
 
     let is_minority = |call: &&Call| {
         sides.iter().any(|side| side.contains(&call.client.node) && !roles.has_majority(side))
@@ -123,12 +126,12 @@ fn has_lock(bench: &mut Bench, call: &Call) -> Result<bool, Error> {
         "UNKNOWN" => "the node does not know whether the write will commit".into(),
         _ => "it was not executed".into(),
     };
-    bench.tell_at(call.ended, format!("{}: {meaning}.", call.story()));
+    bench.narrate_at(call.ended, format!("{}: {meaning}.", call.story()));
     let Some(id) = call.unknown_id() else { return Ok(call.said() == "OK") };
     bench.peek(call.client.node, "GET lock")?;
     let asked = bench.send_as(call.client, &["QUORATE", "OUTCOME", id], "QUORATE OUTCOME id");
     let outcome = bench.wait_for(asked)?;
-    bench.tell(format!("{}.", outcome.story()));
+    bench.narrate(format!("{}.", outcome.story()));
     Ok(outcome.said() == "EXECUTED OK")
 }
 

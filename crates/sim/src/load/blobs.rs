@@ -35,7 +35,7 @@ pub(super) enum Blob {
 
 /// The result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Told {
+pub(super) enum Response {
     /// The numbers of the value's blocks.
     Value(Vec<u64>),
     /// Whether the operation succeeded.
@@ -76,21 +76,27 @@ impl Model for Blobs {
     /// The values of the original key and the rename target.
     type State = (Content, Content);
     type Op = Blob;
-    type Result = Told;
+    type Result = Response;
 
     fn initial(&self) -> Self::State {
         (Content::Blocks(ListState::default()), Content::Blocks(ListState::default()))
     }
 
-    fn apply(&self, state: &Self::State, operation: &Operation<Blob, Told>) -> Option<Self::State> {
+    fn apply(
+        &self,
+        state: &Self::State,
+        operation: &Operation<Blob, Response>,
+    ) -> Option<Self::State> {
         let ((here, away), (none, _)) = (*state, self.initial());
         let result = operation.result.as_ref();
-        let agrees = |done| result.is_none_or(|result| *result == Told::Done(done));
+        let agrees = |done| result.is_none_or(|result| *result == Response::Done(done));
         let next = match operation.op {
             Blob::Read => {
-                let sees = |told: &Told| match told {
-                    Told::Value(blocks) => here == Content::Blocks(ListState::of(blocks.clone())),
-                    Told::Done(_) => false,
+                let sees = |response: &Response| match response {
+                    Response::Value(blocks) => {
+                        here == Content::Blocks(ListState::of(blocks.clone()))
+                    }
+                    Response::Done(_) => false,
                 };
                 return result.is_none_or(sees).then_some(*state);
             }
@@ -112,7 +118,7 @@ impl Model for Blobs {
         agrees(true).then_some(next)
     }
 
-    fn is_read(&self, operation: &Operation<Blob, Told>) -> bool {
+    fn is_read(&self, operation: &Operation<Blob, Response>) -> bool {
         operation.op == Blob::Read
     }
 }
@@ -225,37 +231,37 @@ impl Kind for BlobKind {
         }
     }
 
-    fn result(&self, op: &Blob, replies: &[Reply]) -> Result<Told, String> {
+    fn result(&self, op: &Blob, replies: &[Reply]) -> Result<Response, String> {
         if *op == Blob::Read {
-            return self.read_blocks(&replies[0]).map(Told::Value);
+            return self.read_blocks(&replies[0]).map(Response::Value);
         }
         match (op, replies) {
             (Blob::Append(_), [Reply::Int(1..)])
-            | (Blob::Replace(_), [Reply::Int(0..=1), Reply::Int(1..)]) => Ok(Told::Done(true)),
+            | (Blob::Replace(_), [Reply::Int(0..=1), Reply::Int(1..)]) => Ok(Response::Done(true)),
             (Blob::Replace(_) | Blob::Leave | Blob::Return, [reply]) if reply.is_simple("OK") => {
-                Ok(Told::Done(true))
+                Ok(Response::Done(true))
             }
             _ => Err(format!("unexpected reply to {op:?}: {replies:?}")),
         }
     }
 
-    fn failed(&self, op: &Blob, error: &str) -> Option<Told> {
+    fn failed(&self, op: &Blob, error: &str) -> Option<Response> {
         let moves = matches!(op, Blob::Leave | Blob::Return);
-        (moves && error == "ERR no such key").then_some(Told::Done(false))
+        (moves && error == "ERR no such key").then_some(Response::Done(false))
     }
 
     fn read(&self) -> Blob {
         Blob::Read
     }
 
-    fn model(&self, operations: &[Operation<Blob, Told>], _last: &Reply) -> Blobs {
+    fn model(&self, operations: &[Operation<Blob, Response>], _last: &Reply) -> Blobs {
         Blobs::new(operations.iter().filter_map(|operation| match &operation.result {
-            Some(Told::Value(blocks)) => Some(blocks),
+            Some(Response::Value(blocks)) => Some(blocks),
             _ => None,
         }))
     }
 
-    fn judge(&self, operations: &[Operation<Blob, Told>], last: &Reply) -> Result<(), String> {
+    fn judge(&self, operations: &[Operation<Blob, Response>], last: &Reply) -> Result<(), String> {
         let written = operations.iter().filter(|operation| operation.fate != Fate::Refused);
         let mut written: HashSet<u64> = written
             .filter_map(|operation| match operation.op {
@@ -277,7 +283,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_tells_its_blocks_and_whether_a_byte_is_wrong() {
+    fn a_value_parses_into_blocks_unless_it_is_corrupt() {
         let kind = BlobKind { blocks: 1_000, bytes_max: 100_000 };
         let numbers: Vec<u64> = (1..=1_000).collect();
         let blocks: Vec<_> = numbers.iter().map(|&number| kind.block(number)).collect();

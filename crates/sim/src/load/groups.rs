@@ -34,7 +34,7 @@ enum Act {
 
 /// The result of an operation.
 #[derive(Clone, Debug, PartialEq)]
-enum Told {
+enum Response {
     Added,
     Got(Vec<Id>),
     /// Whether the entry was pending.
@@ -59,7 +59,7 @@ pub(super) struct Groups {
     /// The streams whose group is known to exist.
     grouped: BTreeSet<usize>,
     added: u64,
-    history: History<usize, Act, Told>,
+    history: History<usize, Act, Response>,
 }
 
 impl Groups {
@@ -165,7 +165,7 @@ impl Groups {
 }
 
 /// Checks a stream's history against the replies to [`Groups::last_reads`].
-fn judge(operations: &[Operation<Act, Told>], replies: &[Reply]) -> Result<(), String> {
+fn judge(operations: &[Operation<Act, Response>], replies: &[Reply]) -> Result<(), String> {
     let entries = entries(&replies[0]).ok_or("malformed XRANGE reply")?;
     let adds: Vec<_> = operations.iter().filter_map(added).collect();
     appends(&adds, &entries.iter().map(|(_, number)| *number).collect::<Vec<_>>())?;
@@ -186,7 +186,7 @@ fn judge(operations: &[Operation<Act, Told>], replies: &[Reply]) -> Result<(), S
 
 /// The history and final state of a consumer group.
 struct Group<'a> {
-    operations: &'a [Operation<Act, Told>],
+    operations: &'a [Operation<Act, Response>],
     /// The owner of each pending entry.
     pending: BTreeMap<Id, usize>,
     /// The last delivered id.
@@ -197,11 +197,11 @@ impl Group<'_> {
     /// Checks that a delivered entry is pending or acknowledged, and was delivered as new only
     /// once.
     fn judge(&self, id: Id) -> Result<(), String> {
-        let got = |o: &Operation<Act, Told>| matches!(&o.result, Some(Told::Got(ids)) if ids.contains(&id));
+        let got = |o: &Operation<Act, Response>| matches!(&o.result, Some(Response::Got(ids)) if ids.contains(&id));
         let of = |act: Act| self.operations.iter().filter(move |o| o.op == act);
         let reads = of(Act::Read).filter(|o| got(o)).count();
         let is_acknowledged =
-            |o: &&Operation<Act, Told>| o.result == Some(Told::Acknowledged(true));
+            |o: &&Operation<Act, Response>| o.result == Some(Response::Acknowledged(true));
         let acknowledged: Vec<_> = of(Act::Acknowledge(id)).filter(is_acknowledged).collect();
         let may_be = of(Act::Acknowledge(id)).any(|o| o.fate == Fate::Unknown);
         if reads > 1 || acknowledged.len() > 1 {
@@ -219,7 +219,7 @@ impl Group<'_> {
             };
         }
         if let Some(owner) = self.pending.get(&id) {
-            let may_have = |o: &Operation<Act, Told>| {
+            let may_have = |o: &Operation<Act, Response>| {
                 o.client == *owner
                     && matches!(o.op, Act::Read | Act::Claim)
                     && (got(o) || o.fate == Fate::Unknown)
@@ -247,7 +247,7 @@ impl Group<'_> {
 }
 
 /// An operation that added an entry, with its number.
-fn added(operation: &Operation<Act, Told>) -> Option<Operation<u64, ()>> {
+fn added(operation: &Operation<Act, Response>) -> Option<Operation<u64, ()>> {
     let Act::Add(number) = operation.op else { return None };
     let Operation { client, called, call_us, returned, return_us, fate, .. } = *operation;
     Some(Operation { client, op: number, called, call_us, returned, return_us, result: None, fate })
@@ -380,20 +380,20 @@ impl Play for Groups {
             }
             Answer::Wrong(text) => return Err(format!("-{text}")),
         };
-        let told = match &self.history.operation(operation).op {
-            Act::Add(_) => id(&reply).map(|_| Told::Added),
-            Act::Read => read_entries(&reply).map(Told::Got),
-            Act::Claim => claimed_entries(&reply).map(Told::Got),
+        let response = match &self.history.operation(operation).op {
+            Act::Add(_) => id(&reply).map(|_| Response::Added),
+            Act::Read => read_entries(&reply).map(Response::Got),
+            Act::Claim => claimed_entries(&reply).map(Response::Got),
             Act::Acknowledge(_) => match reply {
-                Reply::Int(count @ 0..=1) => Some(Told::Acknowledged(count == 1)),
+                Reply::Int(count @ 0..=1) => Some(Response::Acknowledged(count == 1)),
                 _ => None,
             },
         };
-        let told = told.ok_or_else(|| format!("unexpected reply {reply:?}"))?;
-        if let Told::Got(ids) = &told {
+        let response = response.ok_or_else(|| format!("unexpected reply {reply:?}"))?;
+        if let Response::Got(ids) = &response {
             self.holds[client].extend(ids.iter().map(|id| (stream, *id)));
         }
-        self.history.answered(operation, Some(told), now_us);
+        self.history.answered(operation, Some(response), now_us);
         Ok(())
     }
 

@@ -96,7 +96,7 @@ pub(super) enum Tag {
     /// An operation's only command
     Alone(OperationId),
     /// The read of a swap
-    Look(OperationId, KeyAt),
+    SwapRead(OperationId, KeyAt),
     /// The EXEC of an operation, and whether something is watched
     Exec(OperationId, Sent),
     /// QUORATE OUTCOME
@@ -127,7 +127,7 @@ struct Client<R> {
     /// Whether the latest WATCH of this connection was accepted.
     watching: bool,
     /// The key and read result of a swap in progress.
-    looked: Option<(KeyAt, Option<R>)>,
+    pending_swap: Option<(KeyAt, Option<R>)>,
     questions: VecDeque<Question>,
 }
 
@@ -146,7 +146,7 @@ pub(super) struct Keyed<K: Kind> {
 
 impl<K: Kind> Keyed<K> {
     pub(super) fn new(kind: K, options: Options) -> Self {
-        let client = || Client { watching: false, looked: None, questions: VecDeque::new() };
+        let client = || Client { watching: false, pending_swap: None, questions: VecDeque::new() };
         let mut load = Self {
             clients: (0..options.clients).map(|_| client()).collect(),
             keys: Vec::new(),
@@ -206,7 +206,7 @@ impl<K: Kind> Keyed<K> {
                 let commands = self.kind.commands(&self.keys[key], &read);
                 let operation = self.history.call(client, key, read, now_us);
                 requests.send(&watch, Tag::Watch);
-                requests.send(&commands[0], Tag::Look(operation, key));
+                requests.send(&commands[0], Tag::SwapRead(operation, key));
                 false
             }
         }
@@ -232,8 +232,13 @@ impl<K: Kind> Keyed<K> {
     }
 
     /// Completes or abandons a swap. Returns false if none is in progress.
-    fn go_on(&mut self, client: usize, now_us: u64, requests: &mut Requests<'_, Tag>) -> bool {
-        let Some((key, seen)) = self.clients[client].looked.take() else { return false };
+    fn resume_swap(
+        &mut self,
+        client: usize,
+        now_us: u64,
+        requests: &mut Requests<'_, Tag>,
+    ) -> bool {
+        let Some((key, seen)) = self.clients[client].pending_swap.take() else { return false };
         match seen.and_then(|seen| self.kind.swap(&seen)) {
             Some(op) if self.clients[client].watching => {
                 self.send_transaction(client, key, op, now_us, requests);
@@ -382,10 +387,10 @@ fn outcome(reply: Reply) -> Result<Outcome, String> {
         Reply::Error(_) => return Ok(Outcome::Open),
         word => vec![word],
     };
-    let told = if words.len() > 1 { words.pop() } else { None };
+    let stored_reply = if words.len() > 1 { words.pop() } else { None };
     match words.pop() {
         Some(Reply::Bulk(word)) => match &word[..] {
-            b"EXECUTED" => Ok(Outcome::Executed(told)),
+            b"EXECUTED" => Ok(Outcome::Executed(stored_reply)),
             b"NOT-EXECUTED" => Ok(Outcome::NotExecuted),
             b"FORGOTTEN" => Ok(Outcome::Forgotten),
             _ => Err(shown),
@@ -417,7 +422,7 @@ impl<K: Kind> Play for Keyed<K> {
         prng: &mut Prng,
         requests: &mut Requests<'_, Tag>,
     ) {
-        if self.go_on(client, now_us, requests) {
+        if self.resume_swap(client, now_us, requests) {
             return;
         }
         if let Some(question) = self.clients[client].questions.pop_front() {
@@ -441,10 +446,10 @@ impl<K: Kind> Play for Keyed<K> {
             Tag::Ok => accepted(&reply, "OK"),
             Tag::Queued => accepted(&reply, "QUEUED"),
             Tag::Alone(operation) => self.on_answer(client, operation, Sent::Alone, reply, now_us),
-            Tag::Look(operation, key) => {
+            Tag::SwapRead(operation, key) => {
                 self.on_answer(client, operation, Sent::Alone, reply, now_us)?;
                 let seen = self.history.operation(operation).result.clone();
-                self.clients[client].looked = Some((key, seen));
+                self.clients[client].pending_swap = Some((key, seen));
                 Ok(())
             }
             Tag::Exec(operation, sent) => self.on_answer(client, operation, sent, reply, now_us),
@@ -454,7 +459,7 @@ impl<K: Kind> Play for Keyed<K> {
 
     /// The second half of a swap follows at once.
     fn hurries(&self, client: usize) -> bool {
-        self.clients[client].looked.is_some()
+        self.clients[client].pending_swap.is_some()
     }
 
     fn lose(&mut self, client: usize, lost: Vec<Tag>) {
@@ -464,7 +469,7 @@ impl<K: Kind> Play for Keyed<K> {
             _ => None,
         }));
         state.watching = false;
-        state.looked = None;
+        state.pending_swap = None;
     }
 
     fn final_requests(&self) -> Vec<Vec<u8>> {

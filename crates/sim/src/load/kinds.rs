@@ -63,7 +63,7 @@ fn only(replies: &[Reply]) -> Result<&Reply, String> {
 fn written<V: Clone>(operation: &Operation<Register<V>, Seen<V>>) -> Option<V> {
     match &operation.op {
         Register::Read => None,
-        Register::Write(value) | Register::RedisSync(value) => Some(value.clone()),
+        Register::Write(value) | Register::GetSet(value) => Some(value.clone()),
         Register::WriteIfAbsent(value) | Register::Swap(_, value) => {
             let failed = matches!(operation.result, Some(Seen::Done(false)));
             (!failed).then(|| value.clone())
@@ -98,7 +98,7 @@ impl Kind for RegisterKind {
             40..60 => Draw::Alone(Register::Write(self.fresh())),
             60..65 => Draw::Transaction(Register::Write(self.fresh())),
             65..72 => Draw::Alone(Register::WriteIfAbsent(self.fresh())),
-            72..80 => Draw::Alone(Register::RedisSync(self.fresh())),
+            72..80 => Draw::Alone(Register::GetSet(self.fresh())),
             80..84 => Draw::Alone(Register::Write(None)),
             _ => Draw::Swap,
         }
@@ -111,7 +111,7 @@ impl Kind for RegisterKind {
             Register::Write(None) => command!["DEL", key],
             Register::Write(value) | Register::Swap(_, value) => command!["SET", key, text(value)],
             Register::WriteIfAbsent(value) => command!["SETNX", key, text(value)],
-            Register::RedisSync(value) => command!["GETSET", key, text(value)],
+            Register::GetSet(value) => command!["GETSET", key, text(value)],
         }]
     }
 
@@ -122,7 +122,7 @@ impl Kind for RegisterKind {
     ) -> Result<Seen<Option<u64>>, String> {
         let reply = only(replies)?;
         Ok(match op {
-            Register::Read | Register::RedisSync(_) => Seen::Value(maybe_value(reply)?),
+            Register::Read | Register::GetSet(_) => Seen::Value(maybe_value(reply)?),
             Register::Write(None) | Register::WriteIfAbsent(_) => Seen::Done(yes_or_no(reply)?),
             Register::Write(_) | Register::Swap(..) => Seen::Done(ok(reply)?),
         })
@@ -231,14 +231,14 @@ fn judge_sum(operations: &[Operation<Adds, Option<i64>>], last: i64) -> Result<(
 pub(super) struct TogetherKind {
     /// Some scripts do not declare the second key. Off with pipelining, where the node could not
     /// know that their order matters.
-    makes_up: bool,
+    omits_key: bool,
     /// The read just drawn covers only the second key. It must not overtake a pipelined script.
     reads_one: Cell<bool>,
 }
 
 impl TogetherKind {
-    pub(super) fn new(makes_up: bool) -> Self {
-        Self { makes_up, reads_one: Cell::new(false) }
+    pub(super) fn new(omits_key: bool) -> Self {
+        Self { omits_key, reads_one: Cell::new(false) }
     }
 }
 
@@ -263,12 +263,12 @@ impl Kind for TogetherKind {
     fn commands(&self, key: &str, op: &Adds) -> Vec<Command> {
         const SCRIPT: &str = "redis.call('DECRBY', KEYS[1], ARGV[1]) \
                               return redis.call('INCRBY', KEYS[2], ARGV[1])";
-        const MAKES_UP: &str = "redis.call('DECRBY', KEYS[1], ARGV[2]) \
+        const OMITS_KEY: &str = "redis.call('DECRBY', KEYS[1], ARGV[2]) \
                                 return redis.call('INCRBY', ARGV[1], ARGV[2])";
         let (a, b) = (format!("{key}:a"), format!("{key}:b"));
         vec![match op {
-            Adds::Add(amount) if self.makes_up && *amount > 1 => {
-                command!["EVAL", MAKES_UP, 1, a, b, amount]
+            Adds::Add(amount) if self.omits_key && *amount > 1 => {
+                command!["EVAL", OMITS_KEY, 1, a, b, amount]
             }
             Adds::Add(amount) => command!["EVAL", SCRIPT, 2, a, b, amount],
             Adds::Read if self.reads_one.take() => command!["GET", b],
@@ -474,13 +474,13 @@ impl Kind for SetKind {
 pub(super) struct TransferKind {
     amounts: i64,
     /// The two keys lie in different slots, and mostly in different shards.
-    apart: bool,
+    cross_shard: bool,
 }
 
 impl TransferKind {
     /// Transfers between shards.
-    pub(super) fn apart() -> Self {
-        Self { apart: true, ..Self::default() }
+    pub(super) fn cross_shard() -> Self {
+        Self { cross_shard: true, ..Self::default() }
     }
 }
 
@@ -490,7 +490,7 @@ impl Kind for TransferKind {
     type Model = Registers<Balances>;
 
     fn name(&self) -> &'static str {
-        if self.apart { "span" } else { "transfer" }
+        if self.cross_shard { "span" } else { "transfer" }
     }
 
     fn draw(&mut self, prng: &mut Prng) -> Draw<Register<Balances>> {
@@ -532,7 +532,7 @@ impl Kind for TransferKind {
     }
 
     fn watched(&self, key: &str) -> Vec<String> {
-        if self.apart {
+        if self.cross_shard {
             return vec![format!("{key}:a"), format!("{key}:b")];
         }
         vec![format!("{{{key}}}a"), format!("{{{key}}}b")]

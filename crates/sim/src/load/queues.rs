@@ -23,7 +23,7 @@ pub(super) enum Tag {
 pub(super) struct Queues {
     options: Options,
     /// The queues of a pair lie in different slots.
-    apart: bool,
+    cross_shard: bool,
     /// The pairs in use, and how many operations each had.
     current: Vec<(usize, u64)>,
     pairs: usize,
@@ -35,20 +35,24 @@ pub(super) struct Queues {
 
 impl Queues {
     /// Creates a load over [`Options::keys`] pairs at a time.
-    pub(super) fn new(options: Options, apart: bool) -> Self {
+    pub(super) fn new(options: Options, cross_shard: bool) -> Self {
         Self {
             current: (0..options.keys).map(|pair| (pair, 0)).collect(),
             pairs: options.keys,
             elements: 0,
             pushes: History::default(),
             pops: History::default(),
-            apart,
+            cross_shard,
             options,
         }
     }
 
     fn key(&self, (pair, side): QueueAt) -> String {
-        if self.apart { format!("queue:{pair}:{side}") } else { format!("{{queue:{pair}}}{side}") }
+        if self.cross_shard {
+            format!("queue:{pair}:{side}")
+        } else {
+            format!("{{queue:{pair}}}{side}")
+        }
     }
 
     fn read_request(&self, queue: QueueAt) -> Vec<u8> {

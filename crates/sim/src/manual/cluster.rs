@@ -25,7 +25,7 @@ const FIRST_TICKET: u64 = 1 << 32;
 const SETTLE_US_MAX: Micros = 120 * SECOND;
 
 /// The polling interval while settling.
-const LOOK_US: Micros = 100 * MILLISECOND;
+const POLL_US: Micros = 100 * MILLISECOND;
 
 /// A cluster has settled after this long without a move, which exceeds one placement round.
 const QUIET_US: Micros = 1_200 * MILLISECOND;
@@ -74,7 +74,7 @@ impl ManualCluster {
             let node = self.active().next().ok_or("no node is running")?;
             match self.ask(node, &command) {
                 Some(Value::Error(why)) if why.starts_with("TRYAGAIN") && self.now() < end => {
-                    self.run_for(LOOK_US);
+                    self.run_for(POLL_US);
                 }
                 Some(Value::Error(why)) => return Err(why),
                 Some(_) => return self.settle(),
@@ -96,7 +96,7 @@ impl ManualCluster {
         let end = self.now() + SETTLE_US_MAX;
         let (mut seen, mut since) = (Vec::new(), self.now());
         loop {
-            self.run_for(LOOK_US);
+            self.run_for(POLL_US);
             if let Some(failure) = self.failure() {
                 return Err(failure.into());
             }

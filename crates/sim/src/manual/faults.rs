@@ -5,7 +5,7 @@ use crate::clock::EPOCH;
 use crate::machine::End;
 use crate::net::{Packet, Payload};
 use crate::queue::{MILLISECOND, Micros};
-use crate::trace::Told;
+use crate::trace::NoteKind;
 use crate::world::What;
 
 /// Events held for a frozen node.
@@ -38,7 +38,7 @@ impl ManualCluster {
     pub fn cut(&mut self, a: usize, b: usize) {
         if self.set_cut(a, b, true) | self.set_cut(b, a, true) {
             let what = format!("the link between {} and {} is cut", self.name(a), self.name(b));
-            self.tell(Told::Fault { node: None, what });
+            self.record(NoteKind::Fault { node: None, what });
         }
     }
 
@@ -46,7 +46,7 @@ impl ManualCluster {
     pub fn cut_one_way(&mut self, from: usize, to: usize) {
         if self.set_cut(from, to, true) {
             let what = format!("packets from {} to {} are dropped", self.name(from), self.name(to));
-            self.tell(Told::Fault { node: None, what });
+            self.record(NoteKind::Fault { node: None, what });
         }
     }
 
@@ -59,7 +59,7 @@ impl ManualCluster {
         if cuts {
             let names: Vec<_> = side.iter().map(|node| self.name(*node)).collect();
             let what = format!("partitioned from the other nodes: {}", names.join(", "));
-            self.tell(Told::Fault { node: None, what });
+            self.record(NoteKind::Fault { node: None, what });
         }
     }
 
@@ -67,7 +67,7 @@ impl ManualCluster {
     pub fn heal(&mut self, a: usize, b: usize) {
         if self.set_cut(a, b, false) | self.set_cut(b, a, false) {
             let what = format!("the link between {} and {} heals", self.name(a), self.name(b));
-            self.tell(Told::Fault { node: None, what });
+            self.record(NoteKind::Fault { node: None, what });
         }
     }
 
@@ -78,7 +78,7 @@ impl ManualCluster {
             heals |= self.set_cut(from, to, false);
         }
         if heals {
-            self.tell(Told::Fault { node: None, what: "all links heal".into() });
+            self.record(NoteKind::Fault { node: None, what: "all links heal".into() });
         }
     }
 
@@ -97,7 +97,7 @@ impl ManualCluster {
                 0 => format!("the link between {a} and {b} is fast again"),
                 _ => format!("the link between {a} and {b} has {ms} ms of extra latency"),
             };
-            self.tell(Told::Fault { node: None, what });
+            self.record(NoteKind::Fault { node: None, what });
         }
     }
 
@@ -121,14 +121,14 @@ impl ManualCluster {
     pub fn freeze(&mut self, node: usize) {
         if self.world.machines[node].process.is_some() && self.nodes[node].held.is_none() {
             self.nodes[node].held = Some(Vec::new());
-            self.tell_fault(node, "frozen".into());
+            self.record_fault(node, "frozen".into());
         }
     }
 
     /// Resumes a frozen node.
     pub fn thaw(&mut self, node: usize) {
         if self.release(node) {
-            self.tell_fault(node, "thawed".into());
+            self.record_fault(node, "thawed".into());
         }
     }
 
@@ -143,7 +143,7 @@ impl ManualCluster {
                 1 => "its disk is fast again".into(),
                 _ => format!("its disk is {factor} times slower"),
             };
-            self.tell_fault(node, what);
+            self.record_fault(node, what);
         }
     }
 
@@ -156,21 +156,21 @@ impl ManualCluster {
                 0 => "its clock is correct again".into(),
                 _ => format!("its clock is off by {:+} ms", offset_us / 1_000),
             };
-            self.tell_fault(node, what);
+            self.record_fault(node, what);
         }
     }
 
     /// Advances the true time, and all wall clocks with it, to `wall_us` since the Unix epoch.
     pub fn set_time(&mut self, wall_us: u64) {
         let by_us = wall_us.saturating_sub(self.time_us());
-        self.outside.time_skipped_us += by_us;
+        self.observer.time_skipped_us += by_us;
         let now = self.now();
         self.world.machines.iter_mut().for_each(|it| it.clock.jump(now, by_us as i64));
     }
 
     /// Returns the true time in microseconds since the Unix epoch.
     pub fn time_us(&self) -> u64 {
-        EPOCH + self.outside.time_skipped_us + self.now()
+        EPOCH + self.observer.time_skipped_us + self.now()
     }
 
     /// Returns a node's fault state.
@@ -202,7 +202,7 @@ impl ManualCluster {
 
     fn end(&mut self, node: usize, end: End, what: &str) {
         if self.world.machines[node].process.is_some() {
-            self.tell_fault(node, what.into());
+            self.record_fault(node, what.into());
             self.world.end_process(node, end);
             self.release(node);
             self.take_cues();
@@ -228,7 +228,7 @@ impl ManualCluster {
         changes
     }
 
-    fn tell_fault(&mut self, node: usize, what: String) {
-        self.tell(Told::Fault { node: Some(node), what });
+    fn record_fault(&mut self, node: usize, what: String) {
+        self.record(NoteKind::Fault { node: Some(node), what });
     }
 }

@@ -85,8 +85,8 @@ impl ManualCluster {
 
     /// Sends pings and ages the statistics, once a second.
     pub(super) fn observe(&mut self) {
-        let ages = self.outside.next_at.is_multiple_of(RECENT_US);
-        self.outside.next_at += PING_US;
+        let ages = self.observer.next_at.is_multiple_of(RECENT_US);
+        self.observer.next_at += PING_US;
         for node in self.active().collect::<Vec<_>>() {
             let stamp = self.world.machines[node].clock.read(self.now()).mono_us;
             for peer in 0..self.nodes() {
@@ -95,7 +95,7 @@ impl ManualCluster {
                 }
             }
             if ages && let Some(outside) = self.seen(node) {
-                let seen = &mut self.outside.nodes[node];
+                let seen = &mut self.observer.nodes[node];
                 seen.older = std::mem::replace(&mut seen.newer, outside.journal.sync_latency);
             }
         }
@@ -113,7 +113,7 @@ impl ManualCluster {
             }
             Effect::RoundTrip { node: peer, stamp } => {
                 let now_us = self.world.machines[node].clock.read(self.now()).mono_us;
-                let link = &mut self.outside.nodes[node].links[peer as usize - 1];
+                let link = &mut self.observer.nodes[node].links[peer as usize - 1];
                 link.round_trip_us = Some(now_us.saturating_sub(stamp));
             }
             Effect::Control { conn, slot, .. } | Effect::RedisSync { conn, slot, .. } => {
@@ -129,7 +129,7 @@ impl ManualCluster {
 
     fn seen(&self, node: usize) -> Option<Outside> {
         let (process, seen) =
-            (self.world.machines[node].process.as_ref()?, &self.outside.nodes[node]);
+            (self.world.machines[node].process.as_ref()?, &self.observer.nodes[node]);
         let link = |peer: usize| LinkFacts {
             node: peer as NodeId + 1,
             address: self.world.shape.member(peer, LEVEL).peer_address,

@@ -110,7 +110,7 @@ impl Setup {
             nodes,
             grows: nodes > 1,
             reshapes: false,
-            copies: false,
+            clones: false,
             eventual: None,
             gateway: None,
             zones: vec![0; nodes],

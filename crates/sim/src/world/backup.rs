@@ -45,7 +45,7 @@ impl World {
         self.clients.load = load::backup_after(self.clients.len(), left);
         (self.clients.stopping, self.clients.are_backing_up) = (false, true);
         for client in 0..self.clients.len() {
-            self.queue.push(self.now + 1, What::Look { client, look: 0 });
+            self.queue.push(self.now + 1, What::Wake { client, wake: 0 });
         }
         let end = self.now + BACKUP_MAX;
         while self.clients.load.tally().keys < CUTS && self.clients.load.violation().is_none() {

@@ -8,7 +8,7 @@ use super::{What, World};
 use crate::chance::{between, part, ppm};
 use crate::machine::{End, Machine};
 use crate::queue::{MILLISECOND, Micros, SECOND};
-use crate::trace::Told;
+use crate::trace::NoteKind;
 use quorate_base::Prng;
 use quorate_base::ids::NodeId;
 
@@ -16,14 +16,14 @@ use quorate_base::ids::NodeId;
 const EVERY: Micros = 100 * MILLISECOND;
 
 /// The pending or running clone.
-pub(crate) struct Copies {
+pub(crate) struct Clones {
     prng: Prng,
     backup: Option<Machine>,
     /// When the running clone is stopped.
     ends_at: Micros,
 }
 
-impl Copies {
+impl Clones {
     pub(crate) fn new(seed: u64) -> Self {
         Self { prng: part(seed, 20), backup: None, ends_at: 0 }
     }
@@ -31,12 +31,12 @@ impl Copies {
 
 impl World {
     /// Returns the index of the clone's machine, which follows those of the nodes.
-    fn copy_at(&self) -> usize {
+    fn clone_index(&self) -> usize {
         self.shape.nodes
     }
 
     /// Whether a machine runs a clone.
-    pub(crate) fn is_copy(&self, machine: usize) -> bool {
+    pub(crate) fn is_clone(&self, machine: usize) -> bool {
         machine >= self.shape.nodes
     }
 
@@ -48,44 +48,44 @@ impl World {
     /// Whether `machine` dials `other`. A clone always dials; a real one announces its address, so
     /// the direction does not matter.
     pub(crate) fn is_dialler(&self, machine: usize, other: usize) -> bool {
-        if self.is_copy(machine) {
+        if self.is_clone(machine) {
             self.id(machine) != self.id(other)
         } else {
-            machine < other && !self.is_copy(other)
+            machine < other && !self.is_clone(other)
         }
     }
 
     /// Sometimes clones the disks of a node that has just stopped.
     pub(crate) fn back_up(&mut self, node: usize) {
-        let is_copy = self.is_copy(node);
-        let Some(copies) = self.copies.as_mut().filter(|_| !is_copy) else { return };
-        if copies.backup.is_none() && ppm(&mut copies.prng, 700_000) {
-            copies.backup = Some(self.machines[node].copy());
+        let is_clone = self.is_clone(node);
+        let Some(clones) = self.clones.as_mut().filter(|_| !is_clone) else { return };
+        if clones.backup.is_none() && ppm(&mut clones.prng, 700_000) {
+            clones.backup = Some(self.machines[node].clone_disks());
         }
     }
 
     /// Starts or stops a clone when due.
-    pub(crate) fn try_backup(&mut self) {
-        let (now, at) = (self.now, self.copy_at());
-        self.queue.push(now + EVERY, What::TryBackup);
+    pub(crate) fn tick_clone(&mut self) {
+        let (now, at) = (self.now, self.clone_index());
+        self.queue.push(now + EVERY, What::TickClone);
         let is_running = self.machines[at].process.is_some();
-        let is_met = self.copies.as_ref().and_then(|c| c.backup.as_ref()).is_some_and(|backup| {
+        let is_met = self.clones.as_ref().and_then(|c| c.backup.as_ref()).is_some_and(|backup| {
             let original = &self.machines[backup.index];
             let others = &self.machines[..at];
             let mut others = others.iter().filter(|other| other.index != original.index);
             original.process.is_some() && others.all(|other| other.has_met(original))
         });
-        let Some(copies) = &mut self.copies else { return };
+        let Some(clones) = &mut self.clones else { return };
         if is_running {
-            if now >= copies.ends_at {
-                self.end_copy();
+            if now >= clones.ends_at {
+                self.stop_clone();
             }
         } else if is_met && !self.healed {
-            let backup = copies.backup.take().expect("`is_met` implies a backup");
-            copies.ends_at = now + between(&mut copies.prng, SECOND, 5 * SECOND);
+            let backup = clones.backup.take().expect("`is_met` implies a backup");
+            clones.ends_at = now + between(&mut clones.prng, SECOND, 5 * SECOND);
             *self.happened.entry("cloned nodes started").or_default() += 1;
             let what = format!("a clone of node {} starts", backup.index + 1);
-            self.trace.tell(now, || Told::Fault { node: None, what });
+            self.trace.record(now, || NoteKind::Fault { node: None, what });
             // Ignore events scheduled for the previous clone.
             let life = self.machines[at].life + 1;
             self.machines[at] = backup;
@@ -95,8 +95,8 @@ impl World {
     }
 
     /// Stops the clone permanently.
-    pub(crate) fn end_copy(&mut self) {
-        let at = self.copy_at();
+    pub(crate) fn stop_clone(&mut self) {
+        let at = self.clone_index();
         if at < self.machines.len() {
             self.machines[at].removed = true;
             self.stop(at, End::Killed, 0);

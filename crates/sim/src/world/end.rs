@@ -81,7 +81,7 @@ impl World {
             return;
         }
         let client = self.clients.begin_finale(self.now);
-        self.queue.push(self.now + 1, What::Look { client, look: 0 });
+        self.queue.push(self.now + 1, What::Wake { client, wake: 0 });
         let (mut read, mut end) = (0, self.now + ANSWER_MAX);
         while self.violation.is_none() && self.clients.final_view().is_none() {
             if self.clients.final_reads() > read {
@@ -191,7 +191,7 @@ impl World {
                     continue;
                 };
                 if self.agreement.is_eventual(shard) {
-                    if let Some(what) = difference_of_copies(shard, there, &here) {
+                    if let Some(what) = eventual_difference(shard, there, &here) {
                         return self.violate(what);
                     }
                     continue;
@@ -251,7 +251,7 @@ struct Held {
 }
 
 /// Compares two eventual replicas by value, ignoring versions and encodings.
-fn difference_of_copies(shard: u32, there: &Held, here: &Held) -> Option<String> {
+fn eventual_difference(shard: u32, there: &Held, here: &Held) -> Option<String> {
     let value = |it: &KeyDump| {
         (it.kind, it.expiry, it.string.clone().map(|(bytes, _)| bytes), it.elements.clone())
     };

@@ -7,7 +7,7 @@ use crate::chance::{between, magnitude, one, part, ppm};
 use crate::load::eventual::{PREFIX, cache};
 use crate::machine::End;
 use crate::queue::{MILLISECOND, Micros, SECOND};
-use crate::trace::Told;
+use crate::trace::NoteKind;
 use crate::{EventualLoad, Kind, Shape};
 use quorate_base::ids::NodeId;
 use quorate_base::{Prng, ShardId};
@@ -60,7 +60,7 @@ impl World {
         let (operator, map) = (self.operator.as_ref()?, self.newest_map()?);
         if space(map).is_none() && map.nodes.len() >= operator.first_nodes {
             let shape = self.shape.eventual.as_ref()?;
-            let (name, prefix, replicas) = (NAME.into(), PREFIX.into(), Some(shape.copies));
+            let (name, prefix, replicas) = (NAME.into(), PREFIX.into(), Some(shape.replicas));
             let mut new =
                 NewSpace { name, prefix, replicas, shards: shape.shards, ..NewSpace::default() };
             new.consistency.kind = Some(SpaceKind::Eventual);
@@ -159,7 +159,8 @@ impl World {
         let forgotten_at = now + magnitude(&mut operator.prng, 100 * MILLISECOND, 6 * SECOND);
         (operator.loses, operator.lost) = (false, Some((id, forgotten_at)));
         let node = id as usize - 1;
-        self.trace.tell(now, || Told::Fault { node: Some(node), what: "lost permanently".into() });
+        self.trace
+            .record(now, || NoteKind::Fault { node: Some(node), what: "lost permanently".into() });
         *self.happened.entry("nodes lost permanently").or_default() += 1;
         self.witness.on_lost(node);
         self.machines[node].removed = true;
@@ -167,7 +168,7 @@ impl World {
     }
 
     /// Returns the configured replica count of an eventual shard; `None` for a strong one.
-    pub(super) fn copies_wanted(&self, map: &ClusterMap, shard: ShardId) -> Option<usize> {
+    pub(super) fn replicas_wanted(&self, map: &ClusterMap, shard: ShardId) -> Option<usize> {
         map.copies.get(&shard).and(space(map)).map(|space| space.replicas.into())
     }
 
@@ -183,7 +184,7 @@ impl World {
         map.copies.iter().find_map(|(&shard, copies)| {
             let mut serving: Vec<NodeId> = copies.nodes(EventualState::Serving).collect();
             serving.sort_unstable();
-            let (holders, wanted) = (self.holders(shard), self.copies_wanted(map, shard)?);
+            let (holders, wanted) = (self.holders(shard), self.replicas_wanted(map, shard)?);
             let is_whole = serving == holders && copies.all.len() == serving.len();
             (!is_whole || serving.len() != wanted.min(holding)).then(|| {
                 format!(
@@ -204,7 +205,8 @@ impl World {
             // The last writes may have caused a replica to be retired.
             self.place_all();
             let nodes = 0..self.shape.nodes;
-            let all = nodes.flat_map(|node| self.copies_at(node).map(move |it| (node + 1, it)));
+            let all = nodes
+                .flat_map(|node| self.eventual_replicas_at(node).map(move |it| (node + 1, it)));
             let keeps = |copy: &EventualStatus| copy.unsettled_keys + copy.backlog_changes > 0;
             let left: Vec<_> = all.filter(|(_, (_, copy))| keeps(copy)).collect();
             // The primary is about to delete the keys that were migrated away.
@@ -243,7 +245,7 @@ impl World {
             && self.newest_map().is_some_and(|map| !map.copies.contains_key(&shard))
     }
 
-    fn copies_at(&self, node: usize) -> impl Iterator<Item = (ShardId, EventualStatus)> {
+    fn eventual_replicas_at(&self, node: usize) -> impl Iterator<Item = (ShardId, EventualStatus)> {
         let machine = &self.machines[node];
         let time = machine.clock.read(self.now);
         let slots = machine.process.iter().flat_map(|process| &process.slots);

@@ -2,10 +2,10 @@
 
 use super::{What, World};
 use crate::fault::{Fault, Noise};
-use crate::journal::Room;
+use crate::journal::FreeSpace;
 use crate::machine::End;
 use crate::queue::{MILLISECOND, Micros, SECOND};
-use crate::trace::Told;
+use crate::trace::NoteKind;
 use quorate_node::cluster::elections::name_of;
 
 /// By this time into a star partition, earlier requests are answered and Paxos has elected a
@@ -61,8 +61,10 @@ impl World {
         let now = self.now;
         self.last_fault_at = Some(now);
         self.trace.add([now, nth as u64, 22]);
-        self.trace
-            .tell(now, || Told::Fault { node: node_of(&planned.fault), what: planned.to_string() });
+        self.trace.record(now, || NoteKind::Fault {
+            node: node_of(&planned.fault),
+            what: planned.to_string(),
+        });
         *self.happened.entry(planned.fault.name()).or_default() += 1;
         let is_of_clock = matches!(
             planned.fault,
@@ -177,10 +179,10 @@ impl World {
                 (fault.slow_factor, fault.slow_until) = (factor, now + for_us);
             }
             Fault::DiskFull { node, shares_blocks, for_us } => {
-                self.machines[node].set_room(if shares_blocks {
-                    Room::Nothing
+                self.machines[node].set_free_space(if shares_blocks {
+                    FreeSpace::Nothing
                 } else {
-                    Room::InPlace
+                    FreeSpace::InPlace
                 });
                 self.queue.push(now + for_us, What::FaultEnds(Ending::DiskFull { node }));
             }
@@ -224,7 +226,8 @@ impl World {
         match ending {
             Ending::Cut(pairs) => {
                 self.mend(&pairs);
-                self.trace.tell(now, || Told::Fault { node: None, what: "links healed".into() });
+                self.trace
+                    .record(now, || NoteKind::Fault { node: None, what: "links healed".into() });
             }
             Ending::Star { pairs, until } => {
                 let before = (self.clients.replies, self.clients.errors);
@@ -232,7 +235,8 @@ impl World {
             }
             Ending::StarEnds { pairs, before: (replies, errors) } => {
                 self.mend(&pairs);
-                self.trace.tell(now, || Told::Fault { node: None, what: "links healed".into() });
+                self.trace
+                    .record(now, || NoteKind::Fault { node: None, what: "links healed".into() });
                 let stars = self.stars.entry(name_of(self.shape.elections)).or_default();
                 stars.0 += self.clients.replies - replies;
                 stars.1 += self.clients.errors - errors;
@@ -253,7 +257,7 @@ impl World {
             Ending::SlowLink { a, b, extra_us } => self.net.slow(a, b, -extra_us),
             Ending::ClockStep { node, by_us } => self.machines[node].clock.jump(now, -by_us),
             Ending::DiskFull { node } => {
-                self.machines[node].set_room(Room::Everything);
+                self.machines[node].set_free_space(FreeSpace::Everything);
             }
         }
     }
@@ -262,11 +266,11 @@ impl World {
     pub(crate) fn heal(&mut self) {
         self.healed = true;
         let now = self.now;
-        self.trace.tell(now, || Told::Fault { node: None, what: "no more faults".into() });
-        self.end_copy();
+        self.trace.record(now, || NoteKind::Fault { node: None, what: "no more faults".into() });
+        self.stop_clone();
         for node in 0..self.shape.nodes {
             // A pending disk failure would otherwise hit during the fault-free phase.
-            self.machines[node].mend_disk();
+            self.machines[node].heal_disk();
             self.plan_start(node, 10 * MILLISECOND);
         }
     }

@@ -6,7 +6,7 @@ use crate::chance::{between, magnitude, one, part, ppm};
 use crate::machine::Input;
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::shape::Shape;
-use crate::trace::Told;
+use crate::trace::NoteKind;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, Prng};
 use quorate_drivers::membership::Call;
@@ -118,7 +118,7 @@ impl World {
         }
         let (at, step) = (one(&mut growth.prng, &running), growth.step);
         self.trace.add([now, at as u64, 33]);
-        self.trace.tell(now, || Told::Node { node: at, what: format!("asked to {step:?}") });
+        self.trace.record(now, || NoteKind::Node { node: at, what: format!("asked to {step:?}") });
         let Step::Join(newcomer) = step else {
             let token = (TOKEN.to_vec(), Millis::MAX / 2);
             return self.drive_membership(at, |driver, now, notices| {
@@ -175,7 +175,7 @@ impl World {
     fn calm_down(&self) -> Option<Change> {
         let map = self.newest_map()?;
         match (map.shard_bytes_max, map.shard_load_max) {
-            (0, 0) => self.make_room(),
+            (0, 0) => self.undrain_if_needed(),
             (0, _) => Some(Change::SetShardLoad(0)),
             _ => Some(Change::SetShardBytes(0)),
         }
@@ -183,12 +183,12 @@ impl World {
 
     /// Undrains a node if too few hold data. That can happen when a drain that timed out takes
     /// effect after another one.
-    fn make_room(&self) -> Option<Change> {
+    fn undrain_if_needed(&self) -> Option<Change> {
         let map = self.newest_map()?;
         let (holding, draining): (Vec<&Member>, Vec<&Member>) =
             map.nodes.values().filter(|member| member.weight > 0).partition(|m| holds_data(m));
         // An eventual replica stays on a draining node until another node can take it.
-        let copies = map.copies.keys().filter_map(|shard| self.copies_wanted(map, *shard));
+        let copies = map.copies.keys().filter_map(|shard| self.replicas_wanted(map, *shard));
         let wanted = copies.fold(HOLDING_MIN, usize::max);
         let node = draining.first().filter(|_| holding.len() < wanted)?;
         Some(Change::Drain { node: node.name.clone(), on: false })
@@ -227,7 +227,7 @@ impl World {
         if !running.is_empty() {
             let at = one(&mut growth.prng, &running);
             self.trace.add([now, at as u64, ticket, 31]);
-            self.trace.tell(now, || Told::Node { node: at, what: format!("{change:?}") });
+            self.trace.record(now, || NoteKind::Node { node: at, what: format!("{change:?}") });
             let worker = home(self.shape.shards, self.shape.workers);
             self.deliver(at, worker, Input::Change(ticket, Box::new(change)));
         }
@@ -279,7 +279,7 @@ impl World {
         }
         let end = self.now + PLACED_MAX;
         while self.violation.is_none() {
-            self.say_where();
+            self.announce_addresses();
             let Some(wrong) = self.misplaced() else { return };
             if self.now >= end {
                 return self.violate(format!(
@@ -320,7 +320,8 @@ impl World {
         }
         map.shards_in_use().into_iter().find_map(|shard| {
             let holders = self.holders(shard);
-            let wanted = self.copies_wanted(map, shard).map_or(wanted, |it| it.min(holding.len()));
+            let wanted =
+                self.replicas_wanted(map, shard).map_or(wanted, |it| it.min(holding.len()));
             let misplaced = holders.iter().any(|node| !holding.contains(node));
             let crowded = zones(map, &holders) < zones(map, &holding).min(wanted);
             (misplaced || crowded || holders.len() < wanted).then(|| {

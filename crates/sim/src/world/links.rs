@@ -59,30 +59,30 @@ impl World {
         *self.net.end(node, peer) =
             Some(End { link, session, greeting: None, up: false, wake_at: None });
         self.transmit(node, peer, session, Payload::Frame(hello));
-        self.plan_look(node, peer);
+        self.plan_link_tick(node, peer);
     }
 
-    /// Closes this node's end of a session, and sends a reset if `says`.
-    fn end_session(&mut self, node: usize, peer: usize, says: bool) {
+    /// Closes this node's end of a session, and sends a reset if `sends_reset`.
+    fn end_session(&mut self, node: usize, peer: usize, sends_reset: bool) {
         let Some(end) = self.net.end(node, peer).take() else { return };
         if end.up {
             let id = self.id(peer);
             self.deliver_all(node, || Input::PeerDown(id));
-            self.cue(Cue::Unlinked { node, peer, by_peer: !says });
+            self.cue(Cue::Unlinked { node, peer, by_peer: !sends_reset });
             self.machines[node].starts.on_down(id);
-            self.tell_company(node);
+            self.send_company(node);
         }
-        if says {
+        if sends_reset {
             self.transmit(node, peer, end.session, Payload::Reset);
         }
         self.plan_dial(node, peer, 0);
     }
 
     /// Closes all sessions of a process that has ended.
-    pub(crate) fn drop_links(&mut self, node: usize, says: bool) {
+    pub(crate) fn drop_links(&mut self, node: usize, sends_reset: bool) {
         for peer in 0..self.machines.len() {
             if peer != node {
-                self.end_session(node, peer, says);
+                self.end_session(node, peer, sends_reset);
             }
         }
     }
@@ -123,7 +123,7 @@ impl World {
         let result = end.link.received(now, bytes, &mut events);
         for event in events {
             match event {
-                LinkEvent::Up(_) if self.copies.is_some() => self.greet(node, peer),
+                LinkEvent::Up(_) if self.clones.is_some() => self.greet(node, peer),
                 LinkEvent::Up(_) => self.on_up(node, peer, None),
                 LinkEvent::MessageBatch(message_batch) => {
                     self.on_message_batch(node, peer, &message_batch)
@@ -131,7 +131,7 @@ impl World {
             }
         }
         match result {
-            Ok(()) => self.look(node, peer),
+            Ok(()) => self.tick_link(node, peer),
             Err(error) => {
                 self.trace.add([self.now, node as u64, peer as u64, 21]);
                 match broken_by(error) {
@@ -160,7 +160,7 @@ impl World {
         self.deliver_all(node, || Input::PeerUp(id, session));
         self.cue(Cue::Linked { node, peer });
         self.machines[node].starts.on_up(id, process);
-        self.tell_company(node);
+        self.send_company(node);
     }
 
     fn on_message_batch(&mut self, node: usize, peer: usize, message_batch: &[u8]) {
@@ -169,7 +169,7 @@ impl World {
             return self.on_greeting(node, peer, message_batch);
         }
         let id = self.id(peer);
-        if self.copies.is_some() && self.machines[node].starts.take_company(id, message_batch) {
+        if self.clones.is_some() && self.machines[node].starts.take_company(id, message_batch) {
             return;
         }
         match split(message_batch, self.shape.workers) {
@@ -221,16 +221,16 @@ impl World {
         let Some(end) = self.net.end(node, peer) else { return };
         if end.session == session && end.wake_at.is_some_and(|at| at <= now) {
             end.wake_at = None;
-            self.look(node, peer);
+            self.tick_link(node, peer);
         }
     }
 
     /// Runs a link's timers.
-    fn look(&mut self, node: usize, peer: usize) {
+    fn tick_link(&mut self, node: usize, peer: usize) {
         let now = self.machines[node].clock.read(self.now).mono;
         let Some(end) = self.net.end(node, peer) else { return };
         if end.link.next_deadline() > now {
-            return self.plan_look(node, peer);
+            return self.plan_link_tick(node, peer);
         }
         let mut bytes = Vec::new();
         let (session, result) = (end.session, end.link.tick(now, &mut bytes));
@@ -238,7 +238,7 @@ impl World {
             self.transmit(node, peer, session, Payload::Frame(bytes));
         }
         match result {
-            Ok(()) => self.plan_look(node, peer),
+            Ok(()) => self.plan_link_tick(node, peer),
             Err(_) => {
                 self.reached.mark(RarePath::LinkSilent);
                 self.end_session(node, peer, true);
@@ -246,7 +246,7 @@ impl World {
         }
     }
 
-    fn plan_look(&mut self, node: usize, peer: usize) {
+    fn plan_link_tick(&mut self, node: usize, peer: usize) {
         let now = self.now;
         let clock = &self.machines[node].clock;
         let Some(end) = self.net.end(node, peer) else { return };
@@ -263,7 +263,7 @@ impl World {
 impl World {
     /// Gives a starting process its identity.
     pub(crate) fn begin_start(&mut self, node: usize) {
-        if self.copies.is_some() {
+        if self.clones.is_some() {
             let start = self.net.nonce();
             let starts = &mut self.machines[node].starts;
             *starts = Starts::begin(start, starts.own().to_vec(), starts.met().clone());
@@ -295,7 +295,7 @@ impl World {
             Err(turned_away) => {
                 use TurnedAway::{ThemTwice, UsTwice};
                 let passes = matches!(turned_away, ThemTwice { .. } | UsTwice { .. });
-                if !passes && !self.is_copy(node) && !self.is_copy(peer) {
+                if !passes && !self.is_clone(node) && !self.is_clone(peer) {
                     self.violate(format!("node {}: {turned_away}", node + 1));
                 }
                 self.end_session(node, peer, true);
@@ -303,7 +303,7 @@ impl World {
         }
     }
 
-    fn tell_company(&mut self, node: usize) {
+    fn send_company(&mut self, node: usize) {
         let company: Vec<_> = self.machines[node].starts.company().collect();
         for (to, message_batch) in company {
             let at = |machine: &usize| {

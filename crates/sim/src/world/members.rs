@@ -5,7 +5,7 @@ use super::{What, World};
 use crate::machine::{End, Input};
 use crate::manual::Cue;
 use crate::queue::{Micros, SECOND};
-use crate::trace::Told;
+use crate::trace::NoteKind;
 use quorate_base::ids::NodeId;
 use quorate_drivers::membership::{Answer, Call, Here, MembershipDriver, Notice};
 use quorate_node::cluster::ClusterMap;
@@ -108,14 +108,14 @@ impl World {
     /// Stops a removed node.
     fn leave(&mut self, node: usize) {
         let now = self.now;
-        self.trace.tell(now, || Told::Node { node, what: "removed from the cluster".into() });
+        self.trace.record(now, || NoteKind::Node { node, what: "removed from the cluster".into() });
         self.machines[node].removed = true;
         self.stop(node, End::Killed, SECOND);
     }
 
     /// Has every node announce its address to all running nodes, as it does to unlinked peers. This
     /// is how a node learns that it was removed while unreachable.
-    pub(super) fn say_where(&mut self) {
+    pub(super) fn announce_addresses(&mut self) {
         for (node, peer) in self.shape.pairs() {
             let machine = &self.machines[node];
             let driver = machine.process.as_ref().and_then(|process| process.membership.as_ref());

@@ -11,7 +11,7 @@ const ENDING_MAX: Micros = 60 * SECOND;
 
 impl World {
     /// Reports the cluster's state to the load before one of its clients acts.
-    pub(super) fn tell_conditions(&mut self) {
+    pub(super) fn report_conditions(&mut self) {
         if self.clients.load.sequential().is_none() {
             return;
         }

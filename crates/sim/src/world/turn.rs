@@ -8,7 +8,7 @@ use crate::machine::Input;
 use crate::manual::Cue;
 use crate::queue::Micros;
 use crate::store;
-use crate::trace::{Told, shorten};
+use crate::trace::{NoteKind, shorten};
 use quorate_node::{ConnId, Effect, Event, Time, WorkerId};
 
 /// The most inputs of one turn.
@@ -141,7 +141,7 @@ impl World {
                 if self.shape.gateway == Some(node) && bytes[0] != b'-' {
                     *self.happened.entry("replies from a gateway").or_default() += 1;
                 }
-                self.trace.tell(now, || Told::Client {
+                self.trace.record(now, || NoteKind::Client {
                     client,
                     node,
                     reply: true,
@@ -150,15 +150,15 @@ impl World {
                 if self.clients.is_at(client, conn) {
                     self.watch_replies(node, client, &bytes);
                 }
-                self.tell_client(client, conn, ToClient::Bytes(bytes));
+                self.send_if_connected(client, conn, ToClient::Bytes(bytes));
             }
             Effect::Close { conn } | Effect::CutOff { conn } => {
                 let Some((client, at)) = process.conns.remove(&conn) else { return };
-                self.tell_client(client, conn, ToClient::Closed);
+                self.send_if_connected(client, conn, ToClient::Closed);
                 self.deliver(node, at, Input::Disconnected(conn));
             }
             Effect::Persist(frame) => {
-                if self.is_judged(node)
+                if self.checks_agreement(node)
                     && let Err(what) = self.agreement.on_persist(node, life, &frame.records)
                 {
                     self.violate(what);
@@ -166,7 +166,7 @@ impl World {
                 self.ask_journal(node, journal::Request::Append { worker, frame });
             }
             Effect::Flush(flush) => {
-                if self.is_judged(node)
+                if self.checks_agreement(node)
                     && let Err(what) = self.agreement.on_flush(node, &flush)
                 {
                     self.violate(what);
@@ -182,7 +182,7 @@ impl World {
                 }
             }
             Effect::Shard(event) => {
-                self.trace.tell(now, || Told::Shard { node, event });
+                self.trace.record(now, || NoteKind::Shard { node, event });
                 self.cue(Cue::Effect { node, worker, effect });
             }
             Effect::Observe { job } if self.cues.is_none() => {
@@ -241,16 +241,16 @@ impl World {
         }
     }
 
-    fn tell_client(&mut self, client: usize, conn: ConnId, what: ToClient) {
-        if self.is_staged() || self.clients.is_at(client, conn) {
+    fn send_if_connected(&mut self, client: usize, conn: ConnId, what: ToClient) {
+        if self.is_manual() || self.clients.is_at(client, conn) {
             self.send_to_client(client, conn, what, self.now);
         }
     }
 
     /// Whether a machine's log is checked for agreement. The check keeps every entry, which is too
     /// much for a manual cluster that runs for days.
-    fn is_judged(&self, node: usize) -> bool {
-        !self.is_copy(node) && !self.is_staged()
+    fn checks_agreement(&self, node: usize) -> bool {
+        !self.is_clone(node) && !self.is_manual()
     }
 }
 

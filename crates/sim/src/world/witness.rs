@@ -46,7 +46,7 @@ impl Witness {
 
     /// Records the writes that a turn journals.
     fn on_turn(&mut self, node: usize, effects: &[Effect]) {
-        let has_told = |shard, kind| {
+        let has_reported = |shard, kind| {
             let is_it = |it: &ShardEvent| it.shard == shard && it.kind == kind;
             effects.iter().any(|effect| matches!(effect, Effect::Shard(event) if is_it(event)))
         };
@@ -54,7 +54,7 @@ impl Witness {
             let Effect::Persist(frame) = effect else { continue };
             for record in &frame.records {
                 let Body::Entry(entry) = &record.body else { continue };
-                let adopts = has_told(record.shard, ShardEventKind::WritesAdopted);
+                let adopts = has_reported(record.shard, ShardEventKind::WritesAdopted);
                 for write in writes_in(&entry.payload) {
                     self.authors.entry(write).or_insert((node, record.shard));
                     if adopts {
@@ -117,14 +117,14 @@ impl World {
             let peer = peer.map_or(String::new(), |peer| format!(" (node {peer})"));
             format!("shard {shard}: {}{peer}", kind.text())
         };
-        let has_room = self.shape.knobs.backlog_bytes == BACKLOG_BYTES;
+        let has_large_backlog = self.shape.knobs.backlog_bytes == BACKLOG_BYTES;
         let name = match kind {
             ShardEventKind::ReplicaDiffers => {
                 return self.violate(format!("node {} reports divergence in {}", node + 1, what()));
             }
             // The backlog is not full, so a replica has lost batches that it had sent, or has sent
             // a malformed one.
-            ShardEventKind::ReplicaRetired if has_room => {
+            ShardEventKind::ReplicaRetired if has_large_backlog => {
                 return self.violate(format!(
                     "the backlog is not full, but node {} reports for {}",
                     node + 1,

@@ -40,7 +40,7 @@ fn a_cache_evicts_the_keys_of_a_migration_that_ends_with_the_run() {
 
 #[test]
 #[ignore = "long"]
-fn copies_keep_their_promises() {
+fn replicas_keep_their_guarantees() {
     let mut stats = Stats::default();
     (0..20).for_each(|seed| stats.add(&run_sound(seed, &options())));
     assert!(stats.tally.acknowledged > 5_000, "{stats:?}");
@@ -60,7 +60,7 @@ fn copies_keep_their_promises() {
 
 #[test]
 #[ignore = "long"]
-fn new_copies_are_not_retired_one_after_the_other_for_a_full_backlog() {
+fn a_full_backlog_does_not_retire_each_new_replica_in_turn() {
     run_sound(13, &options());
 }
 

@@ -131,7 +131,7 @@ fn a_minority_serves_the_eventual_space_only() {
 }
 
 #[test]
-fn the_naive_model_loses_the_updates_that_copies_merge() {
+fn the_naive_model_loses_the_updates_that_crdts_merge() {
     let reports = reports("merge", &plain());
     for report in &reports {
         let (model, here) = (column(report, "naive model"), column(report, "Quorate"));
@@ -158,7 +158,7 @@ fn only_paxos_elects_a_hub_with_an_old_log() {
 }
 
 #[test]
-fn a_leader_hands_over_if_its_disk_is_slow_enough() {
+fn a_slow_enough_disk_causes_a_leadership_transfer() {
     for report in reports("gray", &plain()) {
         assert!(when(&report, "heartbeats") < when(&report, "to take over"));
         assert!(when(&report, "wins the election") < when(&report, "recovers"));

@@ -110,7 +110,7 @@ fn clusters_keep_their_promises() {
 
 #[test]
 #[ignore = "long"]
-fn copies_of_nodes_that_start_beside_them_are_not_noticed() {
+fn cloned_nodes_do_not_affect_the_cluster() {
     let kinds = vec![Kind::Crash, Kind::Pause, Kind::Partition];
     let (nodes, faults_us) = (Some(3), 15 * SECOND);
     let options =
@@ -170,7 +170,7 @@ fn nodes_without_data_serve_and_older_ones_are_upgraded_while_a_cluster_grows() 
 
 #[test]
 #[ignore = "long"]
-fn what_is_left_of_a_cluster_goes_on_with_all_that_was_acknowledged() {
+fn recovery_from_quorum_loss_keeps_acknowledged_writes() {
     let options = Options { grows: true, faults_us: 5 * SECOND, ..Options::default() };
     let mut stats = Stats::default();
     for seed in [6, 8, 16] {
@@ -460,7 +460,7 @@ fn a_backup_is_made_however_small_the_pieces_of_the_run_were() {
 
 #[test]
 #[ignore = "long"]
-fn by_the_rule_of_paxos_more_is_served_in_partial_partitions() {
+fn paxos_serves_more_than_raft_in_partial_partitions() {
     let served = |rule| {
         let (nodes, kinds, load) = (Some(5), vec![Kind::Partial], Some("counters"));
         let options = Options { nodes, kinds, load, elections: Some(rule), ..Options::default() };

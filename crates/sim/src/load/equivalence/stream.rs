@@ -293,7 +293,7 @@ impl Stream {
             return Ok(Fate::Refused);
         }
         let fate = match Answer::from(reply.clone()) {
-            _ if call.is(SCRIPTS) && tells_of_full_disk(&reply) => Fate::Partial,
+            _ if call.is(SCRIPTS) && reports_full_disk(&reply) => Fate::Partial,
             // The reference aborts transactions too.
             Answer::Refused if !is_aborted(&reply) => Fate::Refused,
             Answer::Unknown(id) => {
@@ -460,12 +460,12 @@ impl Stream {
     }
 }
 
-fn tells_of_full_disk(reply: &Value) -> bool {
+fn reports_full_disk(reply: &Value) -> bool {
     match reply {
         Value::Error(text) => text.starts_with("MISCONF") && text.contains(" script: "),
         _ => members(Some(reply)).iter().any(|member| match member {
             Value::Error(text) => text.starts_with("MISCONF"),
-            _ => tells_of_full_disk(member),
+            _ => reports_full_disk(member),
         }),
     }
 }
