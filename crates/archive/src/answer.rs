@@ -1,10 +1,10 @@
-//! What nodes answer to `QUORATE ARCHIVE`, as bytes in a bulk string.
+//! Replies to `QUORATE ARCHIVE`, each encoded in a bulk string.
 //!
 //! ```text
 //! about    ( field varint │ bytes ) …          unknown fields are skipped
-//! log      0 │ term │ commit │ size + 1 │ count × ( moment │ index ) │ entries   1 gone  2 later  3 other
+//! log      0 │ term │ commit │ size + 1 │ count × ( marker │ index ) │ entries   1 gone  2 later  3 other
 //! table    0 │ applied │ term │ keys │ more u8 │ next key │ pairs     1 gone      2 later
-//! unshared copy │ more u8 │ batch …
+//! unshared replica │ more u8 │ batch …
 //! ```
 //!
 //! Numbers are varints; byte strings carry a varint length.
@@ -13,102 +13,102 @@ use crate::record::{self, Checkpoint, Entry};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::{Index, Millis, ShardId, SpaceId, Term};
 
-/// What is archived: a node that stands alone, or a cluster.
+/// Describes the standalone node or cluster being archived.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct About {
     /// The id of the cluster, or of the node's data directory.
     pub cluster: u64,
-    /// What people call it; empty for a node that stands alone.
+    /// The cluster's name; empty for a standalone node.
     pub name: String,
-    /// Keys the place hash.
+    /// The seed of the place hash.
     pub seed: u64,
-    /// Of the cluster map; 0 for a node that stands alone.
+    /// The version of the cluster map; 0 for a standalone node.
     pub version: u64,
-    /// The shard that has the cluster map; none for a node that stands alone.
+    /// The shard that stores the cluster map; `None` for a standalone node.
     pub meta: Option<ShardId>,
     /// The release of the node that answered.
     pub release: String,
-    /// A node that stands alone has used databases beside 0.
+    /// Whether a standalone node has used databases other than 0.
     pub databases: bool,
-    /// The spaces of a node that stands alone, which are in no shard; empty for a cluster.
+    /// A standalone node's spaces, which no shard records; empty for a cluster.
     pub spaces: Vec<SpaceAbout>,
     /// All shards in use, ascending.
     pub shards: Vec<ShardId>,
-    /// The cluster map, as nodes encode it; empty for a node that stands alone. It has secrets.
+    /// The encoded cluster map, which contains secrets; empty for a standalone node.
     pub map: Vec<u8>,
 }
 
-/// A space of a node that stands alone.
+/// A space of a standalone node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SpaceAbout {
-    /// Its id.
+    /// The space's id.
     pub id: SpaceId,
-    /// What people call it.
+    /// The space's name.
     pub name: String,
-    /// Of its keys.
+    /// The key prefix.
     pub prefix: Vec<u8>,
-    /// Its first shard; the others follow.
+    /// The first of its consecutive shards.
     pub first_shard: ShardId,
-    /// How many it has.
+    /// The number of shards.
     pub shards: u32,
-    /// It is an eventual space.
+    /// Whether the space is eventual.
     pub eventual: bool,
 }
 
-/// How a shard's log goes on.
+/// The reply to a request for a shard's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogAnswer {
-    /// The shard has a leader, which says this.
+    /// The leader's state and next entries.
     Here {
-        /// In which it leads.
+        /// The leader's term.
         term: Term,
-        /// How much is committed.
+        /// The commit index.
         commit: Index,
-        /// About how many bytes the shard would take in memory, if that is known.
+        /// The shard's estimated size in memory, in bytes, if known.
         size: Option<u64>,
-        /// The last moments that it heard of while it led, ascending, and how far the log had come
-        /// when it did.
+        /// The latest markers that this leader received, ascending, each with the log's last index
+        /// at that time.
         moments: Vec<(Millis, Index)>,
-        /// Committed entries behind what was asked for, without gaps; not always all.
+        /// Consecutive committed entries after the requested index. More may remain.
         entries: Vec<Entry>,
     },
-    /// What was asked for is not in memory any more: the shard has to be copied anew.
+    /// The requested entries are no longer in memory: the table must be copied again.
     Gone,
-    /// Ask again soon.
+    /// Retry soon.
     Later,
-    /// The log has not come so far, or by another way: an older data directory was put back, or a crash
-    /// has taken back what was not on disk yet.
+    /// The log is shorter than the archiver's or has diverged: an older data directory was
+    /// restored, or a crash lost unsynced entries.
     Other,
 }
 
-/// How the copy of a shard's table goes on.
+/// The reply to a request for a piece of a shard's table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TableAnswer {
-    /// A piece.
+    /// The next piece.
     Piece {
-        /// What the whole copy contains.
+        /// The checkpoint of the whole table copy.
         mark: Checkpoint,
-        /// Where to go on; none if this was the last.
+        /// The key at which to continue; `None` for the last piece.
         next: Option<Vec<u8>>,
-        /// Ascending.
+        /// Keys and values, in key order.
         pairs: Vec<(Vec<u8>, Vec<u8>)>,
-        /// Its worker has served clients since the piece before.
+        /// Whether the worker has served clients since the previous piece.
         is_busy: bool,
     },
-    /// The copy was given up: begin anew.
+    /// The node abandoned this table copy: start over.
     Gone,
-    /// Ask again soon.
+    /// Retry soon.
     Later,
 }
 
-/// What the copy of an eventual shard has that an archiver lacks.
+/// The batches that a replica of an eventual shard has and the archiver lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnsharedAnswer {
-    /// The number of that copy.
+    /// The replica's number.
     pub copy: u16,
-    /// These are not all.
+    /// Whether more batches remain.
     pub has_more: bool,
-    /// In a causal order.
+    /// The batches, in causal order.
     pub batches: Vec<Vec<u8>>,
 }
 
@@ -121,7 +121,7 @@ const MORE: u8 = 1;
 const BUSY: u8 = 2;
 
 impl About {
-    /// As bytes.
+    /// Encodes the description.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         let mut put = |field, value: &[u8]| {
@@ -158,7 +158,7 @@ impl About {
         out
     }
 
-    /// `None` if it makes no sense.
+    /// Returns `None` if `bytes` is malformed.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (mut about, mut reader) = (Self::default(), Reader::new(bytes));
         let text = |value: &[u8]| String::from_utf8(value.to_vec()).ok();
@@ -195,7 +195,7 @@ impl About {
 }
 
 impl LogAnswer {
-    /// As bytes.
+    /// Encodes the reply.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         match self {
@@ -218,7 +218,7 @@ impl LogAnswer {
         out
     }
 
-    /// `None` if it makes no sense.
+    /// Returns `None` if `bytes` is malformed.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(bytes);
         Some(match reader.u8()? {
@@ -239,7 +239,7 @@ impl LogAnswer {
 }
 
 impl TableAnswer {
-    /// As bytes.
+    /// Encodes the reply.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         match self {
@@ -257,7 +257,7 @@ impl TableAnswer {
         out
     }
 
-    /// `None` if it makes no sense.
+    /// Returns `None` if `bytes` is malformed.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(bytes);
         Some(match reader.u8()? {
@@ -275,7 +275,7 @@ impl TableAnswer {
 }
 
 impl UnsharedAnswer {
-    /// As bytes.
+    /// Encodes the reply.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         put_varint(&mut out, u64::from(self.copy));
@@ -284,7 +284,7 @@ impl UnsharedAnswer {
         out
     }
 
-    /// `None` if it makes no sense.
+    /// Returns `None` if `bytes` is malformed.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(bytes);
         let (copy, has_more) = (reader.varint()?.try_into().ok()?, reader.u8()? != 0);

@@ -1,13 +1,13 @@
-//! The archiver: what to ask the nodes next, and what to keep of their answers.
+//! The archiver: decides what to request from the nodes and turns their replies into records.
 //!
-//! It copies the table of each shard once, while it follows the shard's log from before that copy. Now
-//! and then it makes a *cut*, a moment of all shards:
+//! It copies each shard's table and follows the shard's log from before that copy. Periodically it
+//! takes a *consistent cut* of all shards, using a marker:
 //!
 //! ```text
 //!  archiver                          nodes
 //!   │ about: which shards are there?   │ the cluster map, version 7
-//!   │ moment 12:00:07                  │ each worker tells all others before it tells them anything
-//!   ├─────────────────────────────────▶│ else, and notes how far the logs have come that it leads
+//!   │ marker 12:00:07                  │ each worker forwards it to the others ahead of any other
+//!   ├─────────────────────────────────▶│ message, and records the last index of each log it leads
 //!   │ log of each shard                │
 //!   │◀─────────────────────────────────┤ term 3, entries …, and at 12:00:07 it ended at 512
 //!   │ log of each shard, once more     │ still term 3
@@ -15,90 +15,90 @@
 //!   │ cut: each shard up to its end    │
 //! ```
 //!
-//! # Why a cut has no half transaction
+//! # Why a cut never splits a transaction
 //!
-//! Say that entry `e` lies behind the end of its shard, and had an effect `f` on another shard. The
-//! leader of `e` knew of the moment when it proposed `e`, because it led from before the moment until
-//! all ends were known: its term says so. So every message that `e` caused went out behind the news of
-//! the moment, and so did the messages that these caused. Whoever proposed `f` therefore knew as well,
-//! and `f` lies behind the end of its shard too. What a cut has is what a power failure of all nodes
-//! could have left, and nodes know how to go on from there.
+//! Suppose entry `e` lies after the cut and caused entry `f` in another shard. The leader of `e`
+//! had seen the marker when it proposed `e`: its unchanged term shows that it led from before the
+//! marker until all ends were known. Every message that `e` caused, directly or not, was therefore
+//! sent after the marker. So the proposer of `f` had seen the marker too, and `f` also lies after
+//! the cut. A cut is thus a state that a power failure of all nodes could have left, and nodes can
+//! recover from it.
 //!
-//! A table is copied anew when the log behind its copy has become long: who restores it goes through
-//! that.
+//! A table is copied again once the log after it has grown long, because a restore replays that
+//! log.
 //!
-//! Where another replica takes the lead meanwhile, or the cluster map changes, there is no cut, and the
-//! next one is tried soon. Clients are no part of this: one that writes at two nodes within the time
-//! that a message takes may find only its second write before the cut.
+//! If a leader or the cluster map changes during a cut, the cut is abandoned and soon retried.
+//! Clients do not carry markers: one that writes to two nodes within a message delay may find only
+//! its second write in the cut.
 
 use crate::answer::{About, LogAnswer, TableAnswer};
 use crate::record::{Cut, Record};
 use quorate_base::{Index, Millis, ShardId, Term};
 use std::collections::BTreeMap;
 
-/// Tables that are copied at the same time: nodes keep their files for so long.
+/// Tables copied concurrently; nodes pin their files meanwhile.
 /// At the bound: the next waits.
 const COPIES_MAX: usize = 4;
 
-/// How soon a shard is asked again that could not answer.
+/// Delay before retrying a shard that could not reply.
 const LATER_MS: Millis = 20;
 
-/// How soon a log is asked again that had much to say, something, or nothing.
+/// Delay before polling a log again after a large, a small or an empty reply.
 const PAUSES_MS: [Millis; 3] = [0, 200, 1_000];
 
-/// So many bytes of entries are much.
+/// A reply with this many bytes of entries counts as large.
 const MUCH_BYTES: usize = 256 << 10;
 
-/// A shard is copied anew when the log behind its copy has as many bytes as its table, and so many.
+/// A table is copied again once the log after it reaches both the table's size and this minimum.
 const LOG_BYTES_MIN: u64 = 16 << 20;
 
-/// And after so long, if there is anything behind its copy: nobody could delete an old log otherwise.
+/// A changed table is also copied again at this age, so that old logs can be deleted.
 const COPY_MS_MAX: Millis = 24 * 3_600 * 1_000;
 
-/// Cuts are at least so far apart for each shard that there is: each is asked several times.
+/// Minimum interval between cuts, per shard: a cut queries every shard several times.
 const CUT_MS_PER_SHARD: Millis = 10;
 
-/// A cut that is not complete after so long is given up, and the next one is tried.
+/// Timeout of a cut.
 const CUT_MS: Millis = 5_000;
 
-/// The next one is tried so soon.
+/// Delay before retrying an abandoned cut.
 const AGAIN_MS: Millis = 500;
 
-/// Copies of fewer bytes say little of how large other tables are.
+/// Damps the size estimate: tables smaller than this are a poor sample.
 const SAMPLE_BYTES: f64 = 65_536.0;
 
-/// A question to the nodes, `QUORATE ARCHIVE …`. Whichever node is asked passes it on.
+/// A `QUORATE ARCHIVE …` request. Any node accepts it and forwards it as needed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ask {
-    /// What there is.
+    /// Requests the description of the node or cluster.
     About,
-    /// It is so late.
+    /// Announces a marker.
     Moment {
-        /// By the archiver's clock.
+        /// The time on the archiver's clock.
         time: Millis,
-        /// Up to when its backup has everything; 0 for nothing yet.
+        /// The time up to which the backup is complete; 0 if there is none yet.
         backed_up: Millis,
     },
-    /// The entries of a log, if the archiver has it up to some index.
+    /// Requests log entries.
     Log {
-        /// Whose.
+        /// The shard to read.
         shard: ShardId,
-        /// Up to where it has everything, and the term of that entry or 0; none yet.
+        /// The index and term (0 if unknown) of the last archived entry; `None` at first.
         after: Option<(Index, Term)>,
     },
-    /// A piece of a table.
+    /// Requests a piece of a table.
     Table {
-        /// Whose.
+        /// The shard to read.
         shard: ShardId,
-        /// What the table must have at least.
+        /// The table must contain the log at least up to this index.
         since: Index,
-        /// Where the piece begins.
+        /// The key at which the piece starts.
         from: Vec<u8>,
     },
 }
 
 impl Ask {
-    /// The command, as the archiver with this id sends it.
+    /// Returns the command to send for the archiver with this id.
     pub fn command(&self, archiver: u64) -> Vec<Vec<u8>> {
         let text = |number: u64| number.to_string().into_bytes();
         let mut command: Vec<Vec<u8>> = vec![b"QUORATE".into(), b"ARCHIVE".into()];
@@ -120,74 +120,74 @@ impl Ask {
     }
 }
 
-/// See the module.
+/// The sans-IO state machine that drives a backup.
 #[derive(Debug)]
 pub struct Archiver {
     every_ms: Millis,
     about: About,
     shards: BTreeMap<ShardId, Shard>,
     phase: Phase,
-    /// When the phase goes on, or is given up.
+    /// The deadline of the current phase.
     until: Millis,
-    /// A question that concerns no single shard is under way.
+    /// An `About` or marker request is in flight.
     is_asked: bool,
-    /// Up to when everything is kept.
+    /// The time of the last cut stored in the repository.
     backed_up: Millis,
     progress: Progress,
 }
 
-/// How far an archiver is.
+/// An archiver's progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Shards whose tables are copied.
+    /// The number of shards whose table has been copied.
     pub copied: usize,
-    /// All shards.
+    /// The total number of shards.
     pub shards: usize,
     /// Bytes of tables and logs so far.
     pub bytes: u64,
-    /// About how many bytes of tables are still to be copied, once the nodes have told their sizes.
+    /// Estimated table bytes left to copy, once the nodes have reported their sizes.
     pub bytes_left: Option<u64>,
-    /// Shards that had to be copied anew, because their logs had gone on without the archiver.
+    /// How often a table had to be copied again because the archiver fell behind its log.
     pub gaps: u64,
-    /// These are not the logs that the archiver followed before: nothing may be added to that backup.
+    /// The logs have diverged from those archived earlier, so that backup must not be extended.
     pub is_other: bool,
     /// The last piece of a table came from a worker that serves clients.
     pub is_busy: bool,
-    /// When the last cut was.
+    /// The time of the last cut.
     pub cut: Option<Millis>,
 }
 
-/// Where a shard stands.
+/// The archiving state of one shard.
 #[derive(Clone, Debug, Default)]
 struct Shard {
-    /// The number of the copy that counts.
+    /// The number of the current table copy.
     copy: u64,
-    /// Its log is here from behind this index on.
+    /// The log is archived from just after this index.
     since: Option<Index>,
-    /// And up to this one.
+    /// The last archived index.
     after: Index,
     /// The term of that entry, 0 if it is not known.
     after_term: Term,
-    /// The term in which it was led when it last answered.
+    /// The leader's term in the last reply.
     term: Term,
-    /// One copy of it is complete.
+    /// At least one table copy is complete.
     has_copy: bool,
-    /// What its leader says that it takes in memory.
+    /// The size in memory, as the leader reports it.
     size: Option<u64>,
-    /// When the last copy was, and what it and the log behind it take.
+    /// The time of the last table copy, its size, and the size of the log after it.
     copied_at: Millis,
     table_bytes: u64,
     log_bytes: u64,
     table: Table,
     log_asked: bool,
-    /// It was asked when all ends were known.
+    /// The pending log request was sent after all ends were known.
     proves: bool,
-    /// Nothing of its log is wanted before.
+    /// When to poll the log next.
     log_at: Millis,
-    /// Of the cut under way: the term in which it was led before, and its end.
+    /// For the current cut: the leader's term before the marker, and the shard's end index.
     led_in: Term,
     end: Option<Index>,
-    /// It has answered in that term since all ends are known.
+    /// The leader has replied in that term after all ends were known.
     is_proven: bool,
 }
 
@@ -209,7 +209,7 @@ impl Shard {
 enum Table {
     #[default]
     Missing,
-    /// The piece of this number begins here.
+    /// Piece `number` is next and starts at key `from`.
     Copying {
         number: u64,
         from: Vec<u8>,
@@ -221,22 +221,22 @@ enum Table {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Until the next cut.
+    /// Waiting for the next cut.
     Resting,
-    /// Which shards are there?
+    /// Fetching the list of shards.
     Looking,
-    /// The moment is to be told.
+    /// Sending the marker.
     Beginning,
-    /// All ends are wanted.
+    /// Collecting each shard's end index.
     Ending(Millis),
-    /// They are known; the leaders must still be the same.
+    /// Verifying that no leader has changed.
     Proving(Millis),
-    /// So must the cluster map.
+    /// Verifying that the cluster map has not changed.
     Checking(Millis),
 }
 
 impl Archiver {
-    /// One that has nothing yet, and makes a cut so often.
+    /// Creates an archiver for a new backup, with a cut every `every_ms`.
     pub fn new(every_ms: Millis) -> Self {
         Self {
             every_ms,
@@ -250,8 +250,8 @@ impl Archiver {
         }
     }
 
-    /// One that goes on where another one ended at `now`: of these shards it had everything up to an
-    /// index, an entry of this term or, if that is not known, of term 0.
+    /// Creates an archiver that continues a backup. `ends` has the index and term (0 if unknown) of
+    /// each shard's last archived entry.
     pub fn resume(now: Millis, every_ms: Millis, ends: &BTreeMap<ShardId, (Index, Term)>) -> Self {
         let shard = |(&shard, &(after, after_term)): (&ShardId, &(Index, Term))| {
             let table = Table::Copied;
@@ -265,7 +265,7 @@ impl Archiver {
         Self { shards, ..Self::new(every_ms) }
     }
 
-    /// The copy of a shard was lost on its way to where it is to be kept. Another one begins at `at`.
+    /// Restarts, at time `at`, a table copy that did not reach the repository.
     pub fn copy_again(&mut self, shard: ShardId, at: Millis) {
         if let Some(shard) = self.shards.get_mut(&shard) {
             shard.copy += 1;
@@ -282,23 +282,23 @@ impl Archiver {
         }
     }
 
-    /// Everything up to a cut is where it is to be kept. The nodes are told, to show it.
+    /// Records that everything up to `cut` is in the repository. Nodes show this in their status.
     pub fn has_kept(&mut self, cut: Millis) {
         self.backed_up = cut;
     }
 
-    /// How far it is.
+    /// Returns the current progress.
     pub fn progress(&self) -> Progress {
         let copied = self.shards.values().filter(|shard| shard.has_copy).count();
         let (shards, bytes_left) = (self.shards.len(), self.bytes_left());
         Progress { copied, shards, bytes_left, ..self.progress.clone() }
     }
 
-    /// Tables are smaller or larger than shards are in memory. Those that are copied show by how much.
+    /// Scales the remaining shards' sizes in memory by the ratio seen in the tables copied so far.
     fn bytes_left(&self) -> Option<u64> {
         let (mut tables, mut sizes) = (SAMPLE_BYTES, SAMPLE_BYTES);
         for shard in self.shards.values().filter(|shard| shard.table == Table::Copied) {
-            // Of a backup that was resumed it is not known what they took.
+            // Table sizes are unknown in a resumed backup.
             if let Some(size) = shard.size.filter(|_| shard.table_bytes > 0) {
                 tables += shard.table_bytes as f64;
                 sizes += size as f64;
@@ -312,8 +312,8 @@ impl Archiver {
         missing.try_fold(0, |sum: u64, shard| Some(sum.saturating_add(left(shard)?)))
     }
 
-    /// What to ask now, one question after the other. Tables are left out while the archiver is not to
-    /// read so fast.
+    /// Returns the next request that is due. With `copies` false no tables are requested, which
+    /// lets the caller limit the read rate.
     pub fn next(&mut self, now: Millis, copies: bool) -> Option<Ask> {
         if matches!(self.phase, Phase::Ending(_) | Phase::Proving(_)) && now >= self.until {
             self.give_up(now);
@@ -349,7 +349,8 @@ impl Archiver {
     fn next_table(&mut self, now: Millis) -> Option<Ask> {
         let under_way = |shard: &&Shard| matches!(shard.table, Table::Copying { .. });
         let mut count = self.shards.values().filter(under_way).count();
-        // Where logs grow faster than tables are read, the first shards would take all turns otherwise.
+        // Renew in rounds. Otherwise the first shards starve the rest when logs grow faster than
+        // tables are read.
         let is_due = |shard: &Shard| shard.table == Table::Missing || !shard.has_copy;
         if !self.shards.values().any(is_due) {
             let is_old =
@@ -374,7 +375,7 @@ impl Archiver {
         None
     }
 
-    /// When there may be something to ask again, if nothing is answered before.
+    /// Returns when the next request may be due, unless a reply arrives first.
     pub fn next_at(&self) -> Millis {
         let logs = self.shards.values().filter(|shard| !shard.log_asked).map(|shard| shard.log_at);
         let tables = self.shards.values().filter_map(|shard| match shard.table {
@@ -388,8 +389,8 @@ impl Archiver {
         logs.chain(tables).chain(phase).min().unwrap_or(self.until)
     }
 
-    /// A question was answered; what is to be kept is appended to `records`. Questions without an
-    /// answer that makes sense are asked again.
+    /// Handles the reply to `ask` and appends the records to store. A request with a missing or
+    /// malformed reply is retried.
     pub fn on_answer(
         &mut self,
         now: Millis,
@@ -479,7 +480,7 @@ impl Archiver {
             }
         };
         shard.term = new_term;
-        // What was asked before a gap may come behind it.
+        // A reply to a request from before a gap may arrive after it.
         let entries: Vec<_> =
             entries.into_iter().filter(|entry| entry.index > shard.after).collect();
         let bytes: usize = entries.iter().map(|entry| entry.payload.len()).sum();
@@ -566,7 +567,7 @@ impl Archiver {
         }
     }
 
-    /// There will be no cut of this moment.
+    /// Abandons the current cut.
     fn give_up(&mut self, now: Millis) {
         if self.phase != Phase::Resting {
             self.rest(now + AGAIN_MS);

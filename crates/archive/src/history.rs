@@ -22,7 +22,7 @@ const RANGES_MAX: usize = 4_096;
 /// a snapshot of its virtual machine.
 const PAUSE_MS: Millis = 15_000;
 
-/// See the module.
+/// The ranges of markers seen, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
     ranges: VecDeque<(Millis, Millis)>,
@@ -51,13 +51,13 @@ impl History {
         self.ranges.iter().any(|(first, last)| (*first..=*last).contains(&marker))
     }
 
-    /// The encoded history, if it has changed since the last call.
+    /// Returns the encoded history, if it has changed since the last call.
     #[inline]
     pub fn take_change(&mut self) -> Option<Vec<u8>> {
         std::mem::take(&mut self.is_changed).then(|| self.encode())
     }
 
-    /// As bytes.
+    /// Encodes the history.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![FORMAT];
         for (first, last) in &self.ranges {
@@ -67,7 +67,7 @@ impl History {
         out
     }
 
-    /// `None` if the bytes are malformed or of a later format.
+    /// Returns `None` if the bytes are malformed or of a later format.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(bytes.strip_prefix(&[FORMAT])?);
         let mut history = Self::default();

@@ -1,17 +1,17 @@
-//! Backups of a running node or cluster: what an archiver asks the nodes, and what it keeps.
+//! Backups of a running node or cluster: the archiver's protocol and records.
 //!
 //! The archiver is a client. It copies the table of each shard and follows its log, so that nodes
-//! neither write nor wait for a backup. What it keeps is a list of [`Record`]s:
+//! neither write nor wait for a backup. Its output is a list of [`Record`]s:
 //!
 //! ```text
-//! Table    a piece of the table of a shard as of an index      together: copies of all shards
-//! Log      entries of a shard's log behind it
-//! Unshared what other copies of an eventual shard have
-//! Cut      a moment: for each shard the index up to which the log had come
+//! Table    a piece of a shard's table as of a checkpoint
+//! Log      entries of the shard's log after that checkpoint
+//! Unshared batches from other replicas of an eventual shard
+//! Cut      a consistent cut: each shard's last index at a point in time
 //! ```
 //!
-//! Whoever has a copy of each shard and the entries up to a cut has what a power failure of all nodes
-//! at that moment would have left.
+//! The tables and the entries up to a cut form the state that a power failure of all nodes would
+//! have left at that time.
 
 mod answer;
 mod archiver;

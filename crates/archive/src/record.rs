@@ -1,56 +1,56 @@
-//! What an archive consists of.
+//! The records of an archive.
 //!
 //! ```text
 //! record     length varint │ kind u8 │ …
 //! 1 TABLE    shard │ copy │ number │ applied │ term │ keys │ last u8 │ ( key │ value ) …
 //! 2 LOG      shard │ ( index │ term │ payload ) …
 //! 3 CUT      time │ about │ ( shard │ index ) …
-//! 4 UNSHARED shard │ copy │ batch …
+//! 4 UNSHARED shard │ replica │ batch …
 //! ```
 //!
-//! Numbers are varints; byte strings carry a varint length. Kinds of later releases are refused: what
-//! they say may matter.
+//! Numbers are varints; byte strings carry a varint length. Unknown kinds from later releases are
+//! rejected, since skipping them could lose data.
 
 use crate::About;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::{Index, Millis, ShardId, Term};
 use std::collections::BTreeMap;
 
-/// See the module.
+/// One record of an archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
     /// A piece of the copy of a shard's table.
     Table {
-        /// Of which shard.
+        /// The table's shard.
         shard: ShardId,
-        /// Which copy of it: a later one has a higher number.
+        /// The number of the table copy; later copies have higher numbers.
         copy: u64,
-        /// Which piece, from 0.
+        /// The number of the piece, from 0.
         number: u64,
-        /// What the whole copy contains.
+        /// The checkpoint of the whole table copy.
         mark: Checkpoint,
-        /// None follows.
+        /// Whether this is the last piece.
         last: bool,
-        /// Ascending.
+        /// Keys and values, in key order.
         pairs: Vec<(Vec<u8>, Vec<u8>)>,
     },
-    /// Committed entries of a shard's log, ascending. Some may be there twice.
+    /// Committed entries of a shard's log, ascending. Records may overlap.
     Log {
-        /// Of which shard.
+        /// The log's shard.
         shard: ShardId,
-        /// Without gaps.
+        /// Consecutive entries.
         entries: Vec<Entry>,
     },
-    /// Batches that another copy of an eventual shard has, and that the log may lack.
+    /// Batches from another replica of an eventual shard, which the log may lack.
     Unshared {
-        /// Of which shard.
+        /// The eventual shard.
         shard: ShardId,
-        /// The number of that copy.
+        /// The replica's number.
         copy: u16,
-        /// In a causal order.
+        /// The batches, in causal order.
         batches: Vec<Vec<u8>>,
     },
-    /// A moment to which one can go back.
+    /// A point in time that can be restored.
     Cut(Cut),
 }
 
@@ -65,35 +65,35 @@ pub struct Checkpoint {
     pub keys: u64,
 }
 
-/// A position of a log.
+/// A log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
-    /// Where it is.
+    /// The position in the log.
     pub index: Index,
-    /// When it was proposed.
+    /// The term in which the entry was proposed.
     pub term: Term,
-    /// The effects; empty for an entry of the log's own.
+    /// The effects; empty for the log's internal entries.
     pub payload: Vec<u8>,
 }
 
-/// A moment of all shards.
+/// A consistent cut of all shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cut {
-    /// When it was, by the archiver's clock.
+    /// The marker's time, on the archiver's clock.
     pub time: Millis,
-    /// What was archived.
+    /// The node or cluster at that time.
     pub about: About,
-    /// How far the log of each shard had come.
+    /// Each shard's last index in the cut.
     pub ends: BTreeMap<ShardId, Index>,
 }
 
 impl Record {
-    /// The moment that it is, if it is one.
+    /// Returns the cut, if this record is one.
     pub fn cut(&self) -> Option<&Cut> {
         if let Self::Cut(cut) = self { Some(cut) } else { None }
     }
 
-    /// Appends it to `out`.
+    /// Appends the encoded record to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let mut body = Vec::new();
         match self {
@@ -130,7 +130,7 @@ impl Record {
         put_bytes(out, &body);
     }
 
-    /// The next record; `None` if it makes no sense, or a later release wrote it.
+    /// Reads the next record. Returns `None` if it is malformed or of an unknown kind.
     pub fn decode(reader: &mut Reader<'_>) -> Option<Self> {
         let mut reader = Reader::new(reader.bytes()?);
         let reader = &mut reader;
@@ -173,7 +173,7 @@ pub(crate) fn put_pairs(out: &mut Vec<u8>, pairs: &[(Vec<u8>, Vec<u8>)]) {
     }
 }
 
-/// Pairs up to the end.
+/// Reads pairs to the end of the input.
 pub(crate) fn pairs(reader: &mut Reader<'_>) -> Option<Vec<(Vec<u8>, Vec<u8>)>> {
     let mut pairs = Vec::new();
     while !reader.is_empty() {
@@ -182,7 +182,7 @@ pub(crate) fn pairs(reader: &mut Reader<'_>) -> Option<Vec<(Vec<u8>, Vec<u8>)>> 
     Some(pairs)
 }
 
-/// Batches up to the end.
+/// Reads batches to the end of the input.
 pub(crate) fn batches(reader: &mut Reader<'_>) -> Option<Vec<Vec<u8>>> {
     let mut batches = Vec::new();
     while !reader.is_empty() {
@@ -199,7 +199,7 @@ pub(crate) fn put_entries(out: &mut Vec<u8>, entries: &[Entry]) {
     }
 }
 
-/// Entries up to the end.
+/// Reads entries to the end of the input.
 pub(crate) fn entries(reader: &mut Reader<'_>) -> Option<Vec<Entry>> {
     let mut entries = Vec::new();
     while !reader.is_empty() {

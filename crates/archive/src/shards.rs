@@ -1,4 +1,4 @@
-//! What a cut has of each shard, from records that are all in memory.
+//! Reconstructs the shards at a cut from records held in memory.
 
 use crate::{Checkpoint, Cut, Entry, Record};
 use quorate_base::ShardId;
@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 /// A shard as of a cut.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardAtCut {
-    /// What the copy of its table contains.
+    /// The checkpoint of the table copy.
     pub mark: Checkpoint,
-    /// The pairs of that copy, ascending.
+    /// The table's keys and values, in key order.
     pub pairs: Vec<(Vec<u8>, Vec<u8>)>,
-    /// What followed, up to the cut.
+    /// The entries from the checkpoint to the cut.
     pub entries: Vec<Entry>,
 }
 
-/// The shards of a cut, or what the records lack for it.
+/// Returns every shard as of `cut`, or an error that names what is missing.
 pub fn shards_at(records: &[Record], cut: &Cut) -> Result<BTreeMap<ShardId, ShardAtCut>, String> {
     let shard_at = |(&shard, &end)| Ok((shard, shard_at(records, shard, end)?));
     cut.ends.iter().map(shard_at).collect()

@@ -1,8 +1,8 @@
 //! The binary codec of journal records, log entries and stored values.
 //!
-//! Integers are little-endian of fixed width, or LEB128 varints; byte strings carry a
-//! varint length. Whoever decodes gets `None` for input that is too short or malformed,
-//! never a panic and never an allocation larger than the input.
+//! Integers are fixed-width little-endian or LEB128 varints; byte strings carry a varint length.
+//! Decoding returns `None` for truncated or malformed input. It never panics and never allocates
+//! more than the input's size.
 
 /// Appends `value` as a LEB128 varint (1 to 10 bytes).
 #[inline]
@@ -21,7 +21,7 @@ pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// A cursor over encoded bytes; each call takes what it returns.
+/// A cursor over encoded bytes; each read consumes what it returns.
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {
     rest: &'a [u8],
@@ -33,7 +33,7 @@ impl<'a> Reader<'a> {
         Self { rest: bytes }
     }
 
-    /// What has not been read yet.
+    /// Returns the unread bytes.
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
@@ -43,7 +43,7 @@ impl<'a> Reader<'a> {
         self.rest.is_empty()
     }
 
-    /// The next `len` bytes.
+    /// Reads the next `len` bytes.
     #[inline]
     pub fn take(&mut self, len: usize) -> Option<&'a [u8]> {
         let (head, tail) = self.rest.split_at_checked(len)?;
@@ -51,24 +51,24 @@ impl<'a> Reader<'a> {
         Some(head)
     }
 
-    /// One byte.
+    /// Reads one byte.
     #[inline]
     pub fn u8(&mut self) -> Option<u8> {
         self.take(1).map(|b| b[0])
     }
 
-    /// A little-endian `u32`.
+    /// Reads a little-endian `u32`.
     pub fn u32(&mut self) -> Option<u32> {
         self.take(4)?.try_into().ok().map(u32::from_le_bytes)
     }
 
-    /// A little-endian `u64`.
+    /// Reads a little-endian `u64`.
     #[inline]
     pub fn u64(&mut self) -> Option<u64> {
         self.take(8)?.try_into().ok().map(u64::from_le_bytes)
     }
 
-    /// A LEB128 varint; rejects more than 64 bits.
+    /// Reads a LEB128 varint; rejects more than 64 bits.
     #[inline]
     pub fn varint(&mut self) -> Option<u64> {
         let mut value = 0u64;
@@ -85,7 +85,7 @@ impl<'a> Reader<'a> {
         None
     }
 
-    /// A byte string written by [`put_bytes`].
+    /// Reads a byte string written by [`put_bytes`].
     #[inline]
     pub fn bytes(&mut self) -> Option<&'a [u8]> {
         let len = usize::try_from(self.varint()?).ok()?;

@@ -1,4 +1,4 @@
-//! Names for numbers that must not be mixed up.
+//! Type aliases for ids, log positions and times.
 
 /// A space: a named policy and a key prefix. 0 is `default`.
 pub type SpaceId = u16;
@@ -12,7 +12,7 @@ pub type Index = u64;
 /// A Raft term; 0 means "none yet".
 pub type Term = u64;
 
-/// Milliseconds since the Unix epoch, always handed in, never read from a clock here.
+/// Milliseconds since the Unix epoch. Always passed in, never read from a clock here.
 pub type Millis = u64;
 
 /// A node of the cluster; 0 means "none".

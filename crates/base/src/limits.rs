@@ -4,21 +4,21 @@
 /// At the bound: protocol error, or an error reply.
 pub const VALUE_BYTES_MAX: usize = 512 * 1024 * 1024;
 
-/// The most arguments one command may announce, as in Redis. Those that come are bounded by the query
-/// buffer, see [`ARGUMENT_BYTES`].
+/// The most arguments one command may announce, as in Redis. The query buffer bounds those
+/// received, see [`ARGUMENT_BYTES`].
 /// At the bound: protocol error.
 pub const ARGS_MAX: usize = i32::MAX as usize;
 
-/// What an argument counts in the query buffer beside its own bytes: what is kept of it there, and the
-/// most that a command records for it beside twice its length.
+/// Overhead charged to the query buffer per argument. Covers its bookkeeping there, and the most
+/// that a command records for it beyond twice its length.
 pub const ARGUMENT_BYTES: usize = 64;
 
 /// The longest inline command or protocol line, as in Redis (`PROTO_INLINE_MAX_SIZE`).
 /// At the bound: protocol error.
 pub const LINE_BYTES_MAX: usize = 64 * 1024;
 
-/// The most bytes of effects that one command may record beyond what its arguments hold: what it
-/// copies, stores or removes. All of a turn must fit one frame of the journal.
+/// Bytes of effects that one command may record beyond its arguments, for data that it copies,
+/// stores or removes. A turn must fit one journal frame.
 /// At the bound: an error reply, nothing is changed.
 pub const COMMAND_BYTES_MAX: usize = 1024 * 1024 * 1024;
 

@@ -1,7 +1,7 @@
 //! Deliberate bugs, to prove that the simulator finds them.
 //!
-//! Each is a place in the code that asks [`active`] whether to be wrong. Without the feature
-//! `mutations`, which only tests turn on, the answer is a constant and the question costs nothing.
+//! Each bug is a branch guarded by [`active`]. Without the feature `mutations`, which only tests
+//! enable, the guard is constant false and compiles away.
 
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -10,43 +10,43 @@ pub enum Mutation {
     AckBeforeSync,
     /// A follower acknowledges entries before the journal has synced them.
     AckUnsynced,
-    /// A leader commits what only itself holds.
+    /// A leader commits entries without a quorum.
     SkipQuorum,
-    /// A leader believes in its lease for ever.
+    /// A leader's lease never expires.
     LeaseWithoutBound,
-    /// A leader does not notice that its machine stood still with the clock by which leases go.
+    /// A leader ignores a pause of its machine that also stopped the lease clock.
     IgnoreSleep,
     /// A snapshot leaves out which requests were executed.
     ForgetRequests,
-    /// After a restart, requests that the table knows to be executed are executed once more. (That
-    /// entries are replayed twice would change nothing: they carry effects, not commands.)
+    /// After a restart, requests that the table records as executed run again. (Replaying entries
+    /// twice would be harmless: they carry effects, not commands.)
     ApplyTwice,
-    /// A damaged frame of a link or of the journal is taken for a good one.
+    /// A corrupt link or journal frame is accepted.
     IgnoreChecksum,
-    /// Reads do not wait for keys that a transaction over several shards holds.
+    /// Reads ignore the locks of distributed transactions.
     ReadPastLocks,
     /// A read is answered before what it saw is committed.
     AnswerUncommitted,
-    /// A write that was sent and not answered is said never to be executed.
+    /// A write that was sent but got no reply is reported as not executed.
     DenySent,
-    /// A shard serves keys that another one is about to serve.
+    /// A migration's source still serves sealed keys.
     ServeSealed,
-    /// Keys go to another shard though a transaction over several shards holds some of them.
+    /// Keys migrate while a distributed transaction has some of them locked.
     SealLocked,
-    /// A node that is told of a moment for backups does not pass it on.
+    /// A node does not forward a backup marker.
     KeepMoment,
     /// The patterns of `SORT` read the cluster's own keys.
     SortReadsReserved,
-    /// `SWAPDB` is answered as soon as it is committed, and other nodes follow when they hear of it.
+    /// `SWAPDB` replies on commit, before the other nodes have switched.
     SwapInOnePhase,
-    /// The leader of a transaction's keys executes its commands about the connection.
+    /// A transaction's connection commands run on the shard's leader instead of the gateway.
     ForwardServerCommands,
-    /// A phase of a rotation of the authority ends when most nodes have confirmed it.
+    /// A phase of a CA rotation ends once a majority of nodes has confirmed it.
     RotateByMajority,
-    /// A guard of elections is missing. The tests of `quorate_log` find these: most take more nodes
-    /// and terms than the simulator's runs have.
+    /// An election guard is missing. The tests of `quorate_log` find these: most need more nodes
+    /// and terms than a simulator run has.
     Unguarded(ElectionGuard),
-    /// The copies of an eventual space do something wrong.
+    /// A bug in the replicas of an eventual space.
     Copies(EventualBug),
     /// A guard of the node is missing. Random runs rarely need these, so each has a scenario in
     /// `node/src/testing/guards/`.
@@ -56,42 +56,42 @@ pub enum Mutation {
 /// A deliberate bug of eventual spaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum EventualBug {
-    /// A batch is merged before what its author had seen of other copies.
+    /// A batch is merged before its causal dependencies.
     IgnoreCausalOrder,
-    /// A batch that comes twice is merged twice.
+    /// A duplicate batch is merged again.
     MergeTwice,
-    /// One copy is not waited for when changes settle.
+    /// Changes count as stable without one replica's acknowledgement.
     SettleWithoutOne,
-    /// What copies said before others came or went counts when changes settle.
+    /// Acknowledgements from before a change of the replica set count towards stability.
     SettleInOldEpoch,
-    /// A batch leaves before the journal has synced it.
+    /// A batch is sent before the journal has synced it.
     SendBeforeSync,
-    /// A flush leaves out the batches that other copies lack.
+    /// A flush omits the batches that other replicas lack.
     FlushWithoutBacklog,
-    /// Expired keys are removed by the clock of one copy.
+    /// Expired keys are removed by the clock of a single replica.
     ExpireAlone,
-    /// Keys go to another shard before every copy has stopped serving them.
+    /// Keys migrate before every replica has stopped serving them.
     SealAlone,
-    /// Connections go on at another copy that lacks what they have seen.
+    /// A connection fails over to a replica that lacks changes it has seen.
     ForgetSessions,
-    /// A retired copy goes with what only it has.
+    /// A retired replica is dropped with changes that no other replica has.
     DropRetired,
 }
 
-/// What keeps elections by the rule of Paxos safe; `quorate_log` says why.
+/// The safety checks of Paxos-style elections; `quorate_log` has the argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ElectionGuard {
-    /// Votes go to logs that are new enough.
+    /// A vote is granted only to a candidate whose log is up to date.
     VoteForNewLog,
-    /// A voter hands over its log only in the candidate's term.
+    /// A voter sends its log only in the candidate's term.
     HandInTerm,
-    /// Only a candidate of this term takes one, before it hears a leader.
+    /// Only a candidate of this term that has not heard from a leader accepts a log.
     TakeAsCandidate,
-    /// It takes only a newer one.
+    /// The candidate accepts only a newer log.
     TakeNewer,
-    /// What it takes follows a position that both hold.
+    /// The accepted entries follow a position that both logs share.
     TakeBehindShared,
-    /// It gives up nothing that it knows to be committed.
+    /// The candidate never truncates entries that it knows to be committed.
     KeepCommitted,
 }
 
@@ -139,7 +139,7 @@ impl NodeGuard {
 }
 
 impl Mutation {
-    /// All that the simulator must find.
+    /// The bugs that the simulator must find.
     pub const ALL: [Self; 18] = [
         Self::AckBeforeSync,
         Self::AckUnsynced,
@@ -167,17 +167,17 @@ mod switch {
     use super::Mutation;
     use std::cell::Cell;
 
-    // Of the thread: tests of one process run side by side.
+    // Thread-local, because the tests of one process run in parallel.
     std::thread_local! {
         static ACTIVE: Cell<Option<Mutation>> = const { Cell::new(None) };
     }
 
-    /// Makes this thread's code wrong in this way, or right again.
+    /// Enables a bug on this thread; `None` disables it.
     pub fn set(mutation: Option<Mutation>) {
         ACTIVE.with(|active| active.set(mutation));
     }
 
-    /// Whether this thread's code is to be wrong in this way.
+    /// Whether this bug is enabled on this thread.
     pub fn active(mutation: Mutation) -> bool {
         ACTIVE.with(|active| active.get() == Some(mutation))
     }
@@ -186,7 +186,7 @@ mod switch {
 #[cfg(feature = "mutations")]
 pub use switch::{active, set};
 
-/// Whether the code is to be wrong in this way: never, in this build.
+/// Whether this bug is enabled: never, in this build.
 #[cfg(not(feature = "mutations"))]
 #[inline]
 pub const fn active(_: Mutation) -> bool {

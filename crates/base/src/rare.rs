@@ -1,11 +1,10 @@
-//! Rare paths of the code that must not lose what was promised: *sometimes* marks.
+//! Coverage counters for rare, safety-critical code paths (*sometimes* assertions).
 //!
-//! The code counts that it came by one in a [`Reached`]. The simulator adds the counts up and
-//! names the paths that no run has reached: what is never reached is not tested.
+//! The code counts each hit in a [`Reached`]. The simulator sums the counts and reports the paths
+//! that no run reached, and that are therefore untested.
 //!
-//! [`RarePath`] is the one list. Only paths of replicated shards are in it, since faults lead
-//! there. `crates/sim` tests that its seeds go on reaching those that they reach, and that
-//! `docs/simulation.md` lists them all.
+//! [`RarePath`] lists only paths of replicated shards, since faults lead there. `crates/sim` tests
+//! that its seeds keep reaching the same paths, and that the manual lists them all.
 
 use std::collections::BTreeMap;
 
@@ -18,17 +17,17 @@ macro_rules! rare_paths {
         }
 
         impl RarePath {
-            /// All of them: first the log's, then the node's, then those between nodes.
+            /// All paths: the log's, then the node's, then those between nodes.
             pub const ALL: &[Self] = &[$(Self::$variant,)*];
 
-            /// Its name.
+            /// Returns the name, which is also a metric label.
             pub fn name(self) -> &'static str {
                 match self {
                     $(Self::$variant => $name,)*
                 }
             }
 
-            /// What happened, in one sentence.
+            /// Returns a one-sentence description.
             pub fn about(self) -> &'static str {
                 match self {
                     $(Self::$variant => $about,)*
@@ -244,17 +243,17 @@ rare_paths! {
         "A node with damage on its disk had all of its state again.";
 }
 
-/// How often which rare path was reached.
+/// Hit counts by rare path.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reached(BTreeMap<RarePath, u64>);
 
 impl Reached {
-    /// Counts one time.
+    /// Counts one hit.
     pub fn mark(&mut self, path: RarePath) {
         *self.0.entry(path).or_default() += 1;
     }
 
-    /// Counts one time if `reached`.
+    /// Counts one hit if `reached`.
     #[inline]
     pub fn mark_if(&mut self, reached: bool, path: RarePath) {
         if reached {
@@ -262,24 +261,24 @@ impl Reached {
         }
     }
 
-    /// Adds what was counted elsewhere.
+    /// Adds the counts of `other`.
     pub fn add(&mut self, other: &Self) {
         for (path, count) in &other.0 {
             *self.0.entry(*path).or_default() += count;
         }
     }
 
-    /// How often `path` was reached.
+    /// Returns how often `path` was reached.
     pub fn count(&self, path: RarePath) -> u64 {
         self.0.get(&path).copied().unwrap_or(0)
     }
 
-    /// The paths that were reached, and how often.
+    /// Returns the paths that were reached, with their counts.
     pub fn counts(&self) -> impl Iterator<Item = (RarePath, u64)> {
         self.0.iter().map(|(path, count)| (*path, *count))
     }
 
-    /// The paths that were not reached, in the list's order.
+    /// Returns the paths that were not reached, in list order.
     pub fn missing(&self) -> impl Iterator<Item = RarePath> {
         RarePath::ALL.iter().copied().filter(|path| self.count(*path) == 0)
     }

@@ -1,9 +1,9 @@
-//! Keeps text that users chose from being taken for something else: another line, a terminal's
-//! escape sequence, or shell syntax.
+//! Escapes user-supplied text, so that it cannot inject lines, terminal escape sequences or shell
+//! syntax.
 
 use std::fmt::Write as _;
 
-/// The text as part of one line: control characters become visible escapes such as `\n` and `\x1b`.
+/// Replaces control characters with visible escapes such as `\n` and `\x1b`.
 pub fn printable(text: &str) -> String {
     escape(text, is_control)
 }
@@ -18,7 +18,7 @@ pub fn printable_field(text: &str, separators: &[char]) -> String {
     escape(text, |c| is_control(c) || separators.contains(&c))
 }
 
-/// The text as one word of a shell command that people will copy; unchanged if it needs no quotes.
+/// Quotes `text` as one word of a shell command, if it needs quotes.
 pub fn shell_quote(text: &str) -> String {
     if !text.is_empty() && text.chars().all(|c| c.is_alphanumeric() || "-_.,:@/+".contains(c)) {
         return text.to_owned();

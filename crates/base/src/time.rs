@@ -1,29 +1,27 @@
-//! A reading of both clocks, as it arrives with every event.
+//! The wall-clock and monotonic time that arrives with every event.
 
 use crate::Millis;
 
 /// One reading of both clocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Time {
-    /// Since the Unix epoch. Expiry is measured by it; it may jump.
+    /// Time since the Unix epoch, used for expiry. It may jump.
     pub wall: Millis,
-    /// The same clock as `wall`, finer: in microseconds.
+    /// `wall` in microseconds.
     pub wall_us: u64,
-    /// Since any fixed point, the time for which the machine slept included. Timeouts are measured
-    /// by it; it never goes back.
+    /// Monotonic time, used for timeouts. It includes time spent suspended.
     pub mono: Millis,
-    /// The same clock as `mono`, finer: in microseconds. Durations are counted by it, and nothing
-    /// is decided.
+    /// `mono` in microseconds. Used only to measure durations, never for decisions.
     pub mono_us: u64,
 }
 
 impl Time {
-    /// What the clocks show, in microseconds.
+    /// Creates a reading from microseconds.
     pub const fn from_us(wall_us: u64, mono_us: u64) -> Self {
         Self { wall: wall_us / 1_000, wall_us, mono: mono_us / 1_000, mono_us }
     }
 
-    /// The later time of each clock.
+    /// Returns the later time of each clock.
     #[must_use]
     pub fn max(self, other: Self) -> Self {
         Self {

@@ -17,7 +17,7 @@ const DAY_NS: u128 = 24 * HOUR_NS;
 /// Digits after the decimal point.
 const FRACTION_DIGITS_MAX: usize = 9;
 
-/// Bytes, from a number with an optional unit: `4096`, `512MiB`, `1.5 gb`, `4Gi`. As in Redis, `kb`
+/// Parses a byte size with an optional unit: `4096`, `512MiB`, `1.5 gb`, `4Gi`. As in Redis, `kb`
 /// is 1,024 bytes (like `Ki` and `KiB`) and a single `k` is 1,000, and so on up to `t`.
 pub fn size(text: &str) -> Option<u64> {
     size_with(text, 1_000)
@@ -71,8 +71,8 @@ impl fmt::Display for DurationError {
     }
 }
 
-/// Milliseconds, from numbers with units: `5m`, `1h30m`, `1.5 days`; also `01:30:00` and ISO 8601's
-/// `PT1H30M`. A bare number counts in `bare_unit_ms`, and is refused without one. The result is
+/// Parses a duration into milliseconds: `5m`, `1h30m`, `1.5 days`; also `01:30:00` and ISO 8601's
+/// `PT1H30M`. A bare number counts in `bare_unit_ms`, and is rejected without one. The result is
 /// rounded up, because 0 often means "no limit".
 pub fn duration_ms(text: &str, bare_unit_ms: Option<Millis>) -> Result<Millis, DurationError> {
     let bare_ns = |unit_ms| scale(unsigned(text), u128::from(unit_ms) * MILLISECOND_NS);

@@ -1,21 +1,21 @@
-//! When a node's journal is appended to, synced and trimmed, and what the workers hear of the disk.
+//! Schedules the journal's appends, syncs and trims, and reports the disk's state to the workers.
 //!
 //! ```text
 //!              ask                     next                    on_appended
-//!  requests ─────────▶ those waiting ─────────▶ one batch ──────────────────▶ notices
+//!  requests ─────────▶     queue     ─────────▶ one batch ──────────────────▶ notices
 //!                                       │  ▲
-//!                                       ▼  │ no room: wait, trim, try again
+//!                                       ▼  │ disk full: wait, trim, retry
 //!                                 append + sync
 //! ```
 //!
-//! Frames that wait together become one append and one sync; where syncs are rationed there are pauses
-//! between them (`journal/pace.rs`). What only a relaxed promise covers is synced some time later.
+//! Queued frames share one append and one sync (group commit). Under an I/O quota, syncs are paced
+//! (`journal/pace.rs`). Frames with relaxed durability are synced later.
 //!
 //! Invariants:
-//! - Frames are appended in the order in which they were asked for, each of them whole.
-//! - A notice that a frame or a sync is done comes after it is.
-//! - An append that finds no room is tried until it does: commands have executed already, and their
-//!   clients wait for an answer as long as that takes. Any other failure ends the node.
+//! - Frames are appended whole and in request order.
+//! - A frame or sync is reported only after it has completed.
+//! - An append to a full disk is retried until it succeeds: its commands have already executed, and
+//!   their clients wait as long as it takes. Any other failure stops the node.
 
 mod pace;
 #[cfg(test)]
@@ -29,182 +29,183 @@ use quorate_node::{DISK_RESERVE_BYTES, Frame, WorkerId};
 use quorate_storage::journal::{Disk, Journal, JournalError};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Unsynced frames are synced after this time; the promise of relaxed durability is a second.
+/// How long frames stay unsynced; relaxed durability guarantees one second.
 /// At the bound: sync.
 const RELAXED_SYNC: Micros = 300 * MILLISECOND;
 
-/// How long frames gather that nobody waits for.
+/// How long frames that need no sync are batched.
 /// At the bound: appended together.
 const GATHER: Micros = MILLISECOND;
 
-/// Without anything to do for this time, the end of the journal is marked.
-/// At the bound: the end is marked.
+/// Idle time of the journal.
+/// At the bound: its end is marked.
 const IDLE_MARK: Micros = 50 * MILLISECOND;
 
-/// The most bytes that one append takes from waiting frames, so that none waits too long.
+/// Bytes of queued frames in one append, to limit latency.
 /// At the bound: the next append takes the rest.
 const APPEND_BYTES_MAX: usize = 8 << 20;
 
-/// The most records of a frame that few wait for: those of a command or two.
+/// A frame with at most this many records counts as small: a command or two.
 pub const RECORDS_FEW: usize = 2;
 
-/// How long to wait for room on the disk before trying again.
+/// Delay before retrying an append to a full disk.
 const FULL_RETRY: Micros = 500 * MILLISECOND;
 
-/// With less room than this the workers are told of each change by a 256th of it: a single write may
-/// need gigabytes.
+/// Below this much free space, workers are notified of every change by 1/256 of it, since a single
+/// write may need gigabytes.
 const SHORT_BYTES: u64 = 4 << 30;
 
-/// With less room than this few segments are kept ready: tables need it more.
+/// Below this much free space, few spare segments are kept: the tables need the space more.
 const SPARE_BYTES: u64 = 1 << 30;
 
-/// How many then. What makes room on a full disk must find some.
+/// Spare segments kept on a nearly full disk, for writes that free space.
 /// At the bound: further ones are removed.
 const SPARE_SEGMENTS: usize = 4;
 
-/// How often to look after room while the disk is full or writes wait.
+/// Interval of free-space checks while space is low or writes are throttled.
 const LOOK_AGAIN: Micros = SECOND;
 
-/// And while there is nothing to do: others want to know how much room the disk has.
+/// Interval of free-space checks while idle, to keep the reported figure current.
 const LOOK_SELDOM: Micros = 60 * SECOND;
 
-/// What the journal is asked. `W` is whoever waits for a sync.
+/// A request to the journal. `W` identifies a caller that waits for a sync.
 #[derive(Debug)]
 pub enum Request<W> {
     /// Append a worker's frame.
     Append {
-        /// Whose.
+        /// The worker that produced the frame.
         worker: WorkerId,
         /// The entries of one turn.
         frame: Frame,
     },
-    /// The table of a shard contains its entries up to there for good.
+    /// A shard's table has been persisted.
     Durable {
-        /// Which shard.
+        /// The table's shard.
         shard: ShardId,
-        /// Up to where.
+        /// The last index that is durable in the table.
         applied: Index,
     },
-    /// Whether the store waits for room.
+    /// Whether the store is waiting for disk space.
     StoreWaits(bool),
     /// A worker has appended to the journal itself, and synced it.
     Used,
-    /// Make everything durable that was asked for so far.
+    /// Make all earlier appends durable.
     Sync(W),
-    /// Make everything durable and end.
+    /// Make everything durable and stop.
     Close,
 }
 
-/// What is to be passed on.
+/// A message for the runtime to deliver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Notice<W> {
-    /// To a worker: its frame is in the journal, and durable if it was to be.
+    /// To a worker: its frame has been appended, and synced if requested.
     Persisted {
-        /// Whose frame.
+        /// The worker that produced the frame.
         worker: WorkerId,
-        /// Which one.
+        /// The frame's ticket.
         ticket: u64,
     },
-    /// To whoever asked for a sync.
+    /// To the caller of a sync: it has completed.
     Synced(W),
-    /// To all workers: so many bytes of the disk are free. Roughly: it is told again when that has changed
-    /// by an eighth, and more often when there are few.
+    /// To all workers: the free bytes on disk. Sent after a change by an eighth, and more often
+    /// when space is low.
     DiskFree(u64),
-    /// To all workers: whether writes are refused for want of room.
+    /// To all workers: whether writes are rejected because the disk is full.
     DiskFull(bool),
-    /// To all workers: whether nothing is left for what would make room.
+    /// To all workers: whether even the reserve for writes that free space is used up.
     ReserveUsed(bool),
     /// To all workers: whether the tables are so far behind the journal that writes must wait.
     Throttled(bool),
-    /// To the shard's home, to flush it, and to the store, to persist it: the journal waits for it.
+    /// To the shard's home and the store: flush and persist this shard so the journal can be
+    /// trimmed.
     FlushWanted(ShardId),
     /// To the store: the disk is full.
     MakeRoom,
 }
 
-/// What is to be done next.
+/// The runtime's next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
     /// Append [`JournalDriver::batch`], then call [`JournalDriver::on_appended`].
     Append,
     /// Wait, then call [`JournalDriver::next`] again.
     Wait(Wait),
-    /// Everything is durable, and nothing more will be done.
+    /// Everything is durable and the driver has stopped.
     End,
 }
 
 /// How long to wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wait {
-    /// Until then at most.
+    /// The deadline.
     pub until: Micros,
-    /// Or until this is asked.
+    /// The requests that end the wait early.
     pub ends_with: EndsWith,
 }
 
 /// Which requests end a wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EndsWith {
-    /// Any.
+    /// Any request.
     Request,
-    /// One that somebody waits for: others are to gather.
+    /// Only a request that a caller waits for; others are batched.
     Awaited,
-    /// None: syncs are rationed.
+    /// None: syncs are being paced.
     Nothing,
 }
 
-/// What one append takes.
+/// The frames of one append.
 #[derive(Debug)]
 pub struct Batch<W> {
     /// All records of its frames; there may be none.
     pub records: Vec<Record>,
     /// The bytes of their entries and states.
     pub bytes: usize,
-    /// Everything so far is to be durable with it.
+    /// Whether to sync after the append.
     pub sync: bool,
-    /// Somebody waits for one of its frames to be durable.
+    /// Whether a worker waits for one of the frames to be durable.
     pub is_awaited: bool,
     tickets: Vec<(WorkerId, u64)>,
     syncs: Vec<W>,
     closes: bool,
 }
 
-/// How long the journal may grow.
+/// Limits on the journal's size.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// A longer one has its oldest shards flushed, which bounds the time of a restart.
+    /// Above this size the oldest shards are flushed, which bounds restart time.
     pub tail_bytes_max: u64,
-    /// Writes wait while what the tables lack takes more than this.
+    /// Writes are throttled while the tables lag by more than this.
     pub behind_bytes_max: u64,
-    /// Segments kept to be used again.
+    /// The number of segments kept for reuse.
     pub segments_prepared: usize,
 }
 
-/// See the module.
+/// The sans-IO state machine that schedules the journal's I/O.
 #[derive(Debug)]
 pub struct JournalDriver<W> {
     bounds: Bounds,
-    /// Appends, syncs and the end, in the order in which they were asked for.
+    /// Append, sync and close requests, in arrival order.
     waiting: VecDeque<Request<W>>,
     batch: Batch<W>,
     doing: Doing,
-    /// Up to where the tables contain the shards for good.
+    /// The last durable index of each shard's table.
     durable: BTreeMap<ShardId, Index>,
-    /// That has changed since the last trim.
+    /// `durable` has changed since the last trim.
     trims: bool,
-    /// It is to be looked after room.
+    /// A free-space check is due.
     looks: bool,
     looked_at: Micros,
     free_bytes: u64,
-    /// The last time there was something to do.
+    /// The time of the last activity.
     active_at: Micros,
     /// The end of the journal is marked.
     is_resting: bool,
     unsynced_since: Option<Micros>,
     pace: Pace,
-    /// The store has no room for what it should write.
+    /// The store is waiting for disk space.
     store_waits: bool,
-    /// An append found no room though no segment was kept for later.
+    /// The spare segments have already been released for the current append.
     has_no_spares: bool,
     told: Told,
 }
@@ -213,18 +214,18 @@ pub struct JournalDriver<W> {
 enum Doing {
     /// Waiting for requests.
     Nothing,
-    /// Letting more requests gather, until then or until somebody waits for one.
+    /// Batching requests until this time, or until an awaited one arrives.
     Gathering(Micros),
-    /// Leaving time between two syncs.
+    /// Pausing between two syncs.
     Pausing(Micros),
-    /// The batch is being appended, since then.
+    /// Appending the batch since this time.
     Appending(Micros),
-    /// The batch found no room, and is tried again then.
+    /// The disk was full; the batch is retried at this time.
     Full(Micros),
     Ended,
 }
 
-/// What the workers were told last.
+/// The disk state last reported to the workers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Told {
     free_bytes: Option<u64>,
@@ -234,7 +235,7 @@ struct Told {
 }
 
 impl<W> Request<W> {
-    /// Whether somebody waits for it.
+    /// Whether a caller waits for this request.
     pub fn is_awaited(&self) -> bool {
         match self {
             Self::Append { frame, .. } => frame.sync,
@@ -245,7 +246,7 @@ impl<W> Request<W> {
 }
 
 impl<W> JournalDriver<W> {
-    /// The tables contain `durable` of what is in the journal.
+    /// Creates a driver. `durable` has the last durable index of each shard's table.
     pub fn new(durable: BTreeMap<ShardId, Index>, bounds: Bounds, now: Micros) -> Self {
         Self {
             bounds,
@@ -267,7 +268,7 @@ impl<W> JournalDriver<W> {
         }
     }
 
-    /// Takes a request; [`JournalDriver::next`] serves it.
+    /// Queues a request for [`JournalDriver::next`].
     pub fn ask(&mut self, now: Micros, request: Request<W>) {
         if request.is_awaited() && matches!(self.doing, Doing::Gathering(_)) {
             self.doing = Doing::Nothing;
@@ -283,7 +284,7 @@ impl<W> JournalDriver<W> {
             }
             Request::Used => {
                 (self.active_at, self.is_resting) = (now, false);
-                // It may have taken much of the room.
+                // The worker's append may have used much of the free space.
                 self.looks = true;
             }
             request => self.waiting.push_back(request),
@@ -295,17 +296,17 @@ impl<W> JournalDriver<W> {
         self.is_resting
     }
 
-    /// Bytes of the disk that were free when it was last looked.
+    /// Returns the free bytes on disk at the last check.
     pub fn free_bytes(&self) -> u64 {
         self.free_bytes
     }
 
-    /// What [`Next::Append`] is about.
+    /// Returns the batch to write for [`Next::Append`].
     pub fn batch(&self) -> &Batch<W> {
         &self.batch
     }
 
-    /// What is to be done now. An error ends the node.
+    /// Returns the next action. An error is fatal to the node.
     pub fn next<D: Disk>(
         &mut self,
         now: Micros,
@@ -316,7 +317,7 @@ impl<W> JournalDriver<W> {
             Doing::Ended => return Ok(Next::End),
             Doing::Appending(_) => unreachable!("the outcome of the last append is not told"),
             Doing::Full(until) => {
-                // Until the batch is there, only what makes room is done.
+                // Until the batch is written, only trim, which frees space.
                 let trims = self.trims;
                 self.trim(journal)?;
                 return Ok(if trims || now >= until {
@@ -357,7 +358,7 @@ impl<W> JournalDriver<W> {
         Ok(Next::Wait(self.wait()))
     }
 
-    /// How long to wait if nothing else is asked; meanwhile there may be something to append.
+    /// Returns how long to wait before the next step, unless another request arrives.
     pub fn wait(&self) -> Wait {
         let (until, ends_with) = match self.doing {
             Doing::Appending(_) | Doing::Ended => (Micros::MAX, EndsWith::Nothing),
@@ -373,7 +374,7 @@ impl<W> JournalDriver<W> {
         Wait { until, ends_with }
     }
 
-    /// The batch was appended, and synced if it was to be, or not. An error ends the node.
+    /// Handles the result of appending the batch. An error is fatal to the node.
     pub fn on_appended<D: Disk>(
         &mut self,
         now: Micros,
@@ -420,26 +421,26 @@ impl<W> JournalDriver<W> {
         Next::Append
     }
 
-    /// The batch found no room on the disk.
+    /// Handles an append that failed on a full disk.
     fn on_full<D: Disk>(
         &mut self,
         now: Micros,
         journal: &mut Journal<D>,
         notices: &mut Vec<Notice<W>>,
     ) -> Result<(), JournalError> {
-        // Segments that are ready for later may have all the room that is left. An append prepares one
-        // before it fails, so this helps once.
+        // Spare segments may hold all the remaining space. An append prepares one before it fails,
+        // so releasing them helps only once.
         if journal.keep_prepared(0)? > 0 && !std::mem::replace(&mut self.has_no_spares, true) {
             self.doing = Doing::Full(now);
             return Ok(());
         }
         self.doing = Doing::Full(now + FULL_RETRY);
-        // Whatever makes room would wait behind this.
+        // Even writes that free space would queue behind this batch.
         self.tell(Told { full: true, reserve_used: true, ..self.told }, notices);
         Ok(())
     }
 
-    /// Takes what waits, up to a bound.
+    /// Moves queued requests into the batch, up to [`APPEND_BYTES_MAX`].
     fn gather(&mut self, now: Micros) {
         let batch = &mut self.batch;
         while let Some(request) = self.waiting.pop_front() {
@@ -447,7 +448,7 @@ impl<W> JournalDriver<W> {
                 Request::Append { worker, mut frame } => {
                     let bytes = frame_bytes(&frame);
                     if !batch.records.is_empty() && batch.bytes + bytes > APPEND_BYTES_MAX {
-                        // One frame of a worker may be as long as the journal takes.
+                        // A single frame may already be of the journal's maximum size.
                         self.waiting.push_front(Request::Append { worker, frame });
                         break;
                     }
@@ -474,7 +475,7 @@ impl<W> JournalDriver<W> {
         batch.sync = batch.is_awaited || !batch.syncs.is_empty() || batch.closes || is_due;
     }
 
-    /// Without any request there is something to do then.
+    /// Returns when the next background work is due.
     fn idle_until(&self) -> Micros {
         match self.unsynced_since {
             Some(since) => since + RELAXED_SYNC,
@@ -484,13 +485,13 @@ impl<W> JournalDriver<W> {
         }
     }
 
-    /// Whether what the workers are told may soon be something else.
+    /// Whether the reported disk state may change soon.
     fn is_tight(&self) -> bool {
         let is_short = self.told.free_bytes.is_some_and(|free| free < SHORT_BYTES);
         self.told.full || self.told.throttled || is_short
     }
 
-    /// Lets go of what the tables have for good, if that has become more.
+    /// Trims the journal if the tables have advanced.
     fn trim<D: Disk>(&mut self, journal: &mut Journal<D>) -> Result<(), JournalError> {
         if std::mem::take(&mut self.trims) {
             self.looks = true;
@@ -499,8 +500,8 @@ impl<W> JournalDriver<W> {
         Ok(())
     }
 
-    /// Prepares the next segment, tells the workers how they may go on, and asks for what keeps the
-    /// journal long.
+    /// Prepares the next segment, reports the disk state, and requests flushes of the shards that
+    /// pin the oldest segments.
     fn look_after_room<D: Disk>(
         &mut self,
         now: Micros,
@@ -510,16 +511,17 @@ impl<W> JournalDriver<W> {
         (self.looks, self.looked_at) = (false, now);
         let free_bytes = journal.room()?.disk_free_bytes;
         let spare_segments = match free_bytes {
-            // It needs room at once.
+            // The store needs the space now.
             _ if self.store_waits => 1,
             ..SPARE_BYTES => SPARE_SEGMENTS,
             _ => self.bounds.segments_prepared,
         };
         journal.keep_prepared(spare_segments)?;
         let Bounds { tail_bytes_max, behind_bytes_max, .. } = self.bounds;
-        // What waits for the tables takes room twice.
+        // Unflushed entries need space twice: in the journal and in a table.
         if journal.bytes() > tail_bytes_max.min(behind_bytes_max / 2).min(free_bytes / 2) {
-            // What kept the oldest segments may have moved, or was of shards that this node has no more.
+            // The entries that pinned the oldest segments may have been rewritten, or their
+            // replicas removed.
             journal.trim(&|shard| self.durable.get(&shard).copied().unwrap_or(0))?;
             notices.extend(journal.oldest().map(Notice::FlushWanted));
         }
@@ -528,7 +530,7 @@ impl<W> JournalDriver<W> {
         self.free_bytes = room.disk_free_bytes;
         let is_low = |reserve_bytes| room.disk_free_bytes < reserve_bytes;
         let is_short = room.prepared_bytes < DISK_RESERVE_BYTES / 2;
-        // The current segment cannot go, however far the tables are: waiting for it would not end.
+        // The current segment cannot be trimmed, so counting it could throttle writes forever.
         let waiting_bytes = journal.trimmable_bytes();
         let resume_bytes = behind_bytes_max / 4 * 3;
         let now = Told {
@@ -545,7 +547,7 @@ impl<W> JournalDriver<W> {
         Ok(())
     }
 
-    /// Tells the workers what has changed.
+    /// Notifies the workers of changes in the disk state.
     fn tell(&mut self, mut now: Told, notices: &mut Vec<Notice<W>>) {
         let known = self.told.free_bytes;
         let step = |known| if known < SHORT_BYTES { SHORT_BYTES / 256 } else { known / 8 };

@@ -1,25 +1,25 @@
-//! What a node does around its workers, with its disk and with newcomers to its cluster: decided once for
-//! the binary and the simulator.
+//! The node's logic outside its workers (startup, disk I/O, membership), shared by the server and
+//! the simulator.
 //!
-//! A driver is sans-IO: it is given requests and the time, and says what is to be done next. Whoever
-//! runs it does that, in a thread that blocks or at a moment of simulated time, and tells it the outcome.
-//! So the simulator tests the order in which a real node writes, syncs, persists and trims, too.
+//! A driver is sans-IO: it takes requests and the time, and returns the next action. The runtime
+//! performs the action, on a blocking thread or in simulated time, and reports the result. So the
+//! simulator also tests the order in which a real node writes, syncs, persists and trims.
 //!
 //! ```text
 //! start.rs      which replicas a node starts with, and which are lost
-//! journal.rs    which frames share an append; syncs, trimming, and what workers hear of the disk
+//! journal.rs    group commit, syncs, trimming, and the disk state reported to workers
 //! store.rs      which flushes are written, and which tables are persisted when
-//! membership.rs whom the node lets into its cluster, and what it says of itself
+//! membership.rs admitting nodes, and updating this node's entry in the cluster map
 //! ```
 //!
-//! They never know files, threads, clocks, or how long something takes.
+//! Drivers never touch files, threads or clocks, and assume nothing about how long I/O takes.
 
 pub mod journal;
 pub mod membership;
 pub mod start;
 pub mod store;
 
-/// Microseconds since some moment, on a clock that never goes back.
+/// Microseconds on a monotonic clock.
 pub type Micros = u64;
 
 const MILLISECOND: Micros = 1_000;

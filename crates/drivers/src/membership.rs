@@ -1,5 +1,4 @@
-//! What a node knows of the cluster that it belongs to, whom it lets in, and what it tells the others of
-//! itself.
+//! Tracks the cluster map, admits joining nodes, and keeps this node's entry up to date.
 //!
 //! ```text
 //!  newcomer            this node                       meta group
@@ -8,14 +7,14 @@
 //!     │                   ├──────────────────────────────▶│ (again, until it is committed)
 //!     │                   │◀────────────── its id ────────┤
 //!     │                   │◀────────────── the map ───────┤
-//!     │◀───── welcome ────┤ when that names it            │
+//!     │◀───── welcome ────┤ once the map lists it         │
 //! ```
 //!
-//! Nodes without a link call each other now and then: so one hears where another is now, that there is
-//! a newer map, or that it was removed.
+//! Nodes without a link call each other periodically. That is how a node learns of a changed
+//! address, a newer map or its own removal.
 //!
-//! Invariant: whatever follows from a cluster map is said after [`MembershipDriver::on_map`] had it, which
-//! is called when the map is on disk.
+//! Invariant: a cluster map has no effect before [`MembershipDriver::on_map`], which is called once
+//! the map is on disk.
 
 #[cfg(test)]
 mod tests;
@@ -36,13 +35,13 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The first node of a cluster.
 pub const FOUNDER: NodeId = 1;
 
-/// Copies of each key, as soon as there are as many nodes.
+/// The default number of replicas, once there are enough nodes.
 const REPLICAS: u8 = 3;
 
-/// How long a node must be out of reach before its copies are replaced, unless it is said otherwise.
+/// The default for how long a node must be unreachable before its replicas are replaced.
 const REPAIR_AFTER_MS: Millis = 5 * 60 * 1_000;
 
-/// What the meta group does not answer is asked again after this time, and given up after that.
+/// The retry delay and the timeout of requests to the meta group.
 const AGAIN: Micros = 200 * MILLISECOND;
 const PATIENCE: Micros = 15 * SECOND;
 
@@ -50,139 +49,139 @@ const PATIENCE: Micros = 15 * SECOND;
 /// At the bound: it confirms again.
 const CONFIRM_AGAIN: Micros = SECOND;
 
-/// Questions to the meta group under way at one time; further ones are refused.
-/// At the bound: refused.
+/// Requests to the meta group in flight.
+/// At the bound: rejected.
 const ASKED_MAX: usize = 256;
 
-/// A question of somebody who has no link with this node.
+/// A request from a node that has no link to this one.
 #[derive(Clone, Debug)]
 pub enum Call {
-    /// Let me in.
+    /// Asks to join the cluster.
     Join {
-        /// Of the token's secret.
+        /// The hash of the join token's secret.
         hash: Vec<u8>,
-        /// Who wants to come in.
+        /// The joining node.
         candidate: Box<Member>,
-        /// Nobody chose its name: another one will do.
+        /// The name is a default and may be changed if it is taken.
         any_name: bool,
     },
-    /// A node waits for others there.
+    /// Announces the caller's peer address.
     Here(Here),
-    /// The cluster is like this.
+    /// Shares the caller's cluster map.
     Map {
-        /// Who says so.
+        /// The caller.
         node: NodeId,
-        /// What it knows.
+        /// The caller's map.
         map: Box<ClusterMap>,
     },
 }
 
-/// Where a node waits for others.
+/// A node's announcement of its peer address.
 #[derive(Clone, Debug)]
 pub struct Here {
-    /// Which node.
+    /// The announcing node.
     pub node: NodeId,
     /// `HOST:PORT`.
     pub address: String,
-    /// Of which cluster, as [`ClusterMap::link_id`] says; a node of an older release does not.
+    /// Its cluster's [`ClusterMap::link_id`]; older releases omit it.
     pub cluster: Option<u64>,
-    /// The identity of its data directory; the same.
+    /// The id of its data directory; older releases omit it.
     pub directory: Option<u64>,
     /// There is a link with that node, and the caller understands [`Answer::Elsewhere`].
     pub is_linked: bool,
 }
 
-/// What is answered to a [`Call`].
+/// The reply to a [`Call`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The caller is this node from now on, which [`MembershipDriver::map`] names.
+    /// The caller has joined with this id, and [`MembershipDriver::map`] lists it.
     Welcome(NodeId),
-    /// It is noted.
+    /// Acknowledged.
     Noted,
     /// The caller was removed from the cluster.
     Removed,
-    /// There is a link with the node that the caller says to be.
+    /// A node with the caller's id is already connected.
     Elsewhere,
-    /// Why not.
+    /// Rejected, with the reason.
     Refused(String),
 }
 
-/// What is to be passed on. `W` is whoever waits for an answer.
+/// A message for the runtime to deliver. `W` identifies a caller that waits for a reply.
 #[derive(Debug)]
 pub enum Notice<W> {
-    /// To the home of the meta group's shard: have the cluster map changed, and tell the reply.
+    /// To the meta shard's home: propose a change to the cluster map and report the reply.
     Change {
-        /// Of this question.
+        /// Matches the reply to this request.
         ticket: u64,
-        /// What is to change.
+        /// The proposed change.
         change: Box<Change>,
     },
-    /// To the same: another node knows this map.
+    /// To the meta shard's home: a map received from another node.
     Map(Box<ClusterMap>),
     /// To a caller.
     Answer(W, Answer),
-    /// To whoever wanted a token: it is valid, or why it is not.
+    /// To the client that asked for a join token: whether it was registered.
     Token(W, Result<(), String>),
     /// To the client that asked for a CA rotation: its generation, or why it was not started.
     Rotation(W, Result<u64, String>),
-    /// Nodes wait for others elsewhere than before.
+    /// Peer addresses may have changed.
     Places,
-    /// What is new of this node cannot be told.
+    /// This node's entry in the map could not be updated.
     NotIntroduced(String),
 }
 
-/// A copy of a cluster for trying something out has another id and name.
+/// The new identity of a test cluster made from copied data directories.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Copy {
-    /// Its id.
+    /// The test cluster's id.
     pub id: u64,
-    /// Its name.
+    /// The test cluster's name.
     pub name: String,
 }
 
-/// See the module.
+/// The sans-IO state machine for this node's cluster membership.
 #[derive(Debug)]
 pub struct MembershipDriver<W> {
     node: NodeId,
-    /// The newest map that it was told.
+    /// The newest map received.
     map: ClusterMap,
-    /// What the map should say of this node.
+    /// The entry that the map should have for this node.
     own: Member,
     copy: Option<Copy>,
-    /// If this is a copy: the map of the meta group is not that of the original any more.
+    /// In a test cluster: the meta group's map has the new identity.
     is_told_apart: bool,
-    /// The meta group is asked to say something else of this node.
+    /// An update of this node's entry is in flight.
     introducing: bool,
     /// The last step of a CA rotation that this node confirmed, and when.
     confirmed: Option<(Step, Micros)>,
-    /// Where nodes say that they are, since the map was made.
+    /// Announced addresses that are newer than the map.
     moved: BTreeMap<NodeId, String>,
     asked: BTreeMap<u64, Asked<W>>,
     last_ticket: u64,
-    /// Newcomers that are nodes, and wait for a map that names them, until then.
+    /// Admitted nodes waiting for a map that lists them, with their deadlines.
     welcomed: Vec<(NodeId, W, Micros)>,
 }
 
-/// A change that the meta group is asked for.
+/// A pending request to the meta group.
 #[derive(Debug)]
 struct Asked<W> {
     change: Change,
     then: Then<W>,
     until: Micros,
-    /// When it is asked for again.
+    /// When to retry.
     again: Option<Micros>,
 }
 
-/// What follows from the answer.
+/// What to do with the meta group's reply.
 #[derive(Debug)]
 enum Then<W> {
     /// A client gets the token.
     Token(W),
-    /// A newcomer is let in.
+    /// A joining node is admitted.
     Welcome { who: W, any_name: bool },
-    /// The map says the truth of this node.
+    /// This node's entry is up to date.
     Introduced,
-    /// The map is that of a copy, and not of the original.
+    /// The map has the test cluster's identity.
     ToldApart,
     /// A client learns which CA rotation to wait for.
     Rotation(W),
@@ -190,8 +189,8 @@ enum Then<W> {
     Confirmed,
 }
 
-/// The map of a cluster whose only node is one that stood alone until now, with keys in these
-/// `databases` beside 0. `id` is random.
+/// Returns the map with which a standalone node becomes a one-node cluster. `databases` lists those
+/// other than 0 that have keys. `id` is random.
 pub fn first_map(
     config: &Config,
     id: u64,
@@ -239,7 +238,7 @@ pub fn first_map(
 }
 
 impl<W> MembershipDriver<W> {
-    /// A node that knows the cluster as `map`, which should say `own` of it.
+    /// Creates a driver. `own` is the entry that `map` should have for `node`.
     pub fn new(node: NodeId, map: ClusterMap, own: Member, copy: Option<Copy>) -> Self {
         Self {
             node,
@@ -256,17 +255,18 @@ impl<W> MembershipDriver<W> {
         }
     }
 
-    /// This node.
+    /// Returns this node's id.
     pub fn node(&self) -> NodeId {
         self.node
     }
 
-    /// The newest map that it was told.
+    /// Returns the newest map received.
     pub fn map(&self) -> &ClusterMap {
         &self.map
     }
 
-    /// What links of this cluster go by. A copy goes by its own, also before the map has it.
+    /// Returns the cluster id used on links. A test cluster uses its new id even before the map has
+    /// it.
     pub fn link_id(&self) -> u64 {
         match &self.copy {
             Some(copy) => {
@@ -277,8 +277,9 @@ impl<W> MembershipDriver<W> {
         }
     }
 
-    /// Where each node waits for others, and where else it says so. Anybody who has a copy of a node's
-    /// directory can say so, too: whom a link is with shows when there is one.
+    /// Returns each node's address from the map, followed by the one it announced. Any process with
+    /// a copy of the node's directory can announce one; the peer's identity is checked on
+    /// connecting.
     pub fn places(&self) -> BTreeMap<NodeId, Vec<String>> {
         let place = |(node, member): (&NodeId, &Member)| {
             let mut places = vec![member.peer_address.clone()];
@@ -290,13 +291,14 @@ impl<W> MembershipDriver<W> {
         self.map.nodes.iter().map(place).collect()
     }
 
-    /// When [`MembershipDriver::next`] is wanted, if it is.
+    /// Returns when [`MembershipDriver::next`] is due, if ever.
     pub fn next_at(&self) -> Option<Micros> {
         let asked = self.asked.values().filter_map(|asked| asked.again);
         asked.chain(self.welcomed.iter().map(|(_, _, until)| *until)).min()
     }
 
-    /// Asks the meta group for what is due, and gives up newcomers that nobody can tell the map.
+    /// Sends due requests to the meta group, and drops joining nodes whose wait for a map timed
+    /// out.
     pub fn next(&mut self, now: Micros, notices: &mut Vec<Notice<W>>) {
         for (&ticket, asked) in &mut self.asked {
             if asked.again.is_some_and(|again| again <= now) {
@@ -307,7 +309,7 @@ impl<W> MembershipDriver<W> {
         self.welcomed.retain(|(_, _, until)| *until > now);
     }
 
-    /// Somebody wants to let newcomers in who show a secret with this hash, for so long.
+    /// Registers a join token, given its secret's hash and its lifetime.
     pub fn add_token(
         &mut self,
         now: Micros,
@@ -348,15 +350,15 @@ impl<W> MembershipDriver<W> {
         }
     }
 
-    /// Whether a map is newer than the one that is known. Then it is to be written to disk, and handed to
-    /// [`MembershipDriver::on_map`].
+    /// Whether `map` is newer than the current one. If so, the caller writes it to disk and passes
+    /// it to [`MembershipDriver::on_map`].
     pub fn is_news(&self, map: &ClusterMap) -> bool {
         map.version > self.map.version
     }
 
-    /// A newer map is on disk. Returns false if this node was removed.
+    /// Applies a newer map that is on disk. Returns false if this node was removed.
     pub fn on_map(&mut self, now: Micros, map: ClusterMap, notices: &mut Vec<Notice<W>>) -> bool {
-        // What a node said of itself is older than what the map says anew.
+        // An address that changed in the map supersedes an announced one.
         let known = &self.map.nodes;
         let address = |member: &Member| member.peer_address.clone();
         let is_news =
@@ -378,7 +380,7 @@ impl<W> MembershipDriver<W> {
         true
     }
 
-    /// The meta group has answered [`Notice::Change`].
+    /// Handles the meta group's reply to [`Notice::Change`].
     pub fn on_changed(
         &mut self,
         now: Micros,
@@ -393,8 +395,7 @@ impl<W> MembershipDriver<W> {
             Some(number) => number.parse::<u64>().map_err(|_| text.to_owned()),
             None => Err(text.trim_start_matches('-').to_owned()),
         };
-        // Each change may be asked for twice.
-        // Older releases say it in other words.
+        // Transient errors, also as older releases word them. Every change is safe to retry.
         let passes = [
             "NOQUORUM",
             "UNKNOWN",
@@ -423,17 +424,17 @@ impl<W> MembershipDriver<W> {
         self.answered(now, asked.then, result, notices);
     }
 
-    /// Somebody calls who has no link with this node.
+    /// Handles a call from a node that has no link to this one.
     pub fn on_call(&mut self, now: Micros, call: Call, who: W, notices: &mut Vec<Notice<W>>) {
         let answer = match call {
             Call::Join { hash, candidate, any_name } => {
                 let change = Change::Admit { hash, candidate };
                 return self.ask(now, change, Then::Welcome { who, any_name }, notices);
             }
-            // It is a node of another cluster that the same authority vouches for.
+            // The caller belongs to another cluster with the same CA.
             Call::Here(Here { cluster: Some(cluster), .. }) if cluster != self.link_id() => return,
             Call::Map { map, .. } if map.link_id() != self.link_id() => return,
-            // Either it has just lost the link, and calls again, or it is a copy.
+            // The caller has just lost its link and will retry, or runs on a copied directory.
             Call::Here(Here { is_linked: true, .. }) => Answer::Elsewhere,
             Call::Here(here) => self.on_here(here, notices),
             Call::Map { node, map } if is_left_behind(node, &map, &self.map) => Answer::Removed,
@@ -455,19 +456,20 @@ impl<W> MembershipDriver<W> {
             notices.push(Notice::Places);
             Answer::Noted
         } else if directory.is_none() && node <= self.map.last_node {
-            // One of an older release, which does not tell what it knows.
+            // The caller runs an older release, which does not send its map.
             Answer::Removed
         } else {
             Answer::Refused("that node is not known here".into())
         }
     }
 
-    /// Has the map say of this node what is true now.
+    /// Updates this node's entry in the cluster map.
     pub fn introduce(&mut self, now: Micros, notices: &mut Vec<Notice<W>>) {
         if let Some(Copy { id, name }) = self.copy.clone()
             && !self.is_told_apart
         {
-            // The meta group may still have the map of the original, whatever is on this node's disk.
+            // The meta group may still have the original cluster's map, whatever is on this node's
+            // disk.
             if !std::mem::replace(&mut self.introducing, true) {
                 self.ask(now, Change::BecomeEventual { id, name }, Then::ToldApart, notices);
             }
@@ -475,7 +477,7 @@ impl<W> MembershipDriver<W> {
         }
         let known = self.map.nodes.get(&self.node);
         let Some(known) = known.filter(|_| !self.introducing) else { return };
-        // These are the cluster's to say.
+        // The cluster sets these fields, not the node.
         let (weight, draining, other) = (known.weight, known.draining, known.other.clone());
         let own = Member { weight, draining, other, ..self.own.clone() };
         if *known == own || self.map.version == 0 {
@@ -531,8 +533,8 @@ impl<W> MembershipDriver<W> {
     }
 }
 
-/// Whether a node that knows the cluster as `theirs` was removed, or is of those that were given up with
-/// a majority, as whoever knows it as `ours` can tell. Among these another node may have its id now.
+/// Whether, according to `ours`, a node with the map `theirs` was removed or was left out by a
+/// forced recovery. After a forced recovery its id may belong to another node.
 fn is_left_behind(node: NodeId, theirs: &ClusterMap, ours: &ClusterMap) -> bool {
     let directory = |map: &ClusterMap| map.nodes.get(&node).map(|member| member.directory);
     match directory(ours) {
@@ -542,7 +544,7 @@ fn is_left_behind(node: NodeId, theirs: &ClusterMap, ours: &ClusterMap) -> bool 
     }
 }
 
-/// A name like this one that no node has.
+/// Returns `name` with a numeric suffix that makes it unique.
 fn free_name(map: &ClusterMap, name: &str) -> String {
     let names = (2..).map(|n| format!("{name}-{n}"));
     let mut free = names.filter(|name| map.named(name).is_none());

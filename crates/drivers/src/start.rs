@@ -1,19 +1,18 @@
-//! What the replicas of a node are when it starts, and what is done about damage that it finds.
+//! Opens a node's replicas at startup and handles any corruption found.
 //!
-//! A node that stands alone refuses to start with it: nobody else has its data. In a cluster the other
-//! replicas have it. So the replicas concerned start as *lost*: they neither vote nor lead until they
-//! have what the others have (`quorate_log`).
+//! A standalone node refuses to start on corrupt data, since no other node has it. In a cluster the
+//! affected replicas start as *lost*: they neither vote nor lead until they have caught up
+//! (`quorate_log`).
 //!
-//! | damaged | what is lost |
+//! | corrupt | what is lost |
 //! |---|---|
-//! | the journal, which holds the votes of all replicas | all of them: [`Start::begin_lost`] in another journal |
-//! | a table | that replica: [`Start::lose`], then the table goes |
-//! | a log that makes no sense, or is not that of its table | that replica: [`Start::open`] begins both anew |
+//! | the journal, which holds the votes of all replicas | all of them: [`Start::begin_lost`] in a new journal |
+//! | a table | that replica: [`Start::lose`], then the table is dropped |
+//! | a log that is malformed or does not match its table | that replica: [`Start::open`] resets both |
 //!
-//! A table that opens and cannot be read when requests or entries need it is the worker's affair, which
-//! does the same while the node serves (`quorate_node`).
+//! If a table opens but a later read fails, the worker handles it in the same way (`quorate_node`).
 //!
-//! Invariant: a replica remembers durably that it is lost before anything of it goes.
+//! Invariant: a replica durably records that it is lost before any of its data is deleted.
 
 #[cfg(test)]
 mod tests;
@@ -32,7 +31,7 @@ use quorate_storage::journal::{Disk, Journal, JournalError, Recovered, Recovered
 use quorate_storage::store::StoreError;
 use std::collections::BTreeMap;
 
-/// Why a node cannot start with what it has.
+/// Why a node cannot start from its data.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The journal cannot be written.
@@ -41,20 +40,20 @@ pub enum StartError {
     /// The store cannot be written.
     #[error("{0}")]
     Store(#[from] StoreError),
-    /// A log makes no sense, or is not that of its table.
+    /// A log is malformed or does not match its table.
     #[error(
         "shard {shard} cannot be recovered: {source}; the journal and the store do not belong \
              together: restore both from one backup"
     )]
     Restore {
-        /// Of which shard.
+        /// The affected shard.
         shard: ShardId,
-        /// What is wrong with it.
+        /// The cause.
         source: RestoreError,
     },
 }
 
-/// See the module.
+/// Recovers a node's replicas from its journal and tables.
 pub struct Start<'a> {
     config: &'a Config,
     prng: Prng,
@@ -63,18 +62,19 @@ pub struct Start<'a> {
 /// The replicas of a node, ready for its workers.
 #[derive(Default)]
 pub struct Opened {
-    /// The shards at home with each worker.
+    /// The shards of each worker.
     pub starts: Vec<Vec<ShardStart>>,
     /// How much of each shard's log its table contains.
     pub durable: BTreeMap<ShardId, Index>,
-    /// Entries that the tables lack.
+    /// The number of entries to replay on top of the tables.
     pub replayed: usize,
     /// Replicas that are lost because of their logs, and why.
     pub lost: Vec<(ShardId, RestoreError)>,
 }
 
-/// What tells a new journal that `node` has the only replica of a shard, whose log has come as far as its
-/// table: that it votes alone, whoever did before, or which copy it is by the cluster's `map`.
+/// Returns the records for a new journal that make `node` the only replica of a shard, with a log
+/// that ends at the table's checkpoint. The replica becomes the sole voter or, in an eventual
+/// shard, takes its identity from `map`.
 pub fn only_replica(
     map: &ClusterMap,
     shard: ShardId,
@@ -97,17 +97,17 @@ pub fn only_replica(
 }
 
 impl<'a> Start<'a> {
-    /// The start of a node; `seed` is random.
+    /// Prepares a node's startup; `seed` is random.
     pub fn new(config: &'a Config, seed: u64) -> Self {
         Self { config, prng: Prng::new(seed) }
     }
 
-    /// Whether other nodes may have what this one has.
+    /// Whether other nodes may have this node's data.
     pub fn has_peers(&self) -> bool {
         self.config.cluster.as_ref().is_some_and(|cluster| cluster.nodes.len() > 1)
     }
 
-    /// Notes in a new journal that the replicas of these shards are lost.
+    /// Records in a new journal that the replicas of these shards are lost.
     pub fn begin_lost<D: Disk>(
         &mut self,
         journal: &mut Journal<D>,
@@ -121,8 +121,8 @@ impl<'a> Start<'a> {
         Ok(journal.mark()?)
     }
 
-    /// Notes in the journal that the replica of a shard is lost, if the node has one: what is left of
-    /// others is of no use anyway.
+    /// Records in the journal that this node's replica of `shard` is lost. Does nothing if the node
+    /// has only leftovers of a removed replica.
     pub fn lose<D: Disk>(
         &mut self,
         journal: &mut Journal<D>,
@@ -136,7 +136,7 @@ impl<'a> Start<'a> {
         Ok(journal.append(&self.loss(shard, from_journal)?, true)?)
     }
 
-    /// Opens the replicas that the node has. What is left of others goes.
+    /// Opens the node's replicas and drops the leftover tables of other shards.
     pub fn open<D: Disk>(
         &mut self,
         journal: &mut Journal<D>,
@@ -190,7 +190,7 @@ impl<'a> Start<'a> {
         Ok(ShardStart { keyspace: Box::new(keyspace), log, durability })
     }
 
-    /// A shard's log as its table and the journal have it.
+    /// Opens a shard's log from its table's checkpoint and the journal.
     fn open_log(
         &mut self,
         shard: ShardId,
@@ -214,7 +214,7 @@ impl<'a> Start<'a> {
             .map_err(|source| StartError::Restore { shard, source })
     }
 
-    /// What tells the journal that a replica is lost; `from_journal` learns it as well.
+    /// Returns the records that mark a replica as lost, and applies them to `from_journal`.
     fn loss(
         &mut self,
         shard: ShardId,

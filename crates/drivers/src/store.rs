@@ -1,20 +1,20 @@
-//! When flushes are written to a node's tables, and when those are persisted.
+//! Decides when flushes are written to a node's tables, and when the tables are persisted.
 //!
 //! ```text
 //!              ask                      next
-//!  requests ─────────▶ those waiting ─────────▶ write a flush                  visible: the worker knows
+//!  requests ─────────▶     queue     ─────────▶ write a flush                  visible: the worker knows
 //!                                       │
 //!                                       └─────▶ sync the journal ──▶ persist   durable: the journal trims
 //! ```
 //!
-//! A flush is visible when it is written, and durable when its table is persisted, which is put off while
-//! that saves work. The journal keeps what is not persisted, so nothing is lost by waiting.
+//! A flush is visible once written, and durable once its table is persisted. Persisting is deferred
+//! to save work, which is safe because the journal keeps the entries until then.
 //!
 //! Invariants:
-//! - A table is persisted only after the journal has synced all that it contains: it must not keep
-//!   what a crash takes from the other shards of the same transaction.
-//! - Nothing is begun that may not fit the disk: a write that fails for want of room would end the
-//!   node. The journal knows whether something waits for room, and writes are refused meanwhile.
+//! - A table is persisted only after the journal has synced everything in it. Otherwise it could
+//!   keep its part of a transaction that other shards lose in a crash.
+//! - No write starts that might not fit on the disk, since a failed write stops the node. While the
+//!   store waits for space, the journal driver has client writes rejected.
 
 #[cfg(test)]
 mod tests;
@@ -25,92 +25,89 @@ use quorate_data::table::{Checkpoint, Flush, Table};
 use quorate_storage::store::{Store, StoreError};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Without requests for this time, something that is in memory only is persisted. What found no room is
-/// tried again as often.
+/// Idle time after which a table is persisted. Also the retry interval on a full disk.
 const IDLE: Micros = 500 * MILLISECOND;
 
-/// A shard is persisted only if the disk has half as much again free as is in memory only, and so
-/// many bytes more.
+/// Persisting a shard needs free space of 1.5 times its unpersisted bytes, plus this margin.
 const PERSIST_ROOM_BYTES: u64 = 8 << 20;
 
-/// How long a node that ends persists its shards. The journal keeps what it does not come to.
+/// Time spent persisting tables at shutdown.
 /// At the bound: the journal keeps what the tables lack.
 const CLOSE_PATIENCE: Micros = 5 * SECOND;
 
-/// What the store is asked.
+/// A request to the store.
 #[derive(Debug)]
 pub enum Request {
     /// Apply a flush.
     Write(Flush),
     /// Persist this shard, and again with its next flush: the journal waits for it.
     Hurry(ShardId),
-    /// Persist this shard if tidying up left something to.
+    /// Persist this shard if compaction left unpersisted changes.
     Tidied(ShardId),
-    /// The disk is full: persist and tidy up whatever may give room back.
+    /// The disk is full: persist and compact whatever may free space.
     MakeRoom,
-    /// Give the shard an empty table; what is left of an earlier one goes.
+    /// Give the shard an empty table, dropping any earlier one.
     Open(ShardId),
-    /// Forget the shard's table.
+    /// Drop the shard's table.
     Drop(ShardId),
-    /// Persist everything, as far as there is time for it, and end.
+    /// Persist as much as time allows, then stop.
     Close,
 }
 
-/// What is to be passed on.
+/// A message for the runtime to deliver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Notice {
     /// To the shard's home: its flush is done.
     Flushed {
-        /// Which shard.
+        /// The flushed shard.
         shard: ShardId,
-        /// That of the flush.
+        /// The flush's checkpoint.
         mark: Checkpoint,
     },
     /// To the shard's home: its table is empty and can be used.
     Opened(ShardId),
     /// To the journal: see [`crate::journal::Request::Durable`].
     Durable {
-        /// Which shard.
+        /// The persisted shard.
         shard: ShardId,
-        /// Up to where its table contains it for good.
+        /// The last index that is durable in its table.
         applied: Index,
     },
     /// To the journal: see [`crate::journal::Request::StoreWaits`].
     Waits(bool),
-    /// To whoever tidies up: there may be something to do in this shard's table.
+    /// To the compactor: this shard's table may need work.
     Untidy(ShardId),
 }
 
-/// What is to be done next.
+/// The runtime's next action.
 #[derive(Debug)]
 pub enum Next {
     /// Write this flush, then call [`StoreDriver::on_written`].
     Write(Flush),
-    /// Have the journal make durable what it was asked for so far, then call
-    /// [`StoreDriver::on_synced`].
+    /// Sync the journal, then call [`StoreDriver::on_synced`].
     Sync,
     /// Persist the table of this shard, then call [`StoreDriver::on_persisted`].
     Persist(ShardId),
-    /// Wait for a request, or until then if there is a time, and call [`StoreDriver::next`] again.
+    /// Wait for a request or the deadline, if any, then call [`StoreDriver::next`] again.
     Wait(Option<Micros>),
-    /// Nothing more will be done.
+    /// The driver has stopped.
     End,
 }
 
-/// The tables of a node, as far as their driver must know them.
+/// The driver's view of a node's tables.
 pub trait Tables {
-    /// Bytes of the disk that are free.
+    /// Returns the free bytes on disk.
     fn free_bytes(&self) -> Result<u64, StoreError>;
-    /// Does what a flush needs of the disk; `clear` is that of the flush. [`StoreError::Full`] means that
-    /// there is no room even for that.
+    /// Creates the files that a flush needs; `clear` is the flush's flag. Fails with
+    /// [`StoreError::Full`] if even those do not fit.
     fn make_ready(&self, shard: ShardId, clear: bool) -> Result<(), StoreError>;
-    /// A reader of a shard's table, which may hold nothing yet.
+    /// Returns a reader of a shard's table, which may be empty.
     fn table(&self, shard: ShardId) -> Box<dyn Table>;
-    /// Bytes of a shard that are in memory only.
+    /// Returns the bytes of a shard that are only in memory.
     fn unpersisted_bytes(&self, shard: ShardId) -> u64;
-    /// The shards that hold something.
+    /// Returns the shards that have data.
     fn shards(&self) -> Vec<ShardId>;
-    /// Forgets the table of a shard for good.
+    /// Deletes a shard's table permanently.
     fn drop_shard(&self, shard: ShardId) -> Result<(), StoreError>;
 }
 
@@ -140,43 +137,43 @@ impl Tables for Store {
     }
 }
 
-/// See the module.
+/// The sans-IO state machine that schedules the tables' I/O.
 #[derive(Debug)]
 pub struct StoreDriver {
     requests: VecDeque<Request>,
     /// Served before the next request.
     jobs: VecDeque<Job>,
     doing: Doing,
-    /// Shards of which something is in memory only, and how many bytes.
+    /// Unpersisted bytes by shard.
     unpersisted: BTreeMap<ShardId, u64>,
-    /// When all shards together have more, the one with the most is persisted. A shard alone may have
-    /// them all: the fewer and longer its runs, the less there is to compact.
+    /// When the total exceeds this, the largest shard is persisted. One shard may use the whole
+    /// budget: fewer, longer runs mean less compaction.
     unpersisted_bytes_max: u64,
     /// Shards whose last flush is reported once it is durable.
     undurable: VecDeque<(ShardId, Checkpoint)>,
     /// Shards that the journal waits for.
     hurried: BTreeSet<ShardId>,
-    /// Flushes for which the disk had no room. A shard has one flush at a time, so that there are
-    /// few; the journal has what they hold, and a node that stops leaves them.
+    /// Flushes waiting for disk space, at most one per shard. They are dropped at shutdown, since
+    /// the journal has their contents.
     no_room: VecDeque<Flush>,
-    /// Shards that wait for room. The journal knows whether there are any.
+    /// Shards waiting for disk space. The journal driver knows whether there are any.
     short: BTreeSet<ShardId>,
-    /// When it was last tried again what found no room.
+    /// The time of the last retry on a full disk.
     retried_at: Micros,
-    /// The last time there was something to do.
+    /// The time of the last activity.
     active_at: Micros,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Doing {
     Nothing,
-    /// Writing a flush; its mark is reported now, or once it is `durable`.
+    /// Writing a flush. With `durable`, it is reported only after the table is persisted.
     Writing {
         shard: ShardId,
         mark: Checkpoint,
         durable: bool,
     },
-    /// Waiting for the journal, to persist a shard after it.
+    /// Waiting for the journal's sync before persisting the shard.
     Syncing(ShardId),
     /// The journal has synced.
     Synced(ShardId),
@@ -188,18 +185,19 @@ enum Doing {
 #[derive(Debug)]
 enum Job {
     One(ShardId),
-    /// Those whose flushes are reported only then, until there is no room.
+    /// Shards whose flush must be durable before it is reported. Stops on a full disk.
     Undurable,
-    /// Those with the most in memory only, until the others may stay there or there is no room.
+    /// The shards with the most unpersisted bytes, until the total is in budget or the disk is
+    /// full.
     Largest,
-    /// The first of these that there is room for.
+    /// The first of these that fits on the disk.
     AnyOf(VecDeque<ShardId>),
-    /// As many of these as there is time for. Then nothing more is done.
+    /// As many of these as the deadline allows. Then the driver stops.
     Last(VecDeque<ShardId>, Micros),
 }
 
 impl StoreDriver {
-    /// A driver of tables that are persisted. So many bytes of them may be in memory only.
+    /// Creates a driver for fully persisted tables, with a budget for unpersisted bytes.
     pub fn new(unpersisted_bytes_max: u64, now: Micros) -> Self {
         Self {
             requests: VecDeque::new(),
@@ -216,17 +214,17 @@ impl StoreDriver {
         }
     }
 
-    /// Takes a request; [`StoreDriver::next`] serves it.
+    /// Queues a request for [`StoreDriver::next`].
     pub fn ask(&mut self, request: Request) {
         self.requests.push_back(request);
     }
 
-    /// Whether a shard waits for room.
+    /// Whether a shard is waiting for disk space.
     pub fn is_short(&self, shard: ShardId) -> bool {
         self.short.contains(&shard)
     }
 
-    /// How long to wait if nothing else is asked and nothing is under way; `None`: for ever.
+    /// Returns when the next step is due; `None` if only a request or a result can trigger one.
     pub fn wait(&self) -> Option<Micros> {
         match self.doing {
             Doing::Nothing if !self.jobs.is_empty() || !self.requests.is_empty() => Some(0),
@@ -240,7 +238,7 @@ impl StoreDriver {
         }
     }
 
-    /// What is to be done now. An error ends the node.
+    /// Returns the next action. An error is fatal to the node.
     pub fn next(
         &mut self,
         now: Micros,
@@ -256,7 +254,7 @@ impl StoreDriver {
             Doing::Ended => return Ok(Next::End),
             doing => unreachable!("the outcome of {doing:?} is not told"),
         }
-        // However busy it is: other nodes' writes come even when this one's disk is full.
+        // Retry even when busy: replicated writes keep arriving while this disk is full.
         if !self.short.is_empty() && now >= self.retried_at + IDLE {
             self.retry(now);
         }
@@ -285,7 +283,7 @@ impl StoreDriver {
         }
     }
 
-    /// The flush is written.
+    /// Handles the completion of [`Next::Write`].
     pub fn on_written(&mut self, tables: &dyn Tables, notices: &mut Vec<Notice>) {
         let Doing::Writing { shard, mark, durable } = self.doing else {
             unreachable!("no flush is being written")
@@ -303,7 +301,7 @@ impl StoreDriver {
         self.jobs.push_back(Job::Largest);
     }
 
-    /// The journal has synced.
+    /// Handles the completion of [`Next::Sync`].
     pub fn on_synced(&mut self) {
         let Doing::Syncing(shard) = self.doing else {
             unreachable!("nobody waits for the journal")
@@ -311,7 +309,7 @@ impl StoreDriver {
         self.doing = Doing::Synced(shard);
     }
 
-    /// The table is persisted up to this mark, or not. An error ends the node.
+    /// Handles the result of [`Next::Persist`]. An error is fatal to the node.
     pub fn on_persisted(
         &mut self,
         done: Result<Checkpoint, StoreError>,
@@ -322,14 +320,14 @@ impl StoreDriver {
         self.doing = Doing::Nothing;
         let mark = match done {
             Err(StoreError::Full { .. }) => {
-                // The next attempt to compact it comes from there.
+                // This triggers the next compaction attempt.
                 notices.push(Notice::Untidy(shard));
                 self.on_no_room(shard, tables, notices);
                 return Ok(());
             }
             done => done?,
         };
-        // A flush of it may have come meanwhile, and wait for room.
+        // Another flush of the shard may be waiting for space by now.
         if self.no_room.iter().all(|flush| flush.shard != shard) {
             self.note_room(shard, true, notices);
         }
@@ -345,7 +343,7 @@ impl StoreDriver {
         Ok(())
     }
 
-    /// The shard to persist now, if there is one.
+    /// Returns the next shard to persist, if any.
     fn next_shard(&mut self, now: Micros) -> Option<ShardId> {
         loop {
             let shard = match self.jobs.front_mut()? {
@@ -374,7 +372,7 @@ impl StoreDriver {
         }
     }
 
-    /// A shard cannot be persisted now.
+    /// Defers persisting a shard until there is disk space.
     fn on_no_room(&mut self, shard: ShardId, tables: &dyn Tables, notices: &mut Vec<Notice>) {
         self.unpersisted.insert(shard, tables.unpersisted_bytes(shard));
         self.note_room(shard, false, notices);
@@ -388,7 +386,7 @@ impl StoreDriver {
         Ok(tables.free_bytes()? >= bytes + bytes / 2 + PERSIST_ROOM_BYTES)
     }
 
-    /// Serves a request; returns a flush if that is to be written.
+    /// Serves a request. Returns the flush to write, if any.
     fn serve(
         &mut self,
         now: Micros,
@@ -426,7 +424,7 @@ impl StoreDriver {
         Ok(None)
     }
 
-    /// Returns the flush if there is room for it; otherwise it waits.
+    /// Returns the flush if it fits on the disk, and queues it otherwise.
     fn write(
         &mut self,
         flush: Flush,
@@ -448,7 +446,7 @@ impl StoreDriver {
         Ok(Some(flush))
     }
 
-    /// Tries again what found no room.
+    /// Retries the work that was waiting for disk space.
     fn retry(&mut self, now: Micros) {
         self.retried_at = now;
         for flush in self.no_room.drain(..).rev() {
@@ -461,8 +459,8 @@ impl StoreDriver {
         self.jobs.extend(shards.filter(|shard| !is_undurable(*shard)).map(Job::One));
     }
 
-    /// Forgets a shard whose replica has gone, so that the next one begins with nothing. The journal
-    /// has forgotten what it held of it, and must not take entries to come for durable.
+    /// Drops a removed replica's table, so that a later replica starts empty. Resets the durable
+    /// index, or the journal would treat that replica's entries as already persisted.
     fn drop_table(
         &mut self,
         shard: ShardId,
@@ -479,7 +477,8 @@ impl StoreDriver {
         Ok(())
     }
 
-    /// Tells the journal if the first shard waits for room, or the last no longer does.
+    /// Notifies the journal driver when the first shard starts, or the last stops, waiting for
+    /// space.
     fn note_room(&mut self, shard: ShardId, has_room: bool, notices: &mut Vec<Notice>) {
         let before = self.short.is_empty();
         if has_room {

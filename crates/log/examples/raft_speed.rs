@@ -1,4 +1,4 @@
-//! What a shard with one voter costs its node per turn, all but the journal itself.
+//! Measures the cost per turn of a single-voter shard, excluding the journal.
 //!
 //! `cargo run --release -p quorate-log --example raft_speed`
 

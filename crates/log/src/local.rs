@@ -1,12 +1,12 @@
-//! The log of one copy of an eventual shard, which agrees with nobody: an entry is committed once it is on
-//! this node's disk. What copies tell each other is no affair of their logs.
+//! The log of one replica of an eventual shard. There is no consensus: an entry is committed once
+//! it is on this node's disk. Replication happens above the log.
 //!
-//! A copy that is to begin with the table of another one is *lost* until it has that table; its entries then
-//! follow the table's mark. All have the copy's number for a term, so nobody takes the log of one copy for
-//! that of another.
+//! A replica that starts from another's table is *lost* until it has that table; its entries then
+//! follow the table's checkpoint. Entries carry the replica's number as their term, so the logs of
+//! different replicas cannot be confused.
 //!
 //! ```text
-//! state   format u8 = 16 │ lost u8 │ copy varint │ life u64
+//! state   format u8 = 16 │ lost u8 │ replica varint │ life u64
 //! ```
 
 use crate::raft::RETAINED_BYTES_MAX;
@@ -21,51 +21,51 @@ use quorate_base::{Index, Millis, ShardId, Term, Time};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// No state of another engine begins with it.
+/// Distinct from the first byte of every other engine's state.
 const STATE_FORMAT: u8 = 16;
 
-/// Which copy of a shard a log is of.
+/// Identifies a replica of an eventual shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaName {
-    /// Its number, which no other copy of the shard ever has.
+    /// The replica's number, never reused within the shard.
     pub id: u16,
-    /// Random: a node that has lost a copy and begins it again does not pass for the first one.
+    /// A random incarnation, which distinguishes a recreated replica from the one it replaces.
     pub life: u64,
 }
 
 impl ReplicaName {
-    /// The copy of a node that stands alone.
+    /// The replica of a standalone node.
     pub const FIRST: Self = Self::founder(1);
 
-    /// In place of a copy of which something was lost.
+    /// The placeholder for a replica that has lost data.
     pub const NONE: Self = Self::founder(0);
 
-    /// A copy that begins a shard: the meta group sees to it that there is only one.
+    /// Returns the identity of a shard's first replica. The meta group ensures there is only one.
     pub const fn founder(id: u16) -> Self {
         Self { id, life: 0 }
     }
 }
 
-/// See the module.
+/// A log that commits on the local disk alone.
 #[derive(Debug)]
 pub struct LocalLog {
     shard: ShardId,
     name: ReplicaName,
     lost: bool,
-    /// The journal has another state.
+    /// The state record must be written again.
     state_changed: bool,
     /// The entries in memory follow this index.
     base: Index,
     entries: VecDeque<Arc<Vec<u8>>>,
     bytes: usize,
-    /// How far entries were handed to the journal, are durable, and are with the node.
+    /// The last index passed to the journal, known durable, and delivered to the node.
     written: Index,
     commit: Index,
     delivered: Index,
-    /// The journal's writes under way, each with its last index.
+    /// Journal writes in flight, each with its last index.
     writes: VecDeque<(u64, Index)>,
     last_seq: u64,
-    /// An archiver has everything up to here.
+    /// The last index that an archiver has.
     archived: Option<Index>,
     retained_bytes_max: usize,
     reads: Vec<u64>,
@@ -73,13 +73,13 @@ pub struct LocalLog {
 }
 
 impl LocalLog {
-    /// Whether such a log has written this state.
+    /// Whether `state` was written by a `LocalLog`.
     pub fn has_written(state: &[u8]) -> bool {
         state.first() == Some(&STATE_FORMAT)
     }
 
-    /// The log as `restored` left it; that of the copy `name` if there is no state yet. One that is to
-    /// begin with the table of another copy is `restored` as lost, without a state.
+    /// Opens the log from `restored`, using `name` if there is no state yet. A replica that will
+    /// start from another's table is passed as lost and without state.
     pub fn open(
         shard: ShardId,
         name: ReplicaName,
@@ -89,7 +89,7 @@ impl LocalLog {
         let stored =
             state.map(|state| decode_state(&state).ok_or(RestoreError::State)).transpose()?;
         let (name, lost) = match stored {
-            // Others may have batches of it that it has forgotten.
+            // Other replicas may hold batches that this one wrote and has lost.
             Some(_) if lost => (ReplicaName::NONE, true),
             Some(stored) => stored,
             None => (name, lost),
@@ -127,7 +127,7 @@ impl LocalLog {
         self.entries.push_back(payload);
     }
 
-    /// The entries in memory behind `after`.
+    /// Returns the entries in memory after index `after`.
     fn entries_after(&self, after: Index) -> impl Iterator<Item = Entry> {
         let (term, after) = (self.term(), after.max(self.base));
         let payloads = self.entries.range((after - self.base) as usize..).cloned();
@@ -282,7 +282,7 @@ impl Log for LocalLog {
         out.persist.extend(new.map(|body| Record { shard, body }));
         if out.persist.len() > before {
             self.last_seq += 1;
-            // What is committed while it is lost, it does not have.
+            // A write made while the replica is lost commits nothing.
             self.written = self.last_index();
             self.writes.push_back((self.last_seq, if self.lost { 0 } else { self.written }));
         }
@@ -294,7 +294,7 @@ impl Log for LocalLog {
         (out.seq, out.commit) = (self.last_seq, commit);
     }
 
-    // It has no peers, no leader and no use for time.
+    // A local log has no peers, no leader and no timers.
 
     fn long_entry(&self) -> Option<Index> {
         None
@@ -365,7 +365,7 @@ mod tests {
 
     const NAME: ReplicaName = ReplicaName { id: 7, life: 9 };
 
-    /// Writes what the log has for the journal.
+    /// Applies the log's pending records to `journal`.
     fn write(log: &mut LocalLog, journal: &mut Restored) -> Outputs {
         let mut out = Outputs::default();
         log.take(&mut out);

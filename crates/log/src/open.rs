@@ -1,11 +1,11 @@
-//! One way to begin the log of a replica, whichever engine it has.
+//! Opens a replica's log, whatever its engine.
 
 use crate::raft::RaftLog;
 use crate::{Entry, Log};
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, ShardId, Term};
 
-/// How the replicas of a shard come to one order of its entries.
+/// A shard's consensus protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Engine {
     /// Raft: [`crate::raft`].
@@ -13,41 +13,40 @@ pub enum Engine {
     Raft,
 }
 
-/// What becomes of a candidate whose log is older than those of its voters. What is committed is the
-/// same by either rule, and replicas of a shard may differ in it.
+/// What happens to a candidate whose log is older than its voters'. Both rules preserve committed
+/// entries, and the replicas of a shard may use different ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ElectionRule {
-    /// It loses.
+    /// The candidate loses.
     #[default]
     Raft,
-    /// It learns the newest log from its voters, and campaigns with that. So a shard has a leader
-    /// also where the only replica that reaches a majority has an old log.
+    /// The candidate fetches the newest log from its voters and campaigns again. This elects a
+    /// leader even if the only replica that reaches a majority has a stale log.
     Paxos,
 }
 
-/// Whose log it is, and who has the others.
+/// The parameters for opening a log.
 #[derive(Clone, Copy, Debug)]
 pub struct Opening<'a> {
-    /// What agrees on its entries: the same for all replicas, for ever.
+    /// The consensus protocol. It is the same for all replicas and never changes.
     pub engine: Engine,
-    /// How elections go at first; see [`Log::set_election_rule`].
+    /// The initial election rule; see [`Log::set_election_rule`].
     pub elections: ElectionRule,
     /// The shard.
     pub shard: ShardId,
     /// The node of this replica.
     pub node: NodeId,
-    /// The first members of the group; later ones are known from the log.
+    /// The initial voters; later changes are read from the log.
     pub voters: &'a [NodeId],
-    /// The replica need not be a member, or not any more. It follows whoever leads the group, and
-    /// never campaigns before it is a voter.
+    /// Allows a replica that is not a member, or no longer one. It follows the group's leader and
+    /// does not campaign until it is a voter.
     pub may_join: bool,
-    /// Decides its election jitter. It must differ from the other replicas' and from that of
-    /// earlier lives of this one.
+    /// Seeds the election jitter. Must differ between replicas and between restarts.
     pub seed: u64,
 }
 
 impl Opening<'_> {
-    /// The log as `restored` left it.
+    /// Opens the log from `restored`.
     pub fn open(&self, restored: Restored) -> Result<Box<dyn Log>, RestoreError> {
         let Self { engine, elections, shard, node, voters, may_join, seed } = *self;
         let mut log = match engine {
@@ -59,45 +58,45 @@ impl Opening<'_> {
     }
 }
 
-/// What a replica knows when it starts.
+/// A replica's durable state, as recovered at startup.
 #[derive(Clone, Debug, Default)]
 pub struct Restored {
     /// The last [`Body::State`](crate::Body::State) of the journal.
     pub state: Option<Vec<u8>>,
-    /// The journal's entries in order. They may begin anywhere up to `applied + 1`; what comes
-    /// before a gap is not used when the gap lies there.
+    /// The journal's entries in order, starting anywhere up to `applied + 1`. If there is a gap in
+    /// that range, the entries before it are ignored.
     pub entries: Vec<Entry>,
     /// The store contains all entries up to this index.
     pub applied: Index,
     /// The term of the entry at `applied`.
     pub applied_term: Term,
-    /// Something that was acknowledged may be missing: the journal or the store was damaged. Then
-    /// `state` may be old or missing, and of `entries` those are kept that follow `applied`
-    /// without a gap.
+    /// The journal or the store was corrupt, so acknowledged entries may be missing. `state` may
+    /// then be stale or absent, and only the `entries` that follow `applied` without a gap are
+    /// kept.
     pub lost: bool,
 }
 
 /// Why a replica cannot start from what it found on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RestoreError {
-    /// The engine's state makes no sense: it was written by a newer version, or is damaged.
+    /// The engine's state is corrupt or was written by a newer release.
     State,
-    /// Entries exist but the engine's state is gone: who was voted for is forgotten.
+    /// There are entries but no engine state, so the replica's vote is unknown.
     NoState,
     /// An entry is missing, or its term is smaller than its predecessor's.
     Gap {
-        /// The index that should have come.
+        /// The expected index.
         expected: Index,
-        /// The index that came.
+        /// The index found.
         found: Index,
     },
-    /// The entry at this index, the last one applied, is of another term in the log.
+    /// The log and the table disagree on the term of the last applied entry, at this index.
     AnotherLog(Index),
-    /// This entry says something about members that makes no sense.
+    /// The membership change at this index is malformed.
     Members(Index),
     /// The replica is not among the members.
     NotAVoter(NodeId),
-    /// The replica lost something and is the only member: nobody can give it back.
+    /// The replica has lost data, and there is no other member to recover it from.
     NobodyToAsk,
 }
 

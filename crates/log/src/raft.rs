@@ -1,39 +1,38 @@
-//! Raft (Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", 2014)
-//! behind [`Log`], over the engine `raft` 0.7.
+//! Implements [`Log`] with Raft (Ongaro and Ousterhout, "In Search of an Understandable Consensus
+//! Algorithm", 2014). *The engine* is the crate `raft` 0.7.
 //!
-//! The engine decides; this module owns what it decides about: the entries (`store`), their journey
-//! to the journal (`output`), the messages' form (`wire`), time (`drive`), reads (`reads`) and the
-//! leases that spare them messages (`lease`), replicas that lost something and snapshots (`lost`),
-//! members (`members`, `learners`), long payloads (`pieces`), sleep (`sleep`), and how a candidate
-//! with an old log may still win (`elections`). It drives the
-//! engine's `Raft` itself rather than its `RawNode`, whose `Ready` copies every entry twice.
+//! The engine makes the protocol's decisions. This module owns the entries (`store`), journal
+//! writes (`output`), the message format (`wire`), time (`drive`), reads (`reads`), leases
+//! (`lease`), lost replicas and snapshots (`lost`), membership (`members`, `learners`), split
+//! payloads (`pieces`), idle groups (`sleep`) and Paxos-style elections (`elections`). It drives
+//! `Raft` directly instead of `RawNode`, whose `Ready` copies every entry twice.
 //!
-//! What is kept here that the engine leaves to its user:
+//! The engine leaves these concerns to this module:
 //!
-//! - **Durability.** Each write handed out in [`Outputs::persist`] has a number. When it is
-//!   durable the engine learns the last position it covered, unless a later write replaced
-//!   entries at or below that position: then only the later one counts.
-//! - **Messages before the sync.** Appends, heartbeats and their like may leave before the
-//!   sender's own sync (Ongaro's thesis, 10.2.1), once its term and vote are durable; votes and
-//!   what acknowledges entries wait for it.
+//! - **Durability.** Each write in [`Outputs::persist`] has a sequence number. Once it is durable,
+//!   the engine is given its last position, unless a later write replaced entries at or below that
+//!   position: then only the later write counts.
+//! - **Messages before the sync.** Appends, heartbeats and the like may be sent before the sender's
+//!   own sync (Ongaro's thesis, 10.2.1), once its term and vote are durable. Votes and
+//!   acknowledgements wait for the sync.
 //! - **Jitter.** The engine draws election timeouts from the thread's generator. They are
 //!   overwritten with draws from our own seed after every call that may have drawn.
-//! - **Groups of one** lead from construction on and need no time. All that was durable counts
+//! - **Single-member groups** lead from construction and need no timers. Every durable entry counts
 //!   as committed.
-//! - **Memory.** Entries leave memory when they are applied, allowed to go and, in a group of
-//!   several, held by all voters (the leader's messages carry that index along) or too many.
-//! - **Entries of the log's own.** A leader appends entries that are not the node's: the opening
-//!   one, changes of members, and what lost peers wait for. After the opening one they are appended
-//!   only within `step`, `tick` and `reconfigure`, so [`Log::next_index`] stands still between
-//!   these. Replicas that follow get them with an empty payload.
-//! - **Snapshots** travel outside. The engine's own way of dealing with them is not used: a
-//!   follower that needs one is reported in [`Outputs::need_snapshot`], and its log begins anew at
-//!   [`Log::install`].
+//! - **Memory.** Entries are freed once they are applied and compactable and, in a larger group,
+//!   either all voters hold them (the leader's messages carry that index) or they exceed the
+//!   retention limit.
+//! - **Internal entries.** A leader appends entries that the node did not propose: the one that
+//!   opens its term, membership changes, and barriers for lost peers. Apart from the first, they
+//!   are appended only in `step`, `tick` and `reconfigure`, so [`Log::next_index`] is stable
+//!   between those calls. Followers deliver them with an empty payload.
+//! - **Snapshots** are transferred by the node, not by the engine. A follower that needs one is
+//!   reported in [`Outputs::need_snapshot`], and its log restarts at [`Log::install`].
 //!
-//! A leader's entry counts as committed here only when its own sync is done too, even if a quorum
-//! of others has it before. It would be safe to acknowledge it then, but tables could get ahead
-//! of the journal of their own node, and would be from another log after a crash and a failover
-//! that is found out too late. The gain would be small: syncs run at the same time everywhere.
+//! A leader treats an entry as committed only after its own sync, even if a quorum of followers has
+//! it earlier. Acknowledging it earlier would be safe, but a table could then get ahead of its
+//! node's journal, and no longer match the log after a crash and a failover that is noticed too
+//! late. The gain would be small, since all replicas sync in parallel.
 
 mod archive;
 mod drive;
@@ -76,23 +75,22 @@ use store::{Store, slip};
 
 /// The engine's unit of time.
 pub const TICK_MS: Millis = 10;
-/// How often a leader shows that it is there.
+/// The interval between a leader's heartbeats.
 pub const HEARTBEAT_MS: Millis = 60;
 /// A follower that hears no leader for this long, and up to half as long again, starts an
 /// election; a leader that hears no quorum for this long steps down.
 pub const ELECTION_MS: Millis = 300;
-/// How long a read waits for its answer before the question is put again; doubled each time, up to
-/// eight times as long, so that a slow network gets to answer.
+/// Timeout before a read round is retried. It doubles with each retry, up to eight times this
+/// value, so that rounds complete on a slow network.
 pub const READ_RETRY_MS: Millis = 200;
 /// Payload bytes in one append, unless a single entry is larger.
 pub const MESSAGE_BYTES_MAX: u64 = 1 << 20;
-/// Appends under way to one follower.
+/// Appends in flight to one follower.
 pub const INFLIGHT_MESSAGES_MAX: usize = 256;
-/// Memory one shard spends on entries for a follower that is behind. Past it the follower
-/// needs a snapshot.
+/// Bytes of entries that a shard retains for a lagging follower.
 /// At the bound: it gets a snapshot.
 pub const RETAINED_BYTES_MAX: usize = 8 << 20;
-/// The same while the follower is getting a long entry in pieces: a snapshot has all of that again.
+/// Bytes retained for a follower that is receiving a split entry, which a snapshot would resend.
 /// At the bound: it gets a snapshot.
 const LONG_RETAINED_BYTES_MAX: usize = 1 << 30;
 
@@ -104,32 +102,32 @@ const ELECTION_TICKS_MAX: u64 = ELECTION_TICKS + ELECTION_TICKS / 2;
 pub struct RaftLog {
     shard: ShardId,
     id: NodeId,
-    /// Nobody else is in the group: no time, no messages.
+    /// This is the only member, so there are no timers or messages.
     alone: bool,
     raft: raft::Raft<Store>,
 
-    // Durability: the journal's writes under way, oldest first.
+    // Durability: the journal writes in flight, oldest first.
     written: VecDeque<Written>,
     last_seq: u64,
     /// Term and vote as last handed to the journal, and the term as known durable.
     saved: (Term, NodeId),
     durable_term: Term,
-    /// Something else of the state record changed since.
+    /// Another field of the state record has changed since then.
     state_changed: bool,
 
-    // How far the node is.
+    // The node's progress.
     delivered: Index,
     applied: Index,
     compactable: Index,
-    /// What follows it is to be written once more.
+    /// The entries after this index are to be rewritten to the journal.
     again: Option<Index>,
     /// All members hold the log up to here durably, as far as known.
     floor: Index,
     retained_bytes_max: usize,
-    /// An archiver has everything up to here.
+    /// The last index that an archiver has.
     archived: Option<Index>,
 
-    // Leadership: the one in effect, and the role as last looked at.
+    // Leadership: the current one, and the engine's last observed role.
     leading: Option<Leadership>,
     /// The term whose leadership ended, or whether one began, since the last [`Log::take`].
     ended: Option<Term>,
@@ -141,33 +139,32 @@ pub struct RaftLog {
     assembly: Assembly,
     /// The leader announced that it may be silent until then.
     patient_until: Millis,
-    /// Leadership was lost and the node has not yet said where its state is.
+    /// Leadership was lost, and the node has not called [`Log::replay_after`] yet.
     rebuilding: bool,
 
-    // Members, as of an index.
+    // The membership and the index of its entry.
     conf: Conf,
     conf_index: Index,
-    /// The write that makes them durable, and the index.
+    /// The pending write that makes the membership durable, and the index of the change.
     unsaved_change: Option<(u64, Index)>,
 
-    // Losses: of this replica, and of its peers while it leads.
+    // Recovery from data loss: of this replica and, while it leads, of its peers.
     loss: Option<Loss>,
-    /// Names the time since the last loss; 0 before the first.
+    /// The incarnation, which changes with each loss; 0 before the first.
     life: u64,
-    /// The journal's entries up to here are of no use.
+    /// Journal entries up to this index are obsolete.
     void: Index,
     patients: BTreeMap<NodeId, Patient>,
     vouching: Vouching,
 
     election_rule: ElectionRule,
-    /// The term in which this replica campaigned, while that is the present one and it has heard no
-    /// leader of it.
+    /// The current term, if this replica campaigned in it and has not heard from its leader.
     candidacy: Option<Term>,
 
-    // Time and chance.
+    // Time and randomness.
     /// The newest reading of the clocks.
     now: Time,
-    /// How far the engine's time has come.
+    /// The time up to which the engine has been ticked.
     clock: Option<Millis>,
     prng: Prng,
     election_ticks: u64,
@@ -179,14 +176,14 @@ pub struct RaftLog {
     sleep: Sleep,
 
     reads: Reads,
-    /// Messages that the engine knows nothing of: to leave at once, or after the last write.
+    /// This module's own messages: to send immediately, or after the last write is durable.
     own_now: Vec<(NodeId, Vec<u8>)>,
     own_durable: Vec<(NodeId, Vec<u8>)>,
     rejected: u64,
     reached: Reached,
 }
 
-/// One write under way to the journal.
+/// A journal write in flight.
 #[derive(Debug)]
 struct Written {
     seq: u64,
@@ -197,9 +194,9 @@ struct Written {
 }
 
 impl RaftLog {
-    /// The replica of `shard` on node `id` as `restored` left it. `voters` are the first members
-    /// of the group; later ones are known from the log. `seed` decides its election jitter and
-    /// must differ from the other replicas' and from that of earlier lives of this one.
+    /// Opens the replica of `shard` on node `id` from `restored`. `voters` are the initial members;
+    /// later changes are read from the log. `seed` determines the election jitter and must differ
+    /// between replicas and between restarts.
     pub fn new(
         shard: ShardId,
         id: NodeId,
@@ -211,8 +208,8 @@ impl RaftLog {
         if log.conf.contains(id) { Ok(log) } else { Err(RestoreError::NotAVoter(id)) }
     }
 
-    /// Like [`RaftLog::new`] for a replica that is, as far as known here, not a member, or not any
-    /// more. It follows whoever leads the group and never campaigns before it is a voter.
+    /// Like [`RaftLog::new`], but the replica need not be a member. It follows the group's leader
+    /// and does not campaign until it is a voter.
     pub fn joining(
         shard: ShardId,
         id: NodeId,
@@ -234,7 +231,8 @@ impl RaftLog {
             check_quorum: true,
             pre_vote: true,
             batch_append: true,
-            // The next append or heartbeat tells them; nobody waits for a follower to apply.
+            // The next append or heartbeat carries the commit index; nothing waits for followers to
+            // apply.
             skip_bcast_commit: true,
             ..Config::default()
         };
@@ -300,7 +298,7 @@ impl RaftLog {
             log.campaign();
             assert!(log.is_leader(), "the only voter did not elect itself");
         } else if saved.0 == 0 {
-            // Nobody can have been heard.
+            // A new replica has never heard from a leader, so it need not wait.
             log.raft.election_elapsed = ELECTION_TICKS as usize;
         }
         Ok(log)

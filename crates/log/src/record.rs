@@ -1,26 +1,26 @@
-//! What a log asks its node to make durable.
+//! The records that a log writes to the journal.
 
 use quorate_base::{Index, ShardId, Term};
 use std::sync::Arc;
 
-/// One position of a shard's log.
+/// An entry of a shard's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// The term in which a leader proposed it.
     pub term: Term,
     /// Its position; positions of a shard have no gaps.
     pub index: Index,
-    /// What it says; empty for an entry that only marks a new term. Shared, because the
-    /// log and the journal both hold it and values may be large.
+    /// The content; empty for an entry that only marks a new term. Shared, because the log and the
+    /// journal both hold it and values may be large.
     pub payload: Arc<Vec<u8>>,
 }
 
-/// One thing the journal keeps for one shard.
+/// A journal record of one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Whose it is.
+    /// The shard that the record belongs to.
     pub shard: ShardId,
-    /// What it is.
+    /// The content.
     pub body: Body,
 }
 

@@ -1,9 +1,9 @@
-//! Measures the journal beside a plain `write` + `fdatasync` loop in the same directory.
+//! Compares the journal with a plain `write` + `fdatasync` loop in the same directory.
 //!
 //! `cargo run --release -p quorate-storage --example journal_speed [DIRECTORY [ROUNDS]]`
 //!
-//! The contenders take turns, a slice of time each, because the speed of a disk changes
-//! from second to second; the figures are medians over the rounds.
+//! The variants run in alternating time slices, because disk speed varies from second to second.
+//! The figures are medians over the rounds.
 
 use quorate_log::{Body, Entry, Record};
 use quorate_storage::journal::{FileDisk, Journal, Options};
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 const ENTRY_BYTES: usize = 64;
 const SLICE: Duration = Duration::from_millis(300);
 
-/// Does one synced append and says how long it took.
+/// Performs one synced append and returns its duration.
 type Append = Box<dyn FnMut() -> Result<Duration, Box<dyn Error>>>;
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -67,7 +67,7 @@ fn measure(directory: &Path, rounds: usize) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Appends per second over a slice of time.
+/// Measures appends per second over one time slice.
 fn slice(append: &mut Append) -> Result<f64, Box<dyn Error>> {
     let (mut time, mut appends) = (Duration::ZERO, 0.0);
     while time < SLICE {
@@ -88,7 +88,7 @@ fn plain(directory: &Path, bytes: usize) -> Result<Append, Box<dyn Error>> {
     }))
 }
 
-/// Preparing a segment is left out, as the node does it beside its writes.
+/// Segment preparation is not timed, since the node does it between writes.
 fn journal(path: &Path, direct: bool, batch: usize) -> Result<Append, Box<dyn Error>> {
     let disk = FileDisk::open(path, direct)?;
     if direct && !disk.is_direct() {

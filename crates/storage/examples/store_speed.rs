@@ -1,5 +1,5 @@
-//! What the store costs on this machine: bulk writing, overwriting, reopening, point reads and a
-//! full scan. Other work on the machine disturbs wall time much and CPU time little.
+//! Benchmarks the store: bulk writes, overwrites, reopening, point reads and a full scan. On a busy
+//! machine, CPU time is more reliable than wall time.
 //!
 //! `cargo run --release -p quorate-storage --example store_speed [directory] [records] [shards]`
 
@@ -9,7 +9,7 @@ use quorate_storage::store::{Store, StoreError, StoreOptions};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// The node's.
+/// The allocator that the server uses.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -40,7 +40,7 @@ fn open(dir: &Path) -> Result<Store, StoreError> {
     Store::open(dir, StoreOptions::default())
 }
 
-/// Record `n` lies in this shard, at a place that scatters.
+/// Returns the shard and the pseudo-random key of record `n`.
 fn key(n: u64, shards: u32) -> (u32, Vec<u8>) {
     let hash = Prng::new(n).next_u64();
     let mut key = (hash >> 1).to_be_bytes().to_vec();
@@ -49,7 +49,7 @@ fn key(n: u64, shards: u32) -> (u32, Vec<u8>) {
     ((hash % u64::from(shards)) as u32, key)
 }
 
-/// Half of a value repeats, as text does.
+/// Returns a value that is about half compressible, like text.
 fn value(n: u64) -> Vec<u8> {
     let mut prng = Prng::new(!n);
     let mut value =

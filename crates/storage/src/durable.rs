@@ -1,16 +1,16 @@
-//! Names that survive a crash: a file or directory whose content is on disk is still lost if the
-//! directory that names it was never synced.
+//! Durable directory entries: a synced file or directory can still vanish in a crash unless its
+//! parent directory was synced too.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-/// Creates a directory and those above it that are missing; all their names are durable on return.
+/// Creates a directory and its missing ancestors durably.
 pub fn create_dir_all(dir: &Path) -> io::Result<()> {
     create_all(dir, &mut sync_dir)
 }
 
-/// Makes the names in a directory durable.
+/// Makes a directory's entries durable.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
@@ -21,7 +21,7 @@ fn create_all(dir: &Path, sync: &mut dyn FnMut(&Path) -> io::Result<()>) -> io::
         Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
         Some(parent) => parent,
     };
-    // One that is there may have been created right before a crash.
+    // An existing directory is synced too: it may have been created just before a crash.
     if !dir.is_dir() {
         match fs::create_dir(dir) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -32,7 +32,7 @@ fn create_all(dir: &Path, sync: &mut dyn FnMut(&Path) -> io::Result<()>) -> io::
         }
     }
     match sync(parent) {
-        // Who may not look into it can do no more than whoever made `dir` there.
+        // An unreadable parent cannot be synced, so rely on the creator of `dir`.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
         done => done,
     }

@@ -1,4 +1,4 @@
-//! The real store: one LSM tree per shard, behind the seam `quorate_data::table`.
+//! The on-disk store: one LSM tree per shard, behind the interface `quorate_data::table`.
 //!
 //! One background thread of the node calls [`Store::write`], [`Store::persist`] and
 //! [`Store::maintain`]; the workers hold only the [`Table`]s. A flush is visible once `write`
@@ -6,25 +6,25 @@
 //! persisted is lost in a crash, and the node's journal replays it.
 //!
 //! ```text
-//! <dir>/<shard id>/pointer           which generation counts: magic u64 │ number u64 │ checksum u64
+//! <dir>/<shard id>/pointer           the current generation: magic u64 │ number u64 │ checksum u64
 //! <dir>/<shard id>/<generation>/     one lsm-tree: current, v<n> (manifest), tables/<n>
 //! ```
 //!
 //! Invariants:
-//! - A crash leaves the state of a completed `persist`, mark included: the mark is a record of the
-//!   tree (see `keys`), so one manifest switch makes data and mark durable together.
-//! - A flush that clears goes to a new generation; the old one counts until the next `persist`
-//!   switches the pointer. Emptying a shard therefore costs the same however much it held.
+//! - A crash leaves the state of a completed `persist`. The checkpoint is a record in the tree (see
+//!   `keys`), so one manifest switch makes data and checkpoint durable together.
+//! - A clearing flush starts a new generation; the old one stays current on disk until the next
+//!   `persist` switches the pointer. Emptying a shard therefore takes constant time.
 //! - Removing a prefix costs at most a few thousand tombstones at once (see `gone`).
 //! - A directory without a pointer, and a generation the pointer does not name, are leftovers and
 //!   are removed when the store opens.
-//! - The first failed write or sync of a shard ends its writing; only reopening continues. A
-//!   lack of room is no such failure: it leaves files that the tree goes on without, unless the manifest was switched already (see `shard`).
+//! - The first failed write or sync makes a shard read-only until it is reopened. A full disk is
+//!   not such a failure, unless the manifest was already switched (see `shard`).
 //! - Readers hold a [`snapshot`] and take no lock that is held across disk work.
-//! - What is not persisted lies in sorted runs in memory, which `persist` writes as one table (see
-//!   `recent`); a shard has a bounded number of overlapping runs, in memory and on disk.
-//! - Every block read is checked against its checksum by `lsm-tree`; what `lsm-tree` does not check,
-//!   or only after it trusted it, is checked here before a tree is opened (`files::check_tree`).
+//! - Unpersisted data is held as sorted runs in memory, which `persist` writes as one table (see
+//!   `recent`). A shard has a bounded number of overlapping runs, in memory and on disk.
+//! - `lsm-tree` verifies the checksum of every block it reads. Metadata that it checks too late or
+//!   not at all is verified before a tree is opened (`files::check_tree`).
 
 mod cache;
 mod error;
@@ -48,11 +48,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, RwLock};
 
-/// What a store may use of the machine.
+/// A store's resource limits.
 #[derive(Clone, Copy, Debug)]
 pub struct StoreOptions {
-    /// Blocks of table files kept in memory, all shards together. Indexes and filters of the
-    /// youngest tables are pinned outside this budget.
+    /// The size of the block cache, shared by all shards. Indexes and filters of the youngest
+    /// tables are pinned outside this budget.
     pub cache_bytes: u64,
     /// Table files kept open, all shards together.
     pub open_files_max: usize,
@@ -64,14 +64,14 @@ impl Default for StoreOptions {
     }
 }
 
-/// Figures of a store, for INFO.
+/// A store's statistics, for `INFO`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoreStats {
     /// Shards that hold a tree.
     pub shards: usize,
     /// Table files, all shards together.
     pub tables: usize,
-    /// Bytes of those files, without manifests and without files that wait for their removal.
+    /// The size of those files, excluding manifests and files pending removal.
     pub disk_bytes: u64,
     /// Bytes written since the last persist, all shards together.
     pub unpersisted_bytes: u64,
@@ -81,12 +81,11 @@ pub struct StoreStats {
     pub runs_max: usize,
 }
 
-/// What stays free of the disk when a compaction begins, besides what it may write: whatever else
-/// is written meanwhile must not fail for want of room.
-/// At the bound: it waits.
+/// Free disk space that a compaction must leave for concurrent writes.
+/// At the bound: the compaction waits.
 pub const COMPACT_RESERVE_BYTES: u64 = 32 << 20;
 
-/// What the shards of a store share.
+/// Resources shared by all shards.
 struct Shared {
     cache: Arc<Cache>,
     descriptors: Arc<DescriptorTable>,
@@ -112,7 +111,7 @@ impl Store {
         });
         let mut shards = BTreeMap::new();
         for (path, name) in files::list(&dir)? {
-            // Anything else in the directory is not ours to judge.
+            // Ignore unrelated files.
             let Ok(id) = name.parse::<ShardId>() else { continue };
             if let Some(shard) = Shard::open(id, path, Arc::clone(&shared))? {
                 shards.insert(id, Arc::new(shard));
@@ -121,21 +120,20 @@ impl Store {
         Ok(Self { dir, shared, shards: RwLock::new(shards) })
     }
 
-    /// The shards that hold something, in ascending order.
+    /// Returns the shards that have a tree, in ascending order.
     pub fn shards(&self) -> Vec<ShardId> {
         let shards = self.shards.read().expect("no holder of this lock panics");
         shards.iter().filter(|(_, shard)| shard.has_tree()).map(|(id, _)| *id).collect()
     }
 
-    /// A reader of `shard`, which may not exist yet. It always sees the last completed
-    /// [`Store::write`] of the shard, whole.
+    /// Returns a reader of `shard`, which need not exist yet. Each read sees the last completed
+    /// [`Store::write`] atomically.
     pub fn table(&self, shard: ShardId) -> Box<dyn Table> {
         Box::new(Reader::new(self.shard(shard).published()))
     }
 
-    /// Does what a [`Store::write`] to `shard` needs of the disk, which is little: `clear` is that of the
-    /// flush. [`StoreError::Full`] means that there is no room even for that, and that nothing was
-    /// changed.
+    /// Creates the few files that a [`Store::write`] to `shard` needs; `clear` is the flush's flag.
+    /// After [`StoreError::Full`] nothing has changed.
     pub fn make_ready(&self, shard: ShardId, clear: bool) -> Result<(), StoreError> {
         self.shard(shard).make_ready(clear)
     }
@@ -145,60 +143,59 @@ impl Store {
         self.shard(flush.shard).write(flush)
     }
 
-    /// Bytes of memory that hold what was written to `shard` since its last persist.
+    /// Returns the memory used by the writes to `shard` since its last persist.
     pub fn unpersisted_bytes(&self, shard: ShardId) -> u64 {
         self.shard(shard).unpersisted_bytes()
     }
 
-    /// Makes everything written to `shard` durable and returns its mark. Without anything new this
-    /// touches no file. [`StoreError::Full`] means that there is no room, or none for a
-    /// compaction without which nothing more can be written, and that nothing was changed.
+    /// Makes all writes to `shard` durable and returns its checkpoint. Does no I/O if nothing is
+    /// new. [`StoreError::Full`] means that the data, or a compaction that must precede it, does
+    /// not fit; nothing has changed.
     pub fn persist(&self, shard: ShardId) -> Result<Checkpoint, StoreError> {
         self.shard(shard).persist()
     }
 
-    /// One piece of background work on `shard`: the removal of files that no reader uses any more,
-    /// of pairs of a removed prefix, or a compaction, which now and then rewrites the whole shard.
-    /// True when it changed something, so there may be more to do. It may add to
-    /// [`Store::unpersisted_bytes`], up to a bound.
+    /// Runs one step of background work on `shard`: removing unused files, writing tombstones for a
+    /// deleted prefix, or a compaction, which occasionally rewrites the whole shard. Returns true
+    /// if it made progress, so more work may remain. May add a bounded amount to
+    /// [`Store::unpersisted_bytes`].
     ///
-    /// [`StoreError::Full`] means that the disk had no room for a compaction, and that the shard is
-    /// as it was: try again when there is. A caller that asks [`Store::maintain_bytes`] first is
-    /// spared most of these.
-    /// [`StoreError::Damaged`] means that a file cannot be read. It stays as it is, and so do younger
-    /// ones if it is not one of the oldest.
-    /// May run beside `write` and `persist`; one call for each shard at a time.
+    /// After [`StoreError::Full`] the shard is unchanged: retry when there is space. Checking
+    /// [`Store::maintain_bytes`] first avoids most of these errors. [`StoreError::Damaged`] means
+    /// that a file is unreadable. It is no longer compacted, nor are the other files unless it is
+    /// in the last level. May run concurrently with `write` and `persist`, but only once per shard
+    /// at a time.
     pub fn maintain(&self, shard: ShardId) -> Result<bool, StoreError> {
         self.shard(shard).maintain()
     }
 
-    /// The bytes of disk that the next [`Store::maintain`] of `shard` may need before it gives any
-    /// back, [`COMPACT_RESERVE_BYTES`] included; 0 if it needs none.
+    /// Returns the free space that the next [`Store::maintain`] of `shard` may need, including
+    /// [`COMPACT_RESERVE_BYTES`]; 0 if it needs none.
     pub fn maintain_bytes(&self, shard: ShardId) -> u64 {
         self.shard(shard).maintain_bytes()
     }
 
-    /// Forgets `shard`; durable on return. Its readers see an empty table from now on.
+    /// Deletes `shard` durably. Its readers see an empty table from now on.
     pub fn drop_shard(&self, shard: ShardId) -> Result<(), StoreError> {
         self.shard(shard).drop_contents()
     }
 
-    /// Bytes of table files, all shards together.
+    /// Returns the total size of all table files.
     pub fn disk_bytes(&self) -> u64 {
         self.stats().disk_bytes
     }
 
-    /// Bytes of the disk that are free for this process.
+    /// Returns the free disk space available to this process.
     pub fn free_bytes(&self) -> Result<u64, StoreError> {
         files::free_bytes(&self.dir)
     }
 
-    /// Frees the memory of cached blocks, for a node that has what it needs in memory.
+    /// Empties the block cache, for a node whose working set is already in memory.
     pub fn empty_cache(&self) {
         cache::empty(&self.shared.cache);
     }
 
-    /// Figures for INFO.
+    /// Returns statistics for `INFO`.
     pub fn stats(&self) -> StoreStats {
         let shards = self.shards.read().expect("no holder of this lock panics");
         let mut stats = StoreStats { cache_bytes: self.shared.cache.size(), ..Default::default() };

@@ -1,10 +1,9 @@
-//! How often the journal is synced where that is rationed.
+//! Paces the journal's syncs under a CPU or I/O quota.
 //!
-//! A virtual machine, or a container, may have so much processor time and so many disk requests in
-//! each tenth of a second. Who has used them up stands still until the next begins, and so do all
-//! that wait for him: of the requests that then are under way none is quick. A node that syncs
-//! whenever it can comes to that with a few dozen clients. With longer pauses between syncs more
-//! frames share one, and nothing stands still.
+//! A virtual machine or container may get a fixed budget of CPU time and disk requests per 100 ms.
+//! A process that exhausts it stalls until the next period, along with every request in flight. A
+//! node that syncs as often as it can gets there with a few dozen clients. With pauses between
+//! syncs, more frames share each sync and nothing stalls.
 //!
 //! ```text
 //!  syncs        │││││││││││        │││││││││││        ││││││    while it syncs whenever it can
@@ -12,48 +11,47 @@
 //!  syncs        │  │  │  │  │  │  │  │  │  │  │  │  │  │  │     with pauses
 //! ```
 //!
-//! So the pause grows while syncs stand still again and again, and shrinks slowly otherwise, as the
-//! window of a TCP connection does the other way round (RFC 5681). Where nothing is rationed there is
-//! none.
+//! The pause grows while syncs stall repeatedly and shrinks slowly otherwise, the inverse of TCP's
+//! congestion window (RFC 5681). Without a quota it is zero.
 //!
 //! Another program that writes to the disk, such as a backup, stalls syncs too. A real quota shows
 //! again as soon as the pause has shrunk a little; if none does, the pause is dropped quickly.
 
 use crate::{MILLISECOND, Micros, SECOND};
 
-/// A sync stands still that takes longer than this, and than [`STILL_TIMES`] the usual time.
+/// A sync has stalled if it takes longer than this and than [`STILL_TIMES`] the average.
 const STILL: Micros = 2 * MILLISECOND;
 const STILL_TIMES: Micros = 8;
 
-/// One may come from anything; it is rationed if the next comes this soon.
+/// A single stall can have any cause; a second one within this time suggests a quota.
 const AGAIN: Micros = 250 * MILLISECOND;
 
-/// How much longer the pause grows with each of them, and how much shorter in a second without.
+/// How much the pause grows per stall, and how much it shrinks per second without one.
 const LONGER: Micros = 100;
 const SHORTER: Micros = 50;
 
 /// Under a quota the pause grows again within this time. After it, the pause halves every [`AGAIN`].
 const RECOVERED: Micros = (LONGER / SHORTER + 1) * SECOND;
 
-/// The longest time from the beginning of a sync to that of the next.
+/// The longest pause, measured between the starts of two syncs.
 const PAUSE_MAX: Micros = 1_800;
 
-/// See the module.
+/// Adapts the pause between syncs to observed stalls.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     pause: Micros,
-    /// When one stood still last.
+    /// The time of the last stall.
     still: Option<Micros>,
     /// When the pause changed last.
     changed: Option<Micros>,
     /// When the pause is halved next, unless it grows before.
     halve_at: Micros,
-    /// What syncs take: an average in which the last one has an eighth.
+    /// The moving average of sync times, with a weight of 1/8 for the latest.
     usual: Option<Micros>,
 }
 
 impl Pace {
-    /// A sync that began at `began` took so long.
+    /// Records a sync that started at `began` and took `time`.
     pub(super) fn took(&mut self, began: Micros, time: Micros) {
         let now = began + time;
         let usual = self.usual.unwrap_or(time);
@@ -72,7 +70,7 @@ impl Pace {
         }
     }
 
-    /// From the beginning of a sync to that of the next.
+    /// Returns the minimum time between the starts of two syncs.
     pub(super) fn pause(&self) -> Micros {
         self.pause
     }
@@ -84,8 +82,8 @@ mod tests {
 
     const USUAL: Micros = 100;
 
-    /// Syncs for so many seconds, each as soon as it may, on a disk that allows `ration` of them in
-    /// each tenth of a second. Returns the pause, and how many stood still in the last second.
+    /// Syncs as often as `pace` allows, on a disk limited to `ration` syncs per 100 ms. Returns the
+    /// pause and the number of stalls in the last second.
     fn run(pace: &mut Pace, begin: Micros, seconds: u64, ration: u32) -> (Micros, u32) {
         let (mut now, mut period, mut left, mut still) = (begin, begin, ration, 0);
         let end = begin + seconds * SECOND;

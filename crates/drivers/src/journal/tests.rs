@@ -2,12 +2,12 @@ use super::*;
 use quorate_log::Entry;
 use quorate_storage::journal::{MemoryDisk, Options};
 
-/// What serves a journal of short segments in memory. Whoever waits for a sync has a number.
+/// Runs a driver on an in-memory journal with small segments. Sync callers are numbers.
 struct Server {
     driver: JournalDriver<u32>,
     journal: Journal<MemoryDisk>,
     now: Micros,
-    /// An append takes so long.
+    /// The duration of an append.
     append_us: Micros,
     notices: Vec<Notice<u32>>,
     /// The appends so far: how many records, and whether they were synced.
@@ -44,7 +44,7 @@ impl Server {
         self.ask(Request::Append { worker: 0, frame: Frame { ticket, records, sync } });
     }
 
-    /// Serves until there is nothing to do, or nothing before a time.
+    /// Runs the driver until time `until`, or until it stops.
     fn run(&mut self, until: Micros) -> Next {
         loop {
             let next = self.driver.next(self.now, &mut self.journal, &mut self.notices).unwrap();
@@ -66,12 +66,12 @@ impl Server {
         }
     }
 
-    /// Serves what was asked, and what that leads to at once.
+    /// Serves the queued requests and their immediate consequences.
     fn serve(&mut self) {
         self.run(self.now + 10 * MILLISECOND);
     }
 
-    /// What the workers were told of how to go on, but for how much is free.
+    /// Takes the notices about a full disk and throttling.
     fn told(&mut self) -> Vec<Notice<u32>> {
         let is_how = |notice: &Notice<u32>| {
             matches!(notice, Notice::DiskFull(_) | Notice::ReserveUsed(_) | Notice::Throttled(_))
@@ -91,7 +91,7 @@ fn writes_wait_while_the_tables_lack_too_much() {
         assert!(ticket < 100, "nobody is told to wait");
     }
     assert!(server.journal.trimmable_bytes() > 1 << 20);
-    // A little of it is not enough, half of it is.
+    // Persisting a few entries is not enough; persisting half is.
     for (applied, expected) in [(4, vec![]), (ticket / 2, vec![Notice::Throttled(false)])] {
         server.ask(Request::Durable { shard: 0, applied });
         server.serve();
@@ -119,7 +119,7 @@ fn a_long_frame_that_cannot_go_yet_keeps_nobody_waiting() {
     server.run(SECOND);
     assert!(server.journal.bytes() > 3 << 20);
     assert!(server.told().is_empty());
-    // Once it can go it counts, until it is gone.
+    // The frame counts from when its segment is closed until it is trimmed.
     server.append(2, 1, true);
     server.run(2 * SECOND);
     assert_eq!(server.told(), [Notice::Throttled(true)]);
@@ -202,7 +202,7 @@ fn an_append_waits_for_room_and_then_goes_on() {
     assert_eq!(server.told(), [Notice::ReserveUsed(true), Notice::DiskFull(true)]);
     let disk = server.journal.disk_mut();
     (disk.capacity_bytes, disk.refuses_writes) = (0, false);
-    // What may have made room is a reason to try at once.
+    // A trim may free space, so it triggers an immediate retry.
     server.ask(Request::Durable { shard: 0, applied: 1 });
     server.run(server.now);
     assert!(server.notices.contains(&Notice::Persisted { worker: 0, ticket: 2 }));

@@ -10,7 +10,7 @@ fn map(forgotten: u64, last_node: NodeId, nodes: &[(NodeId, u64)]) -> ClusterMap
     ClusterMap { forgotten, last_node, nodes, version: last_node, ..ClusterMap::default() }
 }
 
-/// Node 1 of a cluster of two. Whoever waits for an answer has a name.
+/// Node 1 of a two-node cluster. Callers are identified by name.
 struct Node {
     driver: MembershipDriver<&'static str>,
     now: Micros,
@@ -47,7 +47,7 @@ impl Node {
     }
 }
 
-/// The tickets and names of those that are to be admitted.
+/// Returns the ticket and node name of each admission request.
 fn admitted(notices: &[Notice<&'static str>]) -> Vec<(u64, String)> {
     let admitted = notices.iter().filter_map(|notice| match notice {
         Notice::Change { ticket, change } => match &**change {
@@ -63,7 +63,7 @@ fn admitted(notices: &[Notice<&'static str>]) -> Vec<(u64, String)> {
 fn a_newcomer_is_welcome_when_the_map_names_it() {
     let mut node = Node::new();
     assert_eq!(admitted(&node.join("n3", "newcomer")), [(1, "n3".into())]);
-    // Nobody leads the meta group: it is asked again, in a while.
+    // The meta group has no leader, so the request is retried later.
     assert!(node.reply(1, b"-NOQUORUM of it\r\n").is_empty() && node.next().is_empty());
     node.now = node.driver.next_at().unwrap();
     assert_eq!(admitted(&node.next()), [(1, "n3".into())]);
@@ -171,18 +171,18 @@ fn who_was_removed_or_given_up_is_told_and_nobody_else() {
     let without = map(0, 5, &[(1, 11), (2, 12), (3, 13), (5, 15)]);
     assert!(is_left_behind(4, &before, &without));
     assert!(!is_left_behind(5, &before, &without) && !is_left_behind(4, &before, &before));
-    // Only node 1 was left, and did not know of all; others have joined it since.
+    // Only node 1 survived, with an outdated map; another node has joined since.
     let was_away = map(0, 3, &[(1, 11), (2, 12), (3, 13)]);
     let anew = map(2, 4, &[(1, 11), (4, 24)]);
     for node in 2..=5 {
         assert!(is_left_behind(node, &before, &anew), "node {node}");
     }
-    // Who is of the cluster that goes on is told nothing by those that were given up.
+    // Nodes left out by the recovery cannot expel members of the recovered cluster.
     for known in [&before, &without, &was_away] {
         assert!(!is_left_behind(4, &anew, known) && !is_left_behind(1, &anew, known));
     }
-    // Nor is one that is too new for whoever it asks.
+    // Nor can a node expel one that is newer than its own map.
     assert!(!is_left_behind(5, &before, &was_away));
-    // It has not heard yet that another one was forgotten.
+    // The caller has merely missed that another node was forgotten.
     assert!(!is_left_behind(4, &before, &map(1, 5, &[(1, 11), (4, 14)])));
 }

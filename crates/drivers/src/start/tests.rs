@@ -50,7 +50,7 @@ fn open(disk: MemoryDisk) -> (Journal<MemoryDisk>, Recovered) {
     Journal::open(disk, options).unwrap()
 }
 
-/// A journal in which the state of shard 1 makes no sense.
+/// Returns a journal in which the state of shard 1 is malformed.
 fn damaged() -> MemoryDisk {
     let (mut journal, _) = open(MemoryDisk::default());
     journal.append(&[Record { shard: 1, body: Body::State(vec![0xff; 3]) }], true).unwrap();
@@ -73,7 +73,7 @@ fn a_replica_with_a_damaged_log_is_lost_for_good_where_others_have_it() {
     let opened = Start::new(&config, 1).open(&mut journal, recovered, &tables).unwrap();
     assert_eq!(opened.lost, [(1, RestoreError::State)]);
     assert_eq!((opened.starts[0].len(), &*tables.0.borrow()), (2, &vec![1]));
-    // It is known at the next start, which finds nothing wrong.
+    // The loss is durable, so the next start finds nothing wrong.
     let (mut journal, recovered) = open(journal.into_disk());
     let opened = Start::new(&config, 1).open(&mut journal, recovered, &tables).unwrap();
     assert!(opened.lost.is_empty());

@@ -2,7 +2,7 @@ use super::*;
 use quorate_data::table::{NoTable, TableOp};
 use std::cell::{Cell, RefCell};
 
-/// Tables that only count, and what serves them.
+/// Tables that track only sizes and checkpoints.
 #[derive(Default)]
 struct Fake {
     unpersisted: RefCell<BTreeMap<ShardId, u64>>,
@@ -54,7 +54,7 @@ impl Server {
         Self { driver: StoreDriver::new(1_000, 0), tables, now: 0, notices, persisted }
     }
 
-    /// A flush of so many bytes.
+    /// Requests a flush of `bytes` bytes.
     fn write(&mut self, shard: ShardId, applied: Index, bytes: usize, durable: bool) {
         let mark = Checkpoint { applied, term: 1, keys: 1 };
         let ops = vec![TableOp::Put(Vec::new(), vec![0; bytes])];
@@ -136,7 +136,7 @@ fn the_shard_with_the_most_is_persisted_when_all_have_too_much() {
     server.write(3, 1, 400, false);
     server.run(0);
     assert_eq!(server.persisted, [1]);
-    // The others follow when nothing else is asked, one after the other.
+    // The others follow one by one while the store is idle.
     server.run(IDLE);
     assert_eq!(server.persisted, [1, 0]);
     server.run(10 * IDLE);
@@ -163,7 +163,7 @@ fn what_finds_no_room_waits_and_the_journal_knows() {
     server.write(0, 1, 100, false);
     server.run(0);
     server.tables.free_bytes.set(PERSIST_ROOM_BYTES);
-    // There is room to write a flush, and none to persist it.
+    // There is enough space to write a flush, but not to persist it.
     server.write(1, 2, 100, true);
     server.run(5 * SECOND);
     server.tables.free_bytes.set(0);

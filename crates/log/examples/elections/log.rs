@@ -1,15 +1,15 @@
-//! What the search knows of logs, and of who votes.
+//! Compact models of a log and of a membership.
 
 /// Entries that fit in a [`Log`].
 pub(crate) const ENTRIES_MAX: u8 = 4;
 /// Terms that fit in an entry of a [`Log`].
 pub(crate) const TERMS_MAX: u8 = 5;
 
-/// Entries, the first one in the lowest four bits: a term, and whether the entry changes members.
+/// Four bits per entry, lowest first: its term, and whether it is a membership change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Log(pub(crate) u16);
 
-/// Marks an entry that changes members.
+/// Marks a membership change.
 const CHANGE: u16 = 8;
 
 impl Log {
@@ -31,7 +31,7 @@ impl Log {
         if index >= ENTRIES_MAX { self } else { Self(self.0 & ((1 << (4 * index)) - 1)) }
     }
 
-    /// The first `index` entries, and what `other` has behind them.
+    /// Returns the first `index` entries, followed by the rest of `other`.
     pub(crate) fn joined(self, index: u8, other: Self) -> Self {
         Self(self.upto(index).0 | other.0 & !other.upto(index).0)
     }
@@ -41,18 +41,18 @@ impl Log {
         self.0 |= entry << (4 * self.len());
     }
 
-    /// What votes compare.
+    /// Returns the last term and index, which voters compare.
     pub(crate) fn end(self) -> (u8, u8) {
         (self.term(self.len()), self.len())
     }
 
-    /// How many entries both begin with.
+    /// Returns the length of the common prefix.
     pub(crate) fn shared(self, other: Self) -> u8 {
         let is_shared = |index: &u8| self.entry(*index) == other.entry(*index);
         (1..=self.len()).take_while(is_shared).count() as u8
     }
 
-    /// Where entries change members.
+    /// Returns the indexes of membership changes.
     pub(crate) fn changes(self) -> impl DoubleEndedIterator<Item = u8> {
         (1..=self.len()).filter(move |index| self.entry(*index) >= CHANGE)
     }
@@ -67,11 +67,11 @@ impl std::fmt::Display for Log {
     }
 }
 
-/// Who votes, one bit for each replica.
+/// The voters, one bit per replica.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Members {
     pub(crate) voters: u8,
-    /// Who voted before a change under way that replaces several.
+    /// The old voters during joint consensus.
     pub(crate) outgoing: u8,
 }
 

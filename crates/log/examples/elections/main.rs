@@ -1,13 +1,14 @@
-//! Searches for ways in which elections by the rule of Paxos could lose what was committed.
+//! A model checker that searches for ways in which Paxos-style elections could lose committed
+//! entries.
 //!
 //! ```text
 //! cargo run --release -p quorate-log --example elections                          all guards, one by one
 //! cargo run --release -p quorate-log --example elections -- replicas=3 terms=4    one search
 //! ```
 //!
-//! The second form takes these words, each with a value after `=`:
+//! The second form takes these `name=value` options:
 //!
-//! | word | default | |
+//! | option | default | |
 //! |---|---:|---|
 //! | `replicas` | 3 | 3 to 5 |
 //! | `terms`, `entries` | 3 | up to 5 terms, and 4 entries in a log |
@@ -88,7 +89,7 @@ fn run(words: &[&str]) {
     }
 }
 
-/// The members at first, and after each change.
+/// Returns the initial membership and the one after each change.
 fn members(replicas: usize, changes: usize) -> Vec<Members> {
     let all = (1 << replicas) - 1;
     let simple = |voters| Members { voters, outgoing: 0 };

@@ -1,14 +1,14 @@
-//! What replicas of one log may do, and what must be true whatever they do.
+//! The model: the transitions of one log's replicas, and the invariants that must hold.
 //!
-//! Messages are not modelled one by one. What was once sent may arrive at any time, never, or more
-//! than once: each part of what the leader of a term has appended, votes for a candidate that still
-//! waits for them, acknowledgements to a leader that still counts them. Commits happen as soon as
-//! the acknowledgements allow them.
+//! Messages are not modelled individually. Anything once sent may arrive at any time, never, or
+//! repeatedly: any range of a leader's entries, votes for a candidate that still waits for them,
+//! acknowledgements to a leader that still counts them. Entries commit as soon as the
+//! acknowledgements allow.
 
 use crate::log::{ENTRIES_MAX, Log, Members, TERMS_MAX};
 
-/// What keeps the protocol safe: first what Paxos's elections add, named as in
-/// `quorate_base::mutation`, then what they rest on.
+/// The protocol's safety rules: first those that Paxos-style elections add, named as in
+/// `quorate_base::mutation`, then those they rely on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Guard {
     VoteForNewLog,
@@ -17,13 +17,14 @@ pub(crate) enum Guard {
     TakeNewer,
     TakeBehindShared,
     KeepCommitted,
-    /// What was taken is durable before it is acknowledged.
+    /// Received entries are durable before they are acknowledged.
     SyncBeforeAck,
-    /// A leader commits by counting only what it has appended itself, and with that the rest.
+    /// A leader counts replicas only for entries of its own term; earlier ones commit with them.
     CommitInTerm,
-    /// It changes members only when it has committed in its term, and all earlier changes.
+    /// A leader changes membership only after committing an entry of its term and all earlier
+    /// changes.
     ChangeInTerm,
-    /// Who got a snapshot votes by the log that it had before.
+    /// A replica that installed a snapshot votes by the end of its previous log.
     VoteByOldEnd,
 }
 
@@ -42,18 +43,18 @@ impl Guard {
     ];
 }
 
-/// How far a search goes, and what may happen in it.
+/// The bounds of a search and the transitions it allows.
 #[derive(Clone, Debug)]
 pub(crate) struct Rules {
     pub(crate) terms: u8,
     pub(crate) entries: u8,
-    /// At first, after the first change, and so on.
+    /// The initial membership, then the one after each change.
     pub(crate) members: Vec<Members>,
     /// Leaders send snapshots.
     pub(crate) snapshots: bool,
     /// Replicas restart, and lose what was not synced.
     pub(crate) crashes: bool,
-    /// The search begins with the logs of two leaders that know nothing of each other.
+    /// The search starts with the conflicting logs of two leaders.
     pub(crate) rivals: bool,
     pub(crate) without: Option<Guard>,
 }
@@ -63,10 +64,10 @@ enum Role {
     #[default]
     Follower,
     Candidate,
-    /// A candidate whose members have changed: its votes count no more.
+    /// A candidate whose votes were voided by a membership change.
     Beaten,
     Leader,
-    /// No leader any more, in the same term.
+    /// A leader that has stepped down within its term.
     Deposed,
 }
 
@@ -75,21 +76,21 @@ struct Replica<const N: usize> {
     term: u8,
     role: Role,
     voted: bool,
-    /// For a candidate: from whom.
+    /// For a candidate: the replicas that voted for it.
     votes: u8,
     /// For a leader: how much each replica has acknowledged.
     acks: [u8; N],
     log: Log,
-    /// What is on disk, while that is not `log`.
+    /// The log on disk, while it differs from `log`.
     disk: Option<Log>,
-    /// What it knows to be committed.
+    /// The commit index as this replica knows it.
     commit: u8,
-    /// Where its log ended before a snapshot replaced it, until it is as new again.
+    /// The end of the log that a snapshot replaced, until the new log has caught up with it.
     bound: (u8, u8),
 }
 
 impl<const N: usize> Replica<N> {
-    /// One that restarts with what it has on disk.
+    /// Returns a replica restarted from its durable state.
     fn started(term: u8, voted: bool, log: Log, bound: (u8, u8)) -> Self {
         let role = Role::Follower;
         Self { term, role, voted, votes: 0, acks: [0; N], log, disk: None, commit: 0, bound }
@@ -106,8 +107,8 @@ impl<const N: usize> Replica<N> {
         self.bound == (0, 0)
     }
 
-    /// Learns that entries of its log are committed. All changes of members but the last one are:
-    /// the messages that bring the next one say so.
+    /// Advances the commit index. Every membership change but the last is known to be committed,
+    /// since the message carrying the next one says so.
     fn learn(&mut self, commit: u8) {
         let sure = self.log.changes().rev().nth(1).unwrap_or(0);
         self.commit = self.commit.max(commit).max(sure);
@@ -123,11 +124,11 @@ pub(crate) struct State<const N: usize> {
     committed: Log,
     /// The first term in which each of these entries was committed.
     committed_in: [u8; ENTRIES_MAX as usize],
-    /// What all members were known to hold: they may forget it.
+    /// The prefix that all members were known to hold, and may therefore compact.
     held: Log,
 }
 
-/// What happens to replicas, named by their numbers.
+/// A transition. Replicas are identified by number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Campaign { at: usize, term: u8 },
@@ -166,10 +167,10 @@ impl std::fmt::Display for Step {
     }
 }
 
-/// Why a state must not be.
+/// A violated invariant.
 pub(crate) type Wrong = &'static str;
 
-/// Three elections among five: 0 leads in terms 1 and 3, 4 in between, and nobody else has an entry.
+/// Three elections among five: 0 leads in terms 1 and 3, 4 in term 2, and no entry is replicated.
 const RIVALS: [Step; 12] = [
     Step::Campaign { at: 0, term: 1 },
     Step::Vote { from: 1, to: 0 },
@@ -186,7 +187,7 @@ const RIVALS: [Step; 12] = [
 ];
 
 impl Rules {
-    /// Where the search begins.
+    /// Returns the initial state.
     pub(crate) fn start<const N: usize>(&self) -> State<N> {
         let steps = if self.rivals { &RIVALS[..] } else { &[] };
         steps.iter().fold(Self::nothing(), |state, wanted| {
@@ -213,13 +214,13 @@ impl Rules {
         self.without != Some(guard)
     }
 
-    /// The members that a replica goes by.
+    /// Returns the membership in effect at a replica.
     fn members_of<const N: usize>(&self, replica: &Replica<N>) -> Members {
         let changes = replica.log.upto(replica.commit).changes().count();
         self.members[changes.min(self.members.len() - 1)]
     }
 
-    /// Everything that can happen next.
+    /// Appends all successors of `state` to `next`.
     pub(crate) fn next<const N: usize>(&self, state: &State<N>, next: &mut Vec<(Step, State<N>)>) {
         for at in 0..N {
             self.elect(state, at, next);
@@ -295,7 +296,7 @@ impl Rules {
         }
     }
 
-    /// A new leader has no more than it had where the search ends.
+    /// Appends an entry at a leader, unless its log has reached the search bound.
     fn push_entry<const N: usize>(&self, state: &mut State<N>, at: usize, change: bool) {
         let leader = &mut state.replicas[at];
         if leader.log.len() < self.entries {
@@ -304,7 +305,7 @@ impl Rules {
         state.led[leader.term as usize - 1].0 = leader.log;
     }
 
-    /// Any part of what the leader of a term has sent arrives, and is acknowledged.
+    /// Delivers and acknowledges any range of the entries that a leader has sent.
     fn receive<const N: usize>(
         &self,
         state: &State<N>,
@@ -346,13 +347,13 @@ impl Rules {
         }
     }
 
-    /// What others know to be committed.
+    /// Propagates commit indexes from other replicas.
     fn hear<const N: usize>(&self, state: &State<N>, at: usize, next: &mut Vec<(Step, State<N>)>) {
         let own = &state.replicas[at];
         for from in (0..N).filter(|from| *from != at) {
             let other = &state.replicas[from];
             if other.role == Role::Leader && other.term >= own.term && own.is_whole() {
-                // Believed unseen, because this much was acknowledged.
+                // Accepted without a log check, because the follower acknowledged this much.
                 let commit = other.acks[at].min(other.commit);
                 let mut after = *state;
                 let replica = &mut after.replicas[at];
@@ -361,7 +362,7 @@ impl Rules {
                 replica.learn(commit);
                 next.push((Step::Heartbeat { at, from }, after));
             }
-            // Requests for votes and refusals name the position, which is compared.
+            // Vote requests and rejections carry the commit index and term, which are checked.
             let vote = [own.role, other.role].contains(&Role::Candidate);
             let is_held = own.log.term(other.commit) == other.log.term(other.commit);
             if vote && is_held && other.commit > own.commit {
@@ -373,8 +374,8 @@ impl Rules {
         }
     }
 
-    /// A candidate takes from a voter that refuses it the log, or its first part. It stays in its
-    /// term and keeps its votes, which is more than the real one does.
+    /// A candidate takes a prefix of the log of a voter that rejects it. It keeps its term and
+    /// votes, which is more permissive than the implementation.
     fn take_logs<const N: usize>(
         &self,
         state: &State<N>,
@@ -398,7 +399,7 @@ impl Rules {
             }
             for upto in 0..=voter.log.len() {
                 let newer = voter.log.upto(upto);
-                // Behind which of its own entries the replica puts what it gets.
+                // How many of its own entries the replica may keep ahead of the received ones.
                 let wrong = if self.keeps(Guard::TakeBehindShared) { 0 } else { own.log.len() };
                 for behind in 0..=wrong.min(upto) {
                     let log = own.log.joined(behind, newer);
@@ -423,7 +424,7 @@ impl Rules {
         }
     }
 
-    /// Votes count no more when the members by which they were asked for have changed.
+    /// Voids a candidate's votes if its membership has changed.
     fn recount<const N: usize>(&self, before: &Replica<N>, after: &mut Replica<N>) {
         let count = |replica: &Replica<N>| replica.log.upto(replica.commit).changes().count();
         if after.role == Role::Candidate && count(before) != count(after) {
@@ -431,7 +432,7 @@ impl Rules {
         }
     }
 
-    /// What a leader has committed replaces a log. One that goes on from there may stay.
+    /// Installs a leader's committed prefix as a snapshot. A log that extends it may be kept.
     fn install<const N: usize>(
         &self,
         state: &State<N>,
@@ -477,7 +478,7 @@ impl Rules {
             after.replicas[at].disk = None;
             next.push((Step::Sync { at }, after));
         }
-        // Of what was under way to the disk, it has a part.
+        // Any prefix of the unsynced write may survive.
         let disk = own.disk.unwrap_or(own.log);
         let torn = disk.shared(own.log)..=own.log.len();
         for log in std::iter::once(disk).chain(torn.map(|kept| own.log.upto(kept))) {
@@ -485,7 +486,7 @@ impl Rules {
             let Replica { term, voted, bound, .. } = *own;
             let led = matches!(own.role, Role::Leader | Role::Deposed);
             let role = if led { Role::Deposed } else { Role::Follower };
-            // Which members there are is never forgotten.
+            // The membership is durable.
             let commit = own.log.upto(own.commit).changes().next_back().unwrap_or(0);
             after.replicas[at] = Replica { role, ..Replica::started(term, voted, log, bound) };
             after.replicas[at].learn(commit);
@@ -493,7 +494,7 @@ impl Rules {
         }
     }
 
-    /// Follows what has happened: replicas that are whole again, commits, and whether all is well.
+    /// Completes a step: recovers lost replicas, advances commits and checks the invariants.
     pub(crate) fn settle<const N: usize>(
         &self,
         before: &State<N>,
@@ -513,13 +514,13 @@ impl Rules {
             while self.commit(state, at)? {}
         }
         self.check(state)?;
-        // What nobody can receive any more makes no difference.
+        // Drop messages that no replica can accept any more.
         let term = state.replicas.iter().map(|replica| replica.term).min().unwrap_or(0);
         state.led[..term.saturating_sub(1) as usize].fill(Default::default());
         Ok(())
     }
 
-    /// Whether a leader has committed more.
+    /// Advances a leader's commit index. Returns whether it moved.
     fn commit<const N: usize>(&self, state: &mut State<N>, at: usize) -> Result<bool, Wrong> {
         let leader = state.replicas[at];
         if leader.role != Role::Leader {
@@ -580,7 +581,7 @@ impl Rules {
         Ok(())
     }
 
-    /// A name for the state that all states have which differ only in the replicas' numbers.
+    /// Returns a hash of the state that is invariant under renumbering the replicas.
     pub(crate) fn fingerprint<const N: usize>(&self, state: &State<N>) -> u64 {
         let place = |at: usize| {
             let bits = |members: &Members| (members.voters >> at & 1, members.outgoing >> at & 1);
@@ -593,7 +594,7 @@ impl Rules {
             let logs = u64::from(log.0) << 32 | disk.map_or(1 << 16, |disk| u64::from(disk.0));
             mix(mix(mix(0, small), logs), place(at))
         });
-        // What a replica knows of the others, and they of it.
+        // The votes and acknowledgements between two replicas.
         let link = |from: usize, to: usize| {
             let Replica { votes, acks, .. } = state.replicas[from];
             u64::from(votes >> to & 1) << 8 | u64::from(acks[to])
@@ -610,7 +611,7 @@ impl Rules {
     }
 }
 
-/// The leader of this replica's term, if it still leads, counts on what it holds.
+/// Records an acknowledgement at the leader of this replica's term, if it still leads.
 fn acknowledge<const N: usize>(state: &mut State<N>, at: usize, upto: u8) {
     let term = state.replicas[at].term;
     for leader in state.replicas.iter_mut() {

@@ -1,16 +1,16 @@
-//! Looks at every state that can be reached, nearest first.
+//! Breadth-first search of all reachable states.
 
 use crate::protocol::{Rules, State, Step, Wrong};
 use std::collections::{HashMap, VecDeque, hash_map::Entry};
 use std::hash::{BuildHasherDefault, Hasher};
 
-/// How a search ended, after so many states.
+/// How a search ended.
 pub(crate) enum Outcome<const N: usize> {
-    /// There are no more.
+    /// All states were visited.
     Complete,
-    /// There were too many; none of those that take fewer steps than this is wrong.
+    /// The state limit was reached. There is no violation in fewer steps than this.
     Stopped(u32),
-    /// What led to a state that must not be.
+    /// A violation and the trace that leads to it.
     Found(Wrong, Vec<(Step, State<N>)>),
 }
 
@@ -32,10 +32,10 @@ impl Hasher for AsIs {
     }
 }
 
-/// Each state that was seen, and the one from which it was reached first.
+/// Maps each visited state to its predecessor.
 type Seen = HashMap<u64, u64, BuildHasherDefault<AsIs>>;
 
-/// Looks at `states_max` states at most, and says how many there were.
+/// Visits about `states_max` states at most. Returns the outcome and the number visited.
 pub(crate) fn search<const N: usize>(rules: &Rules, states_max: usize) -> (Outcome<N>, usize) {
     let first = rules.start::<N>();
     let mut seen = Seen::default();
@@ -64,8 +64,8 @@ pub(crate) fn search<const N: usize>(rules: &Rules, states_max: usize) -> (Outco
     (Outcome::Complete, seen.len())
 }
 
-/// The steps to the state of a fingerprint. States that differ in names only count as one, so the
-/// way is walked again from the beginning, with one set of names.
+/// Returns the steps to the state with fingerprint `to`. Symmetric states share a fingerprint, so
+/// the path is replayed from the start with one numbering.
 fn trace<const N: usize>(rules: &Rules, seen: &Seen, to: u64) -> Vec<(Step, State<N>)> {
     let mut way = vec![to];
     while let Some(before) = seen.get(&way[way.len() - 1]).filter(|before| **before != 0) {
@@ -86,7 +86,7 @@ fn trace<const N: usize>(rules: &Rules, seen: &Seen, to: u64) -> Vec<(Step, Stat
     path
 }
 
-/// The step from `state` that must not be possible.
+/// Returns the step from `state` that violates an invariant.
 fn wrong_step<const N: usize>(rules: &Rules, state: &State<N>) -> (Step, State<N>) {
     let mut next = Vec::new();
     rules.next(state, &mut next);

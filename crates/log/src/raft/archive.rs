@@ -1,5 +1,4 @@
-//! Entries for an archiver: somebody outside who keeps a copy of the log, and neither votes nor
-//! acknowledges anything.
+//! Reads entries for an archiver, an external follower that neither votes nor acknowledges.
 
 use super::RaftLog;
 use super::pieces::{continues, is_piece, joined};
@@ -22,7 +21,7 @@ impl RaftLog {
         let mut bytes = 0;
         for index in store.first().max(after + 1)..=self.commit() {
             let slot = store.get(index).expect("the log has all between its first and last entry");
-            // Whoever has the beginning of a long payload has all of it.
+            // Never end a reply in the middle of a split payload.
             if bytes >= bytes_max && !continues(&slot.payload) {
                 break;
             }

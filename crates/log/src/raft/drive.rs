@@ -1,4 +1,4 @@
-//! What goes into the engine: messages and time, and how this module follows it afterwards.
+//! Feeds messages and time to the engine, and tracks its state after each call.
 
 use super::learners::Vouching;
 use super::wire::{Incoming, Own};
@@ -11,33 +11,32 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{CAMPAIGN_TRANSFER, StateRole};
 use std::sync::Arc;
 
-/// How much later than an election timeout the first in line campaigns, and how much later than
-/// that the last one.
+/// Ticks after the election timeout at which the first successor campaigns, and ticks between the
+/// first and the last.
 const LINE_TICKS: (u64, u64) = (2, 12);
 const _: () = assert!(LINE_TICKS.0 + LINE_TICKS.1 < ELECTION_TICKS_MAX - ELECTION_TICKS);
 
-/// After so many terms without a leader each further one doubles the election timeout.
+/// After this many terms without a leader, each further term doubles the election timeout.
 const HASTY_TERMS: u32 = 5;
 
-/// The election timeout is doubled at most so often.
-/// At the bound: a majority that needs a voter whose disk is slower still elects nobody.
+/// Doublings of the election timeout.
+/// At the bound: a majority that needs an even slower disk elects no leader.
 const DOUBLINGS_MAX: u32 = 3;
 
 impl RaftLog {
-    /// How long a tick of the engine takes. A vote is sent once it is on disk, so where the majority
-    /// needs a slow disk every vote would come a term too late.
+    /// Returns the length of an engine tick, which grows while elections fail. A vote is sent only
+    /// once it is durable, so a slow disk's vote would otherwise always arrive a term too late.
     pub(super) fn tick_ms(&self) -> Millis {
         TICK_MS << self.leaderless_terms.saturating_sub(HASTY_TERMS).min(DOUBLINGS_MAX)
     }
 
-    /// Another election timeout. Who follows a leader has a place in the line of its successors, so
-    /// that no two of them campaign at the same moment, each vote for itself, and have to wait for
-    /// another timeout. Where that did not bring about a leader, chance decides.
+    /// Picks a new election timeout. A leader's followers get staggered timeouts by their rank in
+    /// the line of succession, which avoids split votes. Without a leader the timeout is random.
     pub(super) fn redraw(&mut self) {
         let leader = self.raft.leader_id;
         let place = self.conf.place_in_line(self.id, leader, self.shard);
         self.election_ticks = match place.filter(|_| leader != 0 && leader != self.id) {
-            // The others' promises to the leader may have begun a little later.
+            // The offset allows for other followers' lease promises having started slightly later.
             Some((place, last)) => {
                 ELECTION_TICKS + LINE_TICKS.0 + place * LINE_TICKS.1 / last.max(1)
             }
@@ -46,14 +45,13 @@ impl RaftLog {
         self.raft.set_randomized_election_timeout(self.election_ticks as usize);
     }
 
-    /// A local message to the engine. It refuses some silently; each caller copes with that.
+    /// Steps the engine with a local message. The engine may ignore it; all callers tolerate that.
     pub(super) fn call(&mut self, message: Message) {
         let _ = self.raft.step(message);
         self.settle();
     }
 
-    /// Follows the engine after a call that may have changed its log's end, its role or what is
-    /// committed.
+    /// Catches up with the engine after a call that may have changed its log, role or commit index.
     pub(super) fn settle(&mut self) {
         self.follow();
         while self.follow_change() {
@@ -96,8 +94,7 @@ impl RaftLog {
         self.raft.set_randomized_election_timeout(self.election_ticks as usize);
     }
 
-    /// Notes what the clocks show. The engine's time begins if it stood still, and else goes on
-    /// with the next tick.
+    /// Records the time, and restarts the engine's clock if it was stopped. Does not tick.
     pub(super) fn check_clocks(&mut self, now: Time) {
         self.now = now;
         self.clock.get_or_insert(now.mono);
@@ -116,7 +113,7 @@ impl RaftLog {
         }
         self.clock = Some(clock + ticks * self.tick_ms());
         self.sleep.quiet_ticks += ticks;
-        // Whoever slept through more than an election has nothing to gain from more ticks.
+        // After a long pause, more ticks than one election timeout achieve nothing.
         for _ in 0..ticks.min(ELECTION_TICKS_MAX) {
             if now < self.patient_until && self.raft.state == StateRole::Follower {
                 break;
@@ -139,7 +136,7 @@ impl RaftLog {
         }
     }
 
-    /// Appends what a leader has to append of its own.
+    /// Appends the leader's pending internal entries.
     pub(super) fn append_own(&mut self) {
         let may_append = self.raft.lead_transferee.is_none() && self.waiting.is_empty();
         if self.leading.is_some() && may_append {
@@ -185,12 +182,12 @@ impl RaftLog {
         let leader = heartbeat || message.get_msg_type() == MessageType::MsgAppend;
         let beyond = heartbeat && message.commit > self.last_index();
         if beyond && self.life == 0 {
-            // The engine would stop.
+            // The engine would panic.
             self.rejected += 1;
             return;
         }
         if beyond || (heartbeat && self.loss.is_some()) {
-            // Meant for a life that held more, or other entries.
+            // The commit index was meant for an earlier incarnation, whose log differed.
             message.commit = 0;
             self.reached.mark_if(beyond, RarePath::HeartbeatBeyond);
         }
@@ -223,9 +220,9 @@ impl RaftLog {
         }
     }
 
-    /// Whether a follower refused, before it caught up, a position that it holds by now. The engine
-    /// would go back for it to entries that have left memory. (A follower that lost what it
-    /// acknowledged says so first, see `lost`.)
+    /// Whether this is a delayed rejection of a position that the follower has since acknowledged.
+    /// The engine would rewind to entries that are no longer in memory. (A follower that really
+    /// lost entries reports that first, see `lost`.)
     fn is_stale_rejection(&mut self, message: &Message) -> bool {
         let stale = message.reject
             && message.get_msg_type() == MessageType::MsgAppendResponse
@@ -254,7 +251,8 @@ impl RaftLog {
         }
     }
 
-    /// Notes that a leader is heard; `false` for a request that the promise to it forbids.
+    /// Renews the lease promise on a leader's message. Returns `false` for a vote request that the
+    /// promise forbids.
     fn keeps_promise(&mut self, now: Millis, message: &Message) -> bool {
         match message.get_msg_type() {
             MessageType::MsgAppend | MessageType::MsgHeartbeat => {
@@ -272,7 +270,7 @@ impl RaftLog {
         }
     }
 
-    /// Takes over the payloads of entries that the engine has just appended.
+    /// Stores the payloads of the entries that the engine has just appended.
     pub(super) fn adopt(&mut self, first: Index, payloads: Vec<(Term, Arc<Vec<u8>>)>) {
         for (index, (term, payload)) in (first..).zip(payloads) {
             if !self.raft.raft_log.match_term(index, term) {

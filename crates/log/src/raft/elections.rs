@@ -1,9 +1,9 @@
-//! Elections as Paxos holds them, for logs opened with [`ElectionRule::Paxos`].
+//! Paxos-style elections, for logs opened with [`ElectionRule::Paxos`].
 //!
-//! By Raft's rule a candidate needs a log as new as those of its voters, so nobody wins where the
-//! only replica that reaches a majority has an old one. In Paxos a candidate learns from its voters
-//! what it lacks (the first phase of Lamport, "Paxos Made Simple", 2001). All else stays as it is:
-//! terms are ballots, votes still go to logs that are new enough, and whoever leads, leads alike.
+//! In Raft a candidate's log must be as up to date as its voters', so no leader is elected if the
+//! only replica that reaches a majority has a stale log. In Paxos a candidate learns the missing
+//! entries from its voters (phase 1 in Lamport, "Paxos Made Simple", 2001). Everything else is
+//! unchanged: terms are ballots, votes still require an up-to-date log, and leaders behave alike.
 //!
 //! ```text
 //! candidate with an old log                        voter with a newer one
@@ -14,28 +14,28 @@
 //!   │ takes it, and campaigns in term t + 1
 //! ```
 //!
-//! Only who says that it takes logs is treated so. Replicas may therefore differ in the rule, and
-//! releases that do not know the message never get it.
+//! Only candidates that advertise support are sent logs. Replicas may therefore use different
+//! rules, and older releases never receive the message.
 //!
-//! # What keeps it safe
+//! # Safety
 //!
-//! A newer log need not contain all that was committed. It does contain what was committed with the
-//! help of the replica that takes it. So each of these [guards](ElectionGuard) is needed:
+//! A newer log need not contain every committed entry. It does contain those committed with the
+//! help of the replica that takes it. Each of these [guards](ElectionGuard) is therefore needed:
 //!
 //! | guard | without it |
 //! |---|---|
-//! | `VoteForNewLog`: a vote needs a log that is new enough; only pre-votes look past that | a leader lacks what was committed |
-//! | `HandInTerm`: a voter hands over its log only in the candidate's term, so no entry is of a later one | what a candidate appends behind them passes for older than it is |
-//! | `TakeAsCandidate`: who takes a log has campaigned in this term, and heard no leader of it | a replica gives up what it acknowledged to that leader, and a heartbeat commits what it has instead; a leader has other entries than its followers |
-//! | `TakeNewer`: the log is newer than its own | others may have dropped what it gives up |
-//! | `TakeBehindShared`: it follows a position that both hold | a log that no leader ever had |
-//! | `KeepCommitted`: it has all that the candidate knows to be committed | a replica gives up what it has applied |
-//! | what was taken is durable before it is acknowledged, to others or to oneself, as all entries are | a crash takes back what was committed |
+//! | `VoteForNewLog`: a vote requires an up-to-date log; only pre-votes waive that | a leader lacks committed entries |
+//! | `HandInTerm`: a voter sends its log only in the candidate's term, so no entry has a later term | entries that the candidate appends after them look older than they are |
+//! | `TakeAsCandidate`: the receiver campaigned in this term and has not heard from its leader | a replica truncates entries it acknowledged to that leader, and a heartbeat commits their replacements; a leader diverges from its followers |
+//! | `TakeNewer`: the log is newer than the receiver's | the receiver truncates entries that others may have compacted |
+//! | `TakeBehindShared`: the entries follow a position that both logs share | a log that no leader ever had |
+//! | `KeepCommitted`: the log has every entry that the candidate knows to be committed | a replica truncates applied entries |
+//! | like all entries, those taken are durable before they count towards a quorum | a crash loses committed entries |
 //!
-//! `examples/elections` searches all that a few replicas can do, and finds a counterexample when one
-//! is missing. Each has a test in `tests/guards.rs` that ends badly without it. Random runs do not
-//! replace these: of 400 seeds for each guard, a third noticed that the first was missing, and none
-//! any of the others. Those take more terms, or more voters, than chance brings together.
+//! `examples/elections` model-checks small groups and finds a counterexample for each missing
+//! guard. Each also has a test in `tests/guards.rs` that fails without it. Random runs are no
+//! substitute: of 400 seeds per guard, a third caught the first and none caught the others, which
+//! need more terms or voters than random faults produce.
 
 use super::wire::{Own, encode_own};
 use super::{RaftLog, store};
@@ -48,25 +48,24 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{StateRole, Storage as _};
 use std::sync::Arc;
 
-/// The context of a request for a vote whose sender takes newer logs.
+/// The context with which a vote request advertises that the candidate accepts newer logs.
 const TAKES_LOGS: &[u8] = &[1];
 
-/// How many bytes of entries, each with an allowance, a voter hands to a candidate at a time,
-/// unless a single one is larger.
-/// At the bound: the candidate asks again for the rest. If this much is not newer than its own log,
-/// Raft's rule holds.
+/// Bytes of entries that a voter sends a candidate at once (at least one entry).
+/// At the bound: the candidate asks again for the rest. If this part is not newer than its log,
+/// Raft's rule applies.
 pub(super) const NEWER_LOG_BYTES_MAX: usize = 4 << 20;
 
-/// What a voter hands to a candidate whose log is old.
+/// The entries that a voter sends to a candidate with a stale log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct NewerLog {
-    /// In which the candidate asked.
+    /// The term of the vote request.
     pub(super) term: Term,
-    /// A position that both hold.
+    /// A position that both logs share.
     pub(super) after: (Index, Term),
-    /// What the voter knows to be committed.
+    /// The voter's commit index.
     pub(super) commit: Index,
-    /// What follows `after`.
+    /// The entries after `after`.
     pub(super) entries: Vec<(Term, Arc<Vec<u8>>)>,
 }
 
@@ -88,8 +87,9 @@ pub(super) struct Lacking {
 impl RaftLog {
     // --- the voter ---------------------------------------------------------------------------
 
-    /// Looks at a request before the engine does. A pre-vote only asks whether this replica is free;
-    /// of a vote that will be refused, what the candidate lacks.
+    /// Inspects a stale candidate's request before the engine does. Rewrites a pre-vote so that it
+    /// passes the log check. For a vote, which will be rejected, returns the entries that the
+    /// candidate lacks.
     pub(super) fn look_past_log(&mut self, message: &mut Message) -> Option<Lacking> {
         let kind = message.get_msg_type();
         let asks = matches!(kind, MessageType::MsgRequestPreVote | MessageType::MsgRequestVote);
@@ -113,15 +113,16 @@ impl RaftLog {
         None
     }
 
-    /// Whether the candidate knows an entry to be committed which this replica would hold in memory,
-    /// and does not. Then others have a newer log than both.
+    /// Whether this replica lacks the entry at the candidate's commit index, other than by
+    /// compaction. If so, other replicas have a newer log than both.
     fn lacks_committed(&self, request: &Message) -> bool {
         let store = self.raft.store();
         let is_in_memory = request.commit >= store.first() - 1;
         is_in_memory && store.term(request.commit) != Ok(request.commit_term)
     }
 
-    /// `None` if the candidate needs a snapshot, which only leaders send.
+    /// Returns the entries to send; `None` if the candidate needs a snapshot, which only leaders
+    /// send.
     fn what_lacks(&self, request: &Message) -> Option<Lacking> {
         let store = self.raft.store();
         let end = (request.index, request.log_term);
@@ -140,7 +141,7 @@ impl RaftLog {
         is_newer.then_some(Lacking { term: request.term, after, last })
     }
 
-    /// Hands a candidate what it lacks, if that alone kept this replica from voting for it.
+    /// Sends a candidate its missing entries, if they were the only reason to deny it the vote.
     pub(super) fn hand_log(&mut self, to: NodeId, lacking: Lacking) {
         let Lacking { term, after, last } = lacking;
         let is_free = self.raft.vote == 0 && self.raft.leader_id == 0;
@@ -159,7 +160,7 @@ impl RaftLog {
 
     // --- the candidate -----------------------------------------------------------------------
 
-    /// Says in a request for a vote that this replica takes newer logs.
+    /// Advertises in a vote request that this replica accepts newer logs.
     pub(super) fn mark_request(&self, message: &mut Message) {
         let kind = message.get_msg_type();
         let asks = matches!(kind, MessageType::MsgRequestPreVote | MessageType::MsgRequestVote);
@@ -168,7 +169,7 @@ impl RaftLog {
         }
     }
 
-    /// Follows the engine after a call.
+    /// Updates `candidacy` after a call into the engine.
     pub(super) fn note_candidacy(&mut self) {
         let raft = &self.raft;
         if raft.state == StateRole::Candidate {
@@ -184,7 +185,7 @@ impl RaftLog {
         let is_shared = self.raft.store().term(newer.after.0) == Ok(newer.after.1);
         let guards = [
             (ElectionGuard::TakeAsCandidate, self.is_candidate_of(newer.term)),
-            // Others may have come before.
+            // Another voter's log may have arrived first.
             (ElectionGuard::TakeNewer, newer.end() > own_end),
             (ElectionGuard::TakeBehindShared, is_shared),
             (ElectionGuard::KeepCommitted, self.keeps_committed(&newer)),
@@ -196,7 +197,7 @@ impl RaftLog {
             return;
         }
         let NewerLog { term, after, commit, entries } = newer;
-        // Without the votes that it got with its old log: a leader's log must be durable.
+        // Discard the votes received so far: a leader's log must be durable.
         self.raft.become_follower(term, 0);
         let slips: Vec<_> =
             (after.0 + 1..).zip(&entries).map(|(at, (term, _))| store::slip(at, *term)).collect();
@@ -208,15 +209,15 @@ impl RaftLog {
         self.campaign();
     }
 
-    /// Whether this replica campaigned in `term`, its present one, and has heard no leader of it.
-    /// Then it has acknowledged nothing in this term, and nobody counts on what its log has now but
-    /// leaders of earlier ones.
+    /// Whether this replica campaigned in `term`, the current one, and has not heard from its
+    /// leader. If so, it has acknowledged nothing in this term, and only earlier leaders rely on
+    /// its log.
     fn is_candidate_of(&self, term: Term) -> bool {
         self.raft.term == term && self.candidacy == Some(term)
     }
 
-    /// Whether a log has all that is known here to be committed. A newer one need not: its leader
-    /// may have been elected before the commit, and by others.
+    /// Whether `newer` has every entry that this replica knows to be committed. It may not: its
+    /// leader may have been elected before the commit, by other voters.
     fn keeps_committed(&self, newer: &NewerLog) -> bool {
         let log = &self.raft.raft_log;
         let behind = newer.after.0 + 1..=log.committed;
@@ -227,7 +228,7 @@ impl RaftLog {
     }
 }
 
-/// Whether a guard is in force: always, but in tests that take it away.
+/// Whether a guard is in force: always, unless a test has disabled it.
 fn is_kept(guard: ElectionGuard) -> bool {
     !active(Mutation::Unguarded(guard))
 }

@@ -1,13 +1,13 @@
-//! Which learners may vote.
+//! Decides when a learner may be promoted to voter.
 //!
-//! A new replica begins as one that may have forgotten votes (`lost`), and acknowledges only what
-//! it knows to be committed until it is whole. Were it made a voter before, its group could need it
-//! to agree on the very entry that it waits for, and would stand still for ever.
+//! A new replica starts as lost, with unknown votes (`lost`), and until it has recovered it
+//! acknowledges only entries that it knows to be committed. If it were promoted earlier, the group
+//! could need it to commit the very entry it waits for, and would deadlock.
 //!
-//! So a leader makes a voter only of who has acknowledged, in its term, an entry that it did not
-//! know to be committed. Where nobody writes, the leader appends empty entries for that, now and
-//! then. What a node acknowledges from before the members last changed may be an earlier replica's,
-//! which has been removed since.
+//! So a leader promotes only a learner that has acknowledged, in this term, an entry beyond its own
+//! commit index. In an idle group the leader periodically appends empty entries to find out.
+//! Acknowledgements from before the last membership change are ignored: they may come from a
+//! replica that has since been removed.
 
 use super::{HEARTBEAT_MS, RaftLog};
 use crate::{Log, Members};
@@ -19,14 +19,14 @@ use std::collections::BTreeSet;
 /// What a leader knows of its learners, in its term.
 #[derive(Debug, Default)]
 pub(super) struct Vouching {
-    /// Peers that acknowledge what is not committed.
+    /// Peers that have acknowledged uncommitted entries.
     peers: BTreeSet<NodeId>,
-    /// When an entry was appended last to find out.
+    /// When the last probe entry was appended.
     asked_at: Option<Millis>,
 }
 
 impl RaftLog {
-    /// Looks at an answer to this leader.
+    /// Records whether an acknowledgement qualifies its sender for promotion.
     pub(super) fn note_vouching(&mut self, message: &Message) {
         if self.leading.is_some()
             && message.get_msg_type() == MessageType::MsgAppendResponse
@@ -39,29 +39,29 @@ impl RaftLog {
         }
     }
 
-    /// A peer may have forgotten votes.
+    /// Disqualifies a peer that may have lost its votes.
     pub(super) fn doubt(&mut self, peer: NodeId) {
         self.vouching.peers.remove(&peer);
     }
 
-    /// Whether a peer votes, or could.
+    /// Whether a peer is a voter or may be promoted.
     pub(super) fn may_vote(&self, peer: NodeId) -> bool {
         peer == self.id || self.conf.votes(peer) || self.vouching.peers.contains(&peer)
     }
 
-    /// Whether `members` make a voter of no learner too early.
+    /// Whether every learner that `members` promotes is ready.
     pub(super) fn may_all_vote(&self, members: &Members) -> bool {
         let learns = |id: &NodeId| self.conf.contains(*id) && !self.may_vote(*id);
         !members.voters.iter().any(learns)
     }
 
-    /// Whether it is not known yet of a learner in reach that it could vote.
+    /// Whether a reachable learner has yet to qualify for promotion.
     pub(super) fn doubts_learners(&self) -> bool {
         let mut peers = self.raft.prs().iter();
         peers.any(|(id, _)| !self.is_gone(*id) && !self.may_vote(*id))
     }
 
-    /// Appends an entry if only that can tell whether a learner could vote.
+    /// Appends a probe entry if a caught-up learner has yet to qualify.
     pub(super) fn ask_learners(&mut self) {
         let (last, now) = (self.last_index(), self.clock.unwrap_or(0));
         let waits = self.vouching.asked_at.is_some_and(|at| now < at + HEARTBEAT_MS);
@@ -80,7 +80,7 @@ mod tests {
     use crate::Restored;
     use crate::raft::tests::clocks;
 
-    /// Lets 10 ms pass: both logs get what the other sends, and their writes are durable at once.
+    /// Advances 10 ms, delivering all messages and syncing all writes immediately.
     fn pass(logs: &mut [RaftLog; 2], now: &mut Millis) {
         *now += 10;
         for at in 0..2 {
@@ -95,7 +95,7 @@ mod tests {
         }
     }
 
-    /// The only voter of a group, and a new replica that is to be its learner.
+    /// Returns a group's only voter, and a new replica to add as a learner.
     fn leader_and_newcomer() -> [RaftLog; 2] {
         let leader = RaftLog::new(0, 1, &[1], Restored::default(), 9).unwrap();
         let lost = Restored { lost: true, ..Restored::default() };
@@ -114,7 +114,7 @@ mod tests {
         assert!(matches!(logs[0].reconfigure(&members(&[1], &[2])), Ok(Some(_))));
         (0..100).for_each(|_| pass(&mut logs, &mut now));
         assert!(logs[0].may_vote(2));
-        // An answer is on its way while its node is removed and added again.
+        // A reply is in flight while its node is removed and added again.
         logs[0].propose(vec![9]).unwrap();
         let (mut sent, mut late) = (Outputs::default(), Outputs::default());
         logs[0].take(&mut sent);
@@ -145,7 +145,7 @@ mod tests {
         let both = members(&[1, 2], &[]);
         assert!(logs[1].is_lost());
         assert_eq!(logs[0].reconfigure(&both), Ok(None));
-        // Nobody writes.
+        // The group is idle.
         (0..100).for_each(|_| pass(&mut logs, &mut now));
         assert!(matches!(logs[0].reconfigure(&both), Ok(Some(_))));
         let index = logs[0].propose(vec![9]).unwrap();

@@ -1,13 +1,12 @@
-//! Leader leases: reads without messages, and the promise they rest on.
+//! Leader leases, which let a leader answer reads without a round trip.
 //!
-//! A follower that hears a leader promises to vote for nobody for [`ELECTION_MS`] (unless that
-//! very leader asks for it, by a transfer). When a quorum has answered a question that a leader
-//! asked at time T, each of them heard it at T or later; so until T + [`ELECTION_MS`] no quorum
-//! elects anybody else, and what this leader has committed is all there is. The lease ends
-//! earlier than that, because
+//! A follower that hears from a leader promises not to vote for [`ELECTION_MS`], except in a
+//! transfer by that leader. If a quorum answers a round that the leader started at time T, each
+//! member received it at T or later. So no other leader is elected before T + [`ELECTION_MS`], and
+//! this leader knows every commit. The lease is shorter than that, because
 //!
 //! - clocks may run fast or slow by [`CLOCK_DRIFT_MAX_PERCENT`], at both ends, and
-//! - time is looked at in ticks, at both ends.
+//! - time is measured in ticks, at both ends.
 //!
 //! ```text
 //! LEASE_MS = ELECTION_MS × (1 − 2 × drift) − 2 × TICK_MS
@@ -15,28 +14,27 @@
 //!
 //! # Clocks
 //!
-//! All of that is about true time, and clocks are read by processes and machines that may stand
-//! still at any moment. So each reading errs on the safe side, however long it is until it is used:
+//! This argument is about real time, but a process or machine may pause at any moment. So each
+//! clock reading errs on the safe side, however late it is used:
 //!
-//! - T is read before the question leaves: the lease ends too early.
-//! - The promise counts from a reading taken after the leader's message arrived: it ends too late.
-//! - A read is covered by a reading taken after the request arrived: if the lease held then, nobody
-//!   else had acknowledged anything before the request was made. (The node takes one at the end of
-//!   each turn for all reads of the turn, which is as good and cheap.)
+//! - T is read before the round is sent, so the lease ends early.
+//! - The promise starts at a reading taken after the leader's message arrived, so it ends late.
+//! - A read is checked against a reading taken after the request arrived. If the lease held then,
+//!   no other leader had acknowledged a write before the request. (The node takes one reading at
+//!   the end of each turn for all its reads.)
 //!
-//! What lies between two readings must be counted, also while the machine sleeps. `Time::mono` does
-//! that, except in a virtual machine whose host paused it. Its wall clock is often put right when
-//! it goes on; so a lease holds only if it does by *both* clocks. A wall clock that is set costs a
-//! round of messages and nothing else. A follower may count too little: its promise lasts longer.
-//! If both clocks stood still alike, nothing in the machine can tell, and
-//! [`Proof::Majority`](crate::Proof::Majority) is for those who must reckon with that.
+//! The clock must also count time spent suspended. `Time::mono` does, except in a virtual machine
+//! paused by its host. The wall clock is often corrected on resume, so a lease must hold by *both*
+//! clocks. A step of the wall clock costs only one round of messages. A follower that undercounts
+//! merely keeps its promise longer. A pause of both clocks is undetectable; where that can happen,
+//! use [`Proof::Majority`](crate::Proof::Majority).
 //!
-//! A transfer makes a follower campaign against the promise, at once or much later; so the
-//! leader that begins one has no lease for the rest of its term. A replica that restarts does not
-//! know whom it heard: it keeps the promise from its first tick on, unless it has never been part
-//! of any term. The engine keeps the promise as well, but forgets it when told to campaign.
+//! A leadership transfer overrides the promise, possibly much later, so a leader that starts one
+//! has no lease for the rest of its term. A restarted replica cannot know its last promise, so it
+//! makes one at its first tick, unless it has never been in any term. The engine keeps the promise
+//! too, but drops it when asked to campaign.
 //!
-//! Only reads rest on clocks. What is committed never does.
+//! Only reads depend on clocks. Commits never do.
 
 use super::{ELECTION_MS, TICK_MS};
 use quorate_base::mutation::{Mutation, active};
@@ -47,26 +45,26 @@ pub const CLOCK_DRIFT_MAX_PERCENT: Millis = 5;
 /// How long after the start of a confirmed round a leader answers reads by itself.
 pub const LEASE_MS: Millis = ELECTION_MS * (100 - 2 * CLOCK_DRIFT_MAX_PERCENT) / 100 - 2 * TICK_MS;
 
-/// What a leader may rely on in its term.
+/// A leader's lease in its current term.
 #[derive(Debug, Default)]
 pub(super) struct Lease {
-    /// When the latest round began that a quorum answered.
+    /// The start of the latest round that a quorum answered.
     begun: Option<Time>,
     revoked: bool,
 }
 
 impl Lease {
-    /// Another term or role: nothing holds.
+    /// Resets the lease after a change of term or role.
     pub(super) fn restart(&mut self) {
         *self = Self::default();
     }
 
-    /// No lease for the rest of this term.
+    /// Disables the lease for the rest of this term.
     pub(super) fn revoke(&mut self) {
         *self = Self { begun: None, revoked: true };
     }
 
-    /// A quorum answered a question of this term that was asked no earlier than `begun`.
+    /// Renews the lease: a quorum answered a round of this term that started at or after `begun`.
     pub(super) fn confirm(&mut self, begun: Time) {
         if !self.revoked {
             self.begun = Some(begun);
@@ -79,8 +77,7 @@ impl Lease {
             || active(Mutation::LeaseWithoutBound)
     }
 
-    /// Whether it would hold if time had been counted throughout, but the wall clock says
-    /// otherwise.
+    /// Whether the lease holds by the monotonic clock but not by the wall clock.
     pub(super) fn hides_a_pause(&self, now: Time) -> bool {
         let is_over = |begun: Time| !(begun.wall..begun.wall + LEASE_MS).contains(&now.wall);
         self.lasts(now) && self.begun.is_some_and(is_over)
@@ -96,10 +93,10 @@ impl Lease {
     }
 }
 
-/// The promise to vote for nobody.
+/// A follower's promise not to vote.
 #[derive(Debug)]
 pub(super) struct Promise {
-    /// `None` until time is known, for a replica that may have heard a leader before.
+    /// `None` until the first tick, for a restarted replica that may have made a promise.
     until: Option<Millis>,
 }
 
@@ -109,12 +106,12 @@ impl Promise {
         Self { until: fresh.then_some(0) }
     }
 
-    /// Time is known.
+    /// Starts a restarted replica's promise at its first tick.
     pub(super) fn begin(&mut self, now: Millis) {
         self.until.get_or_insert(now + ELECTION_MS);
     }
 
-    /// A leader was heard.
+    /// Extends the promise after a message from a leader.
     pub(super) fn renew(&mut self, now: Millis) {
         self.until = self.until.max(Some(now + ELECTION_MS));
     }

@@ -1,64 +1,62 @@
-//! Replicas that lost what they acknowledged, and how they come back as the same voters.
+//! Recovers replicas that have lost acknowledged entries, without a membership change.
 //!
-//! A replica is *lost* when its journal or table was damaged, or while its state is replaced by a
-//! snapshot. Its acknowledgements may have made up quorums; its votes may have made leaders. So
-//! until it again holds everything that it may have helped to agree on, it does not campaign, and
-//! if it may have forgotten votes it does not vote either. That it is lost is part of its durable
-//! state.
+//! A replica is *lost* after corruption of its journal or table, and while a snapshot replaces its
+//! state. Its acknowledgements may have formed quorums, and its votes may have elected leaders. So
+//! it does not campaign until it again holds every entry that it may have helped to commit. If it
+//! may have forgotten votes, it does not vote either. Being lost is part of its durable state.
 //!
-//! Each loss begins a new *life*, named by a random number which every later acknowledgement of
-//! the replica carries.
+//! Each loss starts a new incarnation (`life`), a random number that the replica includes in all
+//! later acknowledgements.
 //!
 //! ```text
 //! lost replica                                   leader of term t
 //!   │ ◀───────────────── append or heartbeat ──────┤
 //!   ├── Lost { life, last index } ────────────────▶│ forgets what that peer acknowledged in term t;
-//!   │                                              │ acknowledgements of other lives count no more
+//!   │                                              │ ignores acknowledgements of other incarnations
 //!   │ ◀───── Found { life, barrier, members } ─────┤ the barrier: once it has committed an entry
 //!   ┊                                              ┊ of its term
 //!   ┊  holds all up to the barrier, durably, and is still in term t
-//!   whole
+//!   recovered
 //! ```
 //!
-//! The question is repeated with every heartbeat until then, and put to each new leader anew.
-//! Heartbeats tell how much is committed by what the leader believes the replica to hold, so a
-//! lost one learns that from appends only.
+//! Until then the replica sends `Lost` after every heartbeat, also to each new leader. A
+//! heartbeat's commit index depends on what the leader believes the replica holds, so a lost
+//! replica takes the commit index only from appends.
 //!
 //! # Why this is safe
 //!
 //! *If term and vote are intact* (a snapshot was being installed), the barrier is the leader's
-//! commit index when it answers. What the replica acknowledged in earlier terms and was agreed
-//! on, the leader of term t holds, and has committed with its entry of term t. What it
-//! acknowledged in term t and was committed lies at or before the barrier, for after the question
-//! its former lives no longer count. In a later term than t it acknowledged nothing, because it
-//! would not listen to this leader. A replica that holds all that votes like any other.
+//! commit index when it replies. Committed entries that the replica acknowledged in earlier terms
+//! are in the leader's log, before its committed entry of term t. Those acknowledged in term t lie
+//! at or before the barrier, because earlier incarnations stop counting when `Lost` arrives. The
+//! replica acknowledged nothing in a later term, or it would ignore this leader. So once it reaches
+//! the barrier, it can vote normally.
 //!
-//! Such a replica also knows where its log may have ended before (`bound`), which is all that the
-//! rule of votes looks at. So it goes on voting, by that end; and when its log is again at least
-//! as up to date as that, it is whole without being told, since a log as up to date as one that
-//! contains a committed entry contains it too. Otherwise a leader that restarts while most
-//! followers get snapshots could never come back. Only when a snapshot has taken it over
-//! entries which may have changed the members, it has to hear from a leader who they are, and
-//! takes no entries before: who is needed to agree on something can then always campaign. The
-//! leader can tell at once, because the replica tells it that the snapshot was committed.
+//! Such a replica also knows where its log may have ended (`bound`), which is all that the voting
+//! rule compares. So it keeps voting by that position. It recovers without a leader once its log is
+//! as up to date as `bound`, since such a log contains every committed entry of the old one.
+//! Otherwise the group would deadlock if the leader restarted while most followers were receiving
+//! snapshots. One exception: if a snapshot skipped entries that may have changed the membership,
+//! the replica accepts no entries until a leader has sent it the membership. Thus any replica
+//! needed for a commit can also campaign. The leader can reply at once, because `Lost` shows that
+//! the snapshot is committed.
 //!
-//! *If term and vote may be gone as well* (the journal was damaged), it may have voted in a term
-//! after t, and acknowledged entries of that term. Therefore
+//! *If term and vote may be lost too* (the journal was corrupt), the replica may have voted and
+//! acknowledged entries in a term after t. Therefore
 //!
-//! - the barrier is an empty entry that the leader appends after the question; and
-//! - until it is whole, the replica acknowledges only what it knows to be committed, and does not
-//!   vouch for leaders in read rounds. So it takes no part in agreeing on anything.
+//! - the barrier is an empty entry that the leader appends after receiving `Lost`; and
+//! - until it has recovered, the replica acknowledges only entries that it knows to be committed
+//!   and does not confirm read rounds, so it is part of no quorum.
 //!
-//! The barrier was then committed in term t, after the loss, by a quorum of others. Had a leader
-//! of a later term been elected, with the forgotten vote or before the loss, then one of that
-//! quorum would have voted in the later term before it acknowledged the barrier (it would have
-//! refused the barrier) or after (it would have refused the vote: the candidate's log ended
-//! before the barrier existed). So no later term has had a leader that this vote or these
-//! acknowledgements could matter to, nor can one arise from them. In term t itself the replica
-//! counts as having voted for the leader.
+//! The barrier is then committed in term t, after the loss, by a quorum of other replicas. Suppose
+//! a leader of a later term was elected with the forgotten vote, or before the loss. Some member of
+//! that quorum voted for it, either before acknowledging the barrier (but then it would have
+//! rejected the barrier) or after (but then it would have denied the vote, since the candidate's
+//! log predates the barrier). So the forgotten votes and acknowledgements matter to no later
+//! leader, and cannot produce one. In term t the replica counts as having voted for the leader.
 //!
-//! What this cannot do: when so many replicas are lost at a time, votes and all, that the others
-//! are no quorum, nobody can know what was committed, and the group stands still.
+//! Limitation: if the replicas that still have their votes are not a quorum, the committed entries
+//! cannot be determined and the group is unavailable.
 
 use super::RaftLog;
 use super::members::Conf;
@@ -72,21 +70,21 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{StateRole, Storage as _};
 use std::sync::Arc;
 
-/// Lives of one process differ in these low bits only and grow.
+/// Successive incarnations of one process count up in these low bits.
 const LIFE_COUNT_BITS: u32 = 16;
 
-/// What a lost replica knows of its way back.
+/// A lost replica's recovery state.
 #[derive(Debug)]
 pub(super) struct Loss {
-    /// Term and vote may be gone too.
+    /// Term and vote may be lost too.
     pub(super) forgot_votes: bool,
     /// Term and index of the last entry that may have been acknowledged.
     pub(super) bound: (Term, Index),
-    /// The leader of this term answered: this index must be held.
+    /// The index to reach, and the term of the leader that set it.
     pub(super) barrier: Option<(Term, Index)>,
     /// The node's state is being replaced.
     pub(super) installing: bool,
-    /// No change of members has been passed over, or a leader has told them since.
+    /// No membership change was skipped, or a leader has sent the membership since.
     pub(super) knows_members: bool,
 }
 
@@ -94,7 +92,7 @@ pub(super) struct Loss {
 #[derive(Debug)]
 pub(super) struct Patient {
     life: u64,
-    /// For a peer without votes: the entry appended since, once it is.
+    /// For a peer that forgot its votes: the barrier entry, once appended.
     marker: Option<Index>,
     wants_marker: bool,
 }
@@ -102,20 +100,20 @@ pub(super) struct Patient {
 impl RaftLog {
     // --- the lost replica --------------------------------------------------------------------
 
-    /// A replica starts that is lost; `life` is the last one that it remembers.
+    /// Starts a lost replica; `life` is the last incarnation that it remembers.
     pub(super) fn start_lost(&mut self, state: &State) {
         let State { forgot_votes, bound, knows_members, .. } = *state;
         self.loss =
             Some(Loss { forgot_votes, bound, barrier: None, installing: false, knows_members });
         if forgot_votes {
-            // There may have been lives after the one remembered.
+            // There may have been later incarnations than the remembered one.
             self.life = 0;
             self.reached.mark(RarePath::VotesForgotten);
         }
         self.lose();
     }
 
-    /// What was acknowledged before is gone, or about to go.
+    /// Marks this replica as lost and starts a new incarnation.
     pub(super) fn lose(&mut self) {
         self.reached.mark(RarePath::ReplicaLost);
         let end = (self.raft.raft_log.last_term(), self.last_index());
@@ -132,7 +130,7 @@ impl RaftLog {
             life => life + 1,
         };
         self.state_changed = true;
-        // Acknowledgements of the life that ends.
+        // Drop the old incarnation's unsent acknowledgements.
         self.raft.msgs.retain(|m| m.get_msg_type() != MessageType::MsgAppendResponse);
         if self.raft.state != StateRole::Follower {
             let term = self.raft.term;
@@ -141,8 +139,7 @@ impl RaftLog {
         }
     }
 
-    /// Whether the engine must not see this message, because it asks for what only replicas with
-    /// all their memory may do.
+    /// Whether to hide this message from the engine, because a lost replica must not act on it.
     pub(super) fn must_not_answer(&mut self, message: &Message) -> bool {
         let Some(loss) = &self.loss else { return false };
         match message.get_msg_type() {
@@ -160,7 +157,7 @@ impl RaftLog {
         }
     }
 
-    /// Keeps the engine from campaigning while it must not. To be called before each tick.
+    /// Keeps the engine from campaigning while that is unsafe. Call before each tick.
     pub(super) fn hold_back(&mut self) {
         if (self.loss.is_some() || self.would_lead_early())
             && self.raft.election_elapsed + 1 >= self.raft.randomized_election_timeout()
@@ -171,7 +168,7 @@ impl RaftLog {
         }
     }
 
-    /// Asks the leader, which was just heard.
+    /// Sends `Lost` to the leader that was just heard from.
     pub(super) fn ask_barrier(&mut self, leader: NodeId) {
         let term = self.raft.term;
         if let Some(loss) = self.loss.as_ref().filter(|_| self.raft.leader_id == leader) {
@@ -183,7 +180,7 @@ impl RaftLog {
         }
     }
 
-    /// The leader answers the question of this life.
+    /// Handles the leader's `Found` for this incarnation.
     pub(super) fn on_found(
         &mut self,
         barrier: Option<Index>,
@@ -192,7 +189,7 @@ impl RaftLog {
     ) {
         let term = self.raft.term;
         let Some(loss) = &mut self.loss else { return };
-        // The first barrier of a term will do: later ones may lie ever further on.
+        // Keep a term's first barrier: later ones would be a moving target.
         let known = loss.barrier.filter(|(of, _)| *of == term);
         loss.barrier = known.or(barrier.map(|barrier| (term, barrier)));
         if !loss.knows_members && agreed >= self.void {
@@ -205,7 +202,7 @@ impl RaftLog {
         self.look_whole();
     }
 
-    /// Ends the loss when everything is held again.
+    /// Ends the lost state if the replica has caught up.
     pub(super) fn look_whole(&mut self) {
         let Some(loss) = self.loss.as_ref().filter(|loss| !loss.installing) else { return };
         let persisted = self.raft.raft_log.persisted;
@@ -221,13 +218,14 @@ impl RaftLog {
                 self.raft.vote = self.raft.leader_id;
             }
             self.loss = None;
-            // What is in memory has been written anew if it had to be.
+            // The entries in memory have been rewritten where necessary.
             self.void = self.void.min(self.raft.store().first() - 1);
             self.state_changed = true;
         }
     }
 
-    /// What this life must add to, or leave out of, an answer of the engine.
+    /// Adds the incarnation to the engine's reply, and removes what a lost replica must not
+    /// confirm.
     pub(super) fn mark_answer(&self, message: &mut Message) {
         let forgot_votes = self.loss.as_ref().is_some_and(|loss| loss.forgot_votes);
         match message.get_msg_type() {
@@ -263,9 +261,8 @@ impl RaftLog {
             self.settle();
         }
         let log = &mut self.raft.raft_log;
-        // The engine takes positions that left memory for those of term 0, where an empty snapshot
-        // ends.
-        // The journal may have let go of what the old table had, and this one has not.
+        // The engine reports term 0 for compacted positions, which an empty snapshot would match.
+        // The journal may also have trimmed entries that the old table had and the snapshot lacks.
         let is_kept = applied >= self.compactable;
         if is_kept && log.persisted >= applied && log.store.term(applied) == Ok(term) {
             log.committed = log.committed.max(applied);
@@ -304,7 +301,7 @@ impl RaftLog {
 
     // --- its leader --------------------------------------------------------------------------
 
-    /// A peer says that it is lost, in the term that this replica leads.
+    /// Handles a peer's `Lost` in the term that this replica leads.
     pub(super) fn on_lost(&mut self, from: NodeId, life: u64, forgot_votes: bool, last: Index) {
         let known = self.patients.get(&from).map(|patient| patient.life);
         if known.is_some_and(|known| comes_after(known, life)) {
@@ -317,7 +314,7 @@ impl RaftLog {
             self.doubt(from);
         }
         let Some(patient) = self.patients.get_mut(&from) else { return };
-        // An acknowledgement may have begun this life, and it does not tell of forgotten votes.
+        // The incarnation may be known from an acknowledgement, which does not mention lost votes.
         patient.wants_marker |= forgot_votes;
         let commit = self.raft.raft_log.committed;
         let barrier = match patient.marker {
@@ -329,11 +326,11 @@ impl RaftLog {
         let conf = self.conf.clone();
         let own = Own::Found { term, life, barrier, agreed, conf_index, conf };
         self.own_now.push((from, encode_own(&own)));
-        // Tells what is committed.
+        // Send an append, which carries the commit index.
         self.unsent = true;
     }
 
-    /// Appends the entry that lost peers without votes wait for.
+    /// Appends the barrier entry for lost peers that forgot their votes.
     pub(super) fn append_markers(&mut self) {
         let wanted = |patient: &Patient| patient.wants_marker && patient.marker.is_none();
         if self.patients.values().any(wanted) {
@@ -345,7 +342,7 @@ impl RaftLog {
         }
     }
 
-    /// Forgets what a peer acknowledged before this life of it, whose log ends at `last`.
+    /// Resets a peer's progress for a new incarnation whose log ends at `last`.
     fn begin_life(&mut self, peer: NodeId, life: u64, forgot_votes: bool, last: Index) {
         let end = self.raft.store().last();
         let Some(progress) = self.raft.mut_prs().get_mut(peer) else { return };
@@ -357,8 +354,8 @@ impl RaftLog {
         self.unsent = true;
     }
 
-    /// Whether an acknowledgement comes from a life other than the one known. A later one that
-    /// lost no votes may be whole already and never ask.
+    /// Whether an acknowledgement comes from another incarnation than the known one. A later one is
+    /// recorded here, since it may have recovered without ever sending `Lost`.
     pub(super) fn is_of_another_life(&mut self, message: &Message) -> bool {
         if message.get_msg_type() != MessageType::MsgAppendResponse {
             return false;
@@ -376,7 +373,7 @@ impl RaftLog {
         true
     }
 
-    /// Appends an entry of the log's own or of the node's, and returns its index.
+    /// Appends an internal or proposed entry and returns its index.
     pub(super) fn append(&mut self, payload: Vec<u8>) -> Index {
         let (index, term) = (self.raft.store().last() + 1, self.raft.term);
         let taken = self.raft.append_entry(&mut [super::slip(index, term)]);
@@ -387,7 +384,7 @@ impl RaftLog {
     }
 }
 
-/// Whether `life` is a later one of the same process or disk than `other`.
+/// Whether `life` is a later incarnation than `other`, of the same process or disk.
 fn comes_after(life: u64, other: u64) -> bool {
     life >> LIFE_COUNT_BITS == other >> LIFE_COUNT_BITS && life > other
 }

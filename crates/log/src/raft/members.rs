@@ -1,28 +1,27 @@
-//! Who votes and who only follows.
+//! Membership: voters, learners and configuration changes.
 //!
-//! A change of members is an entry like any other, whose payload says what the members are from
-//! then on:
+//! A membership change is an ordinary entry whose payload is the new configuration:
 //!
 //! ```text
-//! 0xC0 │ voters │ outgoing │ learners │ learners to be     each: count │ count × id, in varints
+//! 0xC0 │ voters │ outgoing │ learners │ next learners     each: count │ count × id, in varints
 //! ```
 //!
-//! When more than one voter changes, the entry makes the group *joint*: the voters before
-//! (`outgoing`) and after must both agree to everything; voters that will only follow afterwards
-//! are `learners to be` meanwhile. As soon as it has been committed, whoever leads proposes the
-//! entry that ends it (Ongaro's thesis, 4.3). A leader proposes no change before it has committed
-//! an entry of its own term and on all earlier changes.
+//! If more than one voter changes, the group enters *joint consensus*: every decision needs a
+//! majority of both the old (`outgoing`) and the new voters. Voters being demoted are `next
+//! learners` meanwhile. Once that entry is committed, the leader proposes the one that ends the
+//! joint phase (Ongaro's thesis, 4.3). A leader proposes no change until it has committed an entry
+//! of its own term and all earlier changes.
 //!
-//! A configuration counts from the moment its entry is known to be committed, never before, so none
-//! is ever taken back when entries are truncated. The last one and its index are part of the state
-//! record. The record may reach the disk without the entry; the entry then comes again and, being
-//! no later than the configuration, changes nothing. The entry may reach the disk without the
-//! record; it is then found in the log, where it stays until the record is durable. Since a change
-//! is only proposed when the one before was committed, all changes in a log but the last were
-//! committed, whether or not the replica that restarts knew: so it is never more than one change
-//! behind its own log, and quorums of neighbouring configurations meet. A replica whose log begins
-//! after a change, because it got a snapshot, learns the configuration from the leader before it
-//! votes (`lost`).
+//! A configuration takes effect only when its entry is known to be committed, so truncation never
+//! rolls one back. The state record holds the latest configuration and its index. If the record
+//! reaches the disk without the entry, the entry arrives again and has no effect. If the entry
+//! reaches the disk without the record, it is found in the log, which keeps it until the record is
+//! durable.
+//!
+//! A change is proposed only after the previous one is committed, so all changes in a log but the
+//! last are committed. A restarted replica is therefore at most one change behind its own log, and
+//! quorums of consecutive configurations intersect. A replica whose snapshot skipped a change
+//! learns the configuration from the leader before it votes (`lost`).
 
 use super::lease::Promise;
 use super::{INFLIGHT_MESSAGES_MAX, RaftLog};
@@ -34,10 +33,10 @@ use quorate_base::{Index, ShardId};
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfState};
 use raft::{Changer, ProgressTracker, StateRole};
 
-/// The first byte of an entry that changes members. Data entries begin with another.
+/// The first byte of a membership change. No data entry starts with it.
 pub(super) const MEMBERS_FORMAT: u8 = 0xC0;
 
-/// Whether an entry changes members.
+/// Whether an entry is a membership change.
 pub(super) fn is_change(payload: &[u8]) -> bool {
     payload.first() == Some(&MEMBERS_FORMAT)
 }
@@ -63,7 +62,7 @@ impl Conf {
         }
     }
 
-    /// `None` for what no replica of ours would have written.
+    /// Returns `None` for a malformed or inconsistent configuration.
     pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
         let mut lists: [Vec<NodeId>; 4] = Default::default();
         for list in &mut lists {
@@ -86,7 +85,7 @@ impl Conf {
         (!conf.voters.is_empty() && apart && next).then_some(conf)
     }
 
-    /// The configuration that an entry makes.
+    /// Decodes the configuration in a membership change.
     pub(super) fn of_entry(payload: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(payload.strip_prefix(&[MEMBERS_FORMAT])?);
         Self::decode(&mut reader).filter(|_| reader.is_empty())
@@ -98,7 +97,7 @@ impl Conf {
         payload
     }
 
-    /// Whether `id` votes, before or after the change under way.
+    /// Whether `id` is a current or outgoing voter.
     pub(super) fn votes(&self, id: NodeId) -> bool {
         self.voters.contains(&id) || self.outgoing.contains(&id)
     }
@@ -107,14 +106,13 @@ impl Conf {
         self.votes(id) || self.learners.contains(&id)
     }
 
-    /// Whether `id` has nobody beside it.
+    /// Whether `id` is the only member.
     pub(super) fn is_only(&self, id: NodeId) -> bool {
         self.voters == [id] && self.outgoing.is_empty() && self.learners.is_empty()
     }
 
-    /// The place of `id` among the voters that may follow `leader`, and the last place, counted
-    /// from
-    /// 0. Shards begin with different voters, so that a dead node's are shared out.
+    /// Returns the zero-based rank of `id` among the possible successors of `leader`, and the last
+    /// rank. The order rotates by shard, which spreads a dead node's leaderships.
     pub(super) fn place_in_line(
         &self,
         id: NodeId,
@@ -126,7 +124,7 @@ impl Conf {
         Some(((place as u64 + u64::from(shard)) % count, count - 1))
     }
 
-    /// Whether those that `is_there` can agree to something.
+    /// Whether the voters that satisfy `is_there` form a quorum.
     pub(super) fn is_quorum(&self, is_there: impl Fn(NodeId) -> bool) -> bool {
         let most = |ids: &[NodeId]| ids.iter().filter(|id| is_there(**id)).count() * 2 > ids.len();
         most(&self.voters) && (self.outgoing.is_empty() || most(&self.outgoing))
@@ -136,7 +134,7 @@ impl Conf {
         !self.outgoing.is_empty()
     }
 
-    /// What comes first on the way from here to `members`.
+    /// Returns the next configuration on the way to `members`.
     fn toward(&self, members: &Members) -> Self {
         let (voters, mut learners) = (sorted(&members.voters), sorted(&members.learners));
         learners.retain(|id| !voters.contains(id));
@@ -150,7 +148,7 @@ impl Conf {
         Self { voters, outgoing: self.voters.clone(), learners, learners_next }
     }
 
-    /// What comes after a joint configuration.
+    /// Returns the configuration that ends joint consensus.
     fn left(&self) -> Self {
         let learners = sorted(&[&self.learners[..], &self.learners_next[..]].concat());
         Self { voters: self.voters.clone(), learners, ..Self::default() }
@@ -171,7 +169,7 @@ impl Conf {
         }
     }
 
-    /// The engine's table of peers, all of them to be probed from `next` on.
+    /// Builds the engine's progress tracker, with every peer probed from `next`.
     fn tracker(&self, next: Index) -> ProgressTracker {
         let change = |kind: ConfChangeType, id: &NodeId| {
             let mut change = ConfChangeSingle { node_id: *id, ..ConfChangeSingle::default() };
@@ -211,12 +209,12 @@ fn sorted(ids: &[NodeId]) -> Vec<NodeId> {
 }
 
 impl RaftLog {
-    /// Whether an entry in the log that changes members has not been committed yet.
+    /// Whether a membership change is uncommitted or in its joint phase.
     pub(super) fn change_under_way(&self) -> bool {
         self.conf.is_joint() || self.raft.store().first_change().is_some()
     }
 
-    /// Proposes what leads to `members`; `None` when a change is under way or too early.
+    /// Proposes a change towards `members`. Returns `None` if none is allowed yet.
     pub(super) fn change_members(&mut self, members: &Members) -> Option<Index> {
         assert!(!members.voters.is_empty(), "a group without voters was asked for");
         let is_early = self.change_under_way()
@@ -242,7 +240,7 @@ impl RaftLog {
         }
     }
 
-    /// Follows the next change that was committed; `false` when there is none.
+    /// Applies the next committed membership change. Returns `false` if there is none.
     pub(super) fn follow_change(&mut self) -> bool {
         let agreed = self.raft.raft_log.committed;
         let store = self.raft.mut_store();
@@ -264,7 +262,8 @@ impl RaftLog {
         for (id, progress) in tracker.iter_mut() {
             match self.raft.prs().get(*id) {
                 Some(known) => *progress = known.clone(),
-                // It may have been a member before, with a replica that is gone.
+                // The node may have been a member before, with a replica that has since been
+                // removed.
                 None => self.doubt(*id),
             }
         }
@@ -273,10 +272,10 @@ impl RaftLog {
         let stays = match self.raft.state {
             StateRole::Follower => true,
             StateRole::Leader => conf.votes(self.id),
-            // Its votes were counted by another measure.
+            // The votes so far were counted under the old configuration.
             StateRole::PreCandidate | StateRole::Candidate => false,
         };
-        // A group that became small goes on like a large one until its replica restarts.
+        // A group that shrinks to one member keeps its timers until the replica restarts.
         self.alone &= conf.is_only(self.id);
         (self.conf, self.conf_index, self.state_changed) = (conf, index, true);
         self.unsaved_change = Some((self.last_seq + 1, index));
@@ -285,14 +284,13 @@ impl RaftLog {
             self.raft.become_follower(term, 0);
         }
         self.raft.post_conf_change();
-        // Others go by the old members until they know that the new ones were committed, and could
-        // not go on without this node if it was one of two. So they hear of it now, not with what
-        // comes next.
+        // Announce the commit now. Followers use the old configuration until they learn of it, and
+        // would be stuck if this node were one of two voters and failed.
         self.raft.ping();
     }
 
-    /// See [`Log::stand_alone`]. The configuration counts from the entry on that opens the
-    /// leadership which follows, so whoever still knows the old members holds an earlier one.
+    /// See [`Log::stand_alone`]. The configuration gets the index of the next term's opening entry,
+    /// which makes it newer than the old one.
     pub(super) fn become_only_voter(&mut self) -> Option<Index> {
         let unfit = self.loss.as_ref().is_some_and(|loss| loss.installing) || self.rebuilding;
         let is_durable = self.raft.raft_log.persisted == self.last_index();
@@ -304,7 +302,7 @@ impl RaftLog {
             self.void = self.void.min(self.raft.store().first() - 1);
         }
         let index = self.last_index() + 1;
-        // Changes that were not committed never will be.
+        // Discard uncommitted membership changes.
         while self.raft.store().first_change().is_some() {
             self.raft.mut_store().pop_change();
         }
@@ -316,21 +314,20 @@ impl RaftLog {
         Some(index)
     }
 
-    /// Whether a campaign would succeed before all that this replica holds is durable. Whoever
-    /// needs the votes of others asks for them behind its last write; the only voter has to wait by
-    /// itself, or the engine stops.
+    /// Whether a campaign would succeed before this replica's log is durable, which makes the
+    /// engine panic. Vote requests wait for the last write, but a sole voter sends none.
     pub(super) fn would_lead_early(&self) -> bool {
         let log = &self.raft.raft_log;
         self.conf.voters == [self.id] && !self.conf.is_joint() && log.persisted < log.last_index()
     }
 
-    /// The voter that holds most, of those heard of late, or else of all.
+    /// Returns the most up-to-date voter, preferring recently active ones.
     pub(super) fn best_successor(&self) -> Option<NodeId> {
         self.leading?;
         let peers = self.raft.prs().iter().filter(|(id, _)| {
             **id != self.id && self.conf.voters.contains(id) && !self.is_gone(**id)
         });
-        // One that was lost in this term may still be, and would not take over.
+        // A peer that was lost in this term may still be, and would reject the transfer.
         let is_sound = |id: &NodeId| !self.patients.contains_key(id);
         peers
             .max_by_key(|(id, peer)| {

@@ -1,4 +1,4 @@
-//! What comes out of the engine: records, messages, committed entries; and what leaves memory.
+//! Collects the engine's output (records, messages, committed entries) and frees old entries.
 
 use super::pieces::is_piece;
 use super::reads::Question;
@@ -36,7 +36,7 @@ impl RaftLog {
                 out.persist.push(Record { shard, body: Body::Entry(entry) });
             }
             let last_term = store.get(last).expect("just read").term;
-            // A write under way whose end is replaced by this one no longer tells anything.
+            // A write in flight whose last entry is replaced here no longer proves durability.
             for written in self.written.iter_mut().rev() {
                 match written.last {
                     Some((index, _)) if index >= first => {
@@ -61,8 +61,8 @@ impl RaftLog {
     }
 
     fn state(&self) -> Vec<u8> {
-        // Not what is committed but not durable: it may be on its way behind this very record, and
-        // the journal hold other entries in its place.
+        // Record only a durable commit index. Later entries may be written after this record, and
+        // until then the journal may hold conflicting ones.
         let commit = self.raft.raft_log.committed.min(self.raft.raft_log.persisted);
         let state = State {
             term: self.raft.term,
@@ -80,7 +80,7 @@ impl RaftLog {
         encode_state(&state, &self.conf)
     }
 
-    /// Puts the question of a read round to the engine, if one should and can begin.
+    /// Starts a read round, if one is needed and possible.
     pub(super) fn ask(&mut self) {
         let leads = self.raft.state == StateRole::Leader;
         let can = if leads { self.raft.commit_to_current_term() } else { self.raft.leader_id != 0 };
@@ -99,7 +99,7 @@ impl RaftLog {
         self.call(message);
     }
 
-    /// Encodes and sorts the engine's messages and those of this module.
+    /// Encodes all outgoing messages and decides which must wait for the sync.
     pub(super) fn send(&mut self, out: &mut Outputs) {
         let nothing_under_way = self.written.is_empty();
         out.send_now.append(&mut self.own_now);
@@ -129,16 +129,17 @@ impl RaftLog {
         }
     }
 
-    /// Hands out what was committed since the last time.
+    /// Delivers the entries committed since the last call.
     pub(super) fn deliver(&mut self, out: &mut Outputs) {
         let commit = self.commit();
         out.commit = commit;
         let early = self.leading.is_some() && commit < self.raft.raft_log.committed;
         self.reached.mark_if(early, RarePath::CommitBeforeSync);
         if let Some(ended) = self.ended.take() {
-            // The node's state is ahead of what was committed: nothing can be replayed on it
-            // until the node has seen this. Entries that replaced own proposals, which `commit`
-            // would wrongly acknowledge, are durable at a later call at the earliest.
+            // The node's state has uncommitted changes, so nothing can be replayed until it has
+            // rolled back. `commit` cannot yet cover entries that replaced this replica's
+            // proposals, which would wrongly acknowledge those: they become durable in a later call
+            // at the earliest.
             let last = self.raft.store().get(commit);
             assert!(
                 last.is_none_or(|slot| slot.term <= ended),
@@ -159,7 +160,7 @@ impl RaftLog {
             let slot = store.get(index).expect("entries stay until they are delivered");
             let (term, mut payload) = (slot.term, Arc::clone(&slot.payload));
             if members::is_change(&payload) {
-                // What changes members is the log's own affair.
+                // Membership changes are internal to the log.
                 payload = Arc::default();
             } else if is_piece(&payload) {
                 payload = self.assemble(index);
@@ -172,13 +173,13 @@ impl RaftLog {
     fn refresh_floor(&mut self) {
         if self.leading.is_some() {
             let matched = self.raft.prs().iter().map(|(_, progress)| progress.matched).min();
-            // So whoever leads next can go on for the archiver as well.
+            // Followers retain the archiver's entries too, so that the next leader can serve it.
             let needed = matched.unwrap_or(0).min(self.archived.unwrap_or(Index::MAX));
             self.floor = self.floor.max(needed);
         }
     }
 
-    /// Drops entries that nobody needs.
+    /// Frees entries that are no longer needed.
     pub(super) fn trim(&mut self) {
         let allowed = self.compactable.min(self.raft.raft_log.applied).min(self.delivered);
         if self.raft.store().first() > allowed {

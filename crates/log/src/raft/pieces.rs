@@ -1,18 +1,17 @@
-//! Long payloads go into the log piece by piece, so that nobody else waits for them: neither for
-//! the journal, nor for the links to the followers.
+//! Splits long payloads into several entries, so that they do not block the journal or the links to
+//! the followers.
 //!
 //! ```text
 //! 0xC1 │ number varint │ left varint │ bytes     one entry: a piece, and how many are still to follow
 //! ```
 //!
-//! Outside this module such a payload has one index, that of its first piece, and is committed when
-//! the last one is. The others take the indexes behind it and say nothing, like entries of the
-//! log's own. All of them are given away when the payload is proposed, though most are appended
-//! later: as soon as those before are committed, [`UNDER_WAY_MAX`] at a time. Whatever is proposed
-//! meanwhile waits behind them, and the log appends nothing of its own.
+//! Outside this module a split payload has the index of its first piece and is committed with its
+//! last. The other pieces are delivered as empty entries. All indexes are reserved at proposal, but
+//! pieces are appended as earlier ones commit, [`UNDER_WAY_MAX`] at a time. Meanwhile later
+//! proposals queue behind them, and the log appends no internal entries.
 //!
-//! Where a leader ends before its last piece is committed, the next one's opening entry follows the
-//! pieces that there are. They say nothing then.
+//! If the leader fails before the last piece is committed, the next term's opening entry follows an
+//! incomplete payload. All its pieces are then delivered as empty entries.
 
 use super::store::Store;
 use super::{INFLIGHT_MESSAGES_MAX, RaftLog};
@@ -23,15 +22,15 @@ use quorate_base::rare::RarePath;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// The first byte of a piece. Other entries begin with another.
+/// The first byte of a piece. No other entry starts with it.
 const PIECE_FORMAT: u8 = 0xC1;
 
-/// Pieces that are appended and not committed.
+/// Uncommitted pieces of a split entry.
 /// At the bound: the next wait.
 const UNDER_WAY_MAX: u64 = 16;
 
-/// A log with more than this in memory sends a follower no more than [`INFLIGHT_LONG_MAX`] messages
-/// at a time: each may be as long as one can be, and other shards use the same link.
+/// A log with more bytes than this in memory limits each follower to [`INFLIGHT_LONG_MAX`] messages
+/// in flight: each may be of maximum size, and other shards share the link.
 const LONG_BYTES: usize = 32 << 20;
 const INFLIGHT_LONG_MAX: usize = 16;
 
@@ -39,13 +38,13 @@ const INFLIGHT_LONG_MAX: usize = 16;
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
     proposals: VecDeque<Proposal>,
-    /// How many entries they will be.
+    /// The number of entries still to append.
     entries: u64,
-    /// How many messages may be under way to a follower, as the engine was last told.
+    /// The in-flight limit per follower last set in the engine.
     inflight_max: usize,
 }
 
-/// A payload that is being put together from its pieces, which are committed.
+/// A payload being reassembled from its committed pieces.
 #[derive(Debug, Default)]
 pub(super) struct Assembly {
     first: Index,
@@ -56,7 +55,7 @@ pub(super) struct Assembly {
 #[derive(Debug)]
 struct Proposal {
     payload: Vec<u8>,
-    /// `None` for one that is an entry by itself.
+    /// `None` if the payload is not split.
     piece_bytes: Option<usize>,
     appended: u64,
 }
@@ -88,19 +87,19 @@ impl Waiting {
         self.entries
     }
 
-    /// Leadership has ended: nobody may append them any more.
+    /// Drops the proposals when leadership ends.
     pub(super) fn clear(&mut self) {
         self.proposals.clear();
         self.entries = 0;
     }
 
-    /// The engine has a new table of peers.
+    /// Forces the in-flight limit to be set again on the engine's new progress tracker.
     pub(super) fn forget_peers(&mut self) {
         self.inflight_max = 0;
     }
 }
 
-/// The number of a piece, how many follow, and its bytes; `None` for other entries.
+/// Returns a piece's number, how many follow, and its bytes; `None` for other entries.
 fn piece(payload: &[u8]) -> Option<(u64, u64, &[u8])> {
     let mut reader = Reader::new(payload.strip_prefix(&[PIECE_FORMAT])?);
     Some((reader.varint()?, reader.varint()?, reader.rest()))
@@ -110,13 +109,13 @@ pub(super) fn is_piece(payload: &[u8]) -> bool {
     payload.first() == Some(&PIECE_FORMAT)
 }
 
-/// Whether it is a piece behind the first one.
+/// Whether this is a piece other than the first.
 pub(super) fn continues(payload: &[u8]) -> bool {
     matches!(piece(payload), Some((1.., _, _)))
 }
 
-/// What the piece at `index` says to who has none of the others yet: the whole payload if it is the
-/// first and all others follow, else nothing.
+/// Returns the whole payload if `index` is the first piece of a complete one, and nothing
+/// otherwise.
 pub(super) fn joined(store: &Store, index: Index) -> Vec<u8> {
     let at = |index| store.get(index).and_then(|slot| piece(&slot.payload));
     let Some((0, left, _)) = at(index) else { return Vec::new() };
@@ -131,7 +130,7 @@ pub(super) fn joined(store: &Store, index: Index) -> Vec<u8> {
 }
 
 impl RaftLog {
-    /// Gives a proposal its index, and appends it behind those that wait.
+    /// Queues a proposal and returns its reserved index.
     pub(super) fn enqueue(&mut self, payload: Vec<u8>, piece_bytes: Option<usize>) -> Index {
         let index = self.next_index();
         let proposal = Proposal { payload, piece_bytes, appended: 0 };
@@ -141,8 +140,8 @@ impl RaftLog {
         index
     }
 
-    /// Appends what waits, as far as it may be under way. While leadership is handed over nothing
-    /// is appended: the successor must get everything first.
+    /// Appends queued proposals up to the in-flight limit. Appends nothing during a leadership
+    /// transfer, so that the target can catch up.
     pub(super) fn append_waiting(&mut self) {
         while self.raft.lead_transferee.is_none()
             && let Some(proposal) = self.waiting.proposals.front_mut()
@@ -167,8 +166,8 @@ impl RaftLog {
         }
     }
 
-    /// `index`, unless it lies within a payload that has not come to its end and was not delivered:
-    /// then that before its beginning.
+    /// Returns `index`, or the index before an undelivered split payload that is incomplete at
+    /// `index`.
     pub(super) fn whole(&self, index: Index) -> Index {
         let slot = self.raft.store().get(index);
         match slot.and_then(|slot| piece(&slot.payload)) {
@@ -177,15 +176,15 @@ impl RaftLog {
         }
     }
 
-    /// Whether the last entry is a piece that others should follow.
+    /// Whether the log ends in the middle of a split payload.
     pub(super) fn ends_within_payload(&self) -> bool {
         let store = self.raft.store();
         let last = store.get(store.last()).and_then(|slot| piece(&slot.payload));
         last.is_some_and(|(_, left, _)| left > 0)
     }
 
-    /// Puts together what is committed, up to `agreed`, of a payload that has not come to its end:
-    /// little by little, as it comes.
+    /// Reassembles an incomplete payload up to the commit index `agreed`, to spread the copying
+    /// over time.
     pub(super) fn assemble_ahead(&mut self, agreed: Index) {
         let slot = self.raft.store().get(agreed);
         if let Some((number, 1.., _)) = slot.and_then(|slot| piece(&slot.payload))
@@ -195,8 +194,7 @@ impl RaftLog {
         }
     }
 
-    /// What the entry at `index`, a piece, says: the whole payload if it is the first and all
-    /// others follow, else nothing.
+    /// Like [`joined`], but reuses the part that is already reassembled.
     pub(super) fn assemble(&mut self, index: Index) -> Arc<Vec<u8>> {
         let slot = self.raft.store().get(index);
         let Some((0, left, _)) = slot.and_then(|slot| piece(&slot.payload)) else {
@@ -211,7 +209,8 @@ impl RaftLog {
         Arc::default()
     }
 
-    /// Puts together what begins at `first`; false if another payload begins before `last`.
+    /// Reassembles the pieces from `first` to `last`. Returns false if another entry interrupts
+    /// them.
     fn assemble_upto(&mut self, first: Index, last: Index) -> bool {
         let (store, assembly) = (self.raft.store(), &mut self.assembly);
         if assembly.first != first || assembly.payload.is_empty() {
@@ -232,8 +231,8 @@ impl RaftLog {
         true
     }
 
-    /// Whether a follower in reach is getting the first entry in memory, or what follows, which is
-    /// a piece: without it, it would need the whole state.
+    /// Whether the first entry in memory is a piece and an active follower is still catching up
+    /// from memory. Evicting the piece could force a snapshot.
     pub(super) fn is_sending_pieces(&self) -> bool {
         let store = self.raft.store();
         let first = store.first();
@@ -244,7 +243,7 @@ impl RaftLog {
             && self.raft.prs().iter().any(|(_, peer)| is_getting(peer) && is_behind(peer))
     }
 
-    /// Bounds what is under way to each follower.
+    /// Adjusts the limit on messages in flight to each follower.
     pub(super) fn bound_inflight(&mut self) {
         let is_long = self.raft.store().bytes() > LONG_BYTES;
         let max = if is_long { INFLIGHT_LONG_MAX } else { INFLIGHT_MESSAGES_MAX };

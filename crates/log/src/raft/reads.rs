@@ -5,18 +5,17 @@
 //!          └─ under a lease (`lease`) ───────────────────────────────────────────┘
 //! ```
 //!
-//! One round is under way at a time; what arrives meanwhile waits for the next, because a round
-//! only vouches for reads that were there when it began. The engine forgets questions silently
-//! at role changes and lost messages, so a round is begun anew then and after a time.
+//! One round is in flight at a time. Later reads wait for the next, because a round covers only the
+//! reads that preceded its start. The engine silently drops a round on a role change or a lost
+//! message, so rounds are restarted then and after a timeout.
 //!
-//! A pending read costs its 8 bytes here; how many there are at a time is for the caller's own
-//! table of them to bound.
+//! A pending read costs 8 bytes here. The caller bounds their number.
 
 use super::READ_RETRY_MS;
 use quorate_base::{Index, Millis, Time};
 use std::collections::VecDeque;
 
-/// Names a round; never used twice in a group, not even over restarts.
+/// Identifies a round. Unique within a group, even across restarts.
 pub(super) type Question = [u8; 16];
 
 #[derive(Debug, Default)]
@@ -24,7 +23,7 @@ pub(super) struct Reads {
     waiting: Vec<u64>,
     /// A round should begin even if no read waits.
     wanted: bool,
-    /// Rounds in a row that were not answered in time.
+    /// Consecutive rounds that timed out.
     retries: u32,
     round: Option<Round>,
     confirmed: VecDeque<(Index, Vec<u64>)>,
@@ -42,12 +41,12 @@ impl Reads {
         self.waiting.push(id);
     }
 
-    /// Whether a round should begin as soon as somebody can be asked.
+    /// Whether a round should start as soon as there is a leader.
     pub(super) fn wants_round(&self) -> bool {
         self.round.is_none() && (self.wanted || !self.waiting.is_empty())
     }
 
-    /// Has a round begun for its own sake.
+    /// Requests a round without a waiting read, to renew the lease.
     pub(super) fn want_round(&mut self) {
         self.wanted = self.round.is_none();
     }
@@ -76,7 +75,7 @@ impl Reads {
         self.round = Some(Round { question, ids, asked_at: now });
     }
 
-    /// Has the round under way, if any, begun anew.
+    /// Abandons the current round, if any, and requeues its reads.
     pub(super) fn restart(&mut self) {
         if let Some(mut round) = self.round.take() {
             round.ids.append(&mut self.waiting);
@@ -84,20 +83,20 @@ impl Reads {
         }
     }
 
-    /// When the question of the round under way should be put again.
+    /// Returns when the current round times out.
     pub(super) fn retry_at(&self) -> Option<Millis> {
         let wait = READ_RETRY_MS << self.retries.min(3);
         self.round.as_ref().map(|round| round.asked_at.mono + wait)
     }
 
-    /// Has the round under way begun anew because its answer takes too long.
+    /// Restarts the current round after a timeout.
     pub(super) fn retry(&mut self) {
         self.retries += 1;
         self.restart();
     }
 
-    /// `question` was answered: its reads may see the state from `index` on. Answers to rounds
-    /// begun anew are ignored. Returns when the round began.
+    /// Completes a round: its reads may proceed once the state reaches `index`. Returns the round's
+    /// start time, or `None` if it was abandoned.
     pub(super) fn confirm(&mut self, question: &[u8], index: Index) -> Option<Time> {
         let round = self.round.take_if(|round| round.question == *question)?;
         self.retries = 0;
@@ -107,7 +106,7 @@ impl Reads {
         Some(round.asked_at)
     }
 
-    /// Moves every waiting read into `out`: for a group of one.
+    /// Moves every waiting read into `out`. For single-member groups.
     pub(super) fn release_waiting(&mut self, out: &mut Vec<u64>) {
         out.append(&mut self.waiting);
     }

@@ -1,4 +1,4 @@
-//! From what the disk held to an engine that goes on from there.
+//! Restores the engine's state from the journal.
 //!
 //! The engine's state in a [`Body::State`](crate::Body::State) record, numbers in varints:
 //!
@@ -7,12 +7,12 @@
 //! index of the members │ members
 //! ```
 //!
-//! It is written when anything but `commit` changed, which is a hint that may be old. Flags: 1 the
-//! replica is lost, 2 its votes are lost too, 4 it may have missed changes of members; `life` names
-//! the time since its last loss, and `bound` is where its log may have ended before (`lost`).
-//! Entries up to `void` in the journal are not of this log: a snapshot replaced them, or damage
-//! brought an older branch to light. `members` as in `members`, committed at their index. Format 1
-//! has term, vote and commit only.
+//! The record is written when any field but `commit` changes, so `commit` is only a hint. Flags: 1
+//! the replica is lost, 2 its votes are lost too, 4 it may have missed membership changes. `life`
+//! is the incarnation, and `bound` is where the log may have ended before the loss (`lost`).
+//! Journal entries up to `void` are obsolete: a snapshot replaced them, or corruption exposed an
+//! older branch. The members are committed at their index and encoded as in `members`. Format 1 has
+//! only term, vote and commit.
 
 use super::members::{Conf, is_change};
 use super::store::Store;
@@ -46,7 +46,7 @@ pub(super) struct State {
     pub(super) conf: Option<Conf>,
 }
 
-/// What a log begins with.
+/// The initial state of a log.
 pub(super) struct Start {
     pub(super) store: Store,
     pub(super) hard: HardState,
@@ -54,7 +54,7 @@ pub(super) struct Start {
     pub(super) conf: Conf,
 }
 
-/// Checks what the disk held and turns it into the engine's storage and state.
+/// Validates the recovered data and builds the engine's storage and state.
 pub(super) fn restore(
     id: NodeId,
     voters: &[NodeId],
@@ -75,13 +75,13 @@ pub(super) fn restore(
     let mut store = if state.lost {
         let ends = entries.iter().map(|entry| (entry.term, entry.index));
         state.bound = ends.fold(state.bound, Ord::max);
-        // What was committed up to `applied` is known only from a log that passes through there;
-        // otherwise a snapshot may have come, or the journal may show an older branch.
+        // Entries up to `applied` are known to be committed only if the log contains that position.
+        // Otherwise a snapshot may have replaced them, or they may be an older branch.
         let passes = |entry: &Entry| (entry.index, entry.term) == (applied, applied_term);
         let end = entries.iter().position(passes);
         state.knows_members &= applied <= state.conf_index || end.is_some();
         if end.is_none() {
-            // Nor may such a branch count once the replica is whole again.
+            // Such a branch must stay void after the replica has recovered.
             state.void = state.void.max(applied);
         }
         let run = &entries[..end.map_or(0, |end| end + 1)];
@@ -122,7 +122,7 @@ pub(super) fn restore(
     Ok(Start { store, hard, state, conf })
 }
 
-/// The log of a replica that remembers everything.
+/// Builds the log of a replica that is not lost.
 fn history(
     mut entries: Vec<Entry>,
     void: Index,
@@ -133,19 +133,19 @@ fn history(
         // The store is ahead of the journal, which relaxed durability allows.
         entries.clear();
     }
-    // The store was ahead of the journal once, or a snapshot came.
+    // A gap means that the store was once ahead of the journal, or that a snapshot was installed.
     let gap = |pair: &[Entry]| pair[1].index != pair[0].index + 1;
     let old = entries.windows(2).rposition(|pair| gap(pair) && pair[1].index <= applied + 1);
     entries.drain(..old.map_or(0, |position| position + 1));
-    // What a snapshot replaced beyond its own end, and nothing has been written over yet.
+    // Drop stale entries past a snapshot's end that have not been overwritten yet.
     if let Some(entry) = entries.iter().find(|entry| entry.index > applied)
         && void > 0
         && (entry.term < applied_term || (applied == void && entry.index > applied + 1))
     {
         entries.retain(|entry| entry.index <= applied);
     }
-    // Entries up to `applied` are kept for voters that are behind. The first serves as the
-    // position before the log, unless it is the very first.
+    // Entries up to `applied` are kept for lagging voters. The first serves as the position before
+    // the log, unless its index is 1.
     let (base, mut term) = match entries.first() {
         Some(entry) if entry.index == 1 => (0, 0),
         Some(entry) if entry.index <= applied => (entry.index, entry.term),
@@ -166,7 +166,7 @@ fn history(
     Ok(store)
 }
 
-/// What can be used of the log of a replica that is lost.
+/// Builds the usable part of a lost replica's log.
 fn remains(entries: Vec<Entry>, void: Index, (applied, mut term): (Index, Term)) -> Store {
     let mut store = Store::new(applied, term);
     let other = entries.iter().any(|entry| entry.index == applied && entry.term != term);
@@ -183,8 +183,8 @@ fn remains(entries: Vec<Entry>, void: Index, (applied, mut term): (Index, Term))
     store
 }
 
-/// Follows the changes of members in the log that were committed: all that come before another
-/// one, and all that `id` could agree on by itself.
+/// Applies the log's committed membership changes, including any followed by another change and any
+/// that `id` commits as the only member.
 fn catch_up_members(
     id: NodeId,
     store: &mut Store,

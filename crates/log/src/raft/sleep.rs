@@ -1,26 +1,23 @@
-//! Groups in which nothing happens cost nothing.
+//! Quiescence: idle groups sleep, with no heartbeats or timers.
 //!
-//! A leader goes to sleep when, for two heartbeats, nothing was asked of it, and everybody holds
-//! and knows everything: each peer, in the session under way, acknowledged the last entry and
-//! said that it knows it to be committed, the node has applied it, no read is pending and no
-//! change or hand-over is under way. It tells the peers to sleep, and sends and times nothing any
-//! more. A follower sleeps when told so by its leader in its term, if its log ends where the
-//! leader says and it knows all of it to be committed. Losing that message is harmless: that
-//! follower will ask for votes, and everybody wakes.
+//! A leader sleeps after two idle heartbeat intervals, provided that every peer has acknowledged
+//! the last entry and its commit in the current session, the node has applied it, and no read,
+//! membership change or leadership transfer is pending. It then sends `Sleep` to its peers. A
+//! follower sleeps on that message from its current leader, if its log ends at the given index and
+//! is fully committed. Losing the message is harmless: that follower requests votes, which wakes
+//! the group.
 //!
-//! Nothing but silence tells a sleeping follower that its leader is gone, so the node has to:
-//! [`Log::peer_gone`](crate::Log::peer_gone) wakes followers of that peer, with a whole election
-//! timeout before them. A sleeping leader wakes too, because it may be the one cut off. It goes
-//! to sleep again without the peers that are gone, if it has a quorum without them. A peer is
-//! back when anything comes from it or its session begins anew
-//! ([`Log::link_reset`](crate::Log::link_reset), which must therefore not follow `peer_gone` for
-//! the same end of a session); then a sleeping leader wakes and brings it up to date.
+//! A sleeping follower cannot detect a failed leader, so the node must:
+//! [`Log::peer_gone`](crate::Log::peer_gone) wakes that peer's followers with a full election
+//! timeout. A sleeping leader wakes too, because it may be the partitioned one, and sleeps again if
+//! the remaining peers form a quorum. A peer is back when it sends a message or starts a new
+//! session ([`Log::link_reset`](crate::Log::link_reset), which must therefore not follow
+//! `peer_gone` for the same disconnect). A sleeping leader then wakes and brings it up to date.
 //!
-//! Whoever wakes starts counting time from then, so that sleep is not taken for silence. A
-//! leader asks its followers at once whether they are there. Leases end by the clock, asleep or
-//! not. What wakes: proposals, reads, changes, hand-overs, campaigns, and each message except
-//! one to sleep and late answers that say nothing new. `tick` and what the node tells about its
-//! own progress do not.
+//! Timers restart on waking, so sleep does not count as silence, and a leader sends a heartbeat at
+//! once. Leases expire during sleep as usual. A replica wakes on proposals, reads, membership
+//! changes, transfers, campaigns, and every message except `Sleep` and redundant late replies.
+//! `tick` and the node's progress reports do not wake it.
 
 use super::wire::{Own, encode_own};
 use super::{HEARTBEAT_MS, RaftLog, TICK_MS};
@@ -31,23 +28,23 @@ use quorate_base::{Index, Term};
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
-/// Ticks without anything to do before a leader sleeps.
+/// Idle ticks before a leader sleeps.
 const QUIET_TICKS: u64 = 2 * HEARTBEAT_MS / TICK_MS;
 
-/// How awake a replica is.
+/// A replica's sleep state.
 #[derive(Debug, Default)]
 pub(super) struct Sleep {
     pub(super) asleep: bool,
-    /// Ticks since something was asked of this replica.
+    /// Ticks since the last request.
     pub(super) quiet_ticks: u64,
-    /// Peers whose nodes are known to be out of reach.
+    /// Peers known to be unreachable.
     gone: Vec<NodeId>,
-    /// Peers that said nothing since their session began: what is known of them may be old.
+    /// Peers not heard from in their current session, whose recorded progress may be stale.
     unheard: Vec<NodeId>,
 }
 
 impl RaftLog {
-    /// Something is asked of this replica.
+    /// Wakes the replica and resets its idle time.
     pub(super) fn be_busy(&mut self) {
         self.sleep.quiet_ticks = 0;
         self.wake();
@@ -81,29 +78,29 @@ impl RaftLog {
         }
     }
 
-    /// A session with `peer` begins.
+    /// Records the start of a session with `peer`.
     pub(super) fn expect_peer(&mut self, peer: NodeId) {
         self.sleep.quiet_ticks = 0;
-        // It may have been started anew, and have lost something.
+        // The peer may have restarted and lost data.
         self.doubt(peer);
         if !self.sleep.unheard.contains(&peer) {
             self.sleep.unheard.push(peer);
         }
     }
 
-    /// Something came from `peer`.
+    /// Records a message from `peer`.
     pub(super) fn hear_peer(&mut self, peer: NodeId) {
         self.find_peer(peer);
         self.sleep.unheard.retain(|unheard| *unheard != peer);
     }
 
-    /// `peer` is there, or there again; whether it was gone.
+    /// Marks `peer` as reachable. Returns whether it was unreachable.
     pub(super) fn find_peer(&mut self, peer: NodeId) -> bool {
         let position = self.sleep.gone.iter().position(|gone| *gone == peer);
         position.map(|at| self.sleep.gone.swap_remove(at)).is_some()
     }
 
-    /// Whether a message to a sleeping leader is a late answer that says nothing new.
+    /// Whether a message to a sleeping leader is a redundant late reply.
     pub(super) fn says_nothing_new(&self, message: &Message) -> bool {
         if self.leading.is_none() || message.term != self.raft.term {
             return false;
@@ -118,7 +115,7 @@ impl RaftLog {
         }
     }
 
-    /// Lets the group sleep if there is nothing to do.
+    /// Puts the group to sleep if it is idle.
     pub(super) fn look_sleepy(&mut self) {
         if self.sleep.quiet_ticks < QUIET_TICKS || !self.is_settled() {
             return;
@@ -129,13 +126,13 @@ impl RaftLog {
         for peer in peers.filter(|id| *id != self.id && !self.sleep.gone.contains(id)) {
             self.own_now.push((peer, own.clone()));
         }
-        // Heartbeats that were about to leave.
+        // Drop unsent heartbeats.
         self.raft.msgs.clear();
         self.sleep.asleep = true;
         self.reached.mark(RarePath::FellAsleep);
     }
 
-    /// Whether this replica leads and everybody in reach holds and knows everything.
+    /// Whether this replica leads and all reachable peers have its last entry and commit index.
     fn is_settled(&self) -> bool {
         let last = self.last_index();
         let idle = self.leading.is_some()

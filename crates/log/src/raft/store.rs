@@ -1,8 +1,8 @@
 //! The entries of one shard in memory, as the engine's storage.
 //!
-//! The engine itself only ever sees terms and positions: its entries carry no payload, so
-//! that its habit of copying entries costs nothing. Payloads live here, are shared with the
-//! journal's records, and join a message when it is encoded.
+//! The engine sees only terms and indexes. Its entries carry no payload, so copying them is cheap.
+//! Payloads live here, are shared with the journal's records, and are added to a message when it is
+//! encoded.
 //!
 //! Invariant: after every call into the engine, this mirrors the engine's log position by
 //! position, including what the engine still calls unstable. Only during a call may positions
@@ -16,10 +16,10 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Bytes one entry weighs beside its payload: bounds memory for floods of empty entries.
+/// Overhead charged per entry, which bounds memory under a flood of empty entries.
 pub(super) const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-/// One position.
+/// One entry.
 #[derive(Clone, Debug)]
 pub(super) struct Slot {
     pub(super) term: Term,
@@ -27,21 +27,20 @@ pub(super) struct Slot {
 }
 
 impl Slot {
-    /// Whether the state of the shard is the same before and after it.
+    /// Whether the entry leaves the shard's data unchanged.
     pub(super) fn changes_nothing(&self) -> bool {
         self.payload.is_empty() || is_change(&self.payload)
     }
 }
 
-/// Entries that are gone and known by index and term alone: the last that changed something, and the
-/// empty ones after it, in order. A restart and an election leave empty entries, and whoever has all
-/// before them is told of them here instead of copying the table.
+/// Index and term of the last compacted data entry and of the empty entries after it. Restarts and
+/// elections add empty entries; this lets an archiver pass them without copying the table again.
 #[derive(Debug)]
 pub(super) struct Gone(VecDeque<(Index, Term)>);
 
 impl Gone {
-    /// Entries that are known so.
-    /// At the bound: the first is forgotten, and whoever has no more than that copies the table.
+    /// Compacted positions that a log remembers.
+    /// At the bound: the oldest is dropped, and an archiver still there copies the table again.
     const MAX: usize = 16;
 
     fn new(last: Index, term: Term) -> Self {
@@ -70,24 +69,24 @@ impl Gone {
     }
 }
 
-/// All positions from `first` on; the one before it is known by its term alone.
+/// The entries from `first` on, and the term of the entry before them.
 #[derive(Debug)]
 pub(super) struct Store {
     first: Index,
     gone: Gone,
     slots: VecDeque<Slot>,
     bytes: usize,
-    /// Where entries change members, as far as [`Store::pop_change`] has left them.
+    /// Indexes of membership changes not yet removed by [`Store::pop_change`].
     changes: VecDeque<Index>,
     empty: Arc<Vec<u8>>,
-    /// What the engine starts from.
+    /// The engine's initial state.
     initial: RaftState,
     /// Peers for which the engine asked for a snapshot.
     wanted: RefCell<Vec<u64>>,
 }
 
 impl Store {
-    /// A store whose entries up to `applied` are gone.
+    /// Creates an empty store, compacted up to `applied`.
     pub(super) fn new(applied: Index, applied_term: Term) -> Self {
         Self {
             first: applied + 1,
@@ -113,7 +112,7 @@ impl Store {
         self.first + self.slots.len() as u64 - 1
     }
 
-    /// Payload bytes held, with an allowance per entry.
+    /// Returns the payload bytes plus the overhead per entry.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -135,12 +134,12 @@ impl Store {
         self.slots.push_back(Slot { term, payload });
     }
 
-    /// The first entry that changes members and was not popped.
+    /// Returns the index of the first pending membership change.
     pub(super) fn first_change(&self) -> Option<Index> {
         self.changes.front().copied()
     }
 
-    /// All entries that change members and were not popped.
+    /// Returns the indexes of all pending membership changes.
     pub(super) fn changes(&self) -> impl Iterator<Item = Index> {
         self.changes.iter().copied()
     }
@@ -149,7 +148,7 @@ impl Store {
         self.changes.pop_front();
     }
 
-    /// Forgets everything: entries up to `applied` are gone and none follow.
+    /// Resets the store to empty, compacted up to `applied`.
     pub(super) fn restart(&mut self, applied: Index, applied_term: Term) {
         (self.first, self.bytes) = (applied + 1, 0);
         self.gone = Gone::new(applied, applied_term);

@@ -1,5 +1,5 @@
-//! One voter: its life scripted, and restarted from every prefix of what it wrote.
-//! Three voters: in `world`, under faults, over many seeds.
+//! Scripted tests of a single replica, including restarts from every prefix of its journal. `world`
+//! runs whole groups under seeded faults.
 
 mod elections;
 mod forgotten;
@@ -19,7 +19,7 @@ fn alone(restored: Restored) -> RaftLog {
     RaftLog::new(SHARD, 1, &[1], restored, 9).unwrap()
 }
 
-/// Clocks that agree.
+/// Returns a time with both clocks at `ms`.
 pub(super) fn clocks(ms: Millis) -> Time {
     Time::from_us(ms * 1_000, ms * 1_000)
 }
@@ -30,7 +30,7 @@ fn take(log: &mut RaftLog) -> Outputs {
     out
 }
 
-/// What a journal makes of records.
+/// Recovers `records` as the journal would.
 fn replay(records: &[Record], applied: Index, applied_term: Term) -> Restored {
     let mut restored = Restored { applied, applied_term, ..Restored::default() };
     for record in records {
@@ -218,7 +218,7 @@ fn nonsense_from_a_peer_is_counted_and_dropped() {
         if let Some(kind) = bytes.first_mut() {
             *kind = prng.below(13) as u8;
         }
-        // Only the decoder: raft trusts well-formed peers, and these would not be.
+        // Test only the decoder: the engine trusts well-formed messages, and these are random.
         if let Some(incoming) = wire::decode(2, 1, &bytes) {
             assert!(incoming.message.entries.len() <= bytes.len());
         }
@@ -250,7 +250,7 @@ fn messages_survive_the_wire() {
     assert_eq!(wire::encode(&message, 4, &store), None);
 }
 
-/// An append of a leader of `term`, with entries after `index`, which is of `log_term`.
+/// Encodes an append from the leader of `term`, with entries after `(index, log_term)`.
 fn append(term: Term, (index, log_term): (Index, Term), terms: &[Term], commit: Index) -> Vec<u8> {
     let mut store = Store::new(index, log_term);
     let mut slips = Vec::new();
@@ -311,7 +311,7 @@ fn an_empty_snapshot_takes_a_replica_back_to_the_beginning() {
         &Conf::of_voters(&[1, 2, 3]),
     );
     let entry = |index| Entry { term: 1, index, payload: Arc::new(vec![1]) };
-    // Its table had the first fifteen; those before the twelfth left memory and journal.
+    // The table had entries up to 15; those before 12 were compacted.
     let entries = (11..=20).map(entry).collect();
     let restored =
         Restored { state: Some(state), entries, applied: 15, applied_term: 1, lost: false };
@@ -330,7 +330,7 @@ fn what_is_left_of_a_group_goes_on_alone_with_all_that_it_has() {
     let mut log = RaftLog::new(SHARD, 1, &[1, 2, 3], Restored::default(), 9).unwrap();
     log.tick(clocks(0));
     log.step(clocks(0), 2, &append(1, (0, 0), &[1, 1, 1], 1));
-    // A change of members that nobody will ever agree on.
+    // A membership change that will never be committed.
     let change = Conf::of_voters(&[2, 3, 4]).to_entry();
     let mut store = Store::new(3, 1);
     store.push(1, Arc::new(change));
@@ -355,7 +355,7 @@ fn what_is_left_of_a_group_goes_on_alone_with_all_that_it_has() {
     records.extend(out.persist);
     log.persisted(out.seq);
     assert_eq!(take(&mut log).commit, 6);
-    // And so it is after a restart.
+    // The new membership survives a restart.
     let again = RaftLog::new(SHARD, 1, &[1, 2, 3], replay(&records, 0, 0), 9).unwrap();
     assert!(again.is_leader());
     assert_eq!((again.last_index() >= 6, again.members().voters), (true, vec![1]));
@@ -386,7 +386,7 @@ fn a_replica_that_becomes_the_only_voter_while_its_journal_hangs_leads_when_that
     log.step(clocks(0), 2, &wire::encode(&message, 0, &store).unwrap());
     let out = take(&mut log);
     log.persisted(out.seq);
-    // More came before the leader knew that it is no member any more.
+    // Another entry arrives before the leader learns of its own removal.
     log.step(clocks(0), 2, &append(1, (1, 1), &[1], 1));
     let out = take(&mut log);
     assert_eq!(log.members().voters, [1]);

@@ -1,20 +1,20 @@
-//! What Raft replicas of one shard say to each other, as bytes.
+//! The wire format of Raft messages.
 //!
 //! ```text
 //! kind u8 │ reject u8 │ term │ log term │ index │ commit │ commit term │ reject hint │ floor │
 //! context │ count │ count × ( term │ payload )
 //! ```
 //!
-//! Numbers are varints, byte strings carry a varint length. Sender and receiver are known from
-//! the session. Entries are consecutive, the first at `index + 1`. `floor` is the index up to
-//! which, to the sender's knowledge, every voter holds the log durably. The context of an
-//! acknowledgement names the sender's life (`lost`), if it ever lost anything.
+//! Numbers are varints, byte strings carry a varint length. Sender and receiver are known from the
+//! session. Entries are consecutive, the first at `index + 1`. `floor` is the index up to which, to
+//! the sender's knowledge, every voter holds the log durably. The context of an acknowledgement is
+//! the sender's incarnation (`lost`), if it was ever lost.
 //!
-//! What the engine knows nothing of:
+//! Messages that bypass the engine:
 //!
 //! ```text
-//! 32 Lost   │ term │ life │ forgot votes u8 │ last index │ agreed index │ its term
-//! 33 Found  │ term │ life │ barrier, 0 for none yet │ agreed index │ index of the members │ members
+//! 32 Lost   │ term │ life │ forgot votes u8 │ last index │ commit index │ its term
+//! 33 Found  │ term │ life │ barrier, 0 for none yet │ commit index │ index of the members │ members
 //! 34 Sleep  │ term │ last index
 //! 35 Newer  │ term │ index │ its term │ commit │ count │ count × ( term │ payload )
 //! ```
@@ -29,7 +29,7 @@ use raft::Storage;
 use raft::eraftpb::{Entry as Slip, Message, MessageType};
 use std::sync::Arc;
 
-/// The kinds that may come from a peer, with the byte that names them.
+/// The message kinds accepted from a peer, with their tags.
 const KINDS: [(u8, MessageType); 11] = [
     (1, MessageType::MsgAppend),
     (2, MessageType::MsgAppendResponse),
@@ -49,14 +49,14 @@ const FOUND: u8 = 33;
 const SLEEP: u8 = 34;
 const NEWER_LOG: u8 = 35;
 
-/// A message that is none of the engine's.
+/// A message that bypasses the engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Own {
-    /// To the leader: forget what this replica acknowledged in former lives.
-    /// Its log ends at `last`; it knows the entry of this position and term to be committed.
+    /// To the leader: discard the acknowledgements of this replica's earlier incarnations. Its log
+    /// ends at `last` and is committed up to `agreed`.
     Lost { term: Term, life: u64, forgot_votes: bool, last: Index, agreed: (Index, Term) },
-    /// The answer: whole is who holds everything up to `barrier`, if there is one yet; these are
-    /// the members as of `agreed`.
+    /// The reply to `Lost`: the `barrier` to reach, if there is one yet, and the membership as of
+    /// the commit index `agreed`.
     Found {
         term: Term,
         life: u64,
@@ -65,9 +65,9 @@ pub(super) enum Own {
         conf_index: Index,
         conf: Conf,
     },
-    /// From the leader: nothing happens after `last`, which all hold and know to be committed.
+    /// From the leader: the group is idle, and all members have committed up to `last`.
     Sleep { term: Term, last: Index },
-    /// To a candidate whose log is old.
+    /// To a candidate with a stale log.
     NewerLog(NewerLog),
 }
 
@@ -113,7 +113,7 @@ pub(super) fn encode_own(own: &Own) -> Vec<u8> {
     out
 }
 
-/// `None` when no replica of ours would send it.
+/// Returns `None` if the message is malformed.
 pub(super) fn decode_own(bytes: &[u8]) -> Option<Own> {
     let mut reader = Reader::new(bytes);
     let own = match reader.u8()? {
@@ -151,18 +151,18 @@ pub(super) fn decode_own(bytes: &[u8]) -> Option<Own> {
     reader.is_empty().then_some(own)
 }
 
-/// A message taken apart.
+/// A decoded message.
 pub(super) struct Incoming {
     /// For the engine; entries of an append are without payload.
     pub(super) message: Message,
     /// The payloads of an append's entries with their terms, in order.
     pub(super) payloads: Vec<(Term, Arc<Vec<u8>>)>,
-    /// See the module.
+    /// Every voter holds the log durably up to this index.
     pub(super) floor: Index,
 }
 
-/// Encodes `message`, fetching payloads from `store`. `None` when the log has changed under an
-/// append since the engine made it (its sender was deposed), or for a kind that does not travel.
+/// Encodes `message` with payloads from `store`. Returns `None` for a local message kind, or if an
+/// append's entries have been replaced since (the sender was deposed).
 pub(super) fn encode(message: &Message, floor: Index, store: &Store) -> Option<Vec<u8>> {
     let (kind, _) = *KINDS.iter().find(|(_, kind)| *kind == message.msg_type)?;
     let append = message.msg_type == MessageType::MsgAppend;
@@ -200,10 +200,9 @@ pub(super) fn encode(message: &Message, floor: Index, store: &Store) -> Option<V
     Some(out)
 }
 
-/// The position before the message's entries, and its term. With `batch_append` the engine adds
-/// entries to a waiting append without entries even when its idea of the follower went back in
-/// between; that append's own position is then not the one before its entries, and the follower
-/// would take them for others.
+/// Returns the index and term that precede the message's entries. With `batch_append` the engine
+/// adds entries to a queued empty append even if it has rewound the follower meanwhile. The
+/// append's own position is then wrong, and the follower would misplace the entries.
 fn before_entries(message: &Message, store: &Store) -> Option<(Index, Term)> {
     match message.entries.first() {
         Some(first)
@@ -216,7 +215,7 @@ fn before_entries(message: &Message, store: &Store) -> Option<(Index, Term)> {
     }
 }
 
-/// Decodes what `from` sent to `to`; `None` when no replica of ours would send it.
+/// Decodes a message from `from` to `to`. Returns `None` if it is malformed.
 pub(super) fn decode(from: NodeId, to: NodeId, bytes: &[u8]) -> Option<Incoming> {
     let mut reader = Reader::new(bytes);
     let byte = reader.u8()?;
@@ -238,7 +237,7 @@ pub(super) fn decode(from: NodeId, to: NodeId, bytes: &[u8]) -> Option<Incoming>
     let floor = reader.varint()?;
     message.context = reader.bytes()?.to_vec().into();
     let asks = kind == MessageType::MsgReadIndex;
-    // The engine takes term 0 for its own, local messages.
+    // The engine treats term 0 as a local message.
     if (message.term == 0) != asks {
         return None;
     }
@@ -262,7 +261,7 @@ pub(super) fn decode(from: NodeId, to: NodeId, bytes: &[u8]) -> Option<Incoming>
     reader.is_empty().then_some(Incoming { message, payloads, floor })
 }
 
-/// Decodes `count` entries that follow the position `before` in a log known in `term`.
+/// Decodes `count` entries that follow the position `before`, with terms up to `term_max`.
 fn decode_entries(
     reader: &mut Reader<'_>,
     before: (Index, Term),

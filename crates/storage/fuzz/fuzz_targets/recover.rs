@@ -1,10 +1,10 @@
-//! A damaged journal opens to exactly what its first frames left, or is refused; and what
-//! one damaged block hits is never lost silently if a mark covers it. It never panics, and
-//! what opened takes appends that are there the next time.
+//! Fuzzes recovery. A corrupt journal either recovers an exact prefix of its frames or is rejected.
+//! A single corrupt block never silently loses a frame that a mark covers. Recovery never panics,
+//! and later appends survive reopening.
 //!
-//! The first byte of the input chooses: even, the rest are two segments as they are; odd, the
-//! rest are a script that writes a journal, 0xff, and damages of four bytes each.
-//! `cargo +nightly fuzz run recover` in `crates/storage`.
+//! If the first input byte is even, the rest is two raw segments. If it is odd, the rest is a
+//! script that writes a journal, then 0xff, then corruptions of four bytes each. Run `cargo
+//! +nightly fuzz run recover` in `crates/storage`.
 
 #![no_main]
 
@@ -74,7 +74,7 @@ fn damaged(input: &[u8]) {
     }
 }
 
-/// Writes what `script` says: the disk, its frames, and how many of them are marked.
+/// Runs `script`. Returns the disk, its frames, and how many of them are marked.
 fn written(script: &[u8]) -> (MemoryDisk, Vec<Record>, usize) {
     let (mut journal, _) = open(MemoryDisk::default()).expect("an empty disk opens");
     let (mut frames, mut marked, mut last) = (Vec::new(), 0, 0);
@@ -98,13 +98,13 @@ fn written(script: &[u8]) -> (MemoryDisk, Vec<Record>, usize) {
         journal.append(std::slice::from_ref(&record), byte & 8 != 0).expect("the disk has room");
         frames.push(record);
     }
-    // So that there is a segment to damage.
+    // Ensure that there is a segment to corrupt.
     journal.append(&[Record { shard: 9, body: Body::State(vec![9]) }], true).expect("has room");
     frames.push(Record { shard: 9, body: Body::State(vec![9]) });
     (journal.into_disk(), frames, marked)
 }
 
-/// What `frames` leave.
+/// Returns the state that `frames` should recover to.
 fn left(frames: &[Record]) -> BTreeMap<u32, RecoveredShard> {
     let mut shards = BTreeMap::<_, RecoveredShard>::new();
     for record in frames {
@@ -124,7 +124,7 @@ fn left(frames: &[Record]) -> BTreeMap<u32, RecoveredShard> {
     shards
 }
 
-/// What was opened takes an append and has it the next time.
+/// Asserts that an append to the recovered journal survives reopening.
 fn goes_on(mut journal: Journal<MemoryDisk>) {
     let entry = Entry { term: 99, index: 1 << 40, payload: Arc::new(vec![1]) };
     let record = Record { shard: 5, body: Body::Entry(entry.clone()) };

@@ -7,24 +7,24 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// A place for numbered segments of fixed length.
+/// Storage for numbered, fixed-length segments.
 ///
-/// Creating, renaming and removing are atomic and durable when they return. Written bytes
-/// are durable only after a synced write of exactly them, or after [`Disk::sync`] of their
-/// segment; until then a crash keeps or loses each sector on its own.
+/// Creating, renaming and removing are atomic and durable on return. Written bytes are durable only
+/// if the write was synced, or after [`Disk::sync`] of their segment. Until then a crash keeps or
+/// loses each sector independently.
 ///
-/// For want of room a call fails with [`io::ErrorKind::StorageFull`] or `QuotaExceeded`, has changed
-/// nothing but the blocks it was to write, and may be made again. No other error is one of these.
+/// On a full disk a call fails with [`io::ErrorKind::StorageFull`] or `QuotaExceeded`, changes
+/// nothing but the blocks it was to write, and may be retried. No other failure uses these kinds.
 pub trait Disk {
-    /// Number and length in bytes of every segment, in any order; drops what unfinished
-    /// calls of [`Disk::create`] left.
+    /// Returns the number and byte length of every segment, in any order. Removes the leftovers of
+    /// an interrupted [`Disk::create`].
     fn list(&mut self) -> io::Result<Vec<(u64, u64)>>;
 
-    /// Makes a segment of `bytes` zeros in place of the one with this number if there is one. No
-    /// later write to it runs out of room, unless the file system writes nothing in place.
+    /// Creates or replaces a segment of `bytes` zeros. Later writes to it cannot run out of space,
+    /// except on a copy-on-write file system.
     fn create(&mut self, number: u64, bytes: u64) -> io::Result<()>;
 
-    /// Gives the segment `from` the number `to`, which is free.
+    /// Renames segment `from` to the unused number `to`.
     fn recycle(&mut self, from: u64, to: u64) -> io::Result<()>;
 
     /// Removes a segment.
@@ -33,22 +33,22 @@ pub trait Disk {
     /// Fills `bytes` from a segment.
     fn read(&self, number: u64, offset: u64, bytes: &mut [u8]) -> io::Result<()>;
 
-    /// Makes sure, as well as can be, that [`Disk::read`] returns what the disk holds and not
-    /// what a cache holds: after a failed sync the two may differ without another error.
+    /// Evicts a segment from the page cache, best effort, so that [`Disk::read`] reads the disk.
+    /// After a failed sync the two may silently differ.
     fn drop_cached(&self, number: u64) -> io::Result<()>;
 
     /// Writes whole blocks at a block boundary, from memory that is aligned likewise if
     /// `sync`. With `sync` these blocks (and no others) are durable on return.
     fn write(&mut self, number: u64, offset: u64, bytes: &[u8], sync: bool) -> io::Result<()>;
 
-    /// Makes everything written to a segment durable. Never fails for want of room: what could not be
-    /// written then may be lost.
+    /// Makes all writes to a segment durable. Never reports a retryable full disk, because a failed
+    /// sync may have lost data.
     fn sync(&mut self, number: u64) -> io::Result<()>;
 
-    /// What the disk has left for us, in bytes.
+    /// Returns the free bytes available to this process.
     fn free_bytes(&self) -> io::Result<u64>;
 
-    /// How people find the segment.
+    /// Returns the segment's path, for messages.
     fn path(&self, number: u64) -> PathBuf;
 }
 
@@ -107,9 +107,9 @@ pub struct FileDisk {
 #[derive(Debug)]
 struct OpenSegment {
     number: u64,
-    /// Through the page cache.
+    /// The handle for buffered writes.
     cached: File,
-    /// Past the page cache, each write durable.
+    /// The handle for direct writes, each durable on return.
     direct: Option<File>,
 }
 
@@ -117,28 +117,27 @@ const SUFFIX: &str = ".journal";
 const UNFINISHED: &str = "unfinished.tmp";
 const ZEROS_BYTES: usize = 1024 * 1024;
 
-/// A longer segment is made for one long frame. To write zeros first would take as long as the frame.
+/// Larger segments hold one large frame and are not zero-filled, which would double the write time.
 const ZEROED_BYTES_MAX: u64 = if cfg!(test) { 128 * 1024 } else { 64 * 1024 * 1024 };
 
 impl FileDisk {
-    /// Uses `directory`, which is created if missing. `direct` asks for synced writes past
-    /// the page cache; where the file system does not allow them they are a write and an
-    /// fdatasync.
+    /// Opens `directory`, creating it if missing. With `direct`, synced writes use direct I/O if
+    /// the file system supports it; otherwise they are a write and an fdatasync.
     pub fn open(directory: &Path, direct: bool) -> io::Result<Self> {
         durable::create_dir_all(directory)?;
         let mut disk = Self { directory: directory.to_owned(), direct: false, open: None };
         disk.direct = direct && disk.direct_works();
-        // Names that a crash left unsynced are believed from now on.
+        // Recovery relies on directory entries that a crash may have left unsynced.
         disk.sync_directory()?;
         Ok(disk)
     }
 
-    /// Whether synced writes go past the page cache.
+    /// Whether synced writes use direct I/O.
     pub fn is_direct(&self) -> bool {
         self.direct
     }
 
-    /// Some file systems accept the flags and refuse the write, so one is tried.
+    /// Probes with a write, since some file systems accept the flags and then reject writes.
     fn direct_works(&self) -> bool {
         let path = self.directory.join(UNFINISHED);
         let block = aligned_zeros();
@@ -146,7 +145,7 @@ impl FileDisk {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).custom_flags(direct_flags());
         let works = options.open(&path).and_then(|file| file.write_all_at(block, 0)).is_ok();
-        // Whatever is left is dropped by `list`.
+        // If this fails, `list` removes the file.
         let _ = fs::remove_file(&path);
         works
     }
@@ -172,7 +171,7 @@ impl FileDisk {
     }
 }
 
-/// The error of a sync, which must not be taken for one after which the call may be made again.
+/// Hides a sync error's kind, so that it is never mistaken for a retryable full disk.
 fn not_to_retry(error: io::Error) -> io::Error {
     io::Error::other(error)
 }
@@ -201,7 +200,7 @@ impl Disk for FileDisk {
         let made = write_zeros(&unfinished, bytes)
             .and_then(|()| fs::rename(&unfinished, self.path(number)));
         if let Err(error) = made {
-            // Gives the room back; the first error is the one to report.
+            // Free the space, and report the original error.
             let _ = fs::remove_file(&unfinished);
             return Err(error);
         }
@@ -231,7 +230,7 @@ impl Disk for FileDisk {
     fn write(&mut self, number: u64, offset: u64, bytes: &[u8], sync: bool) -> io::Result<()> {
         let open = self.opened(number)?;
         match &open.direct {
-            // If this finds no room, nothing is left in a cache that only a sync would write.
+            // Safe to retry on a full disk: a direct write leaves no dirty pages.
             Some(direct) if sync => direct.write_all_at(bytes, offset),
             _ => {
                 open.cached.write_all_at(bytes, offset)?;
@@ -254,8 +253,8 @@ impl Disk for FileDisk {
     }
 }
 
-/// Makes a file of zeros. It writes them instead of only reserving room, unless there are very many:
-/// later writes then change no metadata, which makes their sync one device write.
+/// Creates a file of zeros. Unless it is very large, the zeros are written, not just allocated:
+/// later writes then change no metadata, so a sync is one device write.
 fn write_zeros(path: &Path, bytes: u64) -> io::Result<()> {
     let file = OpenOptions::new().write(true).create(true).truncate(true).open(path)?;
     let reserved = reserve(&file, bytes)?;
@@ -272,13 +271,13 @@ fn write_zeros(path: &Path, bytes: u64) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Gives a file its length and its place on the disk; false where that is not possible.
+/// Preallocates a file. Returns false if that is not supported.
 #[cfg(target_os = "linux")]
 fn reserve(file: &File, bytes: u64) -> io::Result<bool> {
     use rustix::{fs::FallocateFlags, io::Errno};
     let reserve = || rustix::fs::fallocate(file, FallocateFlags::empty(), 0, bytes);
     match rustix::io::retry_on_intr(reserve) {
-        // The zeros that follow reserve the room too, only less contiguously.
+        // Writing the zeros allocates the space too, only less contiguously.
         Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => Ok(false),
         done => Ok(done.map(|()| true)?),
     }
@@ -289,7 +288,7 @@ fn reserve(_file: &File, _bytes: u64) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Drops what is clean; what is dirty is synced, and its failure seen, when opening ends.
+/// Evicts clean pages. Dirty ones are synced at the end of recovery, which surfaces any error.
 #[cfg(target_os = "linux")]
 fn drop_cached(file: &File) -> io::Result<()> {
     Ok(rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?)

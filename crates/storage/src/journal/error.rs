@@ -1,4 +1,4 @@
-//! What can go wrong in the journal, sorted by culprit, each with the next step to take.
+//! The journal's errors. Each message says what to do next.
 
 use quorate_base::{Index, ShardId};
 use std::fmt;
@@ -10,30 +10,29 @@ use std::sync::Arc;
 /// repeated by every later call.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum JournalError {
-    /// The machine failed: a file operation did not succeed. The journal is poisoned.
+    /// A file operation failed. The journal is poisoned.
     #[error(
         "{op} {}: {source}. Stop the node, look after the disk and start again: everything \
          that was acknowledged is read back, or named if it cannot be", path.display()
     )]
     Io {
-        /// What was tried.
+        /// The failed operation.
         op: &'static str,
-        /// On which file or directory.
+        /// The file or directory.
         path: PathBuf,
-        /// What the operating system said.
+        /// The operating system's error.
         source: Arc<io::Error>,
     },
-    /// No prepared room is left and the disk has none. Nothing was written, the journal
-    /// stays usable.
+    /// The prepared segments and the disk are full. Nothing was written; the journal stays usable.
     #[error(
         "the journal has no room for {needed_bytes} bytes and the disk is full. Free disk \
          space, or flush the shards that pin the oldest segment, and try again"
     )]
     Full {
-        /// What the call needed.
+        /// The space that the call needed.
         needed_bytes: u64,
     },
-    /// Data that was synced is damaged or missing.
+    /// Synced data is corrupt or missing.
     #[error("{0}")]
     Rot(Box<Rot>),
     /// A newer release wrote the journal.
@@ -44,26 +43,26 @@ pub enum JournalError {
     Version {
         /// The segment.
         path: PathBuf,
-        /// The format it states.
+        /// The segment's format version.
         found: u16,
         /// The newest format this release reads.
         known: u16,
     },
 }
 
-/// Where synced data is damaged, and what it held as far as can be told.
+/// The location of corrupt synced data, and its contents as far as they are known.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rot {
     /// The segment.
     pub path: PathBuf,
-    /// Where in the segment the damage begins, in bytes.
+    /// The byte offset of the corruption in the segment.
     pub offset: u64,
     /// The sequence number of the first frame that is missing.
     pub sequence: u64,
     /// What was found there.
     pub what: &'static str,
-    /// The entries concerned, in order of the shard; at most [`Rot::LOST_MAX`]. The damage
-    /// may also hold states and entries that cannot be told any more.
+    /// The affected entries by shard; at most [`Rot::LOST_MAX`]. Further states and entries may be
+    /// affected but unidentifiable.
     pub lost: Vec<Lost>,
 }
 
@@ -72,12 +71,12 @@ impl Rot {
     pub const LOST_MAX: usize = 32;
 }
 
-/// Entries of one shard that a damaged place held.
+/// One shard's entries in a corrupt region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lost {
     /// The shard.
     pub shard: ShardId,
-    /// The first index; 0 if only a state of the shard is concerned.
+    /// The first index; 0 if only the shard's state is affected.
     pub first: Index,
     /// The last index.
     pub last: Index,

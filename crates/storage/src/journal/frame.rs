@@ -1,4 +1,4 @@
-//! Frames: how records become blocks of a segment, and back.
+//! The on-disk format of journal frames.
 //!
 //! A frame starts at a multiple of [`BLOCK_BYTES`] and is padded with zeros to the next.
 //! Integers are little-endian.
@@ -6,9 +6,9 @@
 //! ```text
 //!  0  magic      6  "QUOJNL"
 //!  6  version    2  of this layout; magic, version and header sum keep their place in all
-//!  8  journal    8  the journal's id, random: no payload can pretend to be a frame
-//! 16  segment    8  the number of the segment it was written to: frames of a recycled
-//!                   file's earlier life never count
+//!  8  journal    8  the journal's id, random, so that no payload can forge a frame
+//! 16  segment    8  the number of the segment it was written to, which invalidates
+//!                   stale frames in a recycled file
 //! 24  sequence   8  1, 2, 3 … without gaps over the whole journal
 //! 32  mark       8  everything up to this sequence was known to be durable
 //! 40  oldest     8  the oldest segment that is still needed
@@ -21,13 +21,12 @@
 //! 80  body          items, one after the other:
 //!                   1 · shard · term · index · payload     an entry
 //!                   2 · shard · state                      a state; empty: a tombstone
-//!                   3 · shard · index                      in the store for good up to here
+//!                   3 · shard · index                      durable in the store up to here
 //!                   (a byte, then varints; payload and state with a varint length)
 //! ```
 //!
-//! After a *tombstone* nothing counts that the journal says of the shard before it, and what comes
-//! after it counts as if nothing had come before. The version stayed the same: what wrote journals
-//! before there were tombstones never wrote an empty state.
+//! A *tombstone* voids all earlier records of its shard; later records start from scratch. It needs
+//! no new format version, because releases without tombstones never wrote an empty state.
 
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::hash::checksum;
@@ -43,25 +42,24 @@ pub(crate) const VERSION: u16 = 1;
 
 const MAGIC: &[u8; 6] = b"QUOJNL";
 const HEADER_BYTES: usize = 80;
-/// A buffer that grew beyond this for one large frame is given back, in bytes.
+/// A buffer that grew beyond this size for a large frame is freed afterwards.
 const BUFFER_KEPT_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// The most an item takes beside its payload or state, in bytes.
+/// The maximum size of an item, excluding its payload or state.
 const ITEM_OVERHEAD_BYTES_MAX: usize = 1 + 5 + 10 + 10 + 10;
 
 const ITEM_ENTRY: u8 = 1;
 const ITEM_STATE: u8 = 2;
 const ITEM_TRIMMED: u8 = 3;
 
-/// What a frame is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// The records of one append; none in a frame that only carries mark and oldest.
     Records,
-    /// The first frame of a segment: every shard's latest state and what trim knew.
+    /// The first frame of a segment: every shard's latest state and trim index.
     Start,
 }
 
-/// The fixed part of a frame that its writer decides.
+/// The header fields that the writer chooses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) journal: u64,
@@ -72,7 +70,7 @@ pub(crate) struct Header {
     pub(crate) kind: Kind,
 }
 
-/// A header as found, with what is needed to find and judge its body.
+/// A parsed header, with the length and checksum of its body.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Found {
     pub(crate) header: Header,
@@ -82,7 +80,7 @@ pub(crate) struct Found {
 }
 
 impl Found {
-    /// The intact header at the start of `block`, of this release's version.
+    /// Parses the header at the start of `block`, if it is intact and of this release's version.
     pub(crate) fn parse(block: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(block.get(..HEADER_BYTES)?);
         if reader.take(MAGIC.len())? != MAGIC {
@@ -112,19 +110,19 @@ impl Found {
         intact.then_some(Self { header, body_bytes, body_sum, items })
     }
 
-    /// The bytes the frame takes in its segment.
+    /// Returns the frame's size in its segment.
     pub(crate) fn padded_bytes(&self) -> usize {
         padded(HEADER_BYTES + self.body_bytes)
     }
 
-    /// The body, if `frame` (which starts at the header) holds it undamaged.
+    /// Returns the body if its checksum matches. `frame` starts at the header.
     pub(crate) fn body<'a>(&self, frame: &'a [u8]) -> Option<&'a [u8]> {
         let body = frame.get(HEADER_BYTES..HEADER_BYTES + self.body_bytes)?;
         (checksum(body) == self.body_sum).then_some(body)
     }
 }
 
-/// The version that an intact header at the start of `block` states, known or not.
+/// Returns the version, known or not, of an intact header at the start of `block`.
 pub(crate) fn stated_version(block: &[u8]) -> Option<u16> {
     let header = block.get(..HEADER_BYTES)?;
     let mut reader = Reader::new(header);
@@ -134,7 +132,7 @@ pub(crate) fn stated_version(block: &[u8]) -> Option<u16> {
     (magic && header[HEADER_BYTES - 8..] == sum).then_some(version)
 }
 
-/// The items of a frame that may be damaged, read until they make no sense any more.
+/// Returns the items of a possibly corrupt frame, up to the first malformed one.
 pub(crate) fn guess_items(frame: &[u8]) -> impl Iterator<Item = Item<'_>> {
     let mut reader = Reader::new(frame.get(HEADER_BYTES..).unwrap_or_default());
     std::iter::from_fn(move || Item::take(&mut reader))
@@ -154,7 +152,7 @@ pub(crate) enum Item<'a> {
 }
 
 impl<'a> Item<'a> {
-    /// The next item of a body; `None` at its end or if it is malformed.
+    /// Reads the next item. Returns `None` at the end of the body or if the item is malformed.
     #[inline]
     pub(crate) fn take(reader: &mut Reader<'a>) -> Option<Self> {
         let tag = reader.u8()?;
@@ -216,8 +214,7 @@ impl<'a> From<&'a Record> for Item<'a> {
     }
 }
 
-/// A frame under construction, in memory that starts at a block boundary, as direct
-/// writes need it. Reused from frame to frame.
+/// A reusable buffer for building frames, block-aligned for direct I/O.
 #[derive(Debug, Default)]
 pub(crate) struct FrameBuffer {
     /// `start` bytes that align the rest, then the frame.
@@ -232,7 +229,7 @@ impl FrameBuffer {
     pub(crate) fn fill<'a>(&mut self, items: impl Iterator<Item = Item<'a>> + Clone) -> usize {
         let body_bytes_max: usize = items.clone().map(|item| item.bytes_max()).sum();
         self.bytes.clear();
-        // Room for all that follows, so that nothing moves after the alignment is known.
+        // Reserve everything up front: a reallocation would break the alignment.
         let capacity = BLOCK_BYTES + padded(HEADER_BYTES + body_bytes_max);
         self.bytes.reserve(capacity);
         self.start = self.bytes.as_ptr().align_offset(BLOCK_BYTES);
@@ -245,7 +242,7 @@ impl FrameBuffer {
         padded(self.bytes.len() - self.start)
     }
 
-    /// The frame is written: gives back what a large one took.
+    /// Frees an oversized buffer after its frame is written.
     pub(crate) fn release(&mut self) {
         if self.bytes.capacity() > BUFFER_KEPT_BYTES_MAX {
             self.bytes = Vec::new();

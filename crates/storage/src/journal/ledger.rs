@@ -1,17 +1,16 @@
-//! What the journal remembers about its content without reading it: which segments there
-//! are, which entries pin them, and each shard's latest state.
+//! The journal's in-memory index: its segments, the entries that pin them, and each shard's latest
+//! state.
 //!
-//! Invariants: segment numbers rise without gaps; the last segment is the one that is
-//! written; a pin is the highest index of a shard whose entry in that segment was not
-//! replaced since (for the last segment it is kept only when the next one begins). A shard
-//! that was forgotten is unknown and pins nothing, until something of it comes again.
+//! Invariants: segment numbers are consecutive, and only the last segment is written. A pin is a
+//! shard's highest index in a segment that has not been replaced since; the last segment's pins are
+//! updated only when the next segment begins. After a tombstone a shard pins nothing until it has
+//! new records.
 
 use super::frame::Item;
 use quorate_base::{Index, ShardId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The most shards one journal keeps, so that a segment's start frame stays below the
-/// bound of a frame.
+/// Shards in one journal, so that a segment's start frame fits the frame limit.
 /// At the bound: the process stops.
 pub const SHARDS_MAX: usize = 128 * 1024;
 
@@ -37,32 +36,32 @@ struct Known {
     last: Index,
     /// The segment that holds it.
     last_in: u64,
-    /// What trim was told last.
+    /// The durable index last reported to trim.
     trimmed: Index,
 }
 
 impl Ledger {
-    /// The segment that is written.
+    /// Returns the segment being written.
     pub(crate) fn current(&self) -> Option<&Segment> {
         self.segments.back()
     }
 
-    /// The number of the oldest segment that is kept.
+    /// Returns the number of the oldest live segment.
     pub(crate) fn oldest(&self) -> Option<u64> {
         self.segments.front().map(|segment| segment.number)
     }
 
-    /// The number of the segment that becomes the oldest when `count` have gone.
+    /// Returns the number of the oldest segment left after releasing `count`.
     pub(crate) fn oldest_after(&self, count: usize) -> u64 {
         self.segments[count].number
     }
 
-    /// The bytes of all segments.
+    /// Returns the total size of the segments.
     pub(crate) fn bytes(&self) -> u64 {
         self.segments.iter().map(|segment| segment.bytes).sum()
     }
 
-    /// A new segment is written from now on.
+    /// Starts a new segment.
     pub(crate) fn begin(&mut self, number: u64, bytes: u64) {
         if let Some(current) = self.segments.back_mut() {
             assert_eq!(current.number + 1, number, "segment numbers have no gaps");
@@ -73,7 +72,7 @@ impl Ledger {
         self.segments.push_back(Segment { number, bytes, pins: BTreeMap::new() });
     }
 
-    /// An item was written to, or read from, the current segment.
+    /// Records an item written to, or read from, the current segment.
     #[inline]
     pub(crate) fn note(&mut self, item: &Item<'_>) {
         match *item {
@@ -115,7 +114,7 @@ impl Ledger {
         }
     }
 
-    /// Nothing of a shard counts that came so far.
+    /// Applies a shard's tombstone.
     fn forget(&mut self, shard: ShardId) {
         self.shards.remove(&shard);
         for segment in &mut self.segments {
@@ -135,12 +134,12 @@ impl Ledger {
         assert!(all <= SHARDS_MAX, "a journal keeps at most {SHARDS_MAX} shards, not {all}");
     }
 
-    /// The index of the shard's latest entry; 0: none.
+    /// Returns the index of the shard's latest entry, or 0.
     pub(crate) fn last(&self, shard: ShardId) -> Index {
         self.shards.get(&shard).map_or(0, |known| known.last)
     }
 
-    /// What the first frame of a new segment says.
+    /// Returns the items of a new segment's start frame.
     pub(crate) fn start_items(&self) -> impl Iterator<Item = Item<'_>> + Clone {
         self.shards.iter().flat_map(|(&shard, known)| {
             let state = Item::State { shard, state: &known.state };
@@ -151,8 +150,8 @@ impl Ledger {
         })
     }
 
-    /// Learns what the store has for good; returns how many of the oldest segments hold
-    /// nothing else. The current one is never among them.
+    /// Removes the pins of entries that are durable in the store. Returns how many of the oldest
+    /// segments can be released, never including the current one.
     pub(crate) fn learn(&mut self, durable: &dyn Fn(ShardId) -> Index) -> usize {
         let older = self.segments.len().saturating_sub(1);
         let shards = &mut self.shards;
@@ -169,7 +168,7 @@ impl Ledger {
         pinned.unwrap_or(older)
     }
 
-    /// Lets the oldest segment go.
+    /// Removes the oldest segment.
     pub(crate) fn release(&mut self) -> Segment {
         assert!(self.segments.len() > 1, "the current segment stays");
         let segment = self.segments.pop_front().expect("checked above");
@@ -178,8 +177,8 @@ impl Ledger {
         segment
     }
 
-    /// The shards that pin the oldest segment that any pins, none if that is the current one. What
-    /// lies before it goes with the next trim, which comes when one of these shards was flushed.
+    /// Returns the shards that pin the oldest pinned segment, excluding the current one. Earlier
+    /// segments are released by the trim that follows a flush of one of these shards.
     pub(crate) fn pins(&self) -> impl Iterator<Item = ShardId> + '_ {
         let older = self.segments.len().saturating_sub(1);
         let pinned = self.segments.iter().take(older).find(|segment| !segment.pins.is_empty());
@@ -230,7 +229,7 @@ mod tests {
         assert_eq!((ledger.last(7), ledger.start_items().count()), (0, 0));
         ledger.note(&entry(7, 3));
         ledger.begin(3, 1);
-        // The first segment waits for nothing, the second for what came after.
+        // The first segment is unpinned; the second is pinned by the entry after the tombstone.
         assert_eq!(ledger.learn(&|_| 2), 1);
         ledger.release();
         assert_eq!(ledger.pins().collect::<Vec<_>>(), [7]);

@@ -1,7 +1,7 @@
 //! A disk in memory that can fail, fill up and crash: for tests, fuzzing and simulation.
 //!
-//! It keeps, for every sector that was written and not synced, what the sector held
-//! before; [`MemoryDisk::crash`] then decides the fate of each such sector on its own.
+//! It keeps the previous contents of every unsynced sector, so that [`MemoryDisk::crash`] can keep,
+//! lose or tear each one independently.
 
 use super::disk::Disk;
 use super::frame::BLOCK_BYTES;
@@ -9,44 +9,44 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 
-/// What a disk writes in one piece, in bytes.
+/// The size of a sector.
 pub const SECTOR_BYTES: usize = 512;
 
 /// What becomes of an unsynced sector in a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It was written after all.
+    /// The write survives.
     Kept,
-    /// It holds what it held before.
+    /// The write is lost.
     Lost,
-    /// So many bytes of it were written.
+    /// Only this many bytes are written.
     Torn(usize),
 }
 
-/// See the module.
+/// An in-memory [`Disk`] with fault injection.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryDisk {
     segments: BTreeMap<u64, Segment>,
-    /// The most bytes of all segments together; 0: no bound.
+    /// The limit on the total size of the segments; 0 for none.
     pub capacity_bytes: u64,
-    /// Changing operations (create, recycle, remove, write, sync) so far.
+    /// The number of mutating operations (create, recycle, remove, write, sync) so far.
     pub operations: u64,
     /// The operation with this number, and all after it, fail half done; 0: none.
     pub fail_at: u64,
-    /// Writes find no room either, though their segment is there, and leave a part of what they were
-    /// to write: so it is where files share blocks.
+    /// Writes to existing segments fail partway with a full disk, as on a copy-on-write file
+    /// system.
     pub refuses_writes: bool,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Segment {
     bytes: Vec<u8>,
-    /// By sector number: what was there when it was last durable.
+    /// The last durable contents, by sector number.
     unsynced: BTreeMap<usize, Vec<u8>>,
 }
 
 impl MemoryDisk {
-    /// The disk after a power cut, with a fate for each unsynced sector.
+    /// Returns the disk after a power failure. `fate` is called for each unsynced sector.
     pub fn crash(&self, mut fate: impl FnMut() -> Fate) -> Self {
         let mut segments = self.segments.clone();
         for segment in segments.values_mut() {
@@ -63,17 +63,17 @@ impl MemoryDisk {
         Self { segments, operations: 0, fail_at: 0, ..*self }
     }
 
-    /// The numbers of the segments.
+    /// Returns the segment numbers.
     pub fn numbers(&self) -> Vec<u64> {
         self.segments.keys().copied().collect()
     }
 
-    /// The bytes of a segment, to look at or to damage; `None` if there is none.
+    /// Returns a segment's bytes for inspection or corruption, if it exists.
     pub fn bytes_mut(&mut self, number: u64) -> Option<&mut Vec<u8>> {
         self.segments.get_mut(&number).map(|segment| &mut segment.bytes)
     }
 
-    /// Puts a segment there, or takes it away, behind the journal's back.
+    /// Replaces or removes a segment behind the journal's back.
     pub fn replace(&mut self, number: u64, bytes: Option<Vec<u8>>) {
         match bytes {
             Some(bytes) => {
@@ -146,7 +146,7 @@ impl Disk for MemoryDisk {
     fn write(&mut self, number: u64, offset: u64, bytes: &[u8], sync: bool) -> io::Result<()> {
         let fails = self.operate()?;
         let refused = self.refuses_writes;
-        // Of what is refused, any part may be there: now this one, now another.
+        // A rejected write leaves a prefix of varying length.
         let sectors = bytes.len() / SECTOR_BYTES;
         let written = if refused { self.operations as usize % (sectors + 1) } else { sectors };
         let segment = self.segment(number)?;

@@ -1,8 +1,7 @@
-//! The node's journal: one sequence of frames for all shards, on disk.
+//! The node's journal: a write-ahead log of frames, shared by all shards.
 //!
-//! It owns the files in which entries and states become durable, from the append until
-//! the store has them for good. It knows nothing of what they mean, reads no clock and
-//! starts no thread; whoever owns it decides when to append, sync, prepare and trim.
+//! It keeps entries and states durable until the store has persisted them. It does not interpret
+//! them, read a clock or start a thread. The caller decides when to append, sync, prepare and trim.
 //!
 //! # Layout
 //!
@@ -22,48 +21,45 @@
 //!                                         frame 44 was written
 //! ```
 //!
-//! A frame (see `frame.rs` for its bytes) is one atomic unit. Sequence numbers have no
-//! gaps. A segment's start frame is written and synced after everything before it was
-//! synced and before anything follows it; because it repeats every shard's latest state,
-//! older segments can go as soon as the store has their entries. A shard that was forgotten
-//! is not in it: what could bring it back lies in segments that go before the one with its
-//! tombstone. The last two blocks of a
-//! segment are reserved for a mark and for the frame that a trim writes, so that a full
-//! disk can always be trimmed.
+//! A frame (see `frame.rs` for its layout) is atomic. Sequence numbers have no gaps. A segment's
+//! start frame is written after all earlier frames are synced, and is synced before any frame
+//! follows it. It repeats every shard's latest state, so older segments can be released as soon as
+//! the store has their entries. It omits removed shards: their old records are released no later
+//! than their tombstones. The last two blocks of a segment are reserved for a mark and for a trim's
+//! frame, so that the journal can be trimmed on a full disk.
 //!
-//! # What opening decides
+//! # Recovery
 //!
-//! Reading goes on as long as intact frames of the right segment follow each other in
-//! sequence. Where they stop, say at sequence *e*:
+//! Recovery reads as long as frames are intact, in sequence and belong to their segment. Suppose it
+//! stops at sequence *e*:
 //!
-//! - a later intact header with mark ≥ *e*, or a later segment's start frame with another
-//!   sequence than *e*: frame *e* had been synced. This is **rot**; opening refuses.
-//! - otherwise *e* was never promised. The **torn tail** from there on is cut. Headers of
-//!   cut frames are overwritten before anything is appended, so they never come back.
-//! - a segment that is missing between the oldest needed (every frame states it) and the
-//!   newest is rot too.
+//! - If a later intact header has mark ≥ *e*, or the next segment starts at a sequence other than
+//!   *e*, then frame *e* had been synced. This is corruption (**rot**), and opening fails.
+//! - Otherwise *e* was never acknowledged as durable, and the **torn tail** is truncated. Its
+//!   headers are overwritten before the next append, so its frames cannot reappear.
+//! - A missing segment between the oldest needed (which every frame records) and the newest is also
+//!   rot.
 //!
-//! What cannot be told apart is damage of the very last frames, after which nothing was
-//! written: hence [`Journal::mark`] when the node falls idle or closes.
+//! Corruption of the very last frames is indistinguishable from a torn tail. That is why the node
+//! calls [`Journal::mark`] when it goes idle or shuts down.
 //!
-//! # A write without room
+//! # Writing to a full disk
 //!
-//! Where files share blocks (ZFS, btrfs, XFS with reflinks) zeros reserve nothing, and a write into
-//! a prepared segment may find the disk full, or the user's quota used up. Some of the frame may
-//! be there then, or all of it. It does not count: the journal goes on as before the write, and
-//! overwrites the frame's header, durably, before it writes anything else (*remains*). Otherwise a
-//! frame that is there whole could keep its sequence number beside the next segment's start, and
-//! that would look like rot. A crash before that leaves a frame that was not acknowledged, as any
-//! crash may.
+//! On copy-on-write file systems (ZFS, btrfs, XFS with reflinks) zero-filling reserves nothing, so
+//! a write to a prepared segment can hit a full disk or quota. Part or all of the frame may still
+//! be on disk. The journal treats it as not written, and durably overwrites its header (`Remains`)
+//! before any other write. Otherwise a complete frame could share its sequence number with the next
+//! segment's start, which would look like rot. A crash before the overwrite leaves an
+//! unacknowledged frame, as any crash may.
 //!
-//! Only a write is tried again, never a sync: after a failed one the system may have dropped what
-//! earlier writes left to it, and say next time that all is well.
+//! Only writes are retried, never syncs: after a failed sync the kernel may drop the dirty pages
+//! and report success next time.
 //!
 //! # Invariants
 //!
-//! `oldest ≤ current < prepared`, `mark ≤ synced ≤ sequence`. Once a sync has failed, or a write
-//! for another reason than room, nobody knows what the disk holds: the journal is poisoned and
-//! every later call returns that first error.
+//! `oldest ≤ current < prepared`, `mark ≤ synced ≤ sequence`. After a failed sync, or any write
+//! error but a full disk, the disk's contents are unknown: the journal is poisoned and every later
+//! call returns that first error.
 
 pub mod disk;
 pub mod error;
@@ -108,19 +104,19 @@ pub const SEGMENT_BYTES_MAX: u64 = 2 * FRAME_BYTES_MAX as u64 + SEGMENT_BYTES_MI
 /// Kept free at the end of a segment for a mark and for a trim.
 const RESERVE_BYTES: u64 = 2 * BLOCK_BYTES as u64;
 
-/// Written at a time when frames are overwritten that do not count, in bytes.
+/// The chunk size for zeroing discarded frames.
 const ZEROS_BYTES: usize = 1024 * 1024;
 
-/// How a journal behaves.
+/// A journal's configuration.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The length of a segment, in bytes; a multiple of [`BLOCK_BYTES`]. A frame that is
     /// larger gets a larger segment of its own.
     pub segment_bytes: u64,
-    /// The most segments kept ready ahead of need; further freed ones are removed.
+    /// The maximum number of spare segments; further freed ones are removed.
     pub prepared_max: usize,
-    /// The identity of a journal that is created: a random number that no client can
-    /// know, so that no payload can pretend to be a frame.
+    /// The id for a new journal. It must be random and unknown to clients, so that no payload can
+    /// forge a frame.
     pub id: u64,
 }
 
@@ -130,18 +126,17 @@ impl Default for Options {
     }
 }
 
-/// What is left for appends.
+/// The space available for appends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
-    /// In the current and the prepared segments. An append takes its frame, rounded up to
-    /// whole blocks; what is too short for it at the end of a segment stays unused, and a
-    /// new segment begins with every shard's state.
+    /// Free bytes in the current and prepared segments. Frames are rounded up to whole blocks and
+    /// never span segments, and each new segment starts with every shard's state.
     pub prepared_bytes: u64,
-    /// On the disk, beyond that.
+    /// Free bytes on the disk outside the journal.
     pub disk_free_bytes: u64,
 }
 
-/// The journal of one node. See the module.
+/// The write-ahead log of one node.
 #[derive(Debug)]
 pub struct Journal<D> {
     disk: D,
@@ -156,12 +151,12 @@ pub struct Journal<D> {
     sequence: u64,
     /// The last frame known to be durable.
     synced: u64,
-    /// No frame after the last mark needs one.
+    /// Every frame with records is covered by a later mark.
     marked: bool,
     buffer: FrameBuffer,
-    /// To be overwritten before anything else is written.
+    /// Discarded frames to overwrite before the next write.
     remains: Option<Remains>,
-    /// Nothing needs them any more, and the disk had no room to say so.
+    /// Trimmed segments not yet recycled or removed, because the disk was full.
     released: VecDeque<Prepared>,
     poison: Option<JournalError>,
 }
@@ -172,7 +167,7 @@ struct Prepared {
     bytes: u64,
 }
 
-/// A place where headers of frames may lie that do not count, in whole blocks.
+/// A block range that may contain headers of discarded frames.
 #[derive(Clone, Copy, Debug)]
 struct Remains {
     segment: u64,
@@ -181,8 +176,8 @@ struct Remains {
 }
 
 impl<D: Disk> Journal<D> {
-    /// Reads what `disk` holds, cuts a torn tail, and returns the journal ready for
-    /// appends together with its content. Everything returned is durable.
+    /// Recovers the journal on `disk`, truncating a torn tail. Returns it, ready for appends, with
+    /// its contents, all of which are durable.
     pub fn open(disk: D, options: Options) -> Result<(Self, Recovered), JournalError> {
         assert!(
             (SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&options.segment_bytes)
@@ -193,15 +188,13 @@ impl<D: Disk> Journal<D> {
         recover::open(disk, options)
     }
 
-    /// Appends `records` as one frame: after a crash all of them are there, or none. With
-    /// `sync` they and everything before are durable on return, otherwise by the next
-    /// synced call. An empty state makes the journal forget the shard: its state and its entries
-    /// up to there.
+    /// Appends `records` as one atomic frame. With `sync` they and all earlier frames are durable
+    /// on return, otherwise after the next sync. An empty state is a tombstone, which discards the
+    /// shard's earlier states and entries.
     ///
-    /// [`JournalError::Full`] means that the journal is as it was, though a crash may bring the frame
-    /// back until the next append. Going beyond [`STATE_BYTES_MAX`], [`RECORDS_MAX`],
-    /// [`FRAME_BYTES_MAX`] or [`SHARDS_MAX`] is the caller's mistake and panics before anything is
-    /// written.
+    /// After [`JournalError::Full`] the journal is unchanged, though a crash before the next append
+    /// may bring the frame back. Exceeding [`STATE_BYTES_MAX`], [`RECORDS_MAX`],
+    /// [`FRAME_BYTES_MAX`] or [`SHARDS_MAX`] panics before anything is written.
     pub fn append(&mut self, records: &[Record], sync: bool) -> Result<(), JournalError> {
         self.check()?;
         assert_within_bounds(records);
@@ -232,9 +225,9 @@ impl<D: Disk> Journal<D> {
         Ok(())
     }
 
-    /// Syncs, and writes a frame without records if needed, so that damage to anything
-    /// synced so far is told from a torn tail. For when the node falls idle or closes. On a full
-    /// disk that may have to wait for the next call.
+    /// Syncs, and writes an empty frame if needed, so that recovery can distinguish corruption of
+    /// earlier frames from a torn tail. Call it when the node goes idle or shuts down. On a full
+    /// disk the frame may be deferred to the next call.
     pub fn mark(&mut self) -> Result<(), JournalError> {
         self.sync()?;
         if self.marked || self.sequence == 0 {
@@ -246,7 +239,7 @@ impl<D: Disk> Journal<D> {
     fn write_checkpoint(&mut self) -> Result<(), JournalError> {
         self.buffer.fill(std::iter::empty());
         self.make_room(BLOCK_BYTES as u64, BLOCK_BYTES as u64)?;
-        // The start frame of a new segment is as good.
+        // A new segment's start frame also serves as a mark.
         if !self.marked {
             self.write_frame(true)?;
             self.marked = true;
@@ -254,10 +247,9 @@ impl<D: Disk> Journal<D> {
         Ok(())
     }
 
-    /// Learns that the store has every entry at or below `durable(shard)` for good
-    /// and lets the segments go that hold nothing
-    /// else, oldest first. Returns the bytes freed or made ready for new frames. On a full disk some
-    /// may have to wait for the next call.
+    /// Releases the oldest segments whose entries are all at or below `durable(shard)`, the store's
+    /// durable index. Returns the bytes freed or recycled. On a full disk some segments may be
+    /// deferred to the next call.
     pub fn trim(&mut self, durable: &dyn Fn(ShardId) -> Index) -> Result<u64, JournalError> {
         self.check()?;
         let free = self.ledger.learn(durable);
@@ -275,8 +267,8 @@ impl<D: Disk> Journal<D> {
         Ok(freed_bytes)
     }
 
-    /// Has so many of the oldest segments count no more. First it is on record which one is the oldest,
-    /// then the others go: so a segment that is missing later is known to be missing.
+    /// Releases the `count` oldest segments. The new oldest segment is recorded first, so that
+    /// recovery can detect a missing one.
     fn release(&mut self, count: usize) -> Result<(), JournalError> {
         self.buffer.fill(std::iter::empty());
         self.make_room(BLOCK_BYTES as u64, 0)?;
@@ -289,23 +281,23 @@ impl<D: Disk> Journal<D> {
         Ok(())
     }
 
-    /// The shards whose entries keep the oldest segment from going, as of the last trim:
-    /// flush these to make room. None if a trim would leave a single segment.
+    /// Returns the shards that pinned the oldest segment at the last trim; flushing them frees
+    /// space. Empty if a trim would leave a single segment.
     pub fn oldest(&self) -> impl Iterator<Item = ShardId> + '_ {
         self.ledger.pins()
     }
 
-    /// The bytes of all segments that hold frames.
+    /// Returns the size of all segments that hold frames.
     pub fn bytes(&self) -> u64 {
         self.ledger.bytes()
     }
 
-    /// The same without the current one: what trimming can free.
+    /// Returns the bytes that trimming can free: all segments but the current one.
     pub fn trimmable_bytes(&self) -> u64 {
         self.bytes() - self.ledger.current().map_or(0, |current| current.bytes)
     }
 
-    /// What is left for appends, for admission control.
+    /// Returns the space available for appends, for admission control.
     pub fn room(&self) -> Result<Room, JournalError> {
         self.check()?;
         let current = self.ledger.current().map_or(0, |current| current.bytes);
@@ -318,8 +310,8 @@ impl<D: Disk> Journal<D> {
         Ok(Room { prepared_bytes: in_current + prepared, disk_free_bytes })
     }
 
-    /// Makes the next segment ready ahead of need. False: the disk has no room for it now.
-    /// Slow (it writes a segment of zeros), so it is not part of an append unless it must.
+    /// Creates the next segment in advance. Returns false if the disk is full. Zero-filling is
+    /// slow, so an append does it only if no segment is ready.
     pub fn prepare(&mut self) -> Result<bool, JournalError> {
         self.check()?;
         if !self.prepared.is_empty() {
@@ -331,8 +323,7 @@ impl<D: Disk> Journal<D> {
         }
     }
 
-    /// Keeps at most so many segments ready for new frames from now on, and gives the disk back what
-    /// the others take. Returns those bytes.
+    /// Limits the spare segments to `max` and removes the excess. Returns the bytes freed.
     pub fn keep_prepared(&mut self, max: usize) -> Result<u64, JournalError> {
         self.check()?;
         self.options.prepared_max = max;
@@ -357,12 +348,12 @@ impl<D: Disk> Journal<D> {
         self.prepared.is_empty() && self.tail * 2 >= current
     }
 
-    /// The disk beneath, for tests and the simulator.
+    /// Returns the underlying disk, for tests and the simulator.
     pub fn disk_mut(&mut self) -> &mut D {
         &mut self.disk
     }
 
-    /// Gives the disk back without writing anything.
+    /// Returns the disk without writing anything.
     pub fn into_disk(self) -> D {
         self.disk
     }
@@ -379,8 +370,8 @@ impl<D: Disk> Journal<D> {
         self.ledger.current().map_or(1, |current| current.number + 1)
     }
 
-    /// Goes on to the next segment if `bytes` and `reserve` do not fit the current one. Comes before
-    /// anything that is written.
+    /// Switches to the next segment if `bytes` and `reserve` do not fit the current one. Must
+    /// precede every write.
     fn make_room(&mut self, bytes: u64, reserve: u64) -> Result<(), JournalError> {
         self.overwrite_remains()?;
         if self.ledger.current().is_some_and(|now| self.tail + bytes + reserve <= now.bytes) {
@@ -396,7 +387,7 @@ impl<D: Disk> Journal<D> {
         self.begin_segment(&mut start)
     }
 
-    /// Makes the segment after the current one, in place of a prepared one if there is.
+    /// Creates the segment after the current one, replacing a prepared one.
     fn create(&mut self, bytes: u64) -> Result<(), JournalError> {
         let number = self.next_number();
         let done = self.disk.create(number, bytes);
@@ -435,7 +426,7 @@ impl<D: Disk> Journal<D> {
         self.write_frame_naming_oldest(sync, oldest)
     }
 
-    /// Writes the frame in the buffer at the tail, where there is room for it.
+    /// Writes the buffered frame at the tail. The caller has checked that it fits.
     fn write_frame_naming_oldest(&mut self, sync: bool, oldest: u64) -> Result<(), JournalError> {
         let segment = self.current_number();
         let header = Header {
@@ -447,8 +438,8 @@ impl<D: Disk> Journal<D> {
             kind: Kind::Records,
         };
         let frame = self.buffer.finish(&header);
-        // A synced write vouches for its own blocks only: with unsynced frames before it,
-        // the whole segment is synced instead.
+        // A synced write covers only its own blocks. After unsynced frames, sync the whole segment
+        // instead.
         let alone = self.synced == self.sequence;
         let bytes = frame.len() as u64;
         let done = self.disk.write(segment, self.tail, frame, sync && alone);
@@ -462,7 +453,7 @@ impl<D: Disk> Journal<D> {
         if sync { self.sync() } else { Ok(()) }
     }
 
-    /// What became of the write of a frame at this place.
+    /// Handles the result of writing a frame at this position.
     fn wrote(
         &mut self,
         op: &'static str,
@@ -473,13 +464,13 @@ impl<D: Disk> Journal<D> {
     ) -> Result<(), JournalError> {
         let done = self.io_unless_full(op, segment, bytes, done);
         if matches!(done, Err(JournalError::Full { .. })) {
-            // Its header is in its first block, and no payload looks like one.
+            // Overwriting the first block is enough: no payload can pass for a header.
             self.remains = Some(Remains { segment, offset, bytes: BLOCK_BYTES as u64 });
         }
         done
     }
 
-    /// Makes sure that frames which do not count never come back.
+    /// Zeroes discarded frames, so that recovery never finds them.
     fn overwrite_remains(&mut self) -> Result<(), JournalError> {
         let Some(Remains { segment, offset, bytes }) = self.remains else { return Ok(()) };
         let zeros = vec![0; ZEROS_BYTES.min(bytes as usize)];
@@ -511,7 +502,7 @@ impl<D: Disk> Journal<D> {
         self.io_unless_full("removing", number, 0, done)
     }
 
-    /// The same as [`Journal::io`], but for want of room: that changes nothing.
+    /// Like [`Journal::io`], but a full disk does not poison the journal.
     fn io_unless_full(
         &mut self,
         op: &'static str,
@@ -525,7 +516,7 @@ impl<D: Disk> Journal<D> {
         }
     }
 
-    /// Turns a failed operation into the error that every later call repeats.
+    /// Poisons the journal if the operation failed.
     fn io(
         &mut self,
         op: &'static str,
@@ -548,7 +539,7 @@ fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// None if there was no room.
+/// Maps a full disk to `Ok(None)`.
 fn unless_full<T>(done: Result<T, JournalError>) -> Result<Option<T>, JournalError> {
     match done {
         Err(JournalError::Full { .. }) => Ok(None),

@@ -1,5 +1,5 @@
-//! Opening a journal: reads the segments, tells a torn tail from rot, and brings back
-//! what survives. Reading comes first; nothing is changed before all of it was judged.
+//! Journal recovery: reads the segments, distinguishes a torn tail from corruption, and returns the
+//! surviving records. Nothing is modified until the whole journal has been validated.
 
 use super::disk::Disk;
 use super::error::{JournalError, Lost, Rot};
@@ -15,36 +15,34 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 
-/// What a journal held.
+/// The contents of a recovered journal.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// Each shard of which anything was written, or anything since it was last forgotten. All
-    /// others are as if the journal had never heard of them.
+    /// The shards that have records, counting from each one's last tombstone.
     pub shards: BTreeMap<ShardId, RecoveredShard>,
-    /// How it was read.
+    /// Recovery statistics.
     pub report: Report,
 }
 
-/// What a journal held for one shard.
+/// One shard's recovered records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveredShard {
     /// The latest state; empty: none.
     pub state: Vec<u8>,
-    /// The entries that were not replaced, in order of their index. Some that the store
-    /// has for good may be among them.
+    /// The entries that were not replaced, by index. Some may already be durable in the store.
     pub entries: Vec<Entry>,
 }
 
-/// How a journal was read.
+/// Statistics of a recovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// Segments read.
     pub segments: usize,
     /// Intact frames read.
     pub frames: u64,
-    /// Their bytes.
+    /// The size of those frames.
     pub bytes: u64,
-    /// The recognisable bytes of the torn tail that was cut; 0: none.
+    /// The recognisable size of the truncated torn tail; 0 if there was none.
     pub cut_bytes: u64,
 }
 
@@ -67,14 +65,14 @@ pub(super) fn open<D: Disk>(
     finish(disk, options, &segments, newest, ledger, recovered)
 }
 
-/// A segment of which a part is in memory.
+/// A segment, read through a sliding window.
 struct Segment<'a, D> {
     disk: &'a D,
     number: u64,
     len: usize,
     /// The id of the journal that wrote its first recognisable frame; 0: it has none.
     journal: u64,
-    /// What is in memory, and where it starts.
+    /// The buffered bytes and their offset.
     window: Vec<u8>,
     window_start: usize,
 }
@@ -83,7 +81,7 @@ struct Segment<'a, D> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct End {
     offset: usize,
-    /// What would come next.
+    /// The next expected sequence number.
     sequence: u64,
 }
 
@@ -92,11 +90,11 @@ struct Tail {
     end: End,
     /// The oldest segment that the last frame needs.
     oldest: u64,
-    /// Nothing before the last frame is without a mark that covers it.
+    /// A mark covers every frame before the last.
     marked: bool,
-    /// A later header knows that the frame missing at `end` had been synced.
+    /// A later header proves that the frame missing at `end` had been synced.
     proven: bool,
-    /// Where the last recognisable header behind `end`, or its frame, ends.
+    /// The end of the last recognisable frame after `end`.
     torn_end: usize,
 }
 
@@ -107,12 +105,12 @@ struct Newest {
 }
 
 impl<D: Disk> Segment<'_, D> {
-    /// So many bytes at `offset`, fewer at the end of the segment.
+    /// Returns `len` bytes at `offset`, or fewer at the end of the segment.
     fn bytes(&mut self, offset: usize, len: usize) -> Result<&[u8], JournalError> {
         let end = (offset + len).min(self.len);
         let window_end = self.window_start + self.window.len();
         if offset < self.window_start || end > window_end {
-            // Frames follow each other: what is left of the window is the start of the next.
+            // Reads are sequential, so the rest of this window starts the next.
             let left = if (self.window_start..window_end).contains(&offset) {
                 self.window.copy_within(offset - self.window_start.., 0);
                 window_end - offset
@@ -130,7 +128,7 @@ impl<D: Disk> Segment<'_, D> {
         Ok(&self.window[at..at.max(end - self.window_start)])
     }
 
-    /// The header at `offset`, if it was written to this segment.
+    /// Returns the header at `offset`, if it was written to this segment.
     fn header(&mut self, offset: usize) -> Result<Option<Found>, JournalError> {
         let (number, journal) = (self.number, self.journal);
         Ok(Found::parse(self.bytes(offset, BLOCK_BYTES)?).filter(|found| {
@@ -139,7 +137,7 @@ impl<D: Disk> Segment<'_, D> {
         }))
     }
 
-    /// The first intact header at or behind `offset`.
+    /// Returns the first intact header at or after `offset`.
     fn header_from(&mut self, offset: usize) -> Result<Option<(usize, Found)>, JournalError> {
         for at in (offset..self.len).step_by(BLOCK_BYTES) {
             if let Some(found) = self.header(at)? {
@@ -149,7 +147,8 @@ impl<D: Disk> Segment<'_, D> {
         Ok(None)
     }
 
-    /// The undamaged frame at `offset`: the start frame at 0, others elsewhere.
+    /// Returns the intact frame at `offset`. A start frame is valid only at 0, others only after
+    /// it.
     fn frame(&mut self, offset: usize) -> Result<Option<(Found, &[u8])>, JournalError> {
         let Some(found) = self.header(offset)? else { return Ok(None) };
         let in_place = (found.header.kind == Kind::Start) == (offset == 0);
@@ -161,13 +160,13 @@ impl<D: Disk> Segment<'_, D> {
         Ok(body.map(|body| (found, body)))
     }
 
-    /// The frame at `end`, if it is undamaged and the next in sequence.
+    /// Returns the frame at `end`, if it is intact and next in sequence.
     fn next(&mut self, end: End) -> Result<Option<(Found, &[u8])>, JournalError> {
         let frame = self.frame(end.offset)?;
         Ok(frame.filter(|(found, _)| found.header.sequence == end.sequence))
     }
 
-    /// Judges the end of the newest segment, whose start frame is `start`.
+    /// Examines the end of the newest segment, whose start frame is `start`.
     fn tail(&mut self, start: Found) -> Result<Tail, JournalError> {
         let mut last = start;
         let mut end = End { offset: 0, sequence: start.header.sequence };
@@ -196,7 +195,7 @@ impl<D: Disk> Segment<'_, D> {
 }
 
 impl Tail {
-    /// Where the recognisable headers of the torn tail are: none of its frames may ever follow a new
+    /// Returns the range of the torn tail to overwrite, so that none of its frames can follow a new
     /// one.
     fn remains(&self, segment: u64) -> Option<Remains> {
         let until = self.torn_end / BLOCK_BYTES * BLOCK_BYTES;
@@ -211,20 +210,20 @@ impl End {
     }
 }
 
-/// What reading has brought so far.
+/// The state of a recovery in progress.
 struct Reading<'a, D> {
     disk: &'a D,
-    /// Number and bytes of each segment that is there.
+    /// The size of each segment on disk, by number.
     segments: &'a BTreeMap<u64, u64>,
     ledger: Ledger,
     recovered: Recovered,
-    /// The memory of a segment that was read.
+    /// The read buffer, reused between segments.
     window: Vec<u8>,
 }
 
 impl<'a, D: Disk> Reading<'a, D> {
-    /// Reads everything and judges it; none if no segment was ever begun. The newest
-    /// segment is read twice: its end says which is the oldest.
+    /// Reads and validates the journal. Returns `None` if no segment was ever started. The newest
+    /// segment is read twice, because its last frame names the oldest.
     fn read(&mut self) -> Result<Option<Newest>, JournalError> {
         let Some(newest) = self.find_newest()? else { return Ok(None) };
         let mut expected = None;
@@ -237,7 +236,7 @@ impl<'a, D: Disk> Reading<'a, D> {
                 newest.tail.proven.then_some(what)
             } else {
                 let next = self.load(number + 1, end.sequence)?.header(0)?;
-                // A damaged start is reported for the segment itself.
+                // A corrupt start frame is reported when its own segment is read.
                 let broken = next.is_some_and(|next| next.header.sequence != end.sequence);
                 broken.then_some("a synced frame is damaged")
             };
@@ -249,10 +248,10 @@ impl<'a, D: Disk> Reading<'a, D> {
         Ok(Some(newest))
     }
 
-    /// The newest segment with an intact start; those after it were never begun.
+    /// Finds the newest segment with an intact start frame. Later ones were never started.
     fn find_newest(&mut self) -> Result<Option<Newest>, JournalError> {
-        // A segment that was not begun may be full of what clients once wrote, and that may look like
-        // a frame. Only the journal's id, which nobody else knows, tells.
+        // A recycled segment that was not started may hold client data that looks like a frame.
+        // Only the journal's secret id distinguishes the two.
         let mut damaged = Vec::new();
         for &number in self.segments.keys().rev() {
             let dropped = self.disk.drop_cached(number);
@@ -279,7 +278,7 @@ impl<'a, D: Disk> Reading<'a, D> {
             return Err(error);
         }
         match self.segments.keys().next() {
-            // The first segment of all may have been prepared and not begun yet.
+            // Segment 1 may have been prepared but never started.
             None | Some(1) => Ok(None),
             Some(&number) => {
                 let what = "no segment has an intact start";
@@ -316,8 +315,8 @@ impl<'a, D: Disk> Reading<'a, D> {
         Ok(segment)
     }
 
-    /// Takes in the intact frames of a segment. `expected`: the sequence it starts with,
-    /// none for the oldest segment.
+    /// Applies a segment's intact frames. `expected` is its first sequence number; `None` for the
+    /// oldest segment.
     fn apply(
         &mut self,
         segment: &mut Segment<'a, D>,
@@ -346,7 +345,7 @@ impl<'a, D: Disk> Reading<'a, D> {
         Ok(end)
     }
 
-    /// Takes in the items of one frame; false if they are malformed.
+    /// Applies one frame's items. Returns false if they are malformed.
     fn take_in(&mut self, body: &[u8], items: u32) -> bool {
         let mut reader = Reader::new(body);
         for _ in 0..items {
@@ -357,7 +356,8 @@ impl<'a, D: Disk> Reading<'a, D> {
         reader.is_empty()
     }
 
-    /// The error for damage at `end`; looks up to segment `newest` for what it held.
+    /// Builds the error for corruption at `end`, scanning up to segment `newest` to identify the
+    /// lost entries.
     fn rot(
         &mut self,
         segment: &mut Segment<'a, D>,
@@ -366,7 +366,7 @@ impl<'a, D: Disk> Reading<'a, D> {
         newest: u64,
     ) -> JournalError {
         let mut losses = Losses::default();
-        // The damage is what there is to report, not that looking further failed.
+        // Ignore errors of this scan: the corruption is what must be reported.
         let _ = losses.guess(segment, end.offset);
         let _ = losses.see_later(segment, end);
         for number in segment.number + 1..=newest {
@@ -386,8 +386,8 @@ impl<'a, D: Disk> Reading<'a, D> {
     }
 }
 
-/// Makes what was read durable (it may have been in memory only), overwrites what was cut, and
-/// removes what is of no more use.
+/// Syncs the recovered frames, which may only have been in the page cache, overwrites the torn
+/// tail, and removes obsolete segments.
 fn finish<D: Disk>(
     mut disk: D,
     options: Options,
@@ -414,7 +414,7 @@ fn finish<D: Disk>(
             prepared.push_back(Prepared { number, bytes });
         } else if !(oldest..=newest_number).contains(&number) {
             match disk.remove(number) {
-                // It does no harm, and goes at another start.
+                // The segment is harmless and is removed at a later start.
                 Err(error) if is_full(&error) => {}
                 done => done.map_err(|e| io_error(&disk, "removing", number, e))?,
             }
@@ -436,14 +436,14 @@ fn finish<D: Disk>(
         released: VecDeque::new(),
         poison: None,
     };
-    // On a full disk that waits until something is to be written.
+    // On a full disk this is deferred to the next write.
     unless_full(journal.overwrite_remains())?;
     Ok((journal, recovered))
 }
 
-/// Read at a time, in bytes: large enough for the disk, small enough for the caches.
+/// The read size: large enough for the disk, small enough for the CPU caches.
 const WINDOW_BYTES: usize = 1024 * 1024;
-/// How much of a damaged frame is searched for what it held, in bytes.
+/// How much of a corrupt frame is scanned for its items.
 const GUESS_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 fn io_error<D: Disk>(disk: &D, op: &'static str, number: u64, error: io::Error) -> JournalError {
@@ -477,16 +477,16 @@ impl Recovered {
     }
 }
 
-/// What a damaged place may have held, from the place itself and from what comes later.
+/// Estimates the contents of a corrupt region, from the region itself and from later frames.
 #[derive(Default)]
 struct Losses {
     guessed: BTreeMap<ShardId, (Index, Index)>,
-    /// The first index of each shard seen after the damage; 0 if it was forgotten there first.
+    /// Each shard's first index after the corruption; 0 if a tombstone comes first.
     later: BTreeMap<ShardId, Index>,
 }
 
 impl Losses {
-    /// Reads what can be read of the damaged frame itself.
+    /// Parses as much of the corrupt frame as possible.
     fn guess<D: Disk>(
         &mut self,
         segment: &mut Segment<'_, D>,
@@ -511,7 +511,7 @@ impl Losses {
         Ok(())
     }
 
-    /// Notes the first indexes in the intact frames behind the damage.
+    /// Records each shard's first index in the intact frames after the corruption.
     fn see_later<D: Disk>(
         &mut self,
         segment: &mut Segment<'_, D>,
@@ -537,7 +537,7 @@ impl Losses {
         Ok(())
     }
 
-    /// `ledger` knows what came before the damage.
+    /// Lists the lost entries. `ledger` covers the frames before the corruption.
     fn list(mut self, ledger: &Ledger) -> Vec<Lost> {
         for (shard, later) in self.later {
             let before = ledger.last(shard);

@@ -1,4 +1,4 @@
-//! The journal against a model, on a disk that crashes, fails, fills up and rots.
+//! Tests the journal against a model, under crashes, I/O errors, a full disk and corruption.
 
 use super::memory::{Fate, SECTOR_BYTES};
 use super::*;
@@ -50,7 +50,7 @@ enum Op {
         len: usize,
         sync: bool,
     },
-    /// A shard is forgotten; its entries begin anew at this index.
+    /// Writes a shard's tombstone. Its entries restart at index `next`.
     Forget {
         shard: u32,
         next: u64,
@@ -58,15 +58,15 @@ enum Op {
     },
     Sync,
     Checkpoint,
-    /// The stores have all but the last `keep` entries of each shard, shard 0 only `lag` more.
+    /// Trims all but the last `keep` entries of each shard. Shard 0 advances by at most `lag`.
     Trim {
         keep: u64,
         lag: u64,
     },
     Prepare,
-    /// From now on writes find no room, or find it again.
+    /// Sets whether writes fail with a full disk.
     Refuse(bool),
-    /// Keeps so many segments ready.
+    /// Limits the number of spare segments.
     Keep(usize),
     Reopen,
 }
@@ -101,18 +101,17 @@ fn ops() -> impl Strategy<Value = Op> {
 #[derive(Clone, Debug, Default)]
 struct Model {
     frames: Vec<Vec<Record>>,
-    /// Frames that found no room after so many others. A crash may bring one back, as long as nothing
-    /// is written.
+    /// Frames rejected by a full disk, with their positions. A crash before the next write may
+    /// bring one back.
     refused: Vec<(usize, Vec<Record>)>,
     synced: usize,
-    /// What the stores have of each life of a shard: lives are counted by the times it was
-    /// forgotten.
+    /// The store's durable index by shard and incarnation. Each tombstone starts an incarnation.
     durable: BTreeMap<(ShardId, usize), Index>,
     last: BTreeMap<ShardId, Index>,
     term: Term,
 }
 
-/// State and entries of each shard that is not forgotten.
+/// State and entries of each live shard.
 type Content = BTreeMap<ShardId, (Vec<u8>, BTreeMap<Index, Entry>)>;
 
 const ALL: std::ops::Range<ShardId> = 0..4;
@@ -144,13 +143,13 @@ impl Model {
         records
     }
 
-    /// How often a shard was forgotten in the first `frames` frames.
+    /// Counts a shard's tombstones in the first `frames` frames.
     fn life(&self, frames: usize, shard: ShardId) -> usize {
         let tombstone = state(shard, &[]);
         self.frames[..frames].iter().flatten().filter(|record| **record == tombstone).count()
     }
 
-    /// What the store has of the life of a shard that the first `frames` frames leave.
+    /// Returns the durable index of the shard's incarnation after the first `frames` frames.
     fn durable(&self, frames: usize, shard: ShardId) -> Index {
         self.durable.get(&(shard, self.life(frames, shard))).copied().unwrap_or(0)
     }
@@ -190,13 +189,14 @@ impl Model {
             })
     }
 
-    /// How many frames, all that were synced among them, leave this.
+    /// Returns the length of a prefix of frames that includes all synced ones and matches
+    /// `recovered`.
     fn fitting(&self, recovered: &Recovered) -> Option<usize> {
         let counts = self.synced..=self.frames.len();
         counts.rev().find(|&frames| self.matches(frames, recovered))
     }
 
-    /// Checks what a crash or a close left and goes on from there.
+    /// Checks a recovery against the model and continues from it.
     fn reopened(&mut self, recovered: &Recovered) {
         let count = self.frames.len();
         for (at, records) in std::mem::take(&mut self.refused) {
@@ -418,7 +418,7 @@ fn rot_names_what_it_hit() {
     assert_eq!(rot.lost, [lost(1), lost(2)]);
     assert!(error.to_string().contains("shard 2 index 1. Nothing was changed"), "{error}");
 
-    // Even when the frame itself tells nothing, its neighbours do.
+    // Even if the frame is unreadable, its neighbours reveal what it held.
     let mut disk = small(0);
     disk.bytes_mut(1).unwrap()[3 * BLOCK_BYTES..4 * BLOCK_BYTES].fill(0);
     let error = Journal::open(disk, options()).unwrap_err();
@@ -426,14 +426,14 @@ fn rot_names_what_it_hit() {
     assert_eq!(rot.lost, [1, 2].map(|shard| Lost { shard, first: 2, last: 2 }));
 }
 
-/// A recycled file that was not begun anew has the frames of its earlier life, and what clients wrote.
+/// A recycled segment that was not started still holds old frames with client data.
 #[test]
 fn a_value_that_looks_like_a_frame_is_none() {
     let (mut journal, _) = open(small(0));
     journal.prepare().unwrap();
     let mut disk = journal.into_disk();
     let mut frame = disk.bytes_mut(3).unwrap()[..BLOCK_BYTES].to_vec();
-    // Another journal's, of the right segment.
+    // Give it another journal's id, but the right segment number.
     frame[8] ^= 1;
     frame[16] = 4;
     let sum = quorate_base::hash::checksum(&frame[..72]);
@@ -503,7 +503,7 @@ fn reordered_unsynced_frames_are_cut_from_the_first_gap() {
         journal.append(&[entry(1, index, "b")], false).unwrap();
     }
     let mut sectors = 0;
-    // The frame of index 2 is lost, the two behind it are kept.
+    // The frame of index 2 is lost, the two after it are kept.
     let disk = journal.into_disk().crash(|| {
         sectors += 1;
         if sectors <= BLOCK_BYTES / SECTOR_BYTES { Fate::Lost } else { Fate::Kept }
@@ -516,7 +516,7 @@ fn reordered_unsynced_frames_are_cut_from_the_first_gap() {
     assert_eq!(indexes(&recovered, 1), [1, 2]);
 }
 
-// ---- room, trim and failure ------------------------------------------------------------
+// ---- full disk, trim and failure -------------------------------------------------------
 
 #[test]
 fn a_full_disk_refuses_before_writing_and_trimming_helps() {
@@ -548,7 +548,7 @@ fn a_full_disk_refuses_before_writing_and_trimming_helps() {
     assert_eq!(indexes(&recovered, 1), (6..=11).collect::<Vec<_>>());
 }
 
-/// What a write left that found no room depends on the number of operations before it.
+/// The number of earlier operations determines how much of a rejected write reaches the disk.
 #[test]
 fn a_frame_that_found_no_room_never_comes_back() {
     for before in 0..18 {
@@ -570,7 +570,7 @@ fn a_frame_that_found_no_room_never_comes_back() {
             let acknowledged = entries.iter().filter(|entry| *entry.payload == *b"x");
             assert_eq!(acknowledged.count() as u64, appended);
 
-            // What comes next may lie here or in the next segment.
+            // The next frame lands in this segment or in the next.
             journal.disk_mut().refuses_writes = false;
             let next = vec![7; if before % 2 == 0 { 1 } else { 3 * BLOCK_BYTES }];
             journal.append(&[entry(1, appended + 1, next.clone())], true).unwrap();
@@ -663,7 +663,7 @@ fn what_came_before_a_tombstone_counts_no_more() {
     journal.append(&[state(1, b""), state(3, b"")], true).unwrap();
     let (mut journal, recovered) = open(journal.into_disk());
     assert_eq!(recovered.shards.keys().collect::<Vec<_>>(), [&2]);
-    // It comes back, with smaller indexes, in the same frame as it goes once more and after.
+    // The shard returns with lower indexes, both in the frame of a second tombstone and after it.
     journal.append(&[entry(1, 60, "no"), state(1, b""), entry(1, 7, "new")], true).unwrap();
     journal.append(&[state(1, b"z"), entry(1, 8, "new")], true).unwrap();
     let (_, recovered) = open(journal.into_disk());
@@ -724,7 +724,7 @@ fn real_files_keep_what_was_synced() {
             }
             journal.trim(&|_| index / 2).unwrap();
         }
-        // A segment is made for this one alone.
+        // This frame gets its own segment.
         let long = [entry(1, 41, vec![7; 300_000])];
         journal.append(&long, true).unwrap();
         journal.mark().unwrap();

@@ -1,22 +1,23 @@
-//! Emptying the block cache, which `lsm-tree` has no call for.
+//! Empties the block cache, for which `lsm-tree` has no API.
 //!
-//! Its cache counts a block by the length in its header. So *ballast*, blocks that claim a length and
-//! hold nothing, pushes out all others; then the ballast claims no length any more.
+//! The cache weighs a block by the length in its header. So *ballast*, empty blocks with a fake
+//! length, evicts all real blocks. The ballast is then replaced with zero-length blocks.
 
 use lsm_tree::table::block::{BlockType, Header};
 use lsm_tree::table::{Block, BlockOffset};
 use lsm_tree::{Cache, Checksum, Slice};
 
-/// The tree and the table that ballast belongs to. Those of real blocks are counted up from 0.
+/// The tree and table ids of ballast. Real ids count up from 0.
 const BALLAST_OWNER: (u64, u64) = (u64::MAX, u64::MAX);
 
-/// So many blocks of ballast fill the cache. It has a part for each few cores, and a block must fit one.
+/// This many ballast blocks fill the cache. It is sharded by core count, and a block must fit one
+/// cache shard.
 const FILLING: u64 = 1024;
 
-/// How many are pushed through it: blocks that were used often outlast a few fillings.
+/// The number of blocks inserted: hot blocks survive a few fillings.
 const BALLAST_BLOCKS: u64 = 4 * FILLING;
 
-/// Drops the blocks that `cache` holds. Others may use it meanwhile.
+/// Evicts all blocks from `cache`, which may be in concurrent use.
 pub(super) fn empty(cache: &Cache) {
     let block_bytes = u32::try_from(cache.capacity() / FILLING).unwrap_or(u32::MAX);
     let insert = |number, bytes| {
@@ -31,7 +32,7 @@ pub(super) fn empty(cache: &Cache) {
     };
     let is_cached = |number| cache.get_block(BALLAST_OWNER.into(), BlockOffset(number)).is_some();
     for number in 0..BALLAST_BLOCKS {
-        // Only what is used a second time displaces what came first.
+        // Only a block that is accessed twice evicts older ones.
         insert(number, block_bytes);
         insert(number, block_bytes);
     }

@@ -1,11 +1,11 @@
-//! Why the store could not do its work: always the machine's fault, never a client's.
+//! The store's errors, which are always the machine's fault and never a client's.
 
 use std::path::{Path, PathBuf};
 
 /// A failure of the store. The message names the place and what the operator can do.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The file system refused.
+    /// A file operation failed.
     #[error(
         "cannot {doing} {}: {source}; check the disk's space, permissions and health, \
          then restart the node", path.display()
@@ -13,12 +13,12 @@ pub enum StoreError {
     Io {
         /// What was attempted, as a verb.
         doing: &'static str,
-        /// On what.
+        /// The file or directory.
         path: PathBuf,
-        /// The system's reason.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// The disk holds something that was never written.
+    /// The data on disk is corrupt.
     #[error(
         "the store in {} is damaged: {what}; this copy of the shard is lost: stop the node, move \
          the directory away and start again, so that the replica is fetched from its peers or \
@@ -27,10 +27,10 @@ pub enum StoreError {
     Damaged {
         /// The tree's directory.
         path: PathBuf,
-        /// What does not fit.
+        /// A description of the corruption.
         what: String,
     },
-    /// There was no room; nothing was changed.
+    /// The disk is full; nothing was changed.
     #[error(
         "the disk has no room to write or compact {}, which takes {needed_bytes} bytes, if only for \
          a while; make room", path.display()
@@ -38,10 +38,10 @@ pub enum StoreError {
     Full {
         /// The tree's directory.
         path: PathBuf,
-        /// What must be free.
+        /// The free space required.
         needed_bytes: u64,
     },
-    /// An earlier write or sync failed, so nobody knows what the disk holds.
+    /// An earlier write or sync failed, so the disk's contents are unknown.
     #[error(
         "the store in {} stopped writing after an earlier failure ({first}); restart the node",
         path.display()
@@ -54,11 +54,11 @@ pub enum StoreError {
     },
 }
 
-/// What a change of names or of a small file needs, in bytes.
+/// The free space needed for a rename or a small file.
 const SMALL_BYTES: u64 = 64 << 10;
 
 impl StoreError {
-    /// Of something that may be tried again when there is room, if that is all it lacks.
+    /// Wraps the error of an operation that may be retried if the disk was full.
     pub(super) fn io(doing: &'static str, path: &Path, source: std::io::Error) -> Self {
         if is_full(&source) {
             return Self::Full { path: path.to_owned(), needed_bytes: SMALL_BYTES };
@@ -66,7 +66,7 @@ impl StoreError {
         Self::Io { doing, path: path.to_owned(), source }
     }
 
-    /// Of a sync, or of something else after which nobody knows what the disk holds.
+    /// Wraps the error of an operation that must never be retried, such as a sync.
     pub(super) fn for_good(doing: &'static str, path: &Path, source: std::io::Error) -> Self {
         Self::Io { doing, path: path.to_owned(), source }
     }
@@ -75,13 +75,12 @@ impl StoreError {
         Self::Damaged { path: path.to_owned(), what: what.into() }
     }
 
-    /// True if this says that the disk, or the user's share of it, is full.
+    /// Whether the error means a full disk or an exceeded quota.
     pub(super) fn is_out_of_room(error: &lsm_tree::Error) -> bool {
         matches!(error, lsm_tree::Error::Io(error) if is_full(error))
     }
 
-    /// A file that is missing or too short was damaged, and so was what the disk cannot read; other I/O
-    /// errors are the machine's.
+    /// Classifies an `lsm-tree` error. Missing, truncated and unreadable files count as corruption.
     pub(super) fn tree(doing: &'static str, path: &Path, error: lsm_tree::Error) -> Self {
         use std::io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
         match error {
@@ -96,7 +95,7 @@ impl StoreError {
     }
 }
 
-/// What changes nothing on the disk, so that an error says something of what is there.
+/// The read-only operation, for which `EIO` means that the stored data is bad.
 pub(super) const READ: &str = "read";
 
 fn is_full(error: &std::io::Error) -> bool {

@@ -1,4 +1,4 @@
-//! The files of a shard that are not `lsm-tree`'s, and checks of those it does not check.
+//! A shard's pointer file and directories, and the integrity checks that `lsm-tree` omits.
 
 use super::StoreError;
 use crate::durable;
@@ -13,7 +13,7 @@ const POINTER: &str = "pointer";
 const POINTER_NEW: &str = "pointer.new";
 const MAGIC: u64 = u64::from_le_bytes(*b"QRpoint1");
 
-/// Entries of `dir` with their names; names that are not text are skipped.
+/// Lists the entries of `dir` with their names, skipping names that are not UTF-8.
 pub(super) fn list(dir: &Path) -> Result<Vec<(PathBuf, String)>, StoreError> {
     let fail = |e| StoreError::io("list", dir, e);
     let mut entries = Vec::new();
@@ -26,13 +26,13 @@ pub(super) fn list(dir: &Path) -> Result<Vec<(PathBuf, String)>, StoreError> {
     Ok(entries)
 }
 
-/// Creates `dir` and its parents, durably. A directory that is there may have been created right
-/// before a crash, so its name is made durable as well.
+/// Creates `dir` and its parents durably. An existing directory is synced too, since it may have
+/// been created just before a crash.
 pub(super) fn create_dir(dir: &Path) -> Result<(), StoreError> {
     durable::create_dir_all(dir).map_err(|e| StoreError::io("create", dir, e))
 }
 
-/// Bytes of the file system of `dir` that are free for this process.
+/// Returns the free bytes available to this process on the file system of `dir`.
 pub(super) fn free_bytes(dir: &Path) -> Result<u64, StoreError> {
     let stat = rustix::fs::statvfs(dir)
         .map_err(|e| StoreError::io("ask the free bytes of", dir, e.into()))?;
@@ -51,7 +51,7 @@ pub(super) fn remove_dir(dir: &Path) -> Result<(), StoreError> {
     }
 }
 
-/// The generation that `shard_dir` points to; none if it was never persisted.
+/// Returns the generation that `shard_dir` points to; `None` if it was never persisted.
 pub(super) fn read_pointer(shard_dir: &Path) -> Result<Option<u64>, StoreError> {
     let path = shard_dir.join(POINTER);
     let bytes = match fs::read(&path) {
@@ -69,12 +69,12 @@ pub(super) fn read_pointer(shard_dir: &Path) -> Result<Option<u64>, StoreError> 
     Ok(Some(word(1)))
 }
 
-/// Makes `generation` the one that counts, durably and in one step.
+/// Makes `generation` current, atomically and durably.
 pub(super) fn write_pointer(shard_dir: &Path, generation: u64) -> Result<(), StoreError> {
     let mut bytes = [MAGIC.to_le_bytes(), generation.to_le_bytes()].concat();
     bytes.extend(checksum(&bytes).to_le_bytes());
     let (new, path) = (shard_dir.join(POINTER_NEW), shard_dir.join(POINTER));
-    // The generation's own directory entry must not come after the pointer to it.
+    // The generation's directory entry must be durable before the pointer to it.
     sync_dir(shard_dir)?;
     File::create(&new)
         .and_then(|mut file| file.write_all(&bytes).and_then(|()| file.sync_all()))
@@ -83,7 +83,7 @@ pub(super) fn write_pointer(shard_dir: &Path, generation: u64) -> Result<(), Sto
     sync_dir(shard_dir)
 }
 
-/// Makes `shard_dir` hold nothing that counts, durably.
+/// Durably removes the pointer, which makes all of `shard_dir` a leftover.
 pub(super) fn remove_pointer(shard_dir: &Path) -> Result<(), StoreError> {
     let path = shard_dir.join(POINTER);
     match fs::remove_file(&path) {
@@ -93,9 +93,9 @@ pub(super) fn remove_pointer(shard_dir: &Path) -> Result<(), StoreError> {
     }
 }
 
-/// Checks what `lsm-tree` trusts when it opens the tree in `dir`, and a flipped bit would turn into
-/// hidden tables or an allocation without bound: the manifest, and the table of contents of each
-/// file that it names. The rest of a table is checked block by block as it is read.
+/// Verifies the manifest and each table's table of contents. `lsm-tree` trusts these on opening, so
+/// a flipped bit could hide tables or cause an unbounded allocation. The rest of a table is
+/// verified block by block as it is read.
 ///
 /// ```text
 /// current      version u64 │ xxh3-128 of the file v<version> │ kind 0
@@ -124,7 +124,7 @@ pub(super) fn check_tree(dir: &Path) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// The number of the manifest that counts.
+/// Returns the number of the current manifest.
 pub(super) fn current_version(dir: &Path) -> Result<u64, StoreError> {
     read_current(dir).map(|current| version_of(&current))
 }
@@ -140,7 +140,7 @@ fn version_of(current: &[u8; 25]) -> u64 {
     u64::from_le_bytes(current[..8].try_into().expect("eight bytes were taken"))
 }
 
-/// The tables whose files are there, whether a manifest names them or not.
+/// Lists the table files on disk, whether or not a manifest names them.
 pub(super) fn table_files(dir: &Path) -> Result<BTreeSet<u64>, StoreError> {
     let names = list(&dir.join("tables"))?.into_iter();
     Ok(names.filter_map(|(_, name)| name.parse().ok()).collect())

@@ -1,24 +1,24 @@
-//! Prefixes whose pairs were removed at once and not one by one.
+//! Range tombstones for deleted prefixes.
 //!
-//! Removing a collection of millions must not put millions of tombstones into memory. Beyond
-//! [`KEYS_MAX`] pairs a `DeletePrefix` becomes one record, and readers skip the pairs it covers:
-//! those written before it. `maintain` turns it into tombstones piece by piece, then drops it.
+//! Deleting a huge collection must not put millions of tombstones into memory. Beyond [`KEYS_MAX`]
+//! pairs a `DeletePrefix` becomes one record, and readers skip the older pairs that it covers.
+//! `maintain` gradually converts the record into point tombstones, then drops it.
 //!
 //! ```text
 //! 0xff "p" │ prefix → the removal's sequence number, u64 LE
 //! ```
 //!
-//! A pair's sequence number tells on which side of the removal it was written, so compactions may
-//! zero only those below every removal: see [`Gone::watermark`].
+//! A pair's sequence number shows whether it predates the removal, so compactions may zero only the
+//! numbers below every removal: see [`Gone::watermark`].
 
 use super::keys::KEY_MAX;
 use lsm_tree::SeqNo;
 
-/// Pairs that one `DeletePrefix`, or one step of `maintain`, removes one by one.
+/// Point tombstones that one `DeletePrefix`, or one step of `maintain`, writes.
 pub(super) const KEYS_MAX: usize = if cfg!(test) { 3 } else { 4096 };
-/// Other pairs and tombstones that such a step passes over.
+/// Other pairs and tombstones that one step of `maintain` skips.
 pub(super) const PASSED_MAX: usize = 16 * KEYS_MAX;
-/// Records at a time. Every read of a key compares it with all.
+/// The maximum number of range tombstones. Every read checks its key against all of them.
 const RECORDS_MAX: usize = 32;
 
 pub(super) const RECORDS_FROM: &[u8] = b"\xffp";
@@ -29,14 +29,14 @@ pub(super) const RECORDS_TO: &[u8] = b"\xffq";
 pub(super) struct Gone(Vec<(Vec<u8>, SeqNo)>);
 
 impl Gone {
-    /// Whether a pair was removed: its key in the tree and its sequence number.
+    /// Whether a range tombstone covers the pair with this stored key and sequence number.
     #[inline]
     pub(super) fn hides(&self, stored: &[u8], seqno: SeqNo) -> bool {
         self.0.iter().any(|(prefix, at)| seqno < *at && stored.starts_with(prefix))
     }
 
-    /// Whether one more removal may become a record. Only the first KEY_MAX bytes of a key are
-    /// the same in the tree.
+    /// Whether a range tombstone can be added for `prefix`. The tree stores only the first
+    /// `KEY_MAX` bytes of a key verbatim.
     pub(super) fn takes(&self, prefix: &[u8]) -> bool {
         prefix.len() <= KEY_MAX && self.0.len() < RECORDS_MAX
     }
@@ -54,7 +54,7 @@ impl Gone {
         self.0.first().map(|(prefix, seqno)| (&prefix[..], *seqno))
     }
 
-    /// The next one is to be the first.
+    /// Moves the oldest range tombstone to the back of the queue.
     pub(super) fn postpone_oldest(&mut self) {
         if !self.0.is_empty() {
             self.0.rotate_left(1);
@@ -65,12 +65,12 @@ impl Gone {
         self.oldest().map(|(_, seqno)| seqno)
     }
 
-    /// Pairs below it are older than every removal, and so may forget their age.
+    /// Returns the lowest removal's sequence number. Compaction may zero the numbers below it.
     pub(super) fn watermark(&self) -> SeqNo {
         self.0.iter().map(|(_, seqno)| *seqno).min().unwrap_or(SeqNo::MAX)
     }
 
-    /// The newest removal; 0 without any.
+    /// Returns the newest removal's sequence number, or 0.
     pub(super) fn newest(&self) -> SeqNo {
         self.0.iter().map(|(_, seqno)| *seqno).max().unwrap_or(0)
     }
@@ -80,7 +80,7 @@ pub(super) fn record_key(prefix: &[u8]) -> Vec<u8> {
     [RECORDS_FROM, prefix].concat()
 }
 
-/// The prefix and sequence number that a record states.
+/// Decodes a record's prefix and sequence number.
 pub(super) fn decode_record(key: &[u8], value: &[u8]) -> Option<(Vec<u8>, SeqNo)> {
     let prefix = key.strip_prefix(RECORDS_FROM)?;
     Some((prefix.to_vec(), SeqNo::from_le_bytes(value.try_into().ok()?)))

@@ -1,19 +1,18 @@
-//! How keys of a table become keys of the tree, which may have 65,535 bytes at most.
+//! Maps table keys to tree keys, which are limited to 65,535 bytes.
 //!
 //! ```text
 //! up to KEY_MAX bytes   key                                       → value
 //! longer                first KEY_MAX bytes │ xxh3-128 of the key → length u32 LE │ key │ value
-//! the mark              0xff "mark"                               → applied │ term │ keys, u64 LE
+//! the checkpoint        0xff "mark"                               → applied │ term │ keys, u64 LE
 //! ```
 //!
-//! Long keys with the same first `KEY_MAX` bytes are neighbours, in the order of their hashes:
-//! whoever needs key order sorts such a group. Keys of a table never start with 0xff; `gone` has
-//! its records there too.
+//! Long keys with the same first `KEY_MAX` bytes form a contiguous *group* in hash order, which an
+//! ordered scan must sort. Table keys never start with 0xff; `gone` keeps its records there too.
 
 use quorate_data::table::Checkpoint;
 use std::borrow::Cow;
 
-/// The longest key that is its own key in the tree.
+/// The longest key that is stored verbatim.
 pub(super) const KEY_MAX: usize = 32 << 10;
 
 /// Above every key of a table.
@@ -21,7 +20,7 @@ pub(super) const END: &[u8] = &[0xff];
 
 pub(super) const MARK: &[u8] = b"\xffmark";
 
-/// The key in the tree for `key`.
+/// Returns the tree key for `key`.
 pub(super) fn stored(key: &[u8]) -> Cow<'_, [u8]> {
     assert!(key.first().is_some_and(|&b| b < 0xff), "no table key is empty or starts with 0xff");
     if key.len() <= KEY_MAX {
@@ -31,7 +30,7 @@ pub(super) fn stored(key: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned([&key[..KEY_MAX], &hash].concat())
 }
 
-/// The value in the tree for `key` and `value`.
+/// Returns the tree value for `key` and `value`.
 pub(super) fn stored_value<'a>(key: &[u8], value: &'a [u8]) -> Cow<'a, [u8]> {
     if key.len() <= KEY_MAX {
         return Cow::Borrowed(value);
@@ -40,7 +39,7 @@ pub(super) fn stored_value<'a>(key: &[u8], value: &'a [u8]) -> Cow<'a, [u8]> {
     Cow::Owned([&len.to_le_bytes(), key, value].concat())
 }
 
-/// The key and value that a pair of the tree stands for; none if it is malformed.
+/// Returns the table key and value of a stored pair; `None` if it is malformed.
 pub(super) fn decode<'a>(stored: &'a [u8], value: &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
     if stored.len() <= KEY_MAX {
         return Some((stored, value));
@@ -49,12 +48,12 @@ pub(super) fn decode<'a>(stored: &'a [u8], value: &'a [u8]) -> Option<(&'a [u8],
     rest.split_at_checked(u32::from_le_bytes(*len) as usize)
 }
 
-/// The first KEY_MAX bytes of a long key, shared by its whole group.
+/// Returns the prefix that a long key shares with its group.
 pub(super) fn group(stored: &[u8]) -> Option<&[u8]> {
     (stored.len() > KEY_MAX).then(|| &stored[..KEY_MAX])
 }
 
-/// The least key above every key that starts with `prefix`.
+/// Returns the least key above every key that starts with `prefix`.
 pub(super) fn after_prefix(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while end.pop_if(|last| *last == 0xff).is_some() {}

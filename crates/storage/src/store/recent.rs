@@ -1,8 +1,8 @@
-//! What was written to a tree and is not in a table file yet: sorted runs of pairs in memory.
+//! The memtable: a tree's unpersisted writes, as sorted runs in memory.
 //!
-//! A flush becomes one run, which never changes, so snapshots share it. Many small flushes are
-//! merged as they come: see [`RUNS_MAX`]. Keys and values lie packed in chunks of [`CHUNK_BYTES`]
-//! and not each in an allocation of its own.
+//! Each flush becomes an immutable run that snapshots share. Small runs are merged as they
+//! accumulate: see [`RUNS_MAX`]. Keys and values are packed into chunks of [`CHUNK_BYTES`] instead
+//! of being allocated individually.
 
 use super::keys;
 use byteview::ByteView;
@@ -11,15 +11,15 @@ use quorate_data::table::TableOp;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Runs beyond which neighbours of similar size are merged. Every read looks through all.
+/// Above this many runs, neighbours of similar size are merged. Every read searches all runs.
 const RUNS_MAX: usize = if cfg!(test) { 2 } else { 8 };
-/// Small enough to be copied twice while the processor's cache holds it, and too large to share the
-/// allocator's pages with memory that stays.
+/// Small enough to stay in the CPU cache while it is copied twice, and too large to share allocator
+/// pages with long-lived data.
 const CHUNK_BYTES: usize = if cfg!(test) { 32 << 10 } else { 128 << 10 };
 /// Longer values have an allocation of their own.
 const PACKED_MAX: usize = 4 << 10;
 
-/// Pairs in the order of their keys, each key once.
+/// Pairs sorted by key, without duplicates.
 type Run = Arc<Vec<InternalValue>>;
 
 /// The runs, oldest first.
@@ -34,12 +34,12 @@ impl Recent {
         self.runs.is_empty()
     }
 
-    /// The memory that the pairs take, about.
+    /// Returns the approximate memory use.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Adds pairs that hide all earlier pairs of the same keys.
+    /// Adds a run, which shadows earlier pairs with the same keys.
     pub(super) fn push(&mut self, batch: Batch) {
         let (pairs, bytes) = batch.finish();
         if pairs.is_empty() {
@@ -50,8 +50,8 @@ impl Recent {
         if self.runs.len() <= RUNS_MAX {
             return;
         }
-        // A run takes part when what is merged with it is at least half as long, so each pair is
-        // merged only a logarithmic number of times.
+        // A run is merged only with at least half as many pairs, so each pair is merged a
+        // logarithmic number of times.
         let (mut first, mut len) = (self.runs.len(), 0);
         while first > 0 && (len == 0 || self.runs[first - 1].len() <= 2 * len) {
             first -= 1;
@@ -65,7 +65,7 @@ impl Recent {
         }
     }
 
-    /// The newest pair or tombstone of a key of the tree.
+    /// Returns the newest pair or tombstone for a tree key.
     pub(super) fn get(&self, key: &[u8]) -> Option<&InternalValue> {
         self.runs.iter().rev().find_map(|run| {
             let at = run.binary_search_by(|pair| (*pair.key.user_key).cmp(key)).ok()?;
@@ -73,21 +73,21 @@ impl Recent {
         })
     }
 
-    /// The newest pairs and tombstones of a range of keys, in key order.
+    /// Returns the newest pairs and tombstones in a key range, in key order.
     pub(super) fn range(&self, from: &[u8], to: Bound<&[u8]>) -> Merged<'_> {
         Merged::new(&self.runs, from, to)
     }
 }
 
-/// What is left of a run, with the head of its first key for quick comparisons.
+/// The rest of a run, with the [`head`] of its first key for quick comparisons.
 struct Cursor<'a> {
     head: u64,
     rest: &'a [InternalValue],
 }
 
-/// The pairs of several runs in key order; of equal keys the one of the newest run.
+/// Merges runs in key order. For equal keys the newest run wins.
 pub(super) struct Merged<'a> {
-    /// None is at its end. Newest first.
+    /// The non-empty cursors, newest first.
     cursors: Vec<Cursor<'a>>,
 }
 
@@ -106,7 +106,7 @@ impl<'a> Merged<'a> {
         Self { cursors: runs.iter().rev().filter_map(cursor).collect() }
     }
 
-    /// The position of the cursor that is to be read next.
+    /// Returns the position of the cursor with the least key.
     fn least(&self) -> Option<usize> {
         let (first, others) = self.cursors.split_first()?;
         let (mut at, mut least) = (0, first);
@@ -120,7 +120,7 @@ impl<'a> Merged<'a> {
         Some(at)
     }
 
-    /// Moves a cursor on; true if it remains.
+    /// Advances a cursor. Returns false if it was exhausted and removed.
     fn advance(&mut self, at: usize) -> bool {
         let cursor = &mut self.cursors[at];
         cursor.rest = &cursor.rest[1..];
@@ -133,7 +133,7 @@ impl<'a> Merged<'a> {
         remains
     }
 
-    /// The next pair, which stays.
+    /// Returns the next pair without consuming it.
     pub(super) fn peek(&self) -> Option<&'a InternalValue> {
         self.least().map(|at| &self.cursors[at].rest[0])
     }
@@ -158,7 +158,7 @@ impl<'a> Iterator for Merged<'a> {
     }
 }
 
-/// The pairs of one flush, with its sequence number, on their way into a run.
+/// Builds a run from the pairs of one flush.
 pub(super) struct Batch {
     seqno: SeqNo,
     chunk: Vec<u8>,
@@ -186,10 +186,10 @@ impl Batch {
         Self { seqno, chunk, packed: Vec::new(), pairs: Vec::new(), bytes: 0 }
     }
 
-    /// Adds puts and deletes of keys of the table. Prefixes are not for it.
+    /// Adds puts and deletes of table keys. `ops` must not contain a `DeletePrefix`.
     pub(super) fn add_ops(&mut self, mut ops: Vec<TableOp>) {
-        // In key order, so that sorting in the end finds little to do: sorting heads and positions
-        // is much cheaper than sorting pairs.
+        // Presort, so that the final sort has little to do: sorting heads and positions is much
+        // cheaper than sorting pairs.
         let count = u32::try_from(ops.len()).expect("a flush has less than 4 G operations");
         let mut order: Vec<(u64, u32)> =
             ops.iter().zip(0..count).map(|(op, i)| (head(op_key(op)), i)).collect();
@@ -213,7 +213,7 @@ impl Batch {
         }
     }
 
-    /// Adds a pair of the tree.
+    /// Adds a pair under a tree key.
     pub(super) fn put(&mut self, stored: &[u8], value: &[u8]) {
         if value.len() > PACKED_MAX {
             self.bytes += value.len() as u64;
@@ -228,7 +228,7 @@ impl Batch {
         }
     }
 
-    /// Adds a tombstone of the tree.
+    /// Adds a tombstone for a tree key.
     pub(super) fn delete(&mut self, stored: &[u8]) {
         self.pack(stored, Value::Tombstone);
     }
@@ -239,7 +239,7 @@ impl Batch {
         self.end_chunk(CHUNK_BYTES);
     }
 
-    /// Turns what is packed into pairs if it has so many bytes.
+    /// Converts the chunk into pairs if it has at least `bytes_min` bytes.
     fn end_chunk(&mut self, bytes_min: usize) {
         if self.chunk.len() < bytes_min {
             return;
@@ -262,11 +262,11 @@ impl Batch {
         }
     }
 
-    /// The pairs in key order, and the memory they take.
+    /// Returns the pairs in key order, and their memory use.
     fn finish(mut self) -> (Vec<InternalValue>, u64) {
         self.end_chunk(0);
         if !self.pairs.is_sorted_by(|a, b| key_of(a) < key_of(b)) {
-            // What is set and removed is set.
+            // A put wins over a delete of the same key.
             self.pairs.sort_by(|a, b| {
                 key_of(a).cmp(key_of(b)).then_with(|| a.is_tombstone().cmp(&b.is_tombstone()))
             });
@@ -288,7 +288,7 @@ fn op_key(op: &TableOp) -> &[u8] {
     }
 }
 
-/// The first eight bytes: keys whose heads differ compare as their heads do.
+/// Returns a key's first eight bytes. Keys with different heads compare as their heads do.
 fn head(key: &[u8]) -> u64 {
     match key.first_chunk() {
         Some(head) => u64::from_be_bytes(*head),

@@ -1,13 +1,12 @@
 //! One shard's tree: its generations, and the steps that change it.
 //!
-//! # A persist or a compaction without room
+//! # Persisting or compacting on a full disk
 //!
-//! `lsm-tree` writes new tables first, then a manifest `v<n>`, and last switches
-//! `current` to it; only then does it go on with the new state. If it runs out of room before the
-//! switch, the old state stands in memory and on disk, and the next manifest overwrites the
-//! unfinished one, so the tree is as sound as before. The unfinished tables stay until the tree is
-//! opened, so they are removed here. Whether `current` was switched is read from the file: if it
-//! was, memory and disk disagree, and the shard stops.
+//! `lsm-tree` writes new tables, then a manifest `v<n>`, then switches `current` to it, and only
+//! then uses the new state. If the disk fills before the switch, the old state is intact in memory
+//! and on disk, and the next manifest overwrites the unfinished one. The unfinished tables would
+//! stay until the tree is reopened, so they are removed here. If the file `current` shows that the
+//! switch did happen, memory and disk disagree, and the shard stops.
 
 use super::error::READ;
 use super::gone::{self, Gone};
@@ -29,23 +28,21 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
-/// Overlapping runs at which `maintain` merges the youngest level. Every read looks through all.
+/// Overlapping runs at which `maintain` merges level 0. Every read searches all runs.
 pub(super) const RUNS_MERGE: usize = if cfg!(test) { 4 } else { 16 };
-/// Runs at which `persist` compacts by itself before it adds one. The manifest counts at most 255.
-/// At the bound: a persist compacts first, if there is room; without room it waits, and the disk
-/// counts as full.
+/// Level-0 runs of a shard (soft limit).
+/// At the bound: a persist compacts first, if there is disk space.
 const RUNS_MAX: usize = if cfg!(test) { 6 } else { 48 };
-/// Runs at which a persist must wait for a compaction; below, it may go on without one.
-/// At the bound: a persist compacts first, if there is room; without room it waits, and the disk
-/// counts as full.
+/// Level-0 runs of a shard that has no disk space to compact.
+/// At the bound: a persist waits, and the disk counts as full.
 const RUNS_STUCK: usize = if cfg!(test) { 12 } else { 200 };
-/// What the manifest can count; beyond it tables would be lost.
+/// The hard limit on runs. The manifest counts at most 255; beyond that tables would be lost.
 const RUNS_LIMIT: usize = 250;
-/// Bytes of a table file of the oldest level.
+/// The target size of a table file in the last level.
 const TABLE_BYTES: u64 = if cfg!(test) { 2 << 10 } else { 64 << 20 };
-/// With less free than this on the disk, what takes room in vain is compacted early.
+/// Below this much free disk space, garbage is compacted early.
 const SHORT_BYTES: u64 = if cfg!(test) { 48 << 20 } else { 128 << 20 };
-/// Then one part in so many that may come back is worth a compaction.
+/// An early compaction must be likely to reclaim 1/`WASTE_PART` of the tree.
 const WASTE_PART: u64 = 4;
 /// Unpersisted bytes at which `maintain` adds no more tombstones.
 const TOMBSTONE_BYTES_MAX: u64 = 16 << 20;
@@ -56,37 +53,37 @@ pub(super) struct Generation {
     pub(super) dir: PathBuf,
     pub(super) tree: Tree,
     seqno: SequenceNumberCounter,
-    /// Held by the one compaction under way.
+    /// Held during a compaction.
     compacting: Mutex<()>,
-    /// The last level has a file that cannot be read, so it stays as it is.
+    /// The last level has an unreadable file, so it is not compacted.
     is_base_damaged: AtomicBool,
-    /// The same for another level: all stay as they are.
+    /// Another level has an unreadable file, so no level is compacted.
     is_rest_damaged: AtomicBool,
-    /// A compaction wrote more than what was removed let expect.
+    /// A compaction ran out of space, so size estimates no longer subtract deleted pairs.
     was_misjudged: AtomicBool,
 }
 
-/// What a compaction is going to do.
+/// A planned compaction.
 #[derive(Clone, Copy)]
 struct Plan {
     merge: Merge,
-    /// What it writes at most, as far as can be told.
+    /// An estimated upper bound on its output.
     bytes: u64,
 }
 
 #[derive(Clone, Copy)]
 enum Merge {
-    /// Level 0 becomes this one.
+    /// Merges level 0 into this level.
     Youngest { into: u8 },
-    /// Everything becomes the last level.
+    /// Merges all levels into the last.
     All,
-    /// Everything but the last level becomes this one, the last but one.
+    /// Merges all levels but the last into the second to last.
     AllButBase { into: u8 },
 }
 
 impl Plan {
-    /// What must be free when it begins. The files of merged tables are no larger than those they
-    /// were merged from, but for their ends.
+    /// Returns the free space required. The output is no larger than the input, apart from per-file
+    /// overhead.
     fn needed_bytes(self) -> u64 {
         self.bytes + self.bytes / 16 + COMPACT_RESERVE_BYTES
     }
@@ -117,22 +114,22 @@ impl Generation {
         }))
     }
 
-    /// Above the number of every completed write.
+    /// Returns a sequence number above that of every completed write.
     pub(super) fn next_seqno(&self) -> SeqNo {
         self.seqno.get()
     }
 
-    /// One step of compaction; true if it changed anything, which it does not beside another
-    /// thread's. Pairs at or above `watermark` keep their sequence numbers.
+    /// Runs one compaction, unless another thread is compacting. Returns whether the tree changed.
+    /// Pairs at or above `watermark` keep their sequence numbers.
     ///
     /// Level 0 collects the runs of persists, the last level is the base, and each level between
-    /// holds at most one run: what level 0 once was. The base is merged only with about as much as
-    /// it holds, or when no level is free. So every pair is rewritten few times, and what is
-    /// overwritten or removed takes no more room than what is not, and the young runs. A base that
-    /// cannot be read is left alone, and the others are merged above it.
+    /// holds at most one run, merged from level 0. The base is rewritten only when the levels above
+    /// match its size, or no level is free. This keeps write amplification low and bounds garbage
+    /// by the live data plus the young runs. An unreadable base is left alone, and the other levels
+    /// are merged above it.
     fn compact(&self, watermark: SeqNo) -> Result<bool, CompactError> {
-        // What is chosen must still hold when it is done: merging level 0 past an occupied level
-        // would bring back old values.
+        // The plan must stay valid while it runs: merging level 0 past an occupied level would
+        // resurrect old values.
         let Ok(_compacting) = self.compacting.try_lock() else { return Ok(false) };
         let fail = |e| StoreError::tree("compact", &self.dir, e);
         let Some(plan) = self.plan() else { return Ok(false) };
@@ -142,7 +139,7 @@ impl Generation {
         let done = match plan.merge {
             Merge::All => self.tree.major_compact(TABLE_BYTES, watermark),
             Merge::Youngest { into } => pull(0, into).map(drop),
-            // The oldest first: no level is passed that has something.
+            // Oldest first, so that no occupied level is skipped.
             Merge::AllButBase { into } => (0..into)
                 .rev()
                 .filter(|from| version.level(usize::from(*from)).is_some_and(|l| !l.is_empty()))
@@ -154,7 +151,7 @@ impl Generation {
                 return Err(CompactError::Full { files, plan });
             }
             Err(error) => {
-                // The disk may as well have refused to write.
+                // The error may come from a read or a write; find out which.
                 let is_unreadable = self.look_for_damage();
                 return Err(match fail(error) {
                     error @ StoreError::Damaged { .. } => CompactError::Damaged { files, error },
@@ -172,13 +169,13 @@ impl Generation {
         Ok(self.tree.current_version().id() != version.id())
     }
 
-    /// Reads everything after a compaction that failed: whether some of it cannot be read.
+    /// Scans all tables after a failed compaction. Returns whether any is unreadable.
     fn look_for_damage(&self) -> bool {
-        // The machine may lack something else, as file descriptors.
+        // Other errors, such as running out of file descriptors, are not corruption.
         let says_so =
             |error| matches!(StoreError::tree(READ, &self.dir, error), StoreError::Damaged { .. });
         let is_damaged = |table: &lsm_tree::Table| match table.scan() {
-            // It would repeat the first error for ever.
+            // Stop at the first error, which the iterator would repeat forever.
             Ok(mut pairs) => pairs.find_map(Result::err).is_some_and(says_so),
             Err(error) => says_so(error),
         };
@@ -194,12 +191,12 @@ impl Generation {
         self.is_damaged()
     }
 
-    /// Some of it was found not to be readable.
+    /// Whether an unreadable table has been found.
     fn is_damaged(&self) -> bool {
         self.is_base_damaged.load(Ordering::Relaxed) || self.is_rest_damaged.load(Ordering::Relaxed)
     }
 
-    /// What [`Generation::compact`] would do now.
+    /// Returns the compaction that [`Generation::compact`] would run now.
     fn plan(&self) -> Option<Plan> {
         if self.is_rest_damaged.load(Ordering::Relaxed) {
             return None;
@@ -216,7 +213,7 @@ impl Generation {
         let is_base_damaged = self.is_base_damaged.load(Ordering::Relaxed);
         let number = |level| u8::try_from(level).expect("a tree has few levels");
         let (merge, bytes) = if is_base_damaged && free == 0 {
-            // Each level in turn, while the files of before are still there.
+            // The levels are merged one by one while the earlier files still exist.
             (Merge::AllButBase { into: number(above.len() - 1) }, 3 * above.iter().sum::<u64>())
         } else if !is_base_damaged && (free == 0 || above.iter().sum::<u64>() >= *base) {
             (Merge::All, sizes.iter().sum())
@@ -226,8 +223,8 @@ impl Generation {
         Some(Plan { merge, bytes })
     }
 
-    /// What was removed or replaced takes room until everything is merged. Where the disk has little left,
-    /// that is worth it as soon as a good part comes back.
+    /// Plans a full compaction if disk space is low and enough of the tree is garbage, which only a
+    /// full compaction reclaims.
     fn plan_for_room(&self) -> Option<Plan> {
         let is_short = files::free_bytes(&self.dir).is_ok_and(|free| free < SHORT_BYTES);
         if !is_short || self.is_base_damaged.load(Ordering::Relaxed) {
@@ -245,16 +242,15 @@ impl Generation {
         if above == 0 || above < base / WASTE_PART && removed < pairs / WASTE_PART {
             return None;
         }
-        // Most pairs of a tree are about as long as the others.
+        // Assume that all pairs have about the same size.
         let is_known = !self.was_misjudged.load(Ordering::Relaxed);
         let gone = if is_known { removed.min(pairs) } else { 0 };
         let left = u128::from(bytes) * u128::from(pairs - gone) / u128::from(pairs.max(1));
         Some(Plan { merge: Merge::All, bytes: left as u64 })
     }
 
-    /// After a compaction that failed: if there was no room for it, or it met damage, takes away what
-    /// it left.
-    /// Nothing may be written to the tree meanwhile.
+    /// Removes the partial output of a compaction that hit a full disk or corruption. The tree must
+    /// not be written meanwhile.
     fn after(&self, error: CompactError) -> StoreError {
         match error {
             CompactError::Other(error) => error,
@@ -263,7 +259,7 @@ impl Generation {
         }
     }
 
-    /// The error, once nothing is left of the compaction; or one that ends the node.
+    /// Rolls back a compaction. Returns `error`, or a fatal error if the rollback fails.
     fn taken_back(&self, files: &BTreeSet<u64>, error: StoreError) -> StoreError {
         match self.take_back(files) {
             Ok(true) => error,
@@ -280,8 +276,8 @@ impl Generation {
         StoreError::Full { path: self.dir.clone(), needed_bytes: plan.needed_bytes() }
     }
 
-    /// Removes the tables that came after `files` and that the tree does not know. False if the
-    /// manifest that counts is not the tree's.
+    /// Removes the tables that are neither in `files` nor in the tree. Returns false if the current
+    /// manifest on disk is not the tree's.
     fn take_back(&self, files: &BTreeSet<u64>) -> Result<bool, StoreError> {
         let version = self.tree.current_version();
         if files::current_version(&self.dir)? != version.id() {
@@ -296,17 +292,17 @@ impl Generation {
         Ok(true)
     }
 
-    /// Removes its files; nobody reads it any more.
+    /// Removes the files of a generation that has no readers.
     fn remove(&self, descriptors: &DescriptorTable) -> Result<(), StoreError> {
         files::remove_dir(&self.dir)?;
-        // A file that is open keeps its room on the disk.
+        // A deleted file uses disk space until it is closed.
         for table in self.tree.current_version().iter_tables() {
             descriptors.remove_for_table(&(self.tree.id(), table.id()).into());
         }
         Ok(())
     }
 
-    /// Makes what `recent` holds a durable run of the tree.
+    /// Writes `recent` as a durable run of the tree.
     fn add(&self, recent: &Recent) -> lsm_tree::Result<()> {
         let pairs = recent.range(b"", Bound::Unbounded).cloned().map(Ok);
         if let Some((tables, blobs)) = self.tree.flush_to_tables(pairs)? {
@@ -318,12 +314,12 @@ impl Generation {
 
 /// Why a compaction failed.
 enum CompactError {
-    /// There was no room. These were the files before.
+    /// The disk is full. `files` lists the tables from before the compaction.
     Full {
         files: BTreeSet<u64>,
         plan: Plan,
     },
-    /// What was to be compacted cannot be read.
+    /// An input table is unreadable.
     Damaged {
         files: BTreeSet<u64>,
         error: StoreError,
@@ -337,7 +333,7 @@ impl From<StoreError> for CompactError {
     }
 }
 
-/// A shard on disk, or the place for one.
+/// A shard, which may not exist on disk yet.
 pub(super) struct Shard {
     id: ShardId,
     dir: PathBuf,
@@ -347,43 +343,44 @@ pub(super) struct Shard {
     writer: Mutex<Writer>,
 }
 
-/// What only the writing side knows.
+/// The state that only the writer uses.
 struct Writer {
     /// Receives the writes; none until the first.
     live: Option<Arc<Generation>>,
-    /// Made ahead, to become `live`.
+    /// Created in advance, to become `live`.
     next: Option<Arc<Generation>>,
     /// The generation that the pointer file names.
     pointed: Option<u64>,
-    /// Contained in `live`, durable or not.
+    /// The checkpoint of `live`, durable or not.
     written: Checkpoint,
     durable: Checkpoint,
     next_generation: u64,
-    /// Of `live`: what it does not have on disk.
+    /// The unpersisted writes of `live`.
     recent: Recent,
-    /// Of `live`.
+    /// The range tombstones of `live`.
     gone: Gone,
-    /// Below it, no pair that the oldest of `gone` removed is left.
+    /// The oldest range tombstone has been converted to point tombstones up to this key.
     gone_until: Vec<u8>,
-    /// Cleared away, but still what the pointer names.
+    /// A cleared generation that the pointer file still names.
     superseded: Option<Arc<Generation>>,
     /// To be removed from disk when no reader holds them.
     retired: Vec<Arc<Generation>>,
-    /// Replaced snapshots: kept until no reader holds them, so that it is never a reader that
-    /// lets go of the last reference to a deleted file and has to remove it.
+    /// Replaced snapshots, kept until no reader holds them. Otherwise a reader could drop the last
+    /// reference to an obsolete file and block on deleting it.
     replaced: Vec<Arc<Snapshot>>,
     failed: Option<String>,
 }
 
 impl Writer {
-    /// Pairs below it are older than every removal, present and future.
+    /// Returns a sequence number below which pairs predate every present and future range
+    /// tombstone.
     fn watermark(&self, live: &Generation) -> SeqNo {
         self.gone.watermark().min(live.next_seqno())
     }
 }
 
 impl Shard {
-    /// A shard that has nothing on disk.
+    /// Creates a shard that has nothing on disk.
     pub(super) fn empty(id: ShardId, dir: PathBuf, shared: Arc<Shared>) -> Self {
         let writer = Writer {
             live: None,
@@ -410,7 +407,7 @@ impl Shard {
         }
     }
 
-    /// Opens what `dir` holds; none if no persist ever completed in it.
+    /// Opens the shard in `dir`. Returns `None` if no persist ever completed there.
     pub(super) fn open(
         id: ShardId,
         dir: PathBuf,
@@ -427,10 +424,10 @@ impl Shard {
             }
         }
         let tree_dir = dir.join(number.to_string());
-        // A crash may have come between a change of a name and its sync; what is removed now depends on
-        // the names that are seen.
+        // A crash may have left a rename unsynced. Opening deletes files based on the names it
+        // sees, so make those durable first.
         files::sync_dir(&tree_dir)?;
-        // `lsm-tree` would take an absent manifest for a new tree.
+        // `lsm-tree` would treat a missing manifest as a new tree.
         files::check_tree(&tree_dir)?;
         let generation = Generation::open(number, tree_dir, &shared)?;
         let (recent, gone) = (Recent::default(), Gone::default());
@@ -439,8 +436,8 @@ impl Shard {
             return Err(StoreError::damaged(&generation.dir, "it holds no mark"));
         };
         let gone = found.stored_gone()?;
-        // What is written from now on is newer than any removal, though compactions zeroed the
-        // sequence numbers that said so.
+        // New writes must be newer than every range tombstone, even if compactions have zeroed the
+        // tree's sequence numbers.
         generation.seqno.fetch_max(gone.newest() + 1);
         let shard = Self::empty(id, dir, shared);
         {
@@ -465,7 +462,7 @@ impl Shard {
         self.unpersisted.load(Ordering::Relaxed)
     }
 
-    /// Makes `flush` visible, whole.
+    /// Makes `flush` visible atomically.
     pub(super) fn write(&self, flush: Flush) -> Result<(), StoreError> {
         assert_eq!(flush.shard, self.id, "a flush went to the wrong shard");
         let mut writer = self.writer();
@@ -522,7 +519,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Makes the next generation, unless it is there.
+    /// Creates the next generation, unless it exists.
     fn create_next(&self, writer: &mut Writer) -> Result<(), StoreError> {
         if writer.next.is_some() {
             return Ok(());
@@ -530,14 +527,14 @@ impl Shard {
         let number = writer.next_generation;
         files::create_dir(&self.dir)?;
         let dir = self.dir.join(number.to_string());
-        // A leftover of a generation that never counted.
+        // Remove any leftover of a generation that never became current.
         files::remove_dir(&dir)?;
         writer.next = Some(Generation::open(number, dir, &self.shared)?);
         writer.next_generation += 1;
         Ok(())
     }
 
-    /// Makes everything written durable, mark included.
+    /// Makes all writes durable, including the checkpoint.
     pub(super) fn persist(&self) -> Result<Checkpoint, StoreError> {
         let mut writer = self.writer();
         self.check(&writer)?;
@@ -551,7 +548,7 @@ impl Shard {
         if !writer.recent.is_empty() {
             self.write_recent(writer, &live)?;
         }
-        // What came before it may have found no room for the pointer.
+        // Check even without new data: an earlier persist may have had no space for the pointer.
         if writer.pointed != Some(live.number) {
             files::write_pointer(&self.dir, live.number)?;
             writer.pointed = Some(live.number);
@@ -561,9 +558,9 @@ impl Shard {
         Ok(())
     }
 
-    /// Makes what is in memory only a durable run of the tree.
+    /// Writes the unpersisted data as a durable run of the tree.
     fn write_recent(&self, writer: &mut Writer, live: &Generation) -> Result<(), StoreError> {
-        // Unless another thread compacts, or there is no room, this leaves few runs.
+        // This leaves few runs, unless another thread is compacting or the disk is full.
         while live.tree.l0_run_count() >= RUNS_MAX
             && let Some(plan) = live.plan()
         {
@@ -572,7 +569,7 @@ impl Shard {
             }
             match live.compact(writer.watermark(live)).map_err(|error| live.after(error)) {
                 Ok(true) => {}
-                // What cannot be read does not keep what is new from being written.
+                // An unreadable table must not block new writes.
                 Ok(false) | Err(StoreError::Full { .. } | StoreError::Damaged { .. }) => break,
                 Err(error) => return Err(error),
             }
@@ -587,8 +584,7 @@ impl Shard {
         let files = files::table_files(&live.dir)?;
         match live.add(&writer.recent) {
             Err(error) if StoreError::is_out_of_room(&error) => {
-                // What another thread's compaction wrote is told from what is left over once it
-                // has ended.
+                // Wait for a concurrent compaction, whose output would look like leftovers.
                 let _compacting = live.compacting.lock().expect("no holder of this lock panics");
                 return Err(match live.take_back(&files)? {
                     true => {
@@ -613,7 +609,7 @@ impl Shard {
         let (live, watermark) = {
             let mut writer = self.writer();
             self.check(&writer)?;
-            // What is removed and cannot be read stays hidden, and is no reason to compact nothing.
+            // Unreadable pairs stay hidden by their range tombstone and must not block compaction.
             let buries = match self.bury(&mut writer) {
                 Err(StoreError::Damaged { .. }) => {
                     writer.gone.postpone_oldest();
@@ -629,11 +625,11 @@ impl Shard {
             let watermark = writer.watermark(&live);
             (live, watermark)
         };
-        // Without the lock: writes and persists go on.
+        // Compact without the lock, so that writes and persists continue.
         let result = live.compact(watermark);
         let mut writer = self.writer();
         let changed = match result.map_err(|error| live.after(error)) {
-            // What was damaged before does not forbid writing.
+            // Existing corruption does not make the shard read-only.
             Err(error @ StoreError::Damaged { .. }) => return Err(error),
             other => self.remember(&mut writer, other)?,
         };
@@ -657,8 +653,8 @@ impl Shard {
         if sweeps || buries { 0 } else { live.plan().map_or(0, Plan::needed_bytes) }
     }
 
-    /// Writes tombstones for some pairs of the oldest removed prefix; true if there was one and
-    /// memory allows. Changes nothing that a reader sees.
+    /// Converts part of the oldest range tombstone to point tombstones, invisibly to readers.
+    /// Returns false if there is none or memory is short.
     fn bury(&self, writer: &mut Writer) -> Result<bool, StoreError> {
         let Some((prefix, removed_at)) = writer.gone.oldest() else { return Ok(false) };
         let Some(live) = writer.live.clone() else { return Ok(false) };
@@ -673,7 +669,7 @@ impl Shard {
         let (mut buried, mut passed, mut reached) = (0, 0, None);
         all.walk(&from, Some(&end), &mut |pair, key, value| {
             let is_full = buried >= gone::KEYS_MAX || passed >= gone::PASSED_MAX;
-            // A group of long keys has no order to resume in, so it is done as a whole.
+            // A group of long keys is unordered, so the walk cannot stop inside one.
             if is_full && keys::group(&pair.key.user_key).is_none() {
                 reached = Some(key.to_vec());
                 return false;
@@ -699,7 +695,7 @@ impl Shard {
     /// Removes everything; durable on return.
     pub(super) fn drop_contents(&self) -> Result<(), StoreError> {
         let mut writer = self.writer();
-        // Also allowed after a failure: nothing of it is kept.
+        // Allowed after a failure too, since no data is kept.
         files::remove_pointer(&self.dir)?;
         writer.failed = None;
         writer.pointed = None;
@@ -710,7 +706,7 @@ impl Shard {
         writer.retired.extend(live.into_iter().chain(superseded));
         self.publish(&mut writer);
         match sweep(&mut writer, &self.shared.descriptors) {
-            // What is left goes later.
+            // The remaining files are removed later.
             Err(StoreError::Full { .. }) => Ok(()),
             done => done.map(|_| ()),
         }
@@ -752,7 +748,7 @@ impl Shard {
         result
     }
 
-    /// Shows readers what is written now.
+    /// Publishes a snapshot of the current state to readers.
     fn publish(&self, writer: &mut Writer) {
         let (recent, gone) = (writer.recent.clone(), writer.gone.clone());
         self.unpersisted.store(recent.bytes(), Ordering::Relaxed);
@@ -767,8 +763,8 @@ impl Shard {
     }
 }
 
-/// Removes the pairs that `before` shows under `prefix`: a few one by one, the rest by a record, and so
-/// what cannot be read.
+/// Deletes the pairs of `before` under `prefix`: the first few with point tombstones, the rest and
+/// any unreadable ones with a range tombstone.
 fn delete_prefix(
     before: &Snapshot,
     batch: &mut Batch,
@@ -796,7 +792,7 @@ fn delete_prefix(
     Ok(())
 }
 
-/// Removes the directories of retired generations that nobody reads; true if there were any.
+/// Removes retired generations that have no readers. Returns whether there were any.
 fn sweep(writer: &mut Writer, descriptors: &DescriptorTable) -> Result<bool, StoreError> {
     writer.replaced.retain(|old| Arc::strong_count(old) > 1);
     let is_unread = |generation: &Arc<Generation>| Arc::strong_count(generation) == 1;

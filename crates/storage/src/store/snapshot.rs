@@ -1,10 +1,10 @@
-//! What readers see: the tree as it stood after one completed flush.
+//! Read snapshots: the tree as of one completed flush.
 //!
-//! A snapshot owns the runs in memory and the list of table files it was taken with, so neither a
-//! compaction nor a persist can change or block what it reads; `lsm-tree` deletes a file only
-//! when the last list that names it is gone. It uses the parts of `lsm-tree` that its public API
-//! hides, since `Tree::get` waits while a manifest is synced; the crate's version is pinned.
-//! The memtable of `lsm-tree` is always empty: see `recent`.
+//! A snapshot owns its in-memory runs and its list of table files, so neither a compaction nor a
+//! persist can change or block its reads; `lsm-tree` deletes a file only when no list names it.
+//! Reads use hidden parts of `lsm-tree`'s API, because `Tree::get` blocks while a manifest is
+//! synced; the crate's version is pinned for that reason. `lsm-tree`'s own memtable is always
+//! empty: see `recent`.
 
 use super::StoreError;
 use super::error::READ;
@@ -27,21 +27,21 @@ type Below = dyn Fn(&[u8], &[u8]) -> u64 + Send + Sync;
 type Pair = lsm_tree::Result<InternalValue>;
 type Range = dyn Fn(&[u8], Bound<&[u8]>) -> Box<dyn Iterator<Item = Pair>> + Send + Sync;
 
-/// Called with the pair of the tree, and the key and value it stands for, no value if it was removed;
-/// returning false ends the walk.
+/// Receives the stored pair and its decoded key and value (`None` if deleted). Returning false ends
+/// the walk.
 type VisitStored<'a> = dyn FnMut(&InternalValue, &[u8], Option<&[u8]>) -> bool + 'a;
-/// Keys longer than the tree takes, with their values.
+/// Long keys with a common stored prefix, and their values.
 type Group = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// What the files of a snapshot amount to.
+/// Statistics of a snapshot's files.
 pub(super) struct Figures {
     pub(super) tables: usize,
     pub(super) bytes: u64,
-    /// Files or groups of files without overlap: how many places a read may have to look.
+    /// The number of sorted runs, each of which a read may have to search.
     pub(super) runs: usize,
 }
 
-/// A shard's contents and mark as of one flush.
+/// A shard's contents and checkpoint as of one flush.
 pub(super) struct Snapshot {
     pub(super) mark: Checkpoint,
     view: Option<View>,
@@ -67,7 +67,8 @@ impl Snapshot {
         Self { mark: Checkpoint::default(), view: None }
     }
 
-    /// Takes what `generation` holds now, except what `gone` hides. No flush may be under way.
+    /// Takes a snapshot of `generation`, without the pairs that `gone` covers. No flush may be in
+    /// progress.
     pub(super) fn take(
         generation: &Arc<Generation>,
         recent: Recent,
@@ -90,13 +91,13 @@ impl Snapshot {
             return Ok(None);
         }
         match keys::decode(&stored, &pair.value) {
-            // Another long key with the same hash would be here; it is not ours.
+            // Compare the full key, in case two long keys have the same hash.
             Some((full, value)) => Ok((full == key).then(|| value.to_vec())),
             None => Err(view.malformed()),
         }
     }
 
-    /// The mark record in the tree; none if there is none.
+    /// Reads the tree's checkpoint record, if any.
     pub(super) fn stored_checkpoint(&self) -> Result<Option<Checkpoint>, StoreError> {
         let Some(view) = &self.view else { return Ok(None) };
         match view.pair(keys::MARK)? {
@@ -107,7 +108,7 @@ impl Snapshot {
         }
     }
 
-    /// The removed prefixes recorded in the tree.
+    /// Reads the tree's range tombstones.
     pub(super) fn stored_gone(&self) -> Result<Gone, StoreError> {
         let mut records = Vec::new();
         let Some(view) = &self.view else { return Ok(Gone::default()) };
@@ -125,8 +126,7 @@ impl Snapshot {
         Ok(gone)
     }
 
-    /// Every key with `from ≤ key`, and `key < to` where given, in order. Long ones that were removed
-    /// are left out.
+    /// Visits the keys in `from..to` in order, omitting deleted long keys.
     pub(super) fn scan(
         &self,
         from: &[u8],
@@ -157,7 +157,7 @@ impl Snapshot {
         Ok(())
     }
 
-    /// Like `scan`, with the pairs of the tree added and long keys of a group in any order.
+    /// Like `scan`, but also passes the stored pairs, and does not sort groups of long keys.
     pub(super) fn walk(
         &self,
         from: &[u8],
@@ -197,7 +197,7 @@ impl Snapshot {
 }
 
 impl View {
-    /// Reads through the parts that make up the tree now, as of `seqno`.
+    /// Captures the tree's current files, for reading as of `seqno`.
     fn capture(generation: &Arc<Generation>, seqno: SeqNo, recent: Recent, gone: Gone) -> Self {
         let tree = &generation.tree;
         let version = tree.current_version();
@@ -222,7 +222,7 @@ impl View {
                 let pairs = (first..=last).flat_map(move |i| run[i].range(bounds.clone()));
                 runs.push(Box::new(pairs));
             }
-            // Not the tree's own iterator, which passes over any number of tombstones in silence.
+            // Avoid the tree's own iterator, which silently skips any number of tombstones.
             Box::new(MvccStream::new(Merger::new(runs)))
         };
         let figures = move || Figures {
@@ -233,11 +233,11 @@ impl View {
         let below = move |key: &[u8], end: &[u8]| {
             let part = |table: &lsm_tree::Table| {
                 let (keys, bytes) = (&table.metadata.key_range, table.metadata.file_size);
-                // Our own records come behind all others.
+                // Exclude the store's own records, which sort last.
                 part_below(key, keys.min(), (&keys.max()[..]).min(end), bytes)
             };
-            // The last level has at least half of all, in files that have few slots each. Newer ones
-            // have some of every slot, and would say that all are alike.
+            // Use only the last level. It has at least half the data, in files of few slots each.
+            // Newer files span all slots and would suggest a uniform distribution.
             let oldest = sizes.iter_levels().last().into_iter().flat_map(|level| level.iter());
             oldest.flat_map(|run| run.iter()).map(part).sum()
         };
@@ -252,7 +252,7 @@ impl View {
         }
     }
 
-    /// The pair of a key of the tree.
+    /// Returns the live pair for a tree key.
     fn pair(&self, stored: &[u8]) -> Result<Option<InternalValue>, StoreError> {
         match self.recent.get(stored) {
             Some(pair) => Ok(Some(pair).filter(|pair| is_live(pair)).cloned()),
@@ -260,7 +260,7 @@ impl View {
         }
     }
 
-    /// The pairs and tombstones of a range of keys, in key order.
+    /// Returns the pairs and tombstones in a key range, in key order.
     fn pairs(&self, from: &[u8], to: Bound<&[u8]>) -> Pairs<'_> {
         let tree = (self.range)(from, to).peekable();
         Pairs { recent: self.recent.range(from, to), tree }
@@ -275,7 +275,7 @@ impl View {
     }
 }
 
-/// How many of the bytes between two keys lie below `key`, if they are spread evenly.
+/// Estimates how many of the `bytes` between two keys lie below `key`, by linear interpolation.
 fn part_below(key: &[u8], min: &[u8], max: &[u8], bytes: u64) -> u64 {
     if key <= min || key > max {
         return if key <= min { 0 } else { bytes };
@@ -292,7 +292,7 @@ fn is_live(pair: &InternalValue) -> bool {
     !pair.is_tombstone()
 }
 
-/// The pairs and tombstones of the files, with the newer ones in memory put over them.
+/// Merges the files' pairs and tombstones with the newer ones in memory.
 struct Pairs<'a> {
     recent: Merged<'a>,
     tree: Peekable<Box<dyn Iterator<Item = Pair>>>,
@@ -364,7 +364,7 @@ impl Table for Reader {
     }
 }
 
-/// One snapshot, kept.
+/// A reader pinned to one snapshot.
 struct Pinned(Arc<Snapshot>);
 
 impl Table for Pinned {

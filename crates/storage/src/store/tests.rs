@@ -107,7 +107,7 @@ fn ops_of(puts: &[(u8, u16)], deletes: &[u8], prefix: Option<u8>) -> Vec<TableOp
     let puts = puts.iter().filter(|(n, _)| Some(n >> 4) != prefix);
     let value_of = |value: u16| vec![value as u8; usize::from(value) % 700];
     let puts: BTreeMap<_, _> = puts.map(|&(n, value)| (key_of(n), value_of(value))).collect();
-    // Half of them are in a run, among others.
+    // Put every other key in a run, interleaved with single puts.
     let (mut run, mut ops) = (Run::new(Vec::new()), Vec::new());
     for (at, (key, value)) in puts.into_iter().enumerate() {
         if at % 2 == 0 {
@@ -235,7 +235,7 @@ fn a_table_tells_how_much_lies_below_a_key() {
     assert_eq!(percent(1_000_000), 0, "it cannot tell before there are files");
     let mut prng = Prng::new(7);
     for applied in 1..=20 {
-        // Nine tenths lie in one twentieth.
+        // 90% of the keys fall into 5% of the range.
         let place =
             |n: u64| if n == 0 { prng.below(1_000_000) } else { 600_000 + prng.below(50_000) };
         let places: Vec<u64> = (0..200).map(|n| n % 10).map(place).collect();
@@ -437,7 +437,7 @@ fn a_flipped_byte_is_an_error_and_never_a_wrong_answer() {
                     harmless += 1;
                 }
             }
-            // Opening may have removed what it took for leftovers.
+            // Opening must not mistake the file for a leftover and remove it.
             assert!(path.exists() || path.ends_with("pointer"), "{} is gone", path.display());
         }
         std::fs::write(&path, &whole).unwrap();
@@ -496,7 +496,7 @@ fn a_shard_with_a_table_that_cannot_be_read_goes_on_with_the_others() {
     };
     let key = |n: u64| [b"a", &n.to_be_bytes()[..]].concat();
     let mut applied = 0;
-    // Until all of it has become the last level.
+    // Write and compact until all data is in the last level.
     for n in 0..4 {
         applied += 1;
         write(applied, (0..100).map(|i| put(key(100 * n + i), [1; 100])).collect()).unwrap();
@@ -531,7 +531,7 @@ fn a_shard_with_a_table_that_cannot_be_read_goes_on_with_the_others() {
     assert_eq!(table.get(b"b").unwrap().unwrap(), b"399");
     assert!(table.get(&key(unreadable)).is_err(), "nothing is made up");
     assert!((0..400).filter(|n| table.get(&key(*n)).is_ok()).count() > 300);
-    // It can be removed without being read.
+    // Corrupt data can be deleted without being read.
     applied += 1;
     write(applied, vec![TableOp::DeletePrefix(b"a".to_vec())]).unwrap();
     assert_eq!(table.get(&key(1_000)).unwrap(), None);
@@ -557,7 +557,7 @@ fn the_first_failure_ends_writing_but_not_reading() {
 
 const CHILD_DIR: &str = "QUORATE_STORE_TEST_CHILD";
 
-/// What flush `round` of the child holds: some puts, some deletes, now and then a clear.
+/// Returns the child's flush for `round`: puts, deletes and an occasional clear.
 fn child_flush(round: u64) -> Flush {
     let mut prng = Prng::new(round);
     let mut ops = BTreeMap::new();
@@ -573,7 +573,7 @@ fn child_flush(round: u64) -> Flush {
     flush(1, round, round.is_multiple_of(37), ops.into_values().collect())
 }
 
-/// What the child process of the test below does until it is killed.
+/// The body of the child process in the test below.
 fn write_until_killed(dir: &Path) {
     let store = open(dir);
     let first = store.table(1).mark().applied + 1;
@@ -711,7 +711,7 @@ fn compactions_bound_the_runs_and_the_room_and_keep_what_counts() {
     let (mut runs_most, mut room_most) = (0, 0);
     let key = |n: u64| (n as u16).to_be_bytes().to_vec();
     for round in 0..150u64 {
-        // The first fills the base; the others change little.
+        // The first round fills the base; the others change little.
         let count = if round == 0 { 3000 } else { 60 };
         let mut ops = BTreeMap::new();
         for i in 0..count {
@@ -764,7 +764,7 @@ impl SmallDisk {
         Self(dir)
     }
 
-    /// Takes room until about so many bytes are left.
+    /// Fills the disk until about `left` bytes are free.
     fn fill(&self, left: u64) -> PathBuf {
         let path = self.0.path().join("ballast");
         let mut file = std::fs::File::create(&path).unwrap();
@@ -783,7 +783,7 @@ impl Drop for SmallDisk {
     }
 }
 
-/// A persisted run of about a megabyte that shares its keys with the others.
+/// Persists a run of about a megabyte whose keys overlap the other runs.
 fn add_run(store: &Store, model: &mut Model, n: u64) -> Result<Checkpoint, StoreError> {
     let ops = (0..64u64).map(|key| put((key + n).to_be_bytes(), vec![n as u8; 16 << 10])).collect();
     let flush = flush(0, n, false, ops);
@@ -807,7 +807,7 @@ fn what_finds_no_room_leaves_everything_as_it_was() {
     let written = bytes - COMPACT_RESERVE_BYTES;
     assert!((4 << 20..5 << 20).contains(&written), "{written} for four runs of a megabyte");
 
-    // It runs out of room at different points; nothing is left of what it wrote until then.
+    // Compaction runs out of space at various points and leaves no partial output.
     let tables = || files::table_files(&dir.join("0/1")).unwrap();
     let before = tables();
     for left in [0, 100 << 10, 500 << 10, 900 << 10] {
@@ -821,7 +821,7 @@ fn what_finds_no_room_leaves_everything_as_it_was() {
         std::fs::remove_file(ballast).unwrap();
     }
 
-    // The same for a persist.
+    // Neither does a persist.
     let ballast = disk.fill(500 << 10);
     let error = add_run(&store, &mut model, 5).unwrap_err();
     assert!(matches!(error, StoreError::Full { .. }), "{error}");
@@ -831,7 +831,7 @@ fn what_finds_no_room_leaves_everything_as_it_was() {
     std::fs::remove_file(ballast).unwrap();
     assert_eq!(store.persist(0).unwrap().applied, 5);
 
-    // Writing goes on, and so does compacting once there is room.
+    // Writes continue, and so does compaction once there is space.
     let ballast = disk.fill(900 << 10);
     assert!(store.maintain(0).is_err());
     let small = flush(0, 6, false, vec![put("small", "value")]);
@@ -857,7 +857,7 @@ fn persists_go_on_without_compactions_until_there_are_too_many_runs() {
     let dir = disk.0.path().join("store");
     let store = open(&dir);
     let mut model = Model::new();
-    // Less is free than what a compaction wants to leave.
+    // Leave less free space than a compaction's reserve.
     let ballast = disk.fill(30 << 20);
     let mut runs = 0;
     let error = loop {
@@ -887,7 +887,7 @@ fn removing_what_was_dropped_needs_no_room() {
     }
     assert!(store.maintain_bytes(0) > 0);
     assert!(contents(&*store.table(0)).unwrap() == model);
-    // A file that is removed and still open keeps its room.
+    // A deleted file uses disk space until it is closed.
     let is_ours = |file: &std::fs::DirEntry| {
         std::fs::read_link(file.path()).is_ok_and(|path| path.starts_with(dir.path()))
     };

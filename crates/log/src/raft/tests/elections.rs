@@ -1,4 +1,4 @@
-//! Elections by the rule of Paxos: what is said and what is taken.
+//! The messages of Paxos-style elections, and which logs a candidate accepts.
 
 use super::*;
 use crate::raft::elections::{NEWER_LOG_BYTES_MAX, NewerLog};
@@ -11,25 +11,25 @@ pub(super) fn newer_log(term: Term, after: (Index, Term), terms: &[Term]) -> New
     NewerLog { term, after, commit: 0, entries }
 }
 
-/// A voter of five in term 2 that elects by `rule` and got entries of these terms.
+/// Returns one of five voters, in term 2, with entries of these terms.
 pub(super) fn voter(id: NodeId, rule: ElectionRule, terms: &[Term]) -> RaftLog {
     let mut log = RaftLog::new(SHARD, id, &[1, 2, 3, 4, 5], Restored::default(), 9).unwrap();
     log.set_election_rule(rule);
     log.step(clocks(0), 5, &append(2, (0, 0), terms, 0));
     sent(&mut log);
-    // Long enough to forget the leader.
+    // Let the promise to the leader expire.
     log.tick(clocks(ELECTION_MS));
     log
 }
 
-/// What a log sends when all that it writes is durable at once.
+/// Syncs the log's writes and returns its outgoing messages.
 pub(super) fn sent(log: &mut RaftLog) -> Vec<(NodeId, Vec<u8>)> {
     let out = take(log);
     log.persisted(out.seq);
     out.send_now.into_iter().chain(out.send_durable).collect()
 }
 
-/// An answer to a pre-vote or a vote.
+/// Encodes a granted pre-vote or vote.
 pub(super) fn vote(kind: MessageType, term: Term) -> Vec<u8> {
     let mut yes = Message::default();
     yes.set_msg_type(kind);
@@ -37,7 +37,7 @@ pub(super) fn vote(kind: MessageType, term: Term) -> Vec<u8> {
     wire::encode(&yes, 0, &Store::new(0, 0)).unwrap()
 }
 
-/// Has a voter campaign in term 3, and returns its requests to node 2: for a pre-vote and a vote.
+/// Campaigns in term 3. Returns the pre-vote and vote requests to node 2.
 pub(super) fn campaign(log: &mut RaftLog) -> [Vec<u8>; 2] {
     let request = |sent: Vec<(NodeId, Vec<u8>)>| {
         sent.into_iter().find_map(|(to, bytes)| (to == 2).then_some(bytes)).unwrap()
@@ -91,7 +91,8 @@ fn only_who_says_that_it_takes_logs_is_told_more_than_no() {
         }
         let kinds: Vec<_> = answers.iter().map(|(_, bytes)| (bytes[0], bytes[1])).collect();
         if (candidate, asked) == (Paxos, Paxos) {
-            // The log comes first, so that no refusal ends the candidacy before.
+            // The log is sent first, so that the rejection does not end the candidacy before it
+            // arrives.
             assert_eq!(kinds, [(6, 0), (35, 3), (4, 1)]);
             let newer = newer_log(3, (1, 1), &TERMS[1..]);
             assert_eq!(decode_own(&answers[1].1), Some(Own::NewerLog(newer)));
@@ -154,7 +155,7 @@ fn no_log_that_is_handed_over_ends_a_replica() {
     assert!(taken > 500, "{taken}");
 }
 
-/// A long log comes in several parts, each with an election of its own.
+/// A long log is sent in several parts, one per election.
 #[test]
 fn a_voter_hands_over_no_more_than_its_bound() {
     let mut log = voter(2, ElectionRule::Paxos, &[]);
@@ -184,7 +185,7 @@ fn a_voter_hands_over_no_more_than_its_bound() {
             other => panic!("{other:?}"),
         })
     };
-    // An entry and its allowance are more than half of the bound, but there is always one.
+    // With its overhead an entry exceeds half the bound, so exactly one is sent.
     assert_eq!(handed((0, 0), 3), Some((0, 1)));
     assert_eq!(handed((1, 1), 4), Some((1, 1)));
     assert_eq!(handed((3, 2), 5), Some((3, 1)));

@@ -1,4 +1,4 @@
-//! A replica that may have forgotten votes helps no leader to commit.
+//! A replica that may have forgotten votes must not count towards a commit quorum.
 
 use super::guards::Group;
 use super::*;

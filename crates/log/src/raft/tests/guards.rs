@@ -1,5 +1,5 @@
-//! Each guard of elections by the rule of Paxos (see `elections`): a story that ends well, and badly
-//! when the guard is taken away. Where one replica is enough, the test sends it what others might.
+//! A scenario for each guard of Paxos-style elections (see `elections`) that fails without the
+//! guard. Where one replica is enough, the test plays its peers.
 
 use super::elections::{campaign, newer_log, sent, vote, voter};
 use super::*;
@@ -10,7 +10,7 @@ use quorate_base::mutation::{ElectionGuard, set};
 
 const NOW: Millis = ELECTION_MS;
 
-/// A story that ends well only while `bug` is not there.
+/// Asserts that `story` passes normally and fails with `bug`.
 fn needs(bug: Mutation, story: fn()) {
     story();
     set(Some(bug));
@@ -19,7 +19,7 @@ fn needs(bug: Mutation, story: fn()) {
     assert!(!ended_well, "nobody notices {bug:?}");
 }
 
-/// Voters that talk only when and with whom a story says.
+/// Voters whose messages are delivered under the test's control.
 pub(super) struct Group {
     pub(super) logs: Vec<RaftLog>,
     /// Index → the term of the entry that was committed there.
@@ -37,8 +37,8 @@ impl Group {
         Self { logs: voters.iter().map(|id| log(*id)).collect(), agreed: BTreeMap::new() }
     }
 
-    /// Everything that `among` have to say to each other, until nothing is left or `done`. What they
-    /// say to others is lost.
+    /// Delivers messages within `among` until none is left or `done` holds. Messages to other
+    /// replicas are dropped.
     pub(super) fn talk(&mut self, among: &[usize], done: impl Fn(&Self) -> bool) {
         loop {
             let mut messages = Vec::new();
@@ -61,7 +61,7 @@ impl Group {
         }
     }
 
-    /// Makes one of `among` their leader. Its first entry stays with it alone.
+    /// Elects `at` with the votes of `among`, without replicating its opening entry.
     pub(super) fn elect(&mut self, at: usize, among: &[usize]) {
         let term = self.logs[at].raft.term;
         self.logs[at].raft.become_follower(term, 0);
@@ -101,34 +101,34 @@ fn a_leader_has_all_that_was_committed() {
     });
 }
 
-/// A newer log need not contain what is committed: its leader was elected before, and by others.
+/// A newer log may lack committed entries: its leader was elected earlier, by other voters.
 #[test]
 fn five_voters_keep_what_a_candidate_knows_to_be_committed() {
     needs(Mutation::Unguarded(ElectionGuard::KeepCommitted), || {
         let mut group = Group::of(5);
         group.elect(0, &[0, 1, 2]);
-        // Behind this one, a voter hands over the first entry only.
+        // This entry is so large that a voter sends only the one before it.
         group.logs[0].append(vec![1; 5 << 20]);
         group.elect(4, &[2, 3, 4]);
         group.elect(0, &[0, 2, 3]);
         group.replicate(0, &[0, 2, 3]);
         assert_eq!(group.agreed.values().copied().collect::<Vec<_>>(), [1, 1, 3]);
-        // Hears from one voter that the first entry is committed, and from the other one of a newer
-        // log with another first entry.
+        // The candidate learns from one voter that the first entry is committed, and gets a newer
+        // log with a different first entry from the other.
         group.elect(1, &[1, 2, 4]);
         group.replicate(1, &[1, 2, 4]);
         assert_eq!(group.agreed.len(), 4);
     });
 }
 
-/// A candidate is given a newer log after another one has won the same term and counts on what the
-/// candidate has acknowledged.
+/// A candidate receives a newer log after another replica has won the same term and relies on the
+/// candidate's acknowledgements.
 #[test]
 fn who_hears_a_leader_keeps_what_it_acknowledges() {
     needs(Mutation::Unguarded(ElectionGuard::TakeAsCandidate), || {
         let mut log = voter(1, Paxos, &[]);
         campaign(&mut log);
-        // The first part of what the leader has.
+        // A prefix of the leader's log.
         log.step(clocks(NOW), 5, &append(3, (0, 0), &[1, 1], 0));
         log.step(clocks(NOW), 2, &encode_own(&Own::NewerLog(newer_log(3, (0, 0), &[2, 2]))));
         let mut heartbeat = Message::default();
@@ -154,7 +154,7 @@ fn a_leader_takes_no_log() {
     });
 }
 
-/// By then the candidate may have acknowledged what all others count on, and have dropped.
+/// By then the candidate may have acknowledged entries that the others have since compacted.
 #[test]
 fn a_log_that_was_handed_over_in_an_earlier_term_comes_too_late() {
     needs(Mutation::Unguarded(ElectionGuard::TakeAsCandidate), || {
@@ -179,7 +179,7 @@ fn of_two_logs_the_newer_one_stays() {
     });
 }
 
-/// Two voters know different first entries, and one of them only sends what follows its own.
+/// Two voters have different first entries, and one sends only the entries after its own.
 #[test]
 fn logs_are_not_put_together_from_two() {
     needs(Mutation::Unguarded(ElectionGuard::TakeBehindShared), || {
@@ -192,8 +192,8 @@ fn logs_are_not_put_together_from_two() {
     });
 }
 
-/// A candidate that led with entries of later terms than its own could be given a newer log than
-/// those that hold what is committed.
+/// Otherwise a candidate could lead with entries of later terms than its own, and its log could
+/// look newer than those that hold the committed entries.
 #[test]
 fn who_has_gone_on_to_a_later_term_hands_over_nothing() {
     needs(Mutation::Unguarded(ElectionGuard::HandInTerm), || {
@@ -215,7 +215,7 @@ fn what_a_candidate_took_counts_when_it_is_durable() {
         let mut log = voter(1, Paxos, &[]);
         campaign(&mut log);
         log.step(clocks(NOW), 2, &encode_own(&Own::NewerLog(newer_log(3, (0, 0), &[2, 2]))));
-        // It is no leader before, and counts for none.
+        // Until the entries are durable, the replica neither leads nor acknowledges them.
         log.step(clocks(NOW), 5, &append(3, (2, 2), &[], 0));
         let out = take(&mut log);
         assert_eq!((entries(&out.persist).len(), log.raft.raft_log.persisted), (2, 0));

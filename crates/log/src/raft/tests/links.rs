@@ -1,4 +1,4 @@
-//! Partial partitions: links cut one by one, or one way only.
+//! Partial and asymmetric network partitions.
 
 use super::scenarios::{calm, leader};
 use super::world::World;
@@ -9,7 +9,7 @@ use crate::Log;
 const LONG_MS: Millis = 20_000;
 
 impl World {
-    /// Cuts or mends the way `from` one replica `to` another. Both nodes notice.
+    /// Breaks or restores one direction of a link. Both nodes notice.
     fn set_link(&mut self, from: usize, to: usize, is_up: bool) {
         let was_up = !self.cut_links.contains(&(from, to));
         if was_up == is_up {
@@ -30,7 +30,7 @@ impl World {
         }
     }
 
-    /// Leaves the links for which `is_up` says so.
+    /// Keeps only the links for which `is_up` holds.
     pub(super) fn link_only(&mut self, is_up: impl Fn(usize, usize) -> bool) {
         for from in 0..self.nodes() {
             for to in (0..self.nodes()).filter(|to| *to != from) {
@@ -39,7 +39,7 @@ impl World {
         }
     }
 
-    /// Cuts or mends one way, or both, between two replicas.
+    /// Toggles one or both directions of a random link.
     pub(super) fn change_a_link(&mut self) {
         let nodes = self.nodes() as u64;
         let from = self.prng.below(nodes) as usize;
@@ -51,7 +51,7 @@ impl World {
         }
     }
 
-    /// How long until writes are acknowledged that were not under way at first, if ever.
+    /// Returns the time until new writes are acknowledged, if they ever are.
     fn recovers(&mut self) -> Option<Millis> {
         let (from, before) = (self.now, self.seen.acknowledged);
         while self.now < from + LONG_MS {
@@ -64,8 +64,8 @@ impl World {
     }
 }
 
-/// One of five voters misses some writes. Then the leader is cut off, and that one is the only link
-/// between the others.
+/// One of five voters misses some writes. Then the leader is isolated, and the others can reach
+/// only the stale voter.
 fn stale_hub(seed: u64, rule: &'static [ElectionRule]) -> World {
     let mut world = calm(World::with_voters(5, 5, seed)).elect_by(rule);
     (0..200).for_each(|_| world.step());
@@ -100,7 +100,7 @@ fn a_group_without_a_leader_finds_one_when_the_rule_changes() {
     }
 }
 
-/// All that a group rides out by either rule.
+/// The partitions that a group survives under either rule.
 #[test]
 fn a_majority_with_a_new_log_in_its_middle_goes_on() {
     type Shape = fn(usize, usize, (usize, usize)) -> bool;

@@ -1,4 +1,4 @@
-//! What happens in the world.
+//! Fault scenarios that run in `world`.
 
 use super::world::{Faults, Replica, STEP_MS, Seen, World};
 use super::*;
@@ -30,7 +30,7 @@ fn changing(seed: u64) -> World {
     })
 }
 
-/// Five voters, at first, whose links come and go, one by one.
+/// Five initial voters whose links fail and recover individually.
 fn partly_linked(seed: u64) -> World {
     World::with_voters(5, 5, seed).with(|faults| {
         faults.link = 10 + faults.propose % 60;
@@ -57,11 +57,11 @@ fn long(seed: u64) -> World {
     world.with(|faults| faults.long = 20)
 }
 
-/// By which rules replicas elect: all by one, or each by its own, which changes.
+/// The election rules to test: all Raft, all Paxos, or a changing mix.
 const RULES: [&[ElectionRule]; 3] =
     [&[ElectionRule::Raft], &[ElectionRule::Paxos], &[ElectionRule::Raft, ElectionRule::Paxos]];
 
-/// Sums up what some seeds reach, each by other rules of election than the one before.
+/// Runs `seeds`, cycling through the election rules, and sums their coverage.
 fn run(seeds: std::ops::Range<u64>, world: impl Fn(u64) -> World) -> Seen {
     let mut total = Seen::default();
     for seed in seeds {
@@ -87,7 +87,7 @@ fn run(seeds: std::ops::Range<u64>, world: impl Fn(u64) -> World) -> Seen {
     total
 }
 
-/// How many of the first seeds fail.
+/// Returns how many of the first `seeds` seeds fail.
 fn failures(seeds: u64, world: impl Fn(u64) -> World) -> usize {
     let fails = |seed: &u64| {
         std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| world(*seed).run())).is_err()
@@ -172,8 +172,8 @@ fn groups_sleep_and_wake() {
     assert!(total.asleep_steps > 10_000, "{total:?}");
 }
 
-/// A state record said that an entry was committed which was only on its way to the disk, where
-/// another one was in its place.
+/// The state record's commit index must not cover an unsynced entry, since the disk may hold a
+/// conflicting one.
 #[test]
 fn what_is_committed_but_not_durable_is_not_remembered() {
     changing(34_615).run();
@@ -207,7 +207,7 @@ fn more_seeds() {
     assert!(failed.is_empty(), "{failed:?}");
 }
 
-/// The same where nothing is wrong.
+/// Turns off all faults.
 pub(super) fn calm(world: World) -> World {
     world.with(|faults| {
         *faults = Faults { delay_steps: 1, sync_steps: 1, propose: 300, ..Faults::default() };
@@ -223,8 +223,7 @@ pub(super) fn leader(world: &World) -> usize {
     world.replicas.iter().position(leads).expect("a healthy group has a leader")
 }
 
-/// Two survivors that campaigned at the same moment each voted for themselves, and a second round
-/// of votes had to wait for another timeout: one of sixteen groups in every third kill or so.
+/// If both survivors campaign at the same moment, the vote splits and costs another timeout.
 #[test]
 fn one_round_of_votes_replaces_a_dead_leader() {
     let mut took = Vec::new();
@@ -247,8 +246,7 @@ fn one_round_of_votes_replaces_a_dead_leader() {
     assert!(took[190] < ELECTION_MS + 200, "{took:?}");
 }
 
-/// One of two voters died soon after a third was committed, and the other two waited for it for
-/// ever.
+/// If one of two voters dies just after a third is committed, the survivors must elect a leader.
 #[test]
 fn new_members_count_at_once_and_not_with_what_comes_next() {
     for seed in 0..50 {
@@ -290,7 +288,7 @@ fn leadership_is_handed_over_on_demand() {
     assert_eq!((world.seen.leaderships, world.seen.losses), (2, 1));
 }
 
-/// A leader with nothing to do, and a lease that began now.
+/// Returns an idle leader and the time at which its lease began.
 fn leader_with_lease(world: &mut World) -> (&mut RaftLog, Time) {
     (0..200).for_each(|_| world.step());
     world.faults.propose = 0;
@@ -337,12 +335,12 @@ fn a_lease_ends_when_either_clock_says_so() {
     for (wall_ms, mono_ms, holds) in [
         (1, 1, true),
         (lease - 1, 1, true),
-        // The machine stood still, and only its wall clock was put right.
+        // The machine was paused, and only its wall clock was corrected.
         (lease, 1, false),
         (5_000, 1, false),
-        // It slept, and its wall clock was set meanwhile.
+        // The machine was suspended, and its wall clock was set meanwhile.
         (1, LEASE_MS, false),
-        // Somebody sets the wall clock back, which might hide a pause.
+        // The wall clock was set back, which might hide a pause.
         (-1, 1, false),
     ] {
         let now = later(wall_ms, mono_ms);
@@ -357,7 +355,7 @@ fn who_restarts_votes_for_nobody_for_a_while() {
         &State { term: 1, knows_members: true, ..State::default() },
         &Conf::of_voters(&[1, 2, 3]),
     );
-    // A vote of term 2 for node 2, whose log ends at 1 with an entry of term 1.
+    // A vote request of term 2 from node 2, whose log ends at index 1, term 1.
     let vote = [3, 0, 2, 1, 1, 0, 0, 0, 0, 0, 0];
     let restored = Restored { state: Some(state), ..Restored::default() };
     let mut log = RaftLog::new(SHARD, 1, &[1, 2, 3], restored, 9).unwrap();
@@ -370,7 +368,7 @@ fn who_restarts_votes_for_nobody_for_a_while() {
     assert_eq!((log.term(), take(&mut log).send_durable.len()), (2, 1));
 }
 
-/// Hands messages and syncs around until nothing is left to do at `now`.
+/// Delivers messages and syncs until nothing is left to do at `now`.
 fn settle(now: Millis, logs: &mut [RaftLog]) {
     loop {
         let mut messages = Vec::new();
@@ -405,7 +403,7 @@ fn ten_thousand_sleeping_groups_want_no_time() {
         groups.push(logs);
     }
     assert!(groups.iter().flatten().all(|log| log.next_deadline().is_none()));
-    // A proposal wakes the group, a lost peer lets it sleep again, by two.
+    // A proposal wakes the group, which then sleeps again. An unreachable peer wakes it too.
     let logs = &mut groups[0];
     let leader = logs.iter().position(RaftLog::is_leader).unwrap();
     logs[leader].propose(vec![1]).unwrap();

@@ -1,12 +1,12 @@
-//! Several replicas in one thread: a virtual clock that each sees run fast or slow, a network that
-//! loses, delays and reorders, links cut one by one (`links`), a disk whose syncs take time, crashes that keep a prefix of what was
-//! not yet synced, damaged disks, snapshots that crashes interrupt, changes of members, and times
-//! in which nothing is asked. All of it follows from one seed.
+//! A seeded, single-threaded simulation of one Raft group. It injects clock drift, message loss,
+//! delay and reordering, partial partitions (`links`), slow syncs, crashes that keep a prefix of
+//! the unsynced writes, disk corruption, interrupted snapshots, membership changes and idle
+//! periods.
 //!
-//! Always: no two different entries are committed at one index; a leader holds all that was
-//! committed before its term; what is acknowledged was committed; a read sees what had been
-//! acknowledged before it. At the end, when faults stop: everybody agrees on a new entry, nobody
-//! is lost, and all sleep when nothing is asked.
+//! Safety: no two entries are committed at one index; a leader holds every entry committed before
+//! its term; acknowledged entries are committed; a read sees all earlier acknowledged writes.
+//! Liveness, once faults stop: a new entry commits, no replica stays lost, and the idle group
+//! sleeps.
 
 use super::*;
 use crate::{Log, Outputs};
@@ -19,31 +19,31 @@ const HEALED_MS: Millis = 10_000;
 type Said = (Term, Vec<u8>);
 type Messages = Vec<(NodeId, Vec<u8>)>;
 
-/// Which faults a seed draws, in chances out of a thousand per step or message.
+/// A seed's fault rates, per thousand steps or messages.
 #[derive(Default)]
 pub(super) struct Faults {
     pub(super) lose: u64,
     pub(super) delay_steps: u64,
     pub(super) sync_steps: u64,
     pub(super) crash: u64,
-    /// Of crashes.
+    /// The share of crashes that corrupt the disk.
     pub(super) damage: u64,
     pub(super) cut: u64,
-    /// Of one direction of a link, cut or mended.
+    /// The rate at which one direction of a link breaks or recovers.
     pub(super) link: u64,
     pub(super) transfer: u64,
     pub(super) reconfigure: u64,
     pub(super) propose: u64,
     pub(super) read: u64,
-    /// Of proposals: they go in pieces.
+    /// The share of proposals that are split.
     pub(super) long: u64,
-    /// Times in which nothing is asked.
+    /// The rate of idle periods.
     pub(super) quiet: u64,
-    /// Memory for entries that a follower misses.
+    /// Bytes of entries retained for a lagging follower.
     pub(super) retained_bytes: usize,
-    /// Damage is not told.
+    /// Hides disk corruption from the replica.
     pub(super) deny_damage: bool,
-    /// Something of the above makes followers need snapshots.
+    /// Whether these faults can make a follower need a snapshot.
     pub(super) snapshots: bool,
 }
 
@@ -52,7 +52,7 @@ pub(super) struct Faults {
 struct Disk {
     journal: Vec<Record>,
     flushed: Vec<Said>,
-    /// Something is gone, and no state record says so yet.
+    /// Data was lost, and no state record says so yet.
     damaged: bool,
 }
 
@@ -68,16 +68,16 @@ impl Disk {
 
 pub(super) struct Replica {
     pub(super) log: RaftLog,
-    /// The state: what was applied at index 1, 2, …; at a leader ahead of what was committed.
+    /// The entries applied at index 1, 2, …; a leader's include uncommitted ones.
     state: Vec<Said>,
     /// Indexes proposed under the current leadership and not yet acknowledged.
     pending: BTreeMap<Index, Said>,
     /// Reads with the highest index acknowledged anywhere when they began.
     reads: BTreeMap<u64, Index>,
     commit: Index,
-    /// Writes under way: due time, number, records, messages that wait for it.
+    /// Writes in flight: due time, number, records, and the messages that wait for the write.
     writes: VecDeque<(Millis, u64, Vec<Record>, Messages)>,
-    /// A snapshot that came, and the write after which the old state may go.
+    /// A received snapshot, and the write after which the old state may be deleted.
     snapshot: Option<(u64, Vec<Said>)>,
     /// The old state is gone and the new one is not complete before this time.
     half_installed: Option<Millis>,
@@ -87,29 +87,29 @@ pub(super) struct World {
     pub(super) prng: Prng,
     /// How fast each replica's clock runs, in thousandths.
     rates: Vec<u64>,
-    /// The first members.
+    /// The initial voters.
     first: Vec<NodeId>,
     pub(super) faults: Faults,
     pub(super) now: Millis,
     disks: Vec<Disk>,
     pub(super) replicas: Vec<Option<Replica>>,
-    /// Messages under way: due time and tie-breaker → from, to, bytes.
+    /// Messages in flight: due time and tie-breaker → from, to, bytes.
     pub(super) network: BTreeMap<(Millis, u64), (usize, usize, Vec<u8>)>,
     pub(super) sent: u64,
-    /// A replica that nobody reaches at the moment.
+    /// The currently isolated replica.
     cut_off: Option<usize>,
-    /// Directions of links in which nothing passes: from, to.
+    /// Broken link directions: from, to.
     pub(super) cut_links: BTreeSet<(usize, usize)>,
-    /// By which rules the replicas elect, in turn.
+    /// Election rules, assigned to the replicas round-robin.
     rules: &'static [ElectionRule],
     quiet_until: Millis,
-    /// Index → what was committed and the term of the replica that first said so.
+    /// Index → the committed entry, and the term of the first replica to report it.
     agreed: BTreeMap<Index, (Said, Term)>,
     next_read: u64,
     pub(super) seen: Seen,
 }
 
-/// What a run reached: the proof that it was not trivial, and a digest of it.
+/// A run's coverage counters, which also serve as its digest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Seen {
     pub(super) leaderships: u64,
@@ -125,7 +125,7 @@ pub(super) struct Seen {
     pub(super) half_installs: u64,
     pub(super) changes: u64,
     pub(super) asleep_steps: u64,
-    /// Long payloads that ended with their leader.
+    /// Split payloads left incomplete by a leader change.
     pub(super) broken: u64,
     /// Newer logs that candidates took, since their last start.
     pub(super) logs_taken: u64,
@@ -142,7 +142,7 @@ impl World {
         Self::with_voters(3, nodes, seed)
     }
 
-    /// `nodes` nodes, the first `voters` of which begin as such.
+    /// `nodes` nodes, the first `voters` of which begin as voters.
     pub(super) fn with_voters(voters: u64, nodes: usize, seed: u64) -> Self {
         let mut prng = Prng::new(seed);
         let mut up_to = |max: u64| if prng.below(4) == 0 { 0 } else { prng.below(max) };
@@ -187,7 +187,7 @@ impl World {
         world
     }
 
-    /// The same with faults on top.
+    /// Adjusts the faults.
     pub(super) fn with(mut self, change: impl FnOnce(&mut Faults)) -> Self {
         change(&mut self.faults);
         self.faults.snapshots = self.faults.retained_bytes < RETAINED_BYTES_MAX
@@ -199,7 +199,7 @@ impl World {
         self
     }
 
-    /// The same where the replicas elect by `rules`, in turn. If they differ, they also change.
+    /// Assigns `rules` round-robin. With more than one rule, replicas also switch at random.
     pub(super) fn elect_by(mut self, rules: &'static [ElectionRule]) -> Self {
         self.rules = rules;
         for (at, replica) in self.replicas.iter_mut().enumerate() {
@@ -213,7 +213,7 @@ impl World {
         self.replicas.len()
     }
 
-    /// What the clocks of a replica show.
+    /// Returns a replica's local time.
     pub(super) fn clock(&self, at: usize) -> Time {
         clocks(self.now * self.rates[at] / 1_000)
     }
@@ -243,13 +243,13 @@ impl World {
             half_installed: None,
         });
         if self.disks[at].damaged {
-            // Sessions: nothing of a former life comes after something of a later one.
+            // Sessions ensure that an old incarnation's messages never follow a new one's.
             self.network.retain(|_, (from, _, _)| *from != at);
         }
         self.tell_peers(at, false);
     }
 
-    /// The disk keeps a prefix of what was under way.
+    /// Crashes a replica. Its disk keeps a prefix of the writes in flight.
     pub(super) fn crash(&mut self, at: usize) {
         let Some(replica) = self.replicas[at].take() else { return };
         let under_way: Vec<Record> = replica.writes.into_iter().flat_map(|w| w.2).collect();
@@ -266,7 +266,7 @@ impl World {
         disk.journal.extend(records);
     }
 
-    /// Something on the disk of a replica that is down goes bad.
+    /// Corrupts the disk of a replica that is down.
     fn damage(&mut self, at: usize) {
         let others = |n: usize| n != at && self.disks[n].says_lost();
         let alive = |n: usize| {
@@ -289,7 +289,7 @@ impl World {
         self.seen.damages += 1;
     }
 
-    /// Everybody learns that a replica is out of reach, or that a session with it began.
+    /// Notifies the others that a replica is unreachable, or has started a new session.
     fn tell_peers(&mut self, about: usize, gone: bool) {
         for at in 0..self.nodes() {
             let now = self.clock(at);
@@ -306,7 +306,7 @@ impl World {
         }
     }
 
-    /// A replica is cut off, or reached again.
+    /// Isolates or reconnects a replica.
     fn cut(&mut self, at: usize, gone: bool) {
         self.cut_off = gone.then_some(at);
         self.tell_peers(at, gone);
@@ -399,7 +399,7 @@ impl World {
         }
     }
 
-    /// The clients, the clock, and the flushing of the state.
+    /// Runs a replica's clients, timers and flushes.
     fn work(&mut self, at: usize) {
         let quiet = self.now < self.quiet_until;
         let propose = self.chance(self.faults.propose) && !quiet;
@@ -419,7 +419,7 @@ impl World {
         if propose && replica.log.accepts() {
             let index = replica.log.next_index();
             let said = (replica.log.term(), value);
-            // The log's own entries are the node's to count, not to apply.
+            // Internal entries take an index but have nothing to apply.
             while (replica.state.len() as u64) < index - 1 {
                 replica.state.push((said.0, Vec::new()));
             }
@@ -458,7 +458,7 @@ impl World {
         }
     }
 
-    /// Three voters or more.
+    /// Draws a membership with at least three voters.
     fn draw_members(&mut self) -> Members {
         let mut members = Members::default();
         for id in 1..=self.nodes() as u64 {
@@ -519,7 +519,7 @@ impl World {
         }
         for id in &out.readable {
             let floor = replica.reads.remove(id).expect("each read is answered once");
-            // The log's own entries at the end are committed but not applied by their leader.
+            // A leader commits trailing internal entries without applying them.
             let have = replica.state.len() as u64;
             let own = replica.log.is_leader() && floor <= replica.log.last_index();
             assert!(have >= floor || own, "read {id} sees {have} of {floor} acknowledged");
@@ -547,7 +547,7 @@ impl World {
         }
     }
 
-    /// A follower begins to replace its state by a leader's.
+    /// Starts installing a leader's snapshot at a follower.
     fn offer(&mut self, from: usize, to: usize) {
         let leader = self.replicas[from].as_ref().unwrap();
         let upto = (leader.commit as usize).min(leader.state.len());
@@ -561,7 +561,7 @@ impl World {
             return;
         }
         replica.log.begin_install();
-        // The number of the write that makes it durable: the next.
+        // The next write makes the lost state durable.
         replica.snapshot = Some((replica.log.last_seq + 1, snapshot));
         self.take(to);
     }
@@ -576,7 +576,7 @@ impl World {
                 self.crash(at);
                 if self.chance(self.faults.damage) {
                     self.damage(at);
-                    // The worst moment: whoever could tell what was lost falters too.
+                    // The worst case: the leader, which knows what was lost, crashes too.
                     let leads = |r: &Option<Replica>| r.as_ref().is_some_and(|r| r.log.is_leader());
                     let leader = self.replicas.iter().position(leads);
                     if let Some(leader) = leader.filter(|_| self.chance(300)) {
@@ -652,7 +652,7 @@ impl World {
             assert_eq!(replica.log.members(), members);
             assert!(!replica.log.is_lost(), "replica {id} never came back");
             let end = replica.log.commit();
-            // The log's own entries may come last.
+            // Internal entries may come last.
             assert!(end >= last && end <= last + 4, "{end} of {last}");
             assert_eq!(end, replica.log.last_index());
             let pending = replica.reads.values();
@@ -661,7 +661,7 @@ impl World {
                 assert_eq!(replica.state.get(*index as usize - 1).unwrap_or(said), said);
             }
         }
-        // Messages in order: a heartbeat that comes after the word to sleep wakes.
+        // Stop reordering: a heartbeat that arrives after `Sleep` would wake the follower.
         (self.faults.read, self.faults.delay_steps) = (0, 0);
         for _ in 0..150 {
             self.step();
