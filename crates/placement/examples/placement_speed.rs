@@ -155,7 +155,7 @@ fn settle(world: &mut World) -> Result<Found, Box<dyn Error>> {
         }
         world.carry_out(&plan);
     }
-    Err(format!("not at rest after {ROUNDS_MAX} rounds").into())
+    Err(format!("did not converge in {ROUNDS_MAX} rounds").into())
 }
 
 /// Returns the CPU time of this thread.

@@ -53,10 +53,10 @@ impl Planner<'_> {
             let why = if self.rules_of(shard).follows_load {
                 format!("most of its {} requests/s come from", self.shard(shard).load)
             } else {
-                format!("space {} wants its leaders in", self.space(shard).name)
+                format!("space {} prefers leaders in", self.space(shard).name)
             };
             let reason = format!(
-                "{why} region {}, and {} leads from region {}",
+                "{why} region {}, but the leader, {}, is in region {}",
                 self.regions[region],
                 self.node_label(leader),
                 self.regions[self.sites[leader].region]
@@ -283,7 +283,7 @@ impl Planner<'_> {
             && self.admit_copy(shard, Urgency::Balance).is_ok()
     }
 
-    pub(crate) fn held(&self, site: usize, measure: usize) -> f64 {
+    fn held(&self, site: usize, measure: usize) -> f64 {
         let at = &self.sites[site];
         at.holds[measure] / (at.weight.max(1.0) * self.hold_means[measure])
     }
@@ -347,7 +347,8 @@ impl Planner<'_> {
             weight => format!(" for its weight of {weight}"),
         };
         format!(
-            "{} has {much} {what}{} and {} has {little}{}: they may differ by {:.0} % of the mean",
+            "{} has {much} {what}{} and {} has {little}{}; the allowed difference is {:.0} % of \
+             the mean",
             self.node_label(from),
             weigh(from),
             self.node_label(to),

@@ -300,10 +300,10 @@ mod tests {
                     EventualStep::Found(node) | EventualStep::Add(node) => set.joining.push(node),
                     EventualStep::Remove(node) => set.serving.retain(|other| *other != node),
                 }
-                assert!(!set.serving.is_empty(), "shard {shard} has lost its last copy");
+                assert!(!set.serving.is_empty(), "shard {shard} has lost its last replica");
             }
         }
-        panic!("planning does not come to rest: {state:?} {sets:?}");
+        panic!("planning does not converge: {state:?} {sets:?}");
     }
 
     #[test]

@@ -5,7 +5,7 @@ use crate::moves::{Action, Move, Urgency};
 use crate::obstacle::Obstacle;
 use crate::planner::Planner;
 use crate::state::{Health, Invalid, LeaderPreference, Name, Role, Shard, State};
-use crate::text::{bytes, named, seconds};
+use crate::text::{bytes, counted, named, seconds};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use std::fmt;
@@ -142,7 +142,7 @@ impl Planner<'_> {
                 leads: of.leader == Some(replica.node),
                 caught_up: replica.caught_up,
                 faults: self.faults(shard, site, of, replica),
-                fullness_percent: [0, 1, 2].map(|measure| 100.0 * self.held(site, measure)),
+                fullness_percent: self.percent_of_mean(site),
             }
         });
         placed.collect()
@@ -157,17 +157,20 @@ impl Planner<'_> {
     ) -> Vec<String> {
         let mut faults = Vec::new();
         match self.state.nodes.get(site) {
-            None => faults.push("its node is not known any more".to_owned()),
+            None => faults.push("its node is no longer a member".to_owned()),
             Some(node) => {
                 if let Health::Gone { since } = node.health {
                     let gone = seconds(self.state.now.saturating_sub(since));
-                    faults.push(format!("its node has been gone for {gone}"));
+                    faults.push(format!("its node has been unreachable for {gone}"));
                 }
                 if node.draining {
-                    faults.push("its node is to be emptied".to_owned());
+                    faults.push("its node is draining".to_owned());
                 }
                 if node.resigned {
-                    faults.push("its node gave away what it led, and is not asked to lead".into());
+                    faults.push(
+                        "its node recently gave up its leaderships and is avoided as a leader"
+                            .into(),
+                    );
                 }
                 if !self.is_allowed(shard, site) {
                     faults.push(format!("region {} is not allowed", named(&node.region)));
@@ -175,18 +178,18 @@ impl Planner<'_> {
             }
         }
         if !replica.caught_up {
-            faults.push("it is still copying what it lacks".to_owned());
+            faults.push("it is still catching up".to_owned());
         }
         if let Role::Learner { instead_of } = replica.role {
             faults.push(match instead_of {
-                Some(old) => format!("it learns, to replace the one on node {old}"),
-                None => "it learns, to vote later".to_owned(),
+                Some(old) => format!("it will replace the voter on node {old}"),
+                None => "it will be promoted to voter".to_owned(),
             });
         }
         if let Some(Action::Remove { node } | Action::Replace { old: node, .. }) = of.under_way
             && node == replica.node
         {
-            faults.push("it is about to go".to_owned());
+            faults.push("it is being removed".to_owned());
         }
         faults
     }
@@ -205,15 +208,14 @@ impl Planner<'_> {
         let takes = |site: &usize| self.sites[*site].takes && self.is_allowed(shard, *site);
         let open: Vec<usize> = (0..self.sites.len()).filter(takes).collect();
         because.push(format!(
-            "{} of {} replicas, in {} zones and {} regions; the space could use {} nodes in {} \
-             zones and {} regions",
+            "{} of {}, in {} and {}; the space could use {} in {} and {}",
             voters.len(),
-            space.replicas,
-            count(voters.iter().map(|site| self.sites[*site].zone).collect()),
-            count(voters.iter().map(|site| self.sites[*site].region).collect()),
-            open.len(),
-            count(open.iter().map(|site| self.sites[*site].zone).collect()),
-            count(open.iter().map(|site| self.sites[*site].region).collect()),
+            counted(usize::from(space.replicas), "replica"),
+            counted(count(voters.iter().map(|site| self.sites[*site].zone).collect()), "zone"),
+            counted(count(voters.iter().map(|site| self.sites[*site].region).collect()), "region"),
+            counted(open.len(), "node"),
+            counted(count(open.iter().map(|site| self.sites[*site].zone).collect()), "zone"),
+            counted(count(open.iter().map(|site| self.sites[*site].region).collect()), "region"),
         ));
         if !space.regions.is_empty() {
             because.push(format!("its data may only be in {}", space.regions.join(", ")));
@@ -223,16 +225,17 @@ impl Planner<'_> {
             LeaderPreference::Region(region) => format!("its leader should be in region {region}"),
             LeaderPreference::FollowLoad => match &of.origin {
                 Some(origin) => format!("its leader follows the load, which is in region {origin}"),
-                None => "its leader follows the load, which comes from nowhere yet".to_owned(),
+                None => "its leader follows the load, whose origin is not known yet".to_owned(),
             },
         };
         let leads = self.leader(shard).map_or_else(
-            || "nobody is known to lead".to_owned(),
+            || "no leader is known".to_owned(),
             |site| {
                 let (leads, mean) = (self.sites[site].leads[0], self.lead_means[0]);
                 format!(
-                    "{} leads it and {leads:.0} in all, of {mean:.1} on average",
-                    self.node_label(site)
+                    "the leader is {}, which leads {} (mean {mean:.1})",
+                    self.node_label(site),
+                    counted(leads as usize, "shard")
                 )
             },
         );
@@ -256,12 +259,12 @@ impl fmt::Display for Explanation {
         for placed in &self.replicas {
             writeln!(f, "  {placed}")?;
         }
-        writeln!(f, "why here")?;
+        writeln!(f, "placement rules")?;
         for text in &self.because {
             writeln!(f, "  {text}")?;
         }
         if !self.problems.is_empty() {
-            writeln!(f, "what is wrong")?;
+            writeln!(f, "problems")?;
             for problem in &self.problems {
                 writeln!(f, "  {}: {}", problem.urgency, problem.obstacle)?;
             }
@@ -280,8 +283,8 @@ impl fmt::Display for Placed {
         let [replicas, data, load] = self.fullness_percent;
         write!(
             f,
-            "node {} ({}), region {}, zone {}: {role}; of the mean the node has {replicas:.0} % \
-             of replicas, {data:.0} % of bytes, {load:.0} % of load",
+            "node {} ({}), region {}, zone {}: {role}; relative to the mean: replicas \
+             {replicas:.0} %, bytes {data:.0} %, load {load:.0} %",
             self.node,
             self.name,
             named(&self.region),
@@ -294,13 +297,13 @@ impl fmt::Display for Placed {
 impl fmt::Display for Next {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Nothing => f.write_str("nothing, it is where it should be"),
-            Self::Hindered => f.write_str("nothing, until what is wrong allows it"),
-            Self::UnderWay(action) => write!(f, "under way: {action}"),
+            Self::Nothing => f.write_str("nothing, the shard is correctly placed"),
+            Self::Hindered => f.write_str("nothing until the problems above are resolved"),
+            Self::UnderWay(action) => write!(f, "in progress: {action}"),
             Self::Move(planned) => {
                 write!(f, "{} ({}: {})", planned.action, planned.urgency, planned.reason)
             }
-            Self::MergedInto(shard) => write!(f, "shard {shard} takes it in"),
+            Self::MergedInto(shard) => write!(f, "merge into shard {shard}"),
         }
     }
 }

@@ -75,12 +75,15 @@ impl Limits {
         let rules = [
             (self.copies_per_node_max > 0, "copies_per_node_max is 0: nothing would ever move"),
             (self.transfers_per_node_max > 0, "transfers_per_node_max is 0: no node could drain"),
-            (is_share(self.moving_shards_share), "moving_shards_share is not within 0 and 1"),
-            (is_share(self.moving_bytes_share), "moving_bytes_share is not within 0 and 1"),
-            (is_share(self.disk_reserve_share), "disk_reserve_share is not within 0 and 1"),
-            (self.balance_band > 0.0, "balance_band is not above 0"),
-            (self.load_band > 0.0, "load_band is not above 0"),
-            (self.split_bytes > 0 && self.split_load > 0, "a limit for splitting is 0"),
+            (is_share(self.moving_shards_share), "moving_shards_share must be between 0 and 1"),
+            (is_share(self.moving_bytes_share), "moving_bytes_share must be between 0 and 1"),
+            (is_share(self.disk_reserve_share), "disk_reserve_share must be between 0 and 1"),
+            (self.balance_band > 0.0, "balance_band must be positive"),
+            (self.load_band > 0.0, "load_band must be positive"),
+            (
+                self.split_bytes > 0 && self.split_load > 0,
+                "split_bytes and split_load must be positive",
+            ),
             // The halves of a split, however uneven, must not be merged again.
             (
                 self.merge_bytes <= self.split_bytes / 2,

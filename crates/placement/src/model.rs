@@ -4,14 +4,31 @@
 //! between, nodes may fail, recover, join and drain. [`World::begin`] and [`World::round`] assert
 //! the planner's guarantees with an independent implementation of the rules. Only strong shards are
 //! modelled. Methods panic if given an unknown id.
+//!
+//! Start from an invented cluster ([`World::new`]) or an observed one ([`World::from_state`]):
+//!
+//! ```
+//! use quorate_placement::model::World;
+//!
+//! let mut world = World::new(&[("eu", "a", 2), ("eu", "b", 1), ("eu", "c", 1)]);
+//! let space = world.space(3);
+//! world.shard(space, (0, 16_383), &[3, 4, 1]);
+//!
+//! // What happens if node 1 is drained?
+//! world.node_mut(1).draining = true;
+//! let (rounds, _moves) = world.settle(10);
+//! assert_eq!(rounds, 2);
+//! assert!(world.state.shards[0].voters().eq([3, 4, 2]));
+//! ```
 
 use crate::{
-    Action, Health, LeaderPreference, Limits, Move, Name, Node, Plan, Replica, Role, Shard, Space,
-    State, Urgency,
+    Action, Health, Invalid, LeaderPreference, Limits, Move, Name, Node, Plan, Replica, Role,
+    Shard, Space, State, Urgency,
 };
 use quorate_base::ids::NodeId;
 use quorate_base::limits::SLOTS;
 use quorate_base::{Millis, Prng, ShardId, SpaceId};
+use std::collections::BTreeMap;
 
 /// The default disk size of a node.
 const DISK_BYTES: u64 = 1 << 40;
@@ -24,7 +41,7 @@ pub struct World {
     /// The planner's settings.
     pub limits: Limits,
     /// By space: prefix sums of bytes and load over the slots.
-    contents: Vec<Vec<(u64, u64)>>,
+    contents: BTreeMap<SpaceId, Vec<(u64, u64)>>,
     next_shard: ShardId,
     next_node: NodeId,
 }
@@ -33,7 +50,8 @@ impl World {
     /// Creates a cluster from `(region, zone, number of nodes)`. Node ids start at 1.
     pub fn new(zones: &[(&str, &str, usize)]) -> Self {
         let (state, limits) = (State::default(), Limits::default());
-        let mut world = Self { state, limits, contents: Vec::new(), next_shard: 0, next_node: 1 };
+        let mut world =
+            Self { state, limits, contents: BTreeMap::new(), next_shard: 0, next_node: 1 };
         world.state.now = 1_000_000;
         for (region, zone, nodes) in zones {
             for _ in 0..*nodes {
@@ -41,6 +59,35 @@ impl World {
             }
         }
         world
+    }
+
+    /// Creates a model of an observed cluster. Each shard's bytes and load are assumed to be spread
+    /// evenly over its slots. Fails if [`crate::plan`] rejects the input.
+    ///
+    /// Moves in progress stay in progress until [`Self::end`] is called for their shards.
+    pub fn from_state(state: State, limits: Limits) -> Result<Self, Invalid> {
+        crate::plan(&state, &limits)?;
+        let mut contents = BTreeMap::new();
+        for space in &state.spaces {
+            let mut slots = vec![(0, 0); usize::from(SLOTS)];
+            for shard in state.shards.iter().filter(|shard| shard.space == space.id) {
+                let count = u64::from(shard.slots());
+                for (nth, slot) in (0..).zip(shard.first..=shard.last) {
+                    let part = |total: u64| {
+                        let rest = total % count;
+                        total / count + rest * (nth + 1) / count - rest * nth / count
+                    };
+                    slots[usize::from(slot)] = (part(shard.bytes), part(shard.load));
+                }
+            }
+            contents.insert(space.id, prefix_sums(|slot| slots[usize::from(slot)]));
+        }
+        // Replicas may name forgotten nodes, whose ids must not be reused.
+        let holders = state.shards.iter().flat_map(|shard| &shard.replicas).map(|r| r.node);
+        let next_node =
+            state.nodes.iter().map(|node| node.id).chain(holders).max().unwrap_or(0) + 1;
+        let next_shard = state.shards.last().map_or(0, |shard| shard.id + 1);
+        Ok(Self { state, limits, contents, next_shard, next_node })
     }
 
     /// Adds a node and returns its id.
@@ -65,7 +112,7 @@ impl World {
     /// Adds an empty space with the given replication factor. Its shards are not merged unless
     /// [`Space::shards_min`] is lowered.
     pub fn space(&mut self, replicas: u8) -> SpaceId {
-        let id = self.state.spaces.len() as SpaceId;
+        let id = self.state.spaces.last().map_or(0, |space| space.id + 1);
         self.state.spaces.push(Space {
             id,
             name: format!("s{id}").into(),
@@ -74,20 +121,13 @@ impl World {
             leader: LeaderPreference::Anywhere,
             shards_min: u32::MAX,
         });
-        self.contents.push(vec![(0, 0); usize::from(SLOTS) + 1]);
+        self.contents.insert(id, vec![(0, 0); usize::from(SLOTS) + 1]);
         id
     }
 
     /// Sets the bytes and load of each slot of a space.
     pub fn fill(&mut self, space: SpaceId, of: impl Fn(u16) -> (u64, u64)) {
-        let mut sum = (0, 0);
-        let contents = &mut self.contents[usize::from(space)];
-        contents[0] = sum;
-        for slot in 0..SLOTS {
-            let (bytes, load) = of(slot);
-            sum = (sum.0 + bytes, sum.1 + load);
-            contents[usize::from(slot) + 1] = sum;
-        }
+        *self.contents.get_mut(&space).expect("a space of this world") = prefix_sums(of);
         for at in 0..self.state.shards.len() {
             self.weigh(at);
         }
@@ -158,7 +198,7 @@ impl World {
 
     fn weigh(&mut self, at: usize) {
         let shard = &mut self.state.shards[at];
-        let contents = &self.contents[usize::from(shard.space)];
+        let contents = &self.contents[&shard.space];
         let (from, to) =
             (contents[usize::from(shard.first)], contents[usize::from(shard.last) + 1]);
         (shard.bytes, shard.load) = (to.0 - from.0, to.1 - from.1);
@@ -269,7 +309,7 @@ impl World {
     fn promote(&mut self, at: usize, node: NodeId) {
         let replicas = &mut self.state.shards[at].replicas;
         let learner = replicas.iter_mut().find(|replica| replica.node == node);
-        learner.expect("only what can be done is done").role = Role::Voter;
+        learner.expect("checked by `can`").role = Role::Voter;
     }
 
     fn drop_replica(&mut self, at: usize, node: NodeId) {
@@ -306,11 +346,11 @@ impl World {
         self.weigh(at);
         self.weigh(end);
         let after = self.state.shards[at].bytes + self.state.shards[end].bytes;
-        assert_eq!(before, after, "a split changes how much there is");
+        assert_eq!(before, after, "a split changed the total size");
     }
 
     fn merge(&mut self, at: usize, with: ShardId) {
-        let other = self.position(with).expect("only what can be done is done");
+        let other = self.position(with).expect("checked by `can`");
         self.state.shards[at].last = self.state.shards[other].last;
         self.state.shards.remove(other);
         self.weigh(if other < at { at - 1 } else { at });
@@ -318,7 +358,7 @@ impl World {
 
     /// Plans, checks and applies one round without failures. Returns its moves.
     pub fn round(&mut self) -> Vec<Move> {
-        let plan = crate::plan(&self.state, &self.limits).expect("a world is valid");
+        let plan = crate::plan(&self.state, &self.limits).expect("the state and limits are valid");
         self.check_bounds(&plan);
         plan.moves.iter().for_each(|planned| self.check(planned));
         self.carry_out(&plan);
@@ -353,7 +393,7 @@ impl World {
             all.extend(moves);
         }
         let last: Vec<String> = all.iter().rev().take(20).map(ToString::to_string).collect();
-        panic!("not at rest after {max} rounds; the last moves:\n{}", last.join("\n"));
+        panic!("did not converge in {max} rounds; the last moves:\n{}", last.join("\n"));
     }
 
     /// Changes each shard's load by up to `percent`.
@@ -408,7 +448,7 @@ impl World {
 
     /// Asserts the guarantees of a single move.
     fn check(&self, planned: &Move) {
-        let at = self.position(planned.shard).expect("a plan is about shards that there are");
+        let at = self.position(planned.shard).expect("the planned shard exists");
         let shard = &self.state.shards[at];
         let text = planned.to_string();
         assert_eq!(planned.epoch, shard.epoch, "{text}");
@@ -428,11 +468,11 @@ impl World {
                 let is_fit = replica.caught_up && self.is_alive(node);
                 is_fit && !self.node(node).draining && self.is_allowed(shard, node)
             });
-            assert!(better.is_none(), "a better leader than one that drains: {text}");
+            assert!(better.is_none(), "needless transfer to a draining node: {text}");
         }
         if let Action::Transfer { to, .. } = planned.action {
             let is_lesser = matches!(planned.urgency, Urgency::Leader | Urgency::Balance);
-            assert!(!(is_lesser && self.node(to).resigned), "to one that resigned: {text}");
+            assert!(!(is_lesser && self.node(to).resigned), "transfer to a resigned node: {text}");
         }
         if let Action::Merge { with } = planned.action {
             let other = self.state.shard(with).expect("checked by `can`");
@@ -494,7 +534,7 @@ impl World {
         let share = (limits.moving_shards_share * self.state.shards.len() as f64) as usize;
         let max = share.max(crate::MOVING_SHARDS_MIN).max(before);
         assert!(now <= max, "{now} shards moving, {before} before: {plan:#?}");
-        assert_eq!(now, plan.moving, "the plan says how many move");
+        assert_eq!(now, plan.moving, "wrong count of moving shards");
         let (bytes, copies, transfers) = after.in_flight();
         let (bytes_before, copies_before, _) = self.in_flight();
         let began = copies.iter().sum::<u32>() > copies_before.iter().sum::<u32>();
@@ -506,10 +546,10 @@ impl World {
             let at = self.node_at(node).expect("known");
             let is_more = copies[at] > copies_before[at];
             assert!(!is_more || copies[at] <= limits.copies_per_node_max, "copies of {node}");
-            assert!(transfers[at] <= limits.transfers_per_node_max, "hand-overs of {node}");
+            assert!(transfers[at] <= limits.transfers_per_node_max, "transfers of {node}");
             let incoming: u64 = after.incoming(node);
             let here = &self.state.nodes[at];
-            assert!(incoming <= here.available_bytes || !is_more, "no room on {node}");
+            assert!(incoming <= here.available_bytes || !is_more, "no free space on {node}");
         }
     }
 
@@ -628,6 +668,45 @@ impl World {
     }
 }
 
+fn prefix_sums(of: impl Fn(u16) -> (u64, u64)) -> Vec<(u64, u64)> {
+    let sums = (0..SLOTS).map(of).scan((0, 0), |sum, (bytes, load)| {
+        *sum = (sum.0 + bytes, sum.1 + load);
+        Some(*sum)
+    });
+    std::iter::once((0, 0)).chain(sums).collect()
+}
+
 fn holds(shard: &Shard, node: NodeId) -> bool {
     shard.replicas.iter().any(|replica| replica.node == node)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn observed() -> State {
+        let mut world = World::new(&[("eu", "a", 3)]);
+        let space = world.space(3);
+        world.shards(space, 1);
+        world.state.spaces[0].id = 7;
+        let shard = &mut world.state.shards[0];
+        (shard.id, shard.space, shard.bytes, shard.load) = (40, 7, (600 << 20) + 1, 100);
+        world.state
+    }
+
+    #[test]
+    fn an_observed_state_keeps_its_totals_and_continues_its_ids() {
+        let mut world = World::from_state(observed(), Limits::default()).unwrap();
+        world.settle(10);
+        let shards: Vec<_> = world.state.shards.iter().map(|s| (s.id, s.bytes, s.load)).collect();
+        assert_eq!(shards, [(40, 300 << 20, 50), (41, (300 << 20) + 1, 50)]);
+        assert_eq!((world.join("eu", "a"), world.space(1)), (4, 8));
+    }
+
+    #[test]
+    fn an_invalid_state_is_rejected() {
+        let mut state = observed();
+        state.shards[0].last = SLOTS;
+        assert!(World::from_state(state, Limits::default()).is_err());
+    }
 }

@@ -176,12 +176,12 @@ impl fmt::Display for Action {
             Self::AddReplica { node, instead_of: Some(old) } => {
                 write!(f, "add a replica on node {node}, to replace the one on node {old}")
             }
-            Self::Promote { node } => write!(f, "let the replica on node {node} vote"),
+            Self::Promote { node } => write!(f, "promote the learner on node {node}"),
             Self::Replace { old, new } => {
-                write!(f, "replace the voter on node {old} by the one on node {new}")
+                write!(f, "replace the voter on node {old} with the learner on node {new}")
             }
             Self::Transfer { from, to } => {
-                write!(f, "hand leadership from node {from} to node {to}")
+                write!(f, "transfer leadership from node {from} to node {to}")
             }
             Self::Remove { node } => write!(f, "remove the replica on node {node}"),
             Self::Split { at } => write!(f, "split at slot {at}"),

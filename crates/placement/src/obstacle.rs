@@ -152,25 +152,26 @@ impl Obstacle {
 impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::UnderWay(action) => write!(f, "waits for a move under way: {action}"),
+            Self::UnderWay(action) => write!(f, "waiting for a move in progress: {action}"),
             Self::Copying { node } => {
-                write!(f, "waits: the replica on node {node} is still copying what it lacks")
+                write!(f, "waiting for the replica on node {node} to catch up")
             }
             Self::MayReturn { node, gone_ms, after_ms } => write!(
                 f,
-                "waits: node {node} has been gone for {}, its replicas are replaced after {}",
+                "waiting: node {node} has been unreachable for {}; its replicas are replaced \
+                 after {}",
                 seconds(*gone_ms),
                 seconds(*after_ms)
             ),
             Self::NodeBusy { node, moves, max } => {
-                write!(f, "waits: {moves} of {max} moves of node {node} in flight")
+                write!(f, "waiting: node {node} is busy (moves in flight: {moves}, limit: {max})")
             }
             Self::ShardsMoving { moving, max } => {
-                write!(f, "waits: {moving} shards are being changed, of {max} that may be")
+                write!(f, "waiting: {moving} shards are changing, and the limit is {max}")
             }
             Self::BytesMoving { moving, more, max } => write!(
                 f,
-                "waits: {} are being copied, and {} more would pass {}",
+                "waiting: {} in flight, and {} more would exceed the limit of {}",
                 bytes(*moving),
                 bytes(*more),
                 bytes(*max)
@@ -178,8 +179,8 @@ impl fmt::Display for Obstacle {
             Self::WouldBeEven { voters, wanted, zones } => {
                 write!(
                     f,
-                    "waits for another replica: {} voters survive no more failures than {voters}, \
-                     and {wanted} are wanted",
+                    "waiting for another replica: {} voters tolerate no more failures than \
+                     {voters}, and {wanted} are configured",
                     voters + 1
                 )?;
                 // Omit the obvious reason, that every node already has a replica.
@@ -194,13 +195,13 @@ impl fmt::Display for Obstacle {
             Self::NoLeader => f.write_str("no leader is known, so nothing can be committed yet"),
             Self::NoSuccessor { leader } => write!(
                 f,
-                "node {leader} leads, and no other voter is fit to: alive, not draining, and with \
-                 all entries"
+                "node {leader} cannot transfer leadership: no other voter is alive, caught up \
+                 and not draining"
             ),
             Self::Needed { node, voters, sound, wanted } => write!(
                 f,
-                "without node {node} only {sound} of {voters} voters would be alive and have all \
-                 entries, of {wanted} wanted"
+                "without node {node}, only {sound} of {voters} voters would be alive and caught \
+                 up ({wanted} configured)"
             ),
             Self::NoEligibleNode { zones } => {
                 f.write_str("no node can take a replica")?;
@@ -209,16 +210,17 @@ impl fmt::Display for Obstacle {
                 }
                 Ok(())
             }
-            Self::OneSlot => {
-                f.write_str("it has one slot and cannot be split: all of it is in one hash slot")
+            Self::OneSlot => f.write_str("the shard has a single hash slot and cannot be split"),
+            Self::Unsettled => {
+                f.write_str("the shard's size and load are not known yet after a recent migration")
             }
-            Self::Unsettled => f.write_str(
-                "keys have just left it or come to it, and what it has since is not known yet",
-            ),
             Self::Lumped => f.write_str(
-                "splitting it did not help: most of it is in one hash slot, perhaps in one key",
+                "an earlier split did not help: most of the shard is in one hash slot, perhaps \
+                 in one key",
             ),
-            Self::ShardsMax { max } => write!(f, "there are {max} shards, as many as may be"),
+            Self::ShardsMax { max } => {
+                write!(f, "the cluster has reached its limit of {max} shards")
+            }
         }
     }
 }
@@ -233,14 +235,14 @@ impl fmt::Display for ZoneRefusal {
             Refusal::NoUsableNode => {
                 write!(f, "zone {zone} has no node that is alive and not draining")
             }
-            Refusal::AllHold => write!(f, "every node of zone {zone} that could has a replica"),
+            Refusal::AllHold => write!(f, "every eligible node in zone {zone} has a replica"),
             Refusal::NoFreeSpace { needs, free } => write!(
                 f,
-                "zone {zone} has no node with room ({} needed, {} free at most)",
+                "zone {zone} has no node with enough free space ({} needed, at most {} free)",
                 bytes(*needs),
                 bytes(*free)
             ),
-            Refusal::NoBetter => write!(f, "in zone {zone} it would be no better"),
+            Refusal::NoBetter => write!(f, "zone {zone} would not improve the spread"),
         }
     }
 }

@@ -105,6 +105,8 @@ pub(crate) struct Planner<'a> {
     /// Mean totals per unit of weight, raised to the floors in [`Limits`].
     pub(crate) hold_means: [f64; HOLDS],
     pub(crate) lead_means: [f64; LEADS],
+    /// `hold_means` without the floors, for messages.
+    exact_means: [f64; HOLDS],
     /// Shards that get no further move in this round.
     pub(crate) busy: Vec<bool>,
     /// Shards whose replicas stay in place for a merge or a migration.
@@ -148,6 +150,7 @@ impl<'a> Planner<'a> {
             in_order: Vec::new(),
             hold_means: [0.0; HOLDS],
             lead_means: [0.0; LEADS],
+            exact_means: [0.0; HOLDS],
             busy: vec![false; state.shards.len()],
             frozen: state.shards.iter().map(|shard| shard.handing_over).collect(),
             troubled: vec![false; state.shards.len()],
@@ -237,7 +240,7 @@ impl<'a> Planner<'a> {
     pub(crate) fn node_label(&self, site: usize) -> String {
         match self.state.nodes.get(site) {
             Some(node) => format!("node {} ({})", node.id, node.name),
-            None => format!("node {} (not known any more)", self.id(site)),
+            None => format!("node {} (no longer a member)", self.id(site)),
         }
     }
 

@@ -18,6 +18,7 @@ use crate::moves::{Action, Cause, Stuck, Urgency};
 use crate::obstacle::Obstacle;
 use crate::planner::{Crowding, Planner};
 use crate::state::Role;
+use crate::text::counted;
 use quorate_base::ids::NodeId;
 use std::cmp::Reverse;
 
@@ -273,13 +274,13 @@ impl Planner<'_> {
                 || !diagnosis.leaving.is_empty()
                 || replaces.is_some_and(|old| diagnosis.voters.contains(&old));
             let why = if !at.alive {
-                "cannot be reached, and has nothing that counts yet"
+                "is unreachable, and no quorum depends on it"
             } else if !self.is_allowed(shard, *site) {
-                "is in a region that the space does not allow any more"
+                "is in a region that the space no longer allows"
             } else if at.draining {
-                "is to be emptied"
+                "is being drained"
             } else if !is_wanted || diagnosis.voters.len() > diagnosis.wanted {
-                "is not needed any more"
+                "is no longer needed"
             } else {
                 return None;
             };
@@ -334,7 +335,7 @@ impl Planner<'_> {
             (found, _) => found?,
         };
         let text = format!(
-            "{count} of {wanted} replicas vote, {} of them are alive; {}",
+            "{count} of {wanted} replicas vote ({} alive); {}",
             diagnosis.alive,
             self.choice_reason(&kept, site)
         );
@@ -376,7 +377,7 @@ impl Planner<'_> {
         // Transfer leadership first, not between two removals while the number of voters is even.
         let (going, staying) = order.split_at(count - diagnosis.wanted);
         if let Some(leader) = diagnosis.leader.filter(|leader| going.contains(leader)) {
-            let why = "its replica there is one too many";
+            let why = "its replica is surplus";
             if let Some(to) =
                 self.successor(shard, diagnosis, leader, |site| staying.contains(&site))
             {
@@ -395,7 +396,7 @@ impl Planner<'_> {
             return Err(self.needed(diagnosis, worst, count - 1));
         }
         let text = format!(
-            "{count} replicas vote and {} are wanted; {} is the one to go: {}",
+            "{count} replicas vote ({} configured); {} is removed: {}",
             diagnosis.wanted,
             self.node_label(worst),
             self.removal_reason(shard, diagnosis, worst)
@@ -424,19 +425,14 @@ impl Planner<'_> {
         if Some(old) == diagnosis.leader && diagnosis.voters.len() > 1 {
             let to = self.successor(shard, diagnosis, old, |_| true);
             let to = to.ok_or(Obstacle::NoSuccessor { leader: self.id(old) })?;
-            return self.transfer_leadership(
-                shard,
-                old,
-                to,
-                "its replica there is about to be replaced",
-            );
+            return self.transfer_leadership(shard, old, to, "its replica is about to be replaced");
         }
         let sound = diagnosis.sound.iter().filter(|site| **site != old).count() + 1;
         if sound < majority(diagnosis.voters.len()) {
             return Err(self.needed(diagnosis, old, diagnosis.voters.len()));
         }
         let text = format!(
-            "the replica on {} has caught up and takes the seat of {}: {}",
+            "the replica on {} has caught up and replaces {}: {}",
             self.node_label(learner),
             self.node_label(old),
             self.removal_reason(shard, diagnosis, old)
@@ -496,17 +492,17 @@ impl Planner<'_> {
         let kept: Vec<usize> = diagnosis.voters.iter().copied().filter(|o| *o != old).collect();
         let site = self.choose_node(shard, &kept, Some(now))?;
         let text = format!(
-            "{} replicas in {}, and {} of them would be in {}: {}",
-            self.in_zone(&diagnosis.voters, old),
+            "{} in {}; after the move, {} in {}: {}",
+            counted(self.in_zone(&diagnosis.voters, old), "replica"),
             self.place(old),
             self.in_zone(&kept, site) + 1,
             self.place(site),
             if crowding.zone_pairs < now.zone_pairs {
-                "fewer fail together"
+                "fewer replicas share a zone"
             } else if crowding.no_leader != now.no_leader {
-                "a leader can be where the space wants it"
+                "the preferred leader region gets a replica"
             } else {
-                "they are in more regions"
+                "the replicas span more regions"
             }
         );
         let action = Action::AddReplica { node: self.id(site), instead_of: Some(self.id(old)) };
@@ -533,8 +529,8 @@ impl Planner<'_> {
         let stays = |site| self.cause_to_leave(shard, site).is_none();
         let to = self.successor(shard, diagnosis, leader, stays)?;
         let why = match cause {
-            Cause::Region => "the space does not allow its region any more",
-            Cause::Drain | Cause::Gone => "it is to be emptied, leaders first",
+            Cause::Region => "the space no longer allows its region",
+            Cause::Drain | Cause::Gone => "it is draining, and leaderships move first",
         };
         Some(self.transfer_leadership(shard, leader, to, why))
     }

@@ -51,13 +51,13 @@ impl Planner<'_> {
                 continue;
             }
             let reason = if is_big {
-                format!("{} of data, and {} may be", bytes(shard.bytes), bytes(limits.split_bytes))
+                format!("{} of data exceeds {}", bytes(shard.bytes), bytes(limits.split_bytes))
             } else {
-                format!("{} requests/s, and {} may be", shard.load, limits.split_load)
+                format!("{} requests/s exceeds {}", shard.load, limits.split_load)
             };
             let (half, how) = match shard.cut {
                 Some(slot) if slot > shard.first && slot <= shard.last => {
-                    (slot, "where its halves are most alike")
+                    (slot, "at the most even split point")
                 }
                 _ => (shard.first + (shard.slots() / 2) as u16, "in the middle of its slots"),
             };
@@ -246,7 +246,7 @@ impl Planner<'_> {
             }
             let instead_of = Some(self.id(old));
             let action = Action::AddReplica { node: self.id(new), instead_of };
-            self.issue(comes, Urgency::Merge, action, format!("{reason}; replicas come together"));
+            self.issue(comes, Urgency::Merge, action, format!("{reason}; colocating replicas"));
             return Ok(());
         }
         let caught_up = |shard: usize| self.members(shard).all(|(_, replica)| replica.caught_up);
@@ -259,12 +259,12 @@ impl Planner<'_> {
             }
         }
         let leaders = self.leader(comes).zip(self.leader(stays));
-        let (from, to) = leaders.expect("both were whole when they were paired");
+        let (from, to) = leaders.expect("paired shards have leaders");
         if from != to {
             let admitted = self.admit_transfers_of(from).and_then(|()| self.admit_transfers_of(to));
             admitted.map_err(|obstacle| (comes, obstacle))?;
             let action = Action::Transfer { from: self.id(from), to: self.id(to) };
-            self.issue(comes, Urgency::Merge, action, format!("{reason}; leaders come together"));
+            self.issue(comes, Urgency::Merge, action, format!("{reason}; colocating leaders"));
             return Ok(());
         }
         let action = Action::Merge { with: self.shard(right).id };
@@ -276,7 +276,8 @@ impl Planner<'_> {
     fn merge_reason(&self, pair: &Pair) -> String {
         let (left, right) = (self.shard(pair.left), self.shard(pair.right));
         format!(
-            "shards {} and {} have {} and {} requests/s together; up to {} and {} they are merged",
+            "shards {} and {} total {} and {} requests/s, within the merge limits of {} and {} \
+             requests/s",
             left.id,
             right.id,
             bytes(left.bytes + right.bytes),

@@ -198,7 +198,7 @@ impl State {
     pub fn check(&self) -> Result<(), Invalid> {
         let invalid = |text: String| Err(Invalid(text));
         if self.nodes.first().is_some_and(|node| node.id == 0) {
-            return invalid("node 0 is no node".into());
+            return invalid("node id 0 is invalid".into());
         }
         if let Some(pair) = self.nodes.windows(2).find(|pair| pair[0].id >= pair[1].id) {
             return invalid(format!("node {} does not come after {}", pair[1].id, pair[0].id));
@@ -207,7 +207,7 @@ impl State {
             return invalid(format!("space {} does not come after {}", pair[1].id, pair[0].id));
         }
         if let Some(space) = self.spaces.iter().find(|space| space.replicas == 0) {
-            return invalid(format!("space {} wants no replica at all", space.name));
+            return invalid(format!("space {} has a replication factor of 0", space.name));
         }
         if let Some(pair) = self.shards.windows(2).find(|pair| pair[0].id >= pair[1].id) {
             return invalid(format!("shard {} does not come after {}", pair[1].id, pair[0].id));
@@ -222,7 +222,7 @@ impl State {
             return Err(format!("its space {} is not known", shard.space));
         }
         if shard.first > shard.last || shard.last >= SLOTS {
-            return Err(format!("slots {} to {} are no range", shard.first, shard.last));
+            return Err(format!("invalid slot range {} to {}", shard.first, shard.last));
         }
         for (at, replica) in shard.replicas.iter().enumerate() {
             if shard.replicas[..at].iter().any(|other| other.node == replica.node) {

@@ -7,11 +7,16 @@ pub(crate) fn named(name: &str) -> &str {
     if name.is_empty() { "(none)" } else { name }
 }
 
+/// Formats a count with its noun: "1 zone", "2 zones".
+pub(crate) fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 /// Bytes with a binary unit.
 pub(crate) fn bytes(count: u64) -> String {
     const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     if count < 1024 {
-        return format!("{count} bytes");
+        return counted(count as usize, "byte");
     }
     let mut value = count as f64 / 1024.0;
     let mut unit = 0;
@@ -36,6 +41,7 @@ mod tests {
 
     #[test]
     fn figures_have_units() {
+        assert_eq!(bytes(1), "1 byte");
         assert_eq!(bytes(1023), "1023 bytes");
         assert_eq!(bytes(1536), "1.5 KiB");
         assert_eq!(bytes(u64::MAX), "16.0 EiB");

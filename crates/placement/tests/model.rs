@@ -264,7 +264,7 @@ fn converge(world: &mut World) -> usize {
         }
         if round + 1 == most {
             let moves: Vec<String> = moves.iter().map(ToString::to_string).collect();
-            panic!("not at rest after {most} rounds: {}", moves.join("\n"));
+            panic!("did not converge in {most} rounds: {}", moves.join("\n"));
         }
     }
     unreachable!("the loop ends by returning or failing")
@@ -285,7 +285,7 @@ fn check_even(world: &World, shard: &Shard, even: &mut BTreeMap<u32, usize>, rou
 /// Asserts the invariants of a converged cluster.
 fn check_rest(world: &World) {
     let planned = plan(&world.state, &world.limits).expect("a valid state");
-    assert_eq!(planned.moves, [], "a plan of a state at rest is empty");
+    assert_eq!(planned.moves, [], "a converged cluster has an empty plan");
     if planned.waiting > 0 {
         let all = world.state.shards.iter().map(|shard| {
             explain(&world.state, &world.limits, shard.id)
@@ -298,12 +298,12 @@ fn check_rest(world: &World) {
     for shard in &world.state.shards {
         let explanation = explain(&world.state, &world.limits, shard.id)
             .expect("a valid state")
-            .expect("a shard that there is");
+            .expect("the shard exists");
         let faults = faults(world, shard);
         let explained = explanation.problems.iter().any(|problem| !problem.obstacle.is_transient());
         assert!(
             faults.is_empty() || explained,
-            "shard {} rests although {faults:?}, and does not say why:\n{explanation}",
+            "shard {} has unexplained faults {faults:?}:\n{explanation}",
             shard.id
         );
     }

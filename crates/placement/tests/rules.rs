@@ -29,7 +29,7 @@ fn none(world: &World) {
 
 fn obstacles(world: &World, shard: u32) -> Vec<Obstacle> {
     let explanation = explain(&world.state, &world.limits, shard).expect("a valid state");
-    let explanation = explanation.expect("a shard that there is");
+    let explanation = explanation.expect("the shard exists");
     explanation.problems.into_iter().map(|problem| problem.obstacle).collect()
 }
 
@@ -72,7 +72,7 @@ fn a_node_that_is_gone_and_to_be_emptied_is_not_waited_for() {
     world.node_mut(3).draining = true;
     let planned = only(&world);
     assert_eq!(planned.action, Action::AddReplica { node: 4, instead_of: Some(3) });
-    assert!(planned.reason.contains("is to be emptied"), "{}", planned.reason);
+    assert!(planned.reason.contains("is draining"), "{}", planned.reason);
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn a_second_replica_waits_for_a_third_before_it_votes() {
     else {
         panic!("{:?}", obstacles(&world, 0));
     };
-    assert!(obstacle.to_string().ends_with("and 3 are wanted"), "{obstacle}");
+    assert!(obstacle.to_string().ends_with("and 3 are configured"), "{obstacle}");
     world.join("eu", "c");
     assert_eq!(only(&world).action, Action::AddReplica { node: 3, instead_of: None });
 }
@@ -249,7 +249,7 @@ fn a_healthy_voter_is_not_removed_while_another_may_not_come_back() {
     // Three voters would remain, but one of them has not caught up.
     world.shard_mut(shard).replicas[1].caught_up = false;
     let planned = only(&world);
-    assert_eq!(planned.action, Action::Remove { node: 3 }, "not one that has everything");
+    assert_eq!(planned.action, Action::Remove { node: 3 }, "the lagging voter is removed");
 }
 
 #[test]
@@ -410,7 +410,7 @@ fn either_of_two_nodes_can_be_emptied() {
         let space = world.space(3);
         world.shard(space, ALL, &[1]);
         world.settle(10);
-        assert_eq!(world.state.shards[0].replicas.len(), 2, "the other has a copy, too");
+        assert_eq!(world.state.shards[0].replicas.len(), 2, "both nodes have a replica");
         assert!(matches!(obstacles(&world, 0)[..], [Obstacle::WouldBeEven { .. }]));
         world.node_mut(drained).draining = true;
         world.settle(10);
@@ -429,7 +429,7 @@ fn a_drain_without_another_place_is_explained() {
     none(&world);
     let text = explain(&world.state, &world.limits, 0).unwrap().unwrap().to_string();
     assert!(text.contains("zone a has no node that is alive and not draining"), "{text}");
-    assert!(text.contains("next: nothing, until what is wrong allows it"), "{text}");
+    assert!(text.contains("next: nothing until the problems above are resolved"), "{text}");
 }
 
 // --- spread -----------------------------------------------------------------------------------------
@@ -464,7 +464,7 @@ fn a_full_zone_leaves_replicas_crowded_and_is_named() {
     }
     none(&world);
     let text = explain(&world.state, &world.limits, 0).unwrap().unwrap().to_string();
-    assert!(text.contains("zone c has no node with room (256.0 MiB needed"), "{text}");
+    assert!(text.contains("zone c has no node with enough free space (256.0 MiB needed"), "{text}");
 }
 
 #[test]
@@ -658,12 +658,12 @@ fn a_big_shard_is_split_in_the_middle_and_a_hot_one_where_its_halves_are_alike()
     world.shard_mut(0).bytes = 513 * MIB;
     let planned = only(&world);
     assert_eq!((planned.action, planned.urgency), (Action::Split { at: 8192 }, Urgency::Split));
-    assert!(planned.reason.contains("513.0 MiB of data, and 512.0 MiB may be"));
+    assert!(planned.reason.contains("513.0 MiB of data exceeds 512.0 MiB"));
     let shard = world.shard_mut(0);
     (shard.bytes, shard.load, shard.cut) = (0, 20_001, Some(3));
     assert_eq!(only(&world).action, Action::Split { at: 3 });
     world.shard_mut(0).cut = Some(0);
-    assert_eq!(only(&world).action, Action::Split { at: 8192 }, "a half without slots is none");
+    assert_eq!(only(&world).action, Action::Split { at: 8192 }, "neither half may be empty");
 }
 
 #[test]
@@ -838,7 +838,7 @@ fn no_node_takes_part_in_more_copies_than_it_may_and_those_that_wait_say_so() {
     let lost = world.state.shards.iter().filter(|s| s.replicas.iter().any(|r| r.node == 1));
     let waits = lost.map(|shard| shard.id).find(|shard| !moved.contains(shard)).unwrap();
     let text = explain(&world.state, &world.limits, waits).unwrap().unwrap().to_string();
-    assert!(text.contains("waits: 2 of 2 moves of node"), "{text}");
+    assert!(text.contains("is busy (moves in flight: 2, limit: 2)"), "{text}");
 }
 
 #[test]
@@ -855,7 +855,7 @@ fn no_more_bytes_are_copied_than_their_share_but_always_one_copy_and_few_bytes()
     world.limits.moving_bytes_share = 0.0;
     assert_eq!(moves(&world), 1);
     world.limits.moving_bytes_min = 3 * MIB;
-    assert_eq!(moves(&world), 3, "few bytes are no burden");
+    assert_eq!(moves(&world), 3, "the minimum is always allowed");
 }
 
 #[test]
@@ -923,12 +923,48 @@ fn a_shard_at_rest_says_why_it_is_where_it_is() {
     for expected in [
         "shard 0 of space s0: slots 0 to 16383, 0 bytes, 0 requests/s",
         "node 1 (n1), region eu, zone a: leader",
-        "3 of 3 replicas, in 3 zones and 1 regions; the space could use 6 nodes in 3 zones",
+        "3 of 3 replicas, in 3 zones and 1 region; the space could use 6 nodes in 3 zones",
         "its data may only be in eu",
-        "next: nothing, it is where it should be",
+        "next: nothing, the shard is correctly placed",
     ] {
         assert!(text.contains(expected), "{expected:?} is not in:\n{text}");
     }
+}
+
+#[test]
+fn counts_of_one_are_singular() {
+    let mut world = World::new(&[("eu", "a", 1)]);
+    let space = world.space(1);
+    world.shard(space, ALL, &[1]);
+    world.shard_mut(0).bytes = 1;
+    let text = explain(&world.state, &world.limits, 0).unwrap().unwrap().to_string();
+    for expected in [
+        ", 1 byte,",
+        "1 of 1 replica, in 1 zone and 1 region;",
+        "could use 1 node in 1 zone and 1 region\n",
+        "leads 1 shard (",
+    ] {
+        assert!(text.contains(expected), "{expected:?} is not in:\n{text}");
+    }
+}
+
+#[test]
+fn percentages_of_the_mean_are_exact_for_little_data() {
+    let mut world = three_zones(1);
+    let space = world.space(3);
+    world.shard(space, ALL, &[1, 2, 3]);
+    let percentages = |world: &World| -> Vec<[f64; 3]> {
+        let explanation = explain(&world.state, &world.limits, 0).unwrap().unwrap();
+        explanation.replicas.iter().map(|replica| replica.fullness_percent).collect()
+    };
+    for bytes in [0, 100 * MIB, 1] {
+        world.shard_mut(0).bytes = bytes;
+        assert_eq!(percentages(&world), [[100.0; 3]; 3], "equal nodes with {bytes} B");
+    }
+    for zone in ["a", "b", "c"] {
+        world.join("eu", zone);
+    }
+    assert_eq!(percentages(&world), [[200.0, 200.0, 100.0]; 3]);
 }
 
 #[test]
@@ -938,7 +974,7 @@ fn a_shard_that_is_to_move_says_what_comes_next() {
     let explanation = explain(&world.state, &world.limits, 0).unwrap().unwrap();
     let Next::Move(next) = &explanation.next else { panic!("{explanation}") };
     assert_eq!(next, &only(&world));
-    assert_eq!(explanation.replicas[0].faults, ["its node is to be emptied"]);
+    assert_eq!(explanation.replicas[0].faults, ["its node is draining"]);
 }
 
 #[test]
@@ -959,10 +995,10 @@ fn wrong_input_is_refused_with_what_is_wrong() {
     type Case = (&'static dyn Fn(&mut World), &'static str);
     let cases: [Case; 9] = [
         (&|w| w.state.nodes.reverse(), "node 5 does not come after 6"),
-        (&|w| w.state.nodes[0].id = 0, "node 0 is no node"),
-        (&|w| w.state.spaces[0].replicas = 0, "space s0 wants no replica at all"),
+        (&|w| w.state.nodes[0].id = 0, "node id 0 is invalid"),
+        (&|w| w.state.spaces[0].replicas = 0, "space s0 has a replication factor of 0"),
         (&|w| w.shard_mut(0).space = 9, "shard 0: its space 9 is not known"),
-        (&|w| w.shard_mut(0).last = 16_384, "shard 0: slots 0 to 16384 are no range"),
+        (&|w| w.shard_mut(0).last = 16_384, "shard 0: invalid slot range 0 to 16384"),
         (&|w| w.shard_mut(0).replicas[1].node = 1, "shard 0: two replicas on node 1"),
         (&|w| w.shard_mut(0).leader = Some(2), "shard 0: node 2 leads and does not vote"),
         (

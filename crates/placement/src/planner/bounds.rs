@@ -20,6 +20,7 @@ impl Planner<'_> {
         for (measure, floor) in floors.into_iter().enumerate() {
             let sum = self.sites.iter().map(|site| site.holds[measure]).sum();
             self.hold_means[measure] = mean(sum, floor);
+            self.exact_means[measure] = mean(sum, 0.0);
         }
         for (measure, floor) in [floors[0], floors[2]].into_iter().enumerate() {
             let sum = self.sites.iter().map(|site| site.leads[measure]).sum();
@@ -97,6 +98,16 @@ impl Planner<'_> {
         let share = |measure: usize| site.holds[measure] / self.hold_means[measure];
         // Rounding can leave a total slightly below zero.
         ((0..HOLDS).map(share).sum::<f64>() / site.weight.max(1.0)).max(0.0)
+    }
+
+    /// Returns each measure of a node in percent of the exact mean. The floors that damp balancing
+    /// would put every node of a nearly empty cluster at 0 %. If a mean is zero, all nodes equal it.
+    pub(crate) fn percent_of_mean(&self, site: usize) -> [f64; HOLDS] {
+        let site = &self.sites[site];
+        std::array::from_fn(|measure| {
+            let share = self.exact_means[measure] * site.weight.max(1.0);
+            if share > 0.0 { 100.0 * site.holds[measure].max(0.0) / share } else { 100.0 }
+        })
     }
 
     // --- bounds ------------------------------------------------------------------------------------

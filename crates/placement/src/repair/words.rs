@@ -5,7 +5,7 @@ use crate::moves::Cause;
 use crate::obstacle::Obstacle;
 use crate::planner::Planner;
 use crate::state::Health;
-use crate::text::{named, seconds};
+use crate::text::{counted, named, seconds};
 
 impl Planner<'_> {
     pub(super) fn copying(&self, site: usize) -> Obstacle {
@@ -19,7 +19,7 @@ impl Planner<'_> {
 
     pub(super) fn may_return(&self, diagnosis: &Diagnosis) -> Obstacle {
         let gone = diagnosis.voters.iter().find(|site| !self.sites[**site].alive);
-        let site = *gone.expect("fewer are alive than vote");
+        let site = *gone.expect("a voter is unreachable");
         Obstacle::MayReturn {
             node: self.id(site),
             gone_ms: self.gone_ms(site).unwrap_or(0),
@@ -46,17 +46,17 @@ impl Planner<'_> {
             diagnosis.leaving.iter().find(|(_, leaving)| *leaving == site).map(|(cause, _)| *cause);
         match cause {
             Some(Cause::Gone) => {
-                let gone = self.gone_ms(site).map_or("for good".into(), |ms| {
+                let gone = self.gone_ms(site).map_or("permanently".into(), |ms| {
                     let after = seconds(self.limits.repair_after_ms);
                     let gone = seconds(ms);
                     match self.sites[site].draining {
-                        true => format!("for {gone}, and is to be emptied"),
+                        true => format!("for {gone} and is draining"),
                         false => format!("for {gone} (replaced after {after})"),
                     }
                 });
                 let (alive, voters) = (diagnosis.alive, diagnosis.voters.len());
                 let risk = if diagnosis.is_at_risk() {
-                    ", and one failure more would stop it"
+                    ", and one more failure would lose the quorum"
                 } else {
                     ""
                 };
@@ -68,15 +68,15 @@ impl Planner<'_> {
                 self.space(shard).name
             ),
             Some(Cause::Drain) => format!(
-                "{name} is to be emptied; {} replicas are left there",
-                self.sites[site].holds[0]
+                "{name} is draining and has {} left",
+                counted(self.sites[site].holds[0] as usize, "replica")
             ),
             None if !self.sites[site].alive => format!("{name} cannot be reached"),
             None => format!(
-                "{name} is {}, and shares {} with {} others",
+                "{name} is {} and shares {} with {}",
                 self.fullness_text(site),
                 self.place(site),
-                self.in_zone(&diagnosis.voters, site).saturating_sub(1)
+                counted(self.in_zone(&diagnosis.voters, site).saturating_sub(1), "other voter")
             ),
         }
     }
@@ -85,11 +85,11 @@ impl Planner<'_> {
     pub(super) fn choice_reason(&self, kept: &[usize], site: usize) -> String {
         let others = self.in_zone(kept, site);
         let shared = match others {
-            0 => "which has none of the others".to_owned(),
-            n => format!("which has {n} of the others, as few as can be"),
+            0 => "which has no other replica".to_owned(),
+            n => format!("which has {n} of the other replicas, the fewest possible"),
         };
         format!(
-            "{} in {} takes it, {shared}; it is {}",
+            "chose {} in {}, {shared}; the node is {}",
             self.node_label(site),
             self.place(site),
             self.fullness_text(site)
@@ -98,7 +98,7 @@ impl Planner<'_> {
 
     /// Describes how full a node is relative to the mean.
     pub(crate) fn fullness_text(&self, site: usize) -> String {
-        let percent = 100.0 * self.fullness(site) / crate::planner::HOLDS as f64;
+        let percent = self.percent_of_mean(site).iter().sum::<f64>() / crate::planner::HOLDS as f64;
         format!("at {percent:.0} % of the mean")
     }
 
