@@ -82,7 +82,7 @@ impl fmt::Display for ReplyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::UnknownType(byte) => {
-                write!(f, "no reply begins with '{}'", byte.escape_ascii())
+                write!(f, "an unknown reply type '{}'", byte.escape_ascii())
             }
             Self::Malformed(kind) => {
                 write!(f, "a malformed reply of type '{}'", kind.escape_ascii())
@@ -90,7 +90,7 @@ impl fmt::Display for ReplyError {
             Self::LongLine => write!(f, "a line of more than {LINE_BYTES_MAX} bytes"),
             Self::TooLong => f.write_str("a reply that is too long"),
             Self::TooDeep => f.write_str("a reply that is nested too deeply"),
-            Self::Incomplete => f.write_str("a reply that is cut off"),
+            Self::Incomplete => f.write_str("a truncated reply"),
             Self::Trailing => f.write_str("more than one reply"),
         }
     }

@@ -298,7 +298,7 @@ mod tests {
         assert_eq!(decoder.next_value(), Ok(Some(Value::bulk("abcd"))));
         assert_eq!(decoder.next_value(), Err(ReplyError::TooLong));
         decoder.feed(b"+OK\r\n");
-        assert_eq!(decoder.next_value(), Err(ReplyError::TooLong), "an error is for good");
+        assert_eq!(decoder.next_value(), Err(ReplyError::TooLong), "an error is permanent");
         let endless = [b"+".as_slice(), &[b'x'; 2 << 20]].concat();
         assert_eq!(Value::parse(&endless), Err(ReplyError::LongLine));
     }

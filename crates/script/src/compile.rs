@@ -53,7 +53,7 @@ pub(crate) fn compile(
         (Value::Function(function), _) => Ok(function),
         (_, Value::Error(error)) => Err(raise::engine_text(&error)),
         (_, Value::String(problem)) => Err(problem.to_string_lossy()),
-        (_, other) => unreachable!("`load` says what is wrong, not {other:?}"),
+        (_, other) => unreachable!("`load` returned {other:?} instead of an error message"),
     })
 }
 

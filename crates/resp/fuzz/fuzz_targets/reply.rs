@@ -16,7 +16,7 @@ fuzz_target!(|data: &[u8]| {
     for value in values {
         let mut bytes = Vec::new();
         value.write(&mut Reply::new(&mut bytes, Proto::Resp3));
-        Value::parse(&bytes).expect("what is written is a reply");
+        Value::parse(&bytes).expect("an encoded reply parses");
     }
 });
 

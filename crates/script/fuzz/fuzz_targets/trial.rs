@@ -62,7 +62,7 @@ impl Trial {
         let code = grammar::script(rest);
         if let Err(RunError::Failed(text)) = self.execute(&code, limits) {
             let text = String::from_utf8_lossy(&text).into_owned();
-            assert!(!text.contains("ompil"), "this text is no Lua: {text}\n{code}");
+            assert!(!text.contains("ompil"), "generated invalid Lua: {text}\n{code}");
         }
         assert_eq!(self.execute(SOUND, LIMITS).as_ref(), Ok(&self.sound), "{code}");
     }
