@@ -22,14 +22,13 @@ use crate::{Outcome, release_binary};
 use simulator::Simulator;
 
 pub(crate) const LONG_ABOUT: &str = "\
-Runs fresh seeds of the simulator's modes in turn, and continues after a failure, a crash or a hang.
-The summary has the `quorate sim` command that repeats each failure. Failures are not shrunk; that
-command does it.
+Runs fresh seeds of the simulator's modes in turn, continuing after failures, crashes and hangs. \
+For each failure, the summary gives the `quorate sim` command that reproduces and shrinks it.
 
-Later commits change what a seed draws, so the binary is kept with the output of the failed runs,
-under target/hunt/.
+A seed may behave differently in later commits, so the binary is kept in target/hunt/ with the \
+output of the failed runs.
 
-Exit code: 0 if every seed passed, 1 if not.";
+Exit code: 0 if every seed passed, otherwise 1.";
 
 const MODES: &[Mode] = &[
     Mode { name: "default", flags: "" },
@@ -240,7 +239,7 @@ impl Summary {
     fn outcome(&self) -> Outcome<()> {
         match (&self.error, self.failures.len(), self.total()) {
             (Some(error), _, _) => Err(error.clone()),
-            (None, _, 0) => Err("the time was over before the first run".into()),
+            (None, _, 0) => Err("the time limit expired before the first run".into()),
             (None, 0, _) => Ok(()),
             (None, failed, total) => Err(format!("{failed} of {total} runs failed")),
         }

@@ -13,11 +13,11 @@ use crate::bench::root;
 use crate::{Outcome, succeed};
 
 pub(crate) const LONG_ABOUT: &str = "\
-Runs the tests that `cargo test --workspace` leaves out, because they need a tool, root or more
-than ten seconds. It first names the tools that are missing; the tests that need them fail.
+Runs the tests that `cargo test --workspace` leaves out because they need a tool, root or more \
+than ten seconds. Missing tools are listed first, and the tests that need them fail.
 
-It builds the released commits, from which clusters are upgraded, and the workspace with
-optimisations. Randomised tests get a fresh seed, so the first tier runs again as well.";
+Builds the released commits for the upgrade tests, and the workspace with optimisations. The \
+first tier runs again too, since randomised tests get a fresh seed.";
 
 /// The options of `cargo xtask long-tests`.
 #[derive(Args)]

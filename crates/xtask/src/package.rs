@@ -18,11 +18,10 @@ use crate::Outcome;
 use crate::bench::root;
 
 pub(crate) const LONG_ABOUT: &str = "\
-Builds a Debian package: target/package/quorate_VERSION_ARCHITECTURE.deb. It has the binary of
-`cargo build --release`, or another one, a systemd unit and a configuration file.
+Builds target/package/quorate_VERSION_ARCHITECTURE.deb, a Debian package with the binary, \
+systemd units and configuration files.
 
-Needs dpkg-deb, which Debian and Ubuntu have. Install the package with
-  apt install ./target/package/quorate_*.deb";
+Requires dpkg-deb. Install the package with `apt install ./target/package/quorate_*.deb`.";
 
 /// The options of `cargo xtask package`.
 #[derive(Args)]
@@ -65,13 +64,13 @@ pub(crate) fn run(args: &PackageArgs) -> Outcome<()> {
     let architecture = output_of(Command::new("dpkg").arg("--print-architecture"))?;
     let version = env!("CARGO_PKG_VERSION");
     let control = String::from_utf8(read(&root().join("packaging/debian/control"))?)
-        .map_err(|_| "packaging/debian/control is no text")?;
+        .map_err(|_| "packaging/debian/control is not UTF-8")?;
     let fields = [
         ("@VERSION@", version),
         ("@ARCHITECTURE@", &architecture),
         ("@MAINTAINER@", &args.maintainer),
         ("@KIB@", &(content.len() / 1024).to_string()),
-        ("@LIBC@", &libc_of(&content).ok_or("the binary does not say which glibc it needs")?),
+        ("@LIBC@", &libc_of(&content).ok_or("no glibc version found in the binary")?),
     ];
     let control = fields.iter().fold(control, |text, (field, value)| text.replace(field, value));
     let path = tree.join("DEBIAN/control");

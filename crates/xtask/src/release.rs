@@ -22,12 +22,15 @@ use crate::{Outcome, succeed};
 use training::train;
 
 pub(crate) const LONG_ABOUT: &str = "\
-Builds the binary to ship: target/shipped/quorate. It does what `cargo build --release` makes,
-on about a quarter less processor time in a cluster: what is executed most decides how it is made.
+Builds target/shipped/quorate with profile-guided optimisation and BOLT. In a cluster it uses \
+about a quarter less CPU than the binary from `cargo build --release`.
 
-It builds twice, and uses each binary for two minutes: up to half an hour on two cores.
-Needs: rustup component add llvm-tools, and BOLT (Debian: apt-get install bolt-19).
-Optimises TLS only with redis-benchmark and openssl (apt-get install redis-tools openssl)";
+Builds twice and trains each binary for two minutes, which takes up to half an hour on two \
+cores.
+
+Requires llvm-tools (`rustup component add llvm-tools`) and BOLT (`apt-get install bolt-19`). \
+TLS is optimised only if redis-benchmark and openssl are installed (`apt-get install redis-tools \
+openssl`).";
 
 /// Where Debian puts each release of LLVM; its tools find their libraries only from there.
 const LLVM: &str = "/usr/lib/llvm-";
@@ -57,8 +60,8 @@ pub(crate) fn run() -> Outcome<()> {
     let counts = target.join("counts");
     let _ = fs::remove_dir_all(&counts);
     let counting = build(&target.join("counting"), &host, "generate", &counts)?;
-    eprintln!("using it");
-    train(&counting, &target).map_err(|why| format!("while it was used: {why}"))?;
+    eprintln!("running the training workload");
+    train(&counting, &target).map_err(|why| format!("training failed: {why}"))?;
     let merged = target.join("counts.profdata");
     succeed(Command::new(merge).arg("merge").arg("-o").arg(&merged).arg(&counts))?;
     let built = build(&target.join("optimised"), &host, "use", &merged)?;
@@ -73,20 +76,20 @@ fn lay_out(bolt: &Path, built: &Path, target: &Path, path: &Path) -> Outcome<()>
     let (counting, counts) = (target.join("counting-blocks"), target.join("blocks"));
     let _ = fs::remove_dir_all(&counts);
     fs::create_dir_all(&counts).map_err(|e| format!("{}: {e}", counts.display()))?;
-    eprintln!("laying it out: {}", bolt.display());
+    eprintln!("optimising the layout with {}", bolt.display());
     // BOLT's verbose output matters only on failure.
     let log = target.join("bolt.log");
     let run = |output: &Path, args: &[String]| {
         let file = fs::File::create(&log).map_err(|e| format!("{}: {e}", log.display()))?;
         let mut command = Command::new(bolt);
         command.arg(built).arg("-o").arg(output).args(args).stdout(Stdio::null()).stderr(file);
-        succeed(&mut command).map_err(|why| format!("{why}; {} says why", log.display()))
+        succeed(&mut command).map_err(|why| format!("{why}; see {}", log.display()))
     };
     let file = format!("--instrumentation-file={}", counts.join("node").display());
     let args = ["--instrument", &file, "--instrumentation-file-append-pid"].map(str::to_owned);
     run(&counting, &args)?;
-    eprintln!("using it");
-    train(&counting, target).map_err(|why| format!("while it was used: {why}"))?;
+    eprintln!("running the training workload");
+    train(&counting, target).map_err(|why| format!("training failed: {why}"))?;
     let files = fs::read_dir(&counts).map_err(|e| format!("{}: {e}", counts.display()))?;
     let files: Vec<PathBuf> = files.flatten().map(|file| file.path()).collect();
     let merged = target.join("blocks.fdata");
@@ -117,7 +120,7 @@ fn toolchain() -> Outcome<(String, PathBuf)> {
     };
     let version = ask(&["-vV"])?;
     let host = version.lines().find_map(|line| line.strip_prefix("host: "));
-    let host = host.ok_or("rustc does not say what it builds for")?.to_owned();
+    let host = host.ok_or("`rustc -vV` printed no host triple")?.to_owned();
     let sysroot = PathBuf::from(ask(&["--print", "sysroot"])?.trim());
     let merge = sysroot.join("lib/rustlib").join(&host).join("bin/llvm-profdata");
     if !merge.is_file() {

@@ -27,7 +27,7 @@ const SLICES: usize = 12;
 /// Time for `backup follow` to start up.
 const SETTLE: Duration = Duration::from_secs(3);
 
-const WORKS: [&str; 3] = ["no backup", "while one is made", "while changes follow"];
+const WORKS: [&str; 3] = ["no backup", "during a backup", "during log archiving"];
 
 /// Backs up a node under load, then restores it.
 pub(crate) fn backup(plan: &Plan<'_>) -> Outcome<Section> {
@@ -86,8 +86,8 @@ pub(crate) fn backup(plan: &Plan<'_>) -> Outcome<Section> {
         id: "backup",
         title: "Backups",
         method: format!(
-            "SET of 64-byte values by {CLIENTS} clients, one request in flight for each, on a node with \
-             {} values of 1 KiB, while `quorate backup` writes to the same disk.",
+            "{CLIENTS} clients SET 64-byte values without pipelining on a node with {} values \
+             of 1 KiB, while `quorate backup` writes to the same disk.",
             grouped(values as f64, 0)
         ),
         metrics: vec![
@@ -102,8 +102,7 @@ pub(crate) fn backup(plan: &Plan<'_>) -> Outcome<Section> {
         }],
         cells,
         notes: vec![format!(
-            "The backup of {bytes:.1} GB was made in {:.1} s beside these clients, and restored in \
-             {:.1} s.",
+            "Backing up {bytes:.1} GB under this load took {:.1} s; restoring it took {:.1} s.",
             median(&made),
             median(&restored)
         )],
@@ -149,7 +148,7 @@ fn run(program: &Path, port: u16, words: &[&str], home: &Path) -> Outcome<Child>
 fn succeed(mut child: Child, home: &Path) -> Outcome<()> {
     match child.wait() {
         Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(format!("quorate ended: {status}{}", log_tail(home))),
+        Ok(status) => Err(format!("quorate exited: {status}{}", log_tail(home))),
         Err(error) => Err(format!("cannot wait for quorate: {error}")),
     }
 }

@@ -80,10 +80,10 @@ pub(crate) fn forwarding(plan: &Plan<'_>) -> Outcome<Section> {
         shared: false,
         wanted: vec![(CPU, 1.0 / 1.5)],
     };
-    let method = "As in *three nodes*, but each client reads only keys that another node leads \
-                  (*forwarded*), or only those that its own node leads (*direct*).";
+    let method = "As in *three nodes*, but clients read only keys led by another node \
+         (*forwarded*) or by their own (*direct*).";
     let systems = variants(["forwarded", "direct"]);
-    let section = section("forwarding", "Reads at another node", method.into(), systems);
+    let section = section("forwarding", "Forwarded reads", method.into(), systems);
     fill(plan, section, &[Product::Quorate(&plan.programs.subject)], &[work(64), work(256)])
 }
 
@@ -156,10 +156,10 @@ fn fill(
 
 fn method(keys: u64, run: Duration) -> String {
     format!(
-        "SET and GET of {VALUE_BYTES}-byte values on {} random keys (etcd: `Put` and linearizable \
-         `Range`), {NODES} nodes, clients spread over all of them, runs of {:.1} s. *On shared \
-         connections* all clients use one connection to each node, and Quorate's ask the node \
-         that leads the key. CPU is that of all nodes.",
+        "SET and GET of {VALUE_BYTES}-byte values on {} random keys (etcd: `Put` and \
+         linearizable `Range`), clients spread over {NODES} nodes, {:.1} s per run. *Shared \
+         connections* means one connection per node, with Quorate's clients routing to the \
+         leader. CPU is summed over all nodes.",
         grouped(keys as f64, 0),
         run.as_secs_f64()
     )

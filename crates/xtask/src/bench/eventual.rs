@@ -44,7 +44,7 @@ enum Setup<'a> {
 /// Measures each system in turn.
 pub(crate) fn eventual(plan: &Plan<'_>) -> Outcome<Section> {
     let (subject, redis) = (&plan.programs.subject, plan.programs.all().nth(1));
-    let mut names = vec!["Copies".to_owned(), "Alone".to_owned()];
+    let mut names = vec!["Eventual".to_owned(), "Standalone".to_owned()];
     names.extend(redis.map(|redis| redis.name.clone()));
     let cell = |(work, ..): &(&str, Action, usize)| Cell {
         work: (*work).into(),
@@ -86,8 +86,8 @@ pub(crate) fn eventual(plan: &Plan<'_>) -> Outcome<Section> {
     }
     let note = |(name, [visible, equal]): (&String, &[Vec<f64>; 2])| {
         Some(format!(
-            "{name}: a write shows in another region after {:.0} ms. {} keys that were written during a \
-             cut are everywhere {:.1} s after its end.",
+            "{name}: replication lag {:.0} ms; {} keys written during a partition converge \
+             {:.1} s after it heals.",
             summary(visible)?.median,
             grouped(changed as f64, 0),
             summary(equal)?.median
@@ -98,9 +98,9 @@ pub(crate) fn eventual(plan: &Plan<'_>) -> Outcome<Section> {
         id: "eventual",
         title: "Eventual spaces",
         method: format!(
-            "*Copies* are three nodes with an eventual space, {} ms apart in each direction; clients use the \
-             first. *Alone* is a single node. Redis has two replicas as far away, which take no writes. All \
-             acknowledge once the first has the write on disk, and all share this machine.",
+            "*Eventual* is three nodes with a one-way delay of {} ms; clients use the first. \
+             Redis has two read-only replicas with the same delay. Each system replies once its \
+             first node has synced the write. All nodes share one machine.",
             DELAY.as_millis()
         ),
         metrics: vec![
@@ -145,7 +145,7 @@ impl<'a> Setup<'a> {
         ask(servers[0].port, &["CONFIG", "SET", "repl-diskless-sync-delay", "0"])?;
         for replica in &servers[1..] {
             ask(replica.port, &["REPLICAOF", "127.0.0.1", &relay.port.to_string()])?;
-            wait_until("a replica does not follow", || {
+            wait_until("timed out waiting for a replica to connect", || {
                 let Value::Bulk(info) = ask(replica.port, &["INFO"])? else { return Ok(false) };
                 Ok(info_field(&String::from_utf8_lossy(&info), "master_link_status") == Some("up"))
             })?;
@@ -182,14 +182,14 @@ fn visible_after_ms(ports: &[u16]) -> Outcome<f64> {
             let reply = there.ask(&["GET", &key]).map_err(|error| error.to_string())?;
             Ok(reply == Value::Bulk(probe.clone().into_bytes()))
         };
-        times.push(wait_until("a write does not show", shows)? * 1e3);
+        times.push(wait_until("timed out waiting for a write to replicate", shows)? * 1e3);
     }
     Ok(summary(&times).map_or(f64::NAN, |times| times.median))
 }
 
 /// Waits until every node has `keys` keys, and returns the seconds taken.
 fn wait_for_keys(ports: &[u16], keys: u64) -> Outcome<f64> {
-    wait_until("the keys do not arrive", || {
+    wait_until("timed out waiting for the keys to replicate", || {
         thread::sleep(20 * POLL);
         Ok(ports.iter().all(|port| ask(*port, &["DBSIZE"]) == Ok(Value::Int(keys as i64))))
     })

@@ -84,7 +84,7 @@ pub(crate) fn failover(plan: &Plan<'_>) -> Outcome<Section> {
                 }
                 Err(reason) => {
                     plan.progress("failover", &format!("{name}: {reason}"));
-                    trial.failed = Some(format!("{name} stopped being measured: {reason}"));
+                    trial.failed = Some(format!("stopped measuring {name}: {reason}"));
                 }
             }
         }
@@ -98,7 +98,7 @@ pub(crate) fn failover(plan: &Plan<'_>) -> Outcome<Section> {
     let metric = |name, compared| Metric { name, better: Better::Lower, decimals: 0, compared };
     Ok(Section {
         id: "failover",
-        title: "The leader is killed",
+        title: "Failover",
         method: method(kills),
         metrics: vec![
             metric("worst shard without writes ms", true),
@@ -119,11 +119,10 @@ pub(crate) fn failover(plan: &Plan<'_>) -> Outcome<Section> {
 
 fn method(kills: usize) -> String {
     format!(
-        "The node that leads most of {RANGES} shards is killed {kills} times. It stays away {} s \
-         and catches up before the next kill. Meanwhile {} clients, {NODES} for each shard, write \
-         new keys and counters every {} ms, and try the next node after an error or {} ms. \
-         *Without writes* is the longest time between two acknowledged writes to a shard (etcd: \
-         to the same range of keys), or to any. At the end all is read back.",
+        "The node that leads most of {RANGES} shards is killed {kills} times; it stays down {} \
+         s, then catches up. {} clients, {NODES} per shard, write keys and counters every {} ms \
+         and switch nodes after an error or {} ms. Figures are the longest gaps between \
+         acknowledged writes to one shard (etcd: key range) or to any. All writes are read back.",
         AWAY.as_secs(),
         NODES * RANGES,
         REST.as_millis(),
@@ -453,8 +452,8 @@ impl Tally {
     fn sentence(&self, name: &str) -> String {
         let number = |count: u64| grouped(count as f64, 0);
         let text = format!(
-            "{name}: {} writes acknowledged, {} of them lost; {} without an answer in time; {} \
-             refused; {} executed that should not have been",
+            "{name}: {} writes acknowledged, {} lost; {} in doubt; {} rejected; {} wrongly \
+             executed",
             number(self.acknowledged),
             number(self.lost),
             number(self.unknown),
@@ -515,7 +514,7 @@ fn tags() -> Vec<String> {
         .map(|number| format!("t{number}"))
         .map(|tag| (usize::from(slot_of(&tag)) * RANGES / usize::from(SLOTS), tag))
         .collect();
-    assert_eq!(tags.len(), RANGES, "some region has no tag");
+    assert_eq!(tags.len(), RANGES, "a slot range has no tag");
     tags.into_values().collect()
 }
 

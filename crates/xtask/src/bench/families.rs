@@ -117,7 +117,7 @@ pub(crate) fn durable(plan: &Plan<'_>, generator: &Generator) -> Outcome<Section
     let works =
         [work(1, 15_000, None), work(64, 200_000, Some(1.3)), work(256, 250_000, Some(1.3))];
     let method = format!(
-        "SET of 64-byte values on {} random keys, one request in flight for each client.",
+        "SET of 64-byte values on {} random keys, without pipelining.",
         grouped(KEYS as f64, 0)
     );
     throughput(plan, generator, "durable", "Durable writes", method, Guarantee::Synced, &works)
@@ -147,7 +147,7 @@ pub(crate) fn relaxed(plan: &Plan<'_>, generator: &Generator) -> Outcome<Section
     }
     let method = format!(
         "SET and GET of 64-byte values on {} random keys, 50 clients. At pipeline 1 the load \
-         generator is the limit, so compare the server's CPU there.",
+         generator is the bottleneck, so compare server CPU.",
         grouped(KEYS as f64, 0)
     );
     let guarantee = Guarantee::WithinSecond;
@@ -207,8 +207,8 @@ pub(crate) fn scripts(plan: &Plan<'_>, generator: &Generator) -> Outcome<Section
         }
     }
     let method = format!(
-        "`EVALSHA` on one of {} keys with 64-byte values, 50 clients. The one call is a GET; the five \
-         are GET and SET twice, and STRLEN.",
+        "`EVALSHA` on one of {} keys with 64-byte values, 50 clients. One call is a GET; five \
+         are two GETs, two SETs and STRLEN.",
         grouped(KEYS as f64, 0)
     );
     throughput(plan, generator, "scripts", "Scripts", method, Guarantee::WithinSecond, &works)
@@ -233,8 +233,8 @@ pub(crate) fn tls(plan: &Plan<'_>, generator: &Generator) -> Outcome<Section> {
         name: name.into(),
         ..competitor(&system, system.guarantee)
     };
-    let method = "As in *relaxed*, Quorate with TLS 1.3 and without. The load generator encrypts, too, \
-                  on its one thread.";
+    let method = "As in *relaxed*, with and without TLS 1.3. The single-threaded load generator \
+         also encrypts, and saturates its core at pipeline 1.";
     let section = empty_section("tls", "TLS", method.into(), systems.iter().map(named).collect());
     fill(plan, generator, section, &systems.map(|(system, _)| system), &works)
 }

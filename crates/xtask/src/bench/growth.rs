@@ -41,10 +41,10 @@ const STEP_MAX: Duration = Duration::from_secs(600);
 /// Steps, as the report calls them.
 const STEPS: [&str; 5] = [
     "the node becomes a cluster of one",
-    "two nodes join and get a copy of everything",
+    "two nodes join and replicate everything",
     "a fourth node joins and takes its share",
     "every shard is split in two",
-    "a node is emptied",
+    "a node is drained",
 ];
 /// The index of the drain step.
 const EMPTIES: usize = 4;
@@ -106,9 +106,8 @@ pub(crate) fn growth(plan: &Plan<'_>) -> Outcome<Section> {
 
 fn method(keys: u64) -> String {
     format!(
-        "One node with {} values of 1 KiB becomes a cluster, other nodes join, and one is drained, \
-         all on one disk, with {MEMORY} of memory for each node. Meanwhile {} clients write as in \
-         `failover`. At the end all is read back.",
+        "One node with {} values of 1 KiB grows into a cluster, on one disk and with {MEMORY} \
+         of memory per node, while {} clients write as in *failover*. All writes are read back.",
         grouped(keys as f64, 0),
         3 * RANGES,
     )
@@ -258,7 +257,7 @@ impl<'a> Nodes<'a> {
         let begun = Instant::now();
         while Client::connect(port).and_then(|mut c| c.ask(&["PING"])).is_err() {
             if let Ok(Some(status)) = self.nodes[at].child.try_wait() {
-                return Err(format!("{name} ended: {status}{}", log_tail(&home)));
+                return Err(format!("{name} exited: {status}{}", log_tail(&home)));
             }
             if begun.elapsed() > STEP_MAX {
                 return Err(format!("{name} does not answer{}", log_tail(&home)));
@@ -271,7 +270,7 @@ impl<'a> Nodes<'a> {
     /// Returns the shards that a node has replicas of, and whether each is serving.
     fn held(&self, at: usize) -> Outcome<Vec<(String, bool)>> {
         let Value::Array(lines) = self.ask(at, &["QUORATE", "SHARDS"])? else {
-            return Err("QUORATE SHARDS has another answer than it had".into());
+            return Err("QUORATE SHARDS did not return an array".into());
         };
         let shard = |line: &Value| match line {
             Value::Bulk(bytes) => {

@@ -57,8 +57,9 @@ pub(crate) fn idle(plan: &Plan<'_>) -> Outcome<Section> {
         id: "idle",
         title: "Idle shards",
         method: format!(
-            "{NODES} nodes with {} shards of {NODES} replicas and no clients. CPU over {} s, {} s \
-             after all shards had leaders, which took {elected:.1} s from an empty start.",
+            "{NODES} nodes, {} shards of {NODES} replicas, no clients. CPU is measured for {} \
+             s, starting {} s after all shards had leaders, which took {elected:.1} s from an \
+             empty start.",
             grouped(shards as f64, 0),
             watch.as_secs(),
             settle.as_secs(),

@@ -72,8 +72,9 @@ pub(crate) fn restart(plan: &Plan<'_>) -> Outcome<Section> {
         id: "restart",
         title: "Restart",
         method: format!(
-            "{} keys with 64-byte values; {:.1} s after the last write the process is stopped and \
-             started again. Time from its start to the first correct GET. Then {CHECKED_KEYS} keys are read back. The page cache is warm.",
+            "{} keys with 64-byte values. The process is restarted {:.1} s after the last \
+             write, with a warm page cache, and timed from its start. {CHECKED_KEYS} keys are \
+             then verified.",
             super::report::grouped(keys as f64, 0),
             SYNC_WAIT.as_secs_f64(),
         ),
@@ -196,7 +197,7 @@ fn rest(server: &mut Server, system: &System<'_>) -> Outcome<()> {
         server.check_alive()?;
         thread::sleep(Duration::from_millis(50));
     }
-    Err("background work does not end".into())
+    Err("timed out waiting for background work to finish".into())
 }
 
 /// Verifies a sample of keys. Returns a note for the report if any is wrong.
@@ -251,8 +252,8 @@ pub(crate) fn memory(plan: &Plan<'_>) -> Outcome<Section> {
         id: "memory",
         title: "Memory",
         method:
-            "Resident memory (VmRSS) for each key with a 16-byte name and a 64-byte value, less \
-                 that of the empty server."
+            "Resident memory (VmRSS) per 16-byte key with a 64-byte value, excluding the empty \
+             server."
                 .to_owned(),
         metrics: vec![metric("bytes per key", 1, true), metric("empty server MiB", 1, false)],
         systems: systems.iter().map(|s| competitor(s, guarantee)).collect(),

@@ -108,7 +108,7 @@ impl Generator {
             if Instant::now() > deadline {
                 let _ = child.kill();
                 let _ = child.wait();
-                return Err(format!("no end after {} s", RUN_TIMEOUT.as_secs()));
+                return Err(format!("timed out after {} s", RUN_TIMEOUT.as_secs()));
             }
             thread::sleep(Duration::from_millis(5));
         }

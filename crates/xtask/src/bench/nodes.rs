@@ -136,7 +136,7 @@ impl<'a> Cluster<'a> {
             let deadline = Instant::now() + READY_TIMEOUT;
             while child.try_wait().map_err(|e| format!("cannot wait for a node: {e}"))?.is_none() {
                 if Instant::now() > deadline {
-                    return Err("a node does not stop".into());
+                    return Err("timed out waiting for a node to stop".into());
                 }
                 thread::sleep(POLL);
             }
@@ -193,7 +193,7 @@ impl<'a> Cluster<'a> {
                 let replicas = cluster.replicas(at)?;
                 let missing = replicas.iter().filter(|replica| replica.leader == 0).count();
                 if missing > 0 || replicas.is_empty() {
-                    return Err(format!("node {}: {missing} without", at + 1));
+                    return Err(format!("node {}: {missing} without a leader", at + 1));
                 }
             }
             Ok(())
@@ -215,7 +215,7 @@ impl<'a> Cluster<'a> {
                 Session::Etcd(mut session) => {
                     session.status().await.map_err(|e| e.text().to_owned())
                 }
-                Session::Resp(_) | Session::Shared(_) => Err("not a member of etcd's".into()),
+                Session::Resp(_) | Session::Shared(_) => Err("not an etcd member".into()),
             }
         })
     }
@@ -263,7 +263,7 @@ impl<'a> Cluster<'a> {
                 Ok(None) => {}
                 Ok(Some(status)) => {
                     let tail = log_tail(&directory);
-                    return Err(format!("node {} ended: {status}{tail}", at + 1));
+                    return Err(format!("node {} exited: {status}{tail}", at + 1));
                 }
                 Err(e) => return Err(format!("cannot wait for a node: {e}")),
             }

@@ -35,8 +35,8 @@ pub(crate) fn placement(plan: &Plan<'_>) -> Outcome<Section> {
     let (nodes, shards) = if plan.divide > 1 { QUICK } else { SIZE };
     let (few, many) = ((nodes / 100).max(1), nodes / 10);
     let cases = [
-        ("rest", "nothing happens".to_owned()),
-        ("nodes_lost", format!("{few} nodes lost, of {few} zones")),
+        ("rest", "no change".to_owned()),
+        ("nodes_lost", format!("{few} nodes lost in {few} zones")),
         ("zone_lost", format!("a zone of {many} nodes lost")),
         ("nodes_added", format!("{many} nodes added")),
         ("drain", format!("{few} nodes drained")),
@@ -71,9 +71,9 @@ fn section(nodes: u64, shards: u64, cells: Vec<Cell>, memory: &(Vec<f64>, Vec<f6
         id: "placement",
         title: "Placement",
         method: format!(
-            "{} nodes in ten zones, {} shards of three replicas, default limits, no network. In a \
-             *round* all moves of a plan finish; rounds are counted until a plan is empty. CPU is \
-             that of the planning thread.",
+            "{} nodes in ten zones, {} shards of three replicas, default limits, no network. A \
+             *round* completes all moves of a plan; rounds are counted until a plan is empty. \
+             CPU is the planning thread's.",
             grouped(nodes as f64, 0),
             grouped(shards as f64, 0),
         ),
@@ -88,19 +88,17 @@ fn section(nodes: u64, shards: u64, cells: Vec<Cell>, memory: &(Vec<f64>, Vec<f6
             .collect(),
         systems: vec![Competitor {
             name: "planner".into(),
-            guarantee: "decides only; a model without a network carries the moves out",
+            guarantee: "planning only; an in-memory model executes the moves",
             equal: true,
         }],
         cells,
         notes: vec![
             format!(
-                "the state takes {} MiB, and a plan {} MiB more while it is made (the most of all \
-                 rounds)",
+                "The state takes {} MiB, and planning up to {} MiB more.",
                 grouped(most(&memory.0), 1),
                 grouped(most(&memory.1), 1)
             ),
-            "shards beyond help lost their quorum, because two of their nodes were lost at once"
-                .into(),
+            "Shards *beyond help* lost two nodes at once, and thus their quorum.".into(),
         ],
     }
 }
@@ -136,7 +134,7 @@ fn read(text: &str) -> BTreeMap<String, Figures> {
 
 fn figure(figures: &Figures, name: &str) -> Outcome<f64> {
     let value = figures.get(name).and_then(|value| value.parse().ok());
-    value.ok_or_else(|| format!("placement_speed does not say {name}"))
+    value.ok_or_else(|| format!("placement_speed did not print {name}"))
 }
 
 #[cfg(test)]

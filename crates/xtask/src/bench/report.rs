@@ -103,12 +103,12 @@ impl Section {
     /// The family as Markdown; `measured` says when, where and with which versions.
     pub(crate) fn markdown(&self, measured: &str) -> String {
         let mut out = format!("### {}\n\n{}\n\n{measured}\n\n", self.title, self.method);
-        out.push_str("Figures are medians (min–max). Systems and their promises:\n\n");
+        out.push_str("Figures are medians (min–max). Systems and their guarantees:\n\n");
         for (index, system) in self.systems.iter().enumerate() {
             let equal = match (index, system.equal) {
                 (0, _) => "",
-                (_, true) => " (equal promise)",
-                (_, false) => " (**not** an equal promise)",
+                (_, true) => " (equal guarantee)",
+                (_, false) => " (**not** an equal guarantee)",
             };
             line(&mut out, &format!("- {}: {}{equal}", system.name, system.guarantee));
         }
@@ -136,10 +136,6 @@ impl Section {
             line(&mut out, &format!("| {} | {} |", cell.work, values.join(" | ")));
         }
         out.push('\n');
-        let missed: Vec<_> = self.cells.iter().flat_map(|cell| self.missed(cell)).collect();
-        if !missed.is_empty() {
-            line(&mut out, &format!("- Below the target: {}.", missed.join("; ")));
-        }
         for note in &self.notes {
             line(&mut out, &format!("- {note}"));
         }
@@ -200,27 +196,6 @@ impl Section {
         let name = self.systems[system].name.as_str();
         let is_version = |at: &usize| name[at + 1..].starts_with(|c: char| c.is_ascii_digit());
         name.match_indices(' ').map(|(at, _)| at).find(is_version).map_or(name, |at| &name[..at])
-    }
-
-    /// The goals that a workload did not reach.
-    fn missed(&self, cell: &Cell) -> Vec<String> {
-        let missed = |goal: &Goal| match *goal {
-            Goal::Ratio { metric, system, at_least } => {
-                let definition = &self.metrics[metric];
-                let ratio = cell.ratio(system, metric, definition.better)?.median;
-                let (work, peer, name) = (&cell.work, self.short_name(system), definition.name);
-                (ratio < at_least)
-                    .then(|| format!("{work}: {ratio:.2} × {peer} ({name}), not {at_least:.2}"))
-            }
-            Goal::Below { metric, limit } => {
-                let definition = &self.metrics[metric];
-                let own = cell.summary(0, metric)?.median;
-                let limit_text = grouped(limit, definition.decimals);
-                (own >= limit)
-                    .then(|| format!("{}: {}, not below {limit_text}", cell.work, definition.name))
-            }
-        };
-        cell.goals.iter().filter_map(missed).collect()
     }
 
     fn figures(&self, out: &mut String) {

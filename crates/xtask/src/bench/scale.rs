@@ -59,9 +59,9 @@ pub(crate) fn scale(plan: &Plan<'_>) -> Outcome<Section> {
         id: "scale",
         title: "More nodes",
         method: format!(
-            "SET and GET of 64-byte values on {} random keys, 16 shards, {CLIENTS} clients for each \
-             node. All nodes share this machine's cores. The last column is **computed**: ops/s if \
-             each node had a core of its own, from the CPU that a request takes on all nodes.",
+            "SET and GET of 64-byte values on {} random keys, 16 shards, {CLIENTS} clients per \
+             node. All nodes share one machine. The last column is **computed** from the CPU per \
+             request, assuming one core per node.",
             grouped(keys as f64, 0)
         ),
         metrics: vec![

@@ -81,7 +81,7 @@ impl Guarantee {
             Guarantee::Synced => "every write on disk before its reply",
             Guarantee::WithinSecond => "a write is on disk about a second after its reply",
             Guarantee::Snapshot => "writes since the last snapshot are lost in a crash",
-            Guarantee::Nothing => "nothing is kept: the most that this load generator reaches",
+            Guarantee::Nothing => "stores nothing; shows the load generator's ceiling",
         }
     }
 }
@@ -191,7 +191,7 @@ impl Programs {
         let subject = match (std::env::var_os(STAND_IN), program) {
             (Some(path), _) => stand_in(PathBuf::from(path))?,
             (None, Some(path)) if path.is_file() => quorate_at(root, path, workers),
-            (None, Some(path)) => return Err(format!("{} is not there", path.display())),
+            (None, Some(path)) => return Err(format!("{} does not exist", path.display())),
             (None, None) => quorate(root, build, workers)?,
         };
         let redis = redis().map_err(|hint| missing.push(hint)).ok();
@@ -208,7 +208,7 @@ impl Programs {
 fn quorate(root: &Path, build: bool, workers: Option<usize>) -> Outcome<Program> {
     let path = crate::release_binary(build)?;
     if !path.is_file() {
-        return Err(format!("{} is not there; run without --no-build", path.display()));
+        return Err(format!("{} does not exist; run without --no-build", path.display()));
     }
     Ok(quorate_at(root, path, workers))
 }
@@ -260,15 +260,16 @@ fn valkey() -> Result<Program, String> {
         return Ok(peer(format!("Valkey {version}"), path, None));
     }
     let preload = jemalloc().ok_or(
-        "Valkey is skipped, as without jemalloc it would be measured below its worth: \
-         `apt-get install libjemalloc2`",
+        "Valkey is left out, as a comparison without jemalloc would be unfair: `apt-get install \
+         libjemalloc2`",
     )?;
     Ok(peer(format!("Valkey {version}"), path, Some(preload)))
 }
 
 fn baseline() -> Outcome<Program> {
-    let path = std::env::current_exe().map_err(|e| format!("where is this program? {e}"))?;
-    let program = peer("A server without work".into(), path, None);
+    let path =
+        std::env::current_exe().map_err(|e| format!("cannot locate the xtask executable: {e}"))?;
+    let program = peer("No-op server".into(), path, None);
     Ok(Program { dialect: Dialect::Baseline, ..program })
 }
 
@@ -362,7 +363,7 @@ impl Server {
     pub(crate) fn check_alive(&mut self) -> Outcome<()> {
         match self.child.try_wait() {
             Ok(None) => Ok(()),
-            Ok(Some(status)) => Err(format!("the server ended: {status}{}", self.log_tail())),
+            Ok(Some(status)) => Err(format!("the server exited: {status}{}", self.log_tail())),
             Err(e) => Err(format!("cannot wait for the server: {e}")),
         }
     }

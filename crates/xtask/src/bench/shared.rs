@@ -91,7 +91,8 @@ impl Line {
     fn deliver(&self, replies: &mut ReplyDecoder) -> std::io::Result<()> {
         while let Some(reply) = replies.next_value().map_err(Error::other)? {
             let caller = self.callers.borrow_mut().pop_front();
-            let caller = caller.ok_or_else(|| Error::other("a reply that nobody waits for"))?;
+            let caller =
+                caller.ok_or_else(|| Error::other("received a reply without a request"))?;
             // A caller may have given up.
             let _ = caller.send(reply);
         }

@@ -32,7 +32,7 @@ fn section() -> Section {
 fn markdown_states_figures_ratios_goals_and_promises() {
     let text = section().markdown("here");
     for expected in [
-        "- Q: p\n- R: p (equal promise)\n- S: p (**not** an equal promise)\n",
+        "- Q: p\n- R: p (equal guarantee)\n- S: p (**not** an equal guarantee)\n",
         "| SET | Q | 3,000 (2,000–4,000) | 2 (1–3) |",
         "| SET | S | – | – |",
         "| SET | R | 2.00 (1.50–4.00) | ≥ 1.30 (ops/s) | yes |",
@@ -46,13 +46,13 @@ fn markdown_states_figures_ratios_goals_and_promises() {
 }
 
 #[test]
-fn the_documentation_gets_medians_ratios_and_missed_goals() {
+fn the_documentation_gets_medians_and_ratios_but_no_goals() {
     assert_eq!(
         section().brief("here"),
         "### Durable\n\nm\n\n\
          | | ops/s: Q | R | × R |\n|---|---:|---:|---:|\n\
          | SET | 3,000 | 1,000 | 2.00 (1.50–4.00) |\n\n\
-         - Below the target: SET: ms, not below 2.\n- n\n\
+         - n\n\
          - `cargo xtask bench durable`, here\n"
     );
 }
