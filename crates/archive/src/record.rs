@@ -265,7 +265,7 @@ mod tests {
         for len in (0..bytes.len()).filter(|len| !ends.contains(len)) {
             let mut reader = Reader::new(&bytes[..len]);
             let whole = std::iter::from_fn(|| Record::decode(&mut reader)).count();
-            assert!(whole < records.len(), "cut at {len}");
+            assert!(whole < records.len(), "truncated at {len}");
         }
     }
 }

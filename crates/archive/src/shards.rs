@@ -32,7 +32,7 @@ fn shard_at(records: &[Record], of: ShardId, end: u64) -> Result<ShardAtCut, Str
         }
     }
     let Some(mark) = found else {
-        return Err(format!("there is no copy of shard {of} up to entry {end}"));
+        return Err(format!("the backup has no table of shard {of} at or before entry {end}"));
     };
     let mut at = ShardAtCut { mark, ..ShardAtCut::default() };
     let mut next = mark.applied + 1;

@@ -29,7 +29,7 @@ impl Prng {
 
     /// Returns a uniform number below `bound` (to within 2^-64 of bias). `bound` must not be 0.
     pub fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "a random number below 0 was asked for");
+        assert!(bound > 0, "the bound must be positive");
         ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64
     }
 

@@ -39,208 +39,208 @@ macro_rules! rare_paths {
 
 rare_paths! {
     LogTruncated, "log truncated",
-        "Entries that were not committed gave way to those of another leader.";
+        "Another leader's entries replaced uncommitted ones.";
     WriteReplaced, "journal write under way replaced",
-        "Entries were replaced while they were on their way to the journal.";
+        "Entries were replaced during their journal write.";
     CommitBeforeSync, "committed before the own sync",
-        "A leader's entry was durable at a majority of others before it was at the leader.";
+        "Followers formed a quorum before the leader's own sync.";
     StaleRejection, "stale rejection ignored",
-        "A follower's refusal arrived after it had caught up.";
+        "A follower's rejection arrived after it had caught up.";
     HeartbeatBeyond, "heartbeat beyond the log's end",
-        "A leader believed a follower to hold more than it did.";
+        "A leader overestimated a follower's log.";
     EntriesLetGo, "entries let go that a follower lacks",
-        "A leader's memory for a slow follower was full.";
+        "A leader evicted entries that a slow follower needed.";
     QuorumLost, "leader stepped down by lost quorum",
-        "A leader heard no majority for an election timeout.";
+        "A leader had no quorum for an election timeout.";
     LeaseRefused, "lease refused",
-        "A leader had no lease when a read came, and asked a majority.";
+        "A read found no lease and needed a quorum round.";
     PauseNoticed, "pause noticed by the wall clock",
-        "A lease held by the clock that counts time, and had ended by the wall clock.";
+        "A lease had expired by the wall clock but not by the monotonic clock.";
     ReadRepeated, "read barrier asked again",
-        "The question whether a replica still leads was not answered in time.";
+        "A leadership check timed out and was retried.";
     VotePromised, "vote refused by a promise",
-        "A replica asked for a vote had heard a leader of late.";
+        "A voter had recently heard from a leader.";
     CampaignPromised, "campaign held back by a promise",
-        "A replica that should have campaigned had promised not to.";
+        "A lease promise delayed a campaign.";
     HandOverTaken, "hand-over taken",
-        "A replica was told by its leader to campaign at once.";
+        "A leadership transfer made a replica campaign.";
     HandOverRefused, "hand-over refused while lost",
-        "A replica that had lost its state was told to campaign.";
+        "A lost replica rejected a leadership transfer.";
     LogHanded, "log handed to a candidate",
-        "A candidate's log was old, and a voter sent what it lacked.";
+        "A voter sent a candidate its missing entries.";
     LogTaken, "newer log taken",
-        "A candidate took over a newer log from a voter.";
+        "A candidate accepted a voter's newer log.";
     ReplicaLost, "replica lost",
-        "A replica's acknowledgements ceased to count: damage, or a snapshot about to replace its state.";
+        "Corruption or an incoming snapshot voided a replica's acknowledgements.";
     VotesForgotten, "votes forgotten",
-        "A replica started that may have forgotten votes.";
+        "A replica started without its record of votes.";
     VoteRefusedLost, "vote refused while lost",
-        "A replica that had lost its state, and perhaps votes, was asked for one.";
+        "A lost replica was asked for a vote.";
     OldLifeIgnored, "acknowledgement of another life ignored",
-        "A lost replica's acknowledgement from before, or after, what its leader knew of it.";
+        "A leader ignored another incarnation of a lost replica.";
     MarkerAppended, "entry appended for a lost peer",
-        "A leader appended the entry that a peer without its votes waits for.";
+        "A leader appended the entry that a lost replica needs to vote again.";
     PiecesBroken, "long entry broken off",
-        "A leader ended before all pieces of a long entry were in the log.";
+        "A leader's term ended partway through a split entry.";
     WholeByItself, "lost replica whole by its log",
-        "A lost replica's log reached as far as before.";
+        "A lost replica's log regained its former length.";
     WholeByLeader, "lost replica whole by a leader's word",
-        "A lost replica held what a leader named.";
+        "A lost replica reached the index set by the leader.";
     MembersLearned, "members learned after a snapshot",
-        "A replica whose log begins with a snapshot heard from a leader who the members are.";
+        "A replica got the membership from the leader after a snapshot.";
     SnapshotKeptLog, "snapshot kept the log",
-        "A snapshot ended within the log of the replica that got it.";
+        "A snapshot matched a prefix of the receiver's log.";
     SnapshotCutLog, "snapshot shorter than the log",
-        "A snapshot ended before the log of the replica, which had other entries.";
+        "A snapshot replaced a longer, conflicting log.";
     FellAsleep, "group fell asleep",
-        "Nothing happened in a shard, and its replicas ceased to send and to time anything.";
+        "An idle Raft group stopped its heartbeats and timers.";
     StayedAwake, "follower stayed awake",
-        "A follower told to sleep did not hold all yet.";
+        "A follower was asked to sleep before it had caught up.";
     WokenByLoss, "sleeping replica woken by a lost peer",
-        "A peer's node went out of reach while a group slept.";
+        "A peer became unreachable while a group slept.";
     StoodAlone, "replica left alone",
-        "An operator gave up a majority of the replicas, and another one became the only voter.";
+        "Forced recovery made a replica the only voter.";
 
     LeadershipGained, "leadership gained",
-        "A replica began to lead.";
+        "A replica became leader.";
     LeadershipLost, "leadership lost",
-        "A replica ceased to lead.";
+        "A leader stepped down.";
     Rebuilt, "memory rebuilt",
-        "A replica that ceased to lead dropped its memory, which was ahead of what was committed.";
+        "A former leader discarded its uncommitted state.";
     RebuildWaited, "rebuild waited for a flush",
-        "A flush was on its way to the table that a rebuild begins with.";
+        "A rebuild found a flush in progress.";
     WrittenAgain, "entries written to the journal again",
-        "A shard without a majority kept old segments of the journal, and had its last entries moved.";
+        "A shard without a quorum rewrote its entries to free old journal segments.";
     SlowHandedOver, "handed over by a slow node",
-        "A node whose disk or event loop was slow handed over a shard.";
+        "A node with a slow disk or event loop transferred a leadership.";
     StopHandedOver, "handed over before a stop",
-        "A node about to stop handed over a shard.";
+        "A stopping node transferred a leadership.";
     ShareHandedOver, "handed over to a node that asked",
-        "A node asked for a shard that it should lead, so that each leads its share.";
+        "A node requested a leadership to balance leaders.";
     ReplicaBegun, "replica begun on another node",
-        "A node was told to begin a replica of a shard.";
+        "A node was asked to create a replica.";
     HostOutdated, "late word to begin a replica",
-        "A node was told to begin a replica that had been removed since.";
+        "A request to create a replica arrived after its removal.";
     ReplicaRemoved, "replica removed",
-        "A replica heard that it is no member of its shard any more, and went.";
+        "A replica learned of its removal and was deleted.";
     ShardFounded, "shard founded",
-        "A node founded a shard that was made while the cluster ran.";
+        "A node bootstrapped a new shard in a running cluster.";
     FounderReplaced, "founder of a shard replaced",
-        "The node that was to found a shard was gone.";
+        "The node chosen to bootstrap a shard was gone.";
     MigrationBegun, "handover begun",
-        "A shard's leader began to hand keys over to another shard, or began anew.";
+        "A leader started or restarted a migration.";
     MigrationInPieces, "big value handed over in pieces",
-        "One key had more than is handed over at once.";
+        "A value was too large for one migration message.";
     MigrationSealed, "handover sealed",
-        "A shard ceased to serve keys that another was about to have.";
+        "A migration's source stopped serving the keys.";
     SealLifted, "seal lifted",
-        "A leader that came to a sealed handover began it anew, and served the keys again.";
+        "A new leader unsealed a migration and restarted it.";
     MigrationAgain, "handover given up",
-        "A piece of a handover was refused, or not answered in time.";
+        "A migration piece was rejected or timed out.";
     MigrationDone, "handover done",
-        "Another shard had opened the keys that were handed over to it.";
+        "A migration's target began serving the keys.";
     AttemptRefused, "piece of an earlier attempt refused",
-        "A shard was sent keys by a leader that is not the one that hands them over.";
+        "A migration's target received keys from a stale leader.";
     RequestParked, "request waited for a handover",
-        "A request arrived for keys that were sealed.";
+        "A request arrived for sealed keys.";
     RequestSentOn, "request sent on to another shard",
-        "A request arrived where its keys had been.";
+        "A request arrived after its keys had migrated.";
     GatheredAnew, "command over all keys begun anew",
-        "Keys went from one shard to another while all shards were asked.";
+        "Keys migrated during a command over all shards.";
     MapTooOld, "cluster map too old to serve",
-        "A replica began to lead a shard whose handovers its node had not heard of.";
+        "A new leader's cluster map predated the shard's last migration.";
     MetaMoved, "meta group led by another node",
-        "The node that changes the cluster map was another one than before.";
+        "The meta group's leader changed.";
     WaitersSent, "blocked commands sent elsewhere",
-        "A replica ceased to lead while commands of clients waited there for keys.";
+        "A leader stepped down with clients blocked on keys.";
     RequestsMoved, "requests sent again",
-        "The leader that a node's requests went to changed, or the link to it.";
+        "A gateway's leader, or the link to it, changed.";
     RequestRefused, "requests refused by a former leader",
-        "A request arrived where nothing executes any more.";
+        "A request reached a replica that no longer leads.";
     RoundDropped, "request of a refused round dropped",
-        "A request arrived behind one that was refused.";
+        "A request followed a rejected one.";
     RequestRepeated, "repeated request answered from the record",
-        "A request arrived again that had been executed.";
+        "A retried request had already been executed.";
     RequestVoid, "repeated request given up before",
-        "A request arrived again that had been given up.";
+        "A retried request had already been voided.";
     SessionDropped, "session of requests dropped",
-        "The shard did not know the session of a request any more.";
+        "The shard no longer knew a request's session.";
     ReadOvertaken, "read overtaken",
-        "A read's answer was lost, and a later write of its pipeline executed.";
+        "A read's reply was lost, and a later write of its pipeline executed.";
     PlaceLost, "place in a stream lost",
-        "A client waited for the end of a stream, and another leader does not know where that was.";
+        "A new leader did not know a blocked client's stream position.";
     NoQuorum, "refused without a majority",
-        "A node that reached no majority refused a request at once.";
+        "A node without a quorum rejected a request at once.";
     NoLeader, "no leader in time",
-        "A request was never executed, because no leader took it in time.";
+        "A request timed out before any leader accepted it.";
     OutcomeUnknown, "outcome unknown in time",
-        "Nobody could tell in time whether a write was executed.";
+        "A write timed out with an unknown outcome.";
     OutcomeExecuted, "outcome told",
-        "A client asked what became of a write, and it had been executed.";
+        "An outcome query found the write executed.";
     OutcomeVoid, "write given up by a question",
-        "A client asked what became of a write that was not executed, and never will be.";
+        "An outcome query voided a write that was not executed.";
     SnapshotBegun, "snapshot begun",
-        "A leader began to send a shard's state.";
+        "A leader began to send a snapshot.";
     SnapshotInstalled, "snapshot installed",
-        "A replica took over a leader's state.";
+        "A replica installed a snapshot.";
     SnapshotStalled, "snapshot begun anew after a stall",
-        "A transfer did not go on for ten seconds.";
+        "A snapshot transfer stalled for ten seconds.";
     SnapshotReplaced, "snapshot replaced by another",
-        "Another transfer began before one had ended.";
+        "A new snapshot transfer superseded an unfinished one.";
     SnapshotWaited, "snapshot waited for a flush or the journal",
-        "The old state was still needed when a leader's state arrived.";
+        "A snapshot arrived while the old state was in use.";
     TableGivenUp, "damaged table given up",
         "A replica's table could not be read.";
     TableDamagedAtStart, "damaged table found at a start",
-        "A table could not be read when a node started.";
+        "A table could not be read at startup.";
     DamageHandedOver, "damaged leader handed over",
-        "A replica that led could not read its table.";
+        "A leader could not read its table.";
     StateWanted, "state asked for",
-        "A replica without a table asked its leader for another state.";
+        "A replica without a table requested a snapshot.";
 
     LockWaited, "waited for a locked key",
-        "A request came for a key that a transaction over several shards held.";
+        "A request needed a key locked by a distributed transaction.";
     LoadWaited, "waited for a value to be loaded",
-        "A request came for a big value that was on disk, and others went on while it was read.";
+        "A request waited for a large value on disk while others ran.";
     TransactionBusy, "transaction tried again in order",
-        "A transaction over several shards met others on its keys, and locked them one after the other.";
+        "A distributed transaction hit a conflict and locked its keys in order.";
     TransactionMoved, "command divided anew among shards",
-        "A shard did not serve all keys of a command or transaction any more, which was begun anew.";
+        "A command or transaction restarted because its keys had migrated.";
     LookRepeated, "read over several shards repeated",
-        "Somebody wrote while a command read keys of several shards.";
+        "A write conflicted with a multi-shard read.";
     TogetherLocked, "keys locked to be copied",
-        "Others changed keys again and again that a command over several shards needed together.";
+        "A multi-shard command locked its read set after repeated conflicts.";
     ScriptWidened, "script needed further keys",
-        "A script over several shards used keys that it had not named, and executed again with them.";
+        "A multi-shard script used undeclared keys and ran again with them.";
     KeyTried, "commands tried on a big key",
-        "A key was too big to copy, and its shard executed what a script does to it.";
+        "A key was too large to fetch, so its shard ran the script's commands.";
     ScriptsTogether, "scripts committed together",
-        "Scripts on the same keys were called at once, and became one transaction.";
+        "Concurrent scripts on the same keys shared one transaction.";
     WokenInVain, "woken in vain",
-        "A client that waited for keys of several shards was woken, and found nothing.";
+        "A client blocked on several shards woke and found nothing.";
     OfferEnded, "offered element not taken in time",
-        "An element was offered to such a client, who did not take it before others might.";
+        "An element's reservation for a blocked client expired.";
     OfferWithdrawn, "offered element not needed",
-        "Two shards woke the same client at once, and what one of them had went to the next.";
+        "Two shards woke the same client; one element went to the next waiter.";
     LocksTakenUp, "locks taken up by another leader",
-        "A replica began to lead a shard in which a transaction over several shards was prepared.";
+        "A new leader inherited a prepared transaction.";
     DecisionTakenUp, "decision taken up by another leader",
-        "A replica began to lead a shard whose decision others had not heard of.";
+        "A new leader inherited an undelivered transaction decision.";
     FateAsked, "fate of a transaction asked for",
-        "A transaction stayed prepared for long, and its shard asked the one that decides.";
+        "A participant queried the coordinator about a long-prepared transaction.";
     TransactionVoid, "transaction given up by a question",
-        "A transaction was asked for that was not decided, and never will be committed.";
+        "A query aborted an undecided transaction.";
 
     LinkDamaged, "link broken by damage",
         "A frame between two nodes failed its checksum.";
     LongMessage, "long message in pieces",
-        "A message to another node was so long that it went in pieces.";
+        "A long peer message was split.";
     LinkGap, "link broken by a gap",
-        "Frames between two nodes were lost, doubled or reordered.";
+        "Frames between two nodes were lost, duplicated or reordered.";
     LinkSilent, "link silent",
-        "Nothing came over a link for too long.";
+        "A link timed out.";
     NodeRepaired, "damaged node repaired",
-        "A node with damage on its disk had all of its state again.";
+        "A node recovered all its state after disk corruption.";
 }
 
 /// Hit counts by rare path.

@@ -315,7 +315,7 @@ impl<W> JournalDriver<W> {
     ) -> Result<Next, JournalError> {
         match self.doing {
             Doing::Ended => return Ok(Next::End),
-            Doing::Appending(_) => unreachable!("the outcome of the last append is not told"),
+            Doing::Appending(_) => unreachable!("the result of the last append was not reported"),
             Doing::Full(until) => {
                 // Until the batch is written, only trim, which frees space.
                 let trims = self.trims;
@@ -382,7 +382,7 @@ impl<W> JournalDriver<W> {
         journal: &mut Journal<D>,
         notices: &mut Vec<Notice<W>>,
     ) -> Result<(), JournalError> {
-        let Doing::Appending(began) = self.doing else { unreachable!("nothing is appended") };
+        let Doing::Appending(began) = self.doing else { unreachable!("no append is in progress") };
         match done {
             Err(JournalError::Full { .. }) => return self.on_full(now, journal, notices),
             done => done?,
@@ -464,7 +464,7 @@ impl<W> JournalDriver<W> {
                 Request::Sync(who) => batch.syncs.push(who),
                 Request::Close => batch.closes = true,
                 Request::Durable { .. } | Request::StoreWaits(_) | Request::Used => {
-                    unreachable!("only what needs an append waits")
+                    unreachable!("only requests that need an append are queued")
                 }
             }
             if batch.bytes >= APPEND_BYTES_MAX || batch.closes {

@@ -459,7 +459,7 @@ impl<W> MembershipDriver<W> {
             // The caller runs an older release, which does not send its map.
             Answer::Removed
         } else {
-            Answer::Refused("that node is not known here".into())
+            Answer::Refused("that node is not in this node's cluster map".into())
         }
     }
 
@@ -490,7 +490,7 @@ impl<W> MembershipDriver<W> {
 
     fn ask(&mut self, now: Micros, change: Change, then: Then<W>, notices: &mut Vec<Notice<W>>) {
         if self.asked.len() >= ASKED_MAX {
-            let why = "ERR too much is asked for at once".into();
+            let why = "ERR too many pending cluster changes; try again later".into();
             return self.answered(now, then, Err(why), notices);
         }
         self.last_ticket += 1;

@@ -252,7 +252,7 @@ impl StoreDriver {
                 return Ok(Next::Persist(shard));
             }
             Doing::Ended => return Ok(Next::End),
-            doing => unreachable!("the outcome of {doing:?} is not told"),
+            doing => unreachable!("the result of {doing:?} was not reported"),
         }
         // Retry even when busy: replicated writes keep arriving while this disk is full.
         if !self.short.is_empty() && now >= self.retried_at + IDLE {
@@ -303,9 +303,7 @@ impl StoreDriver {
 
     /// Handles the completion of [`Next::Sync`].
     pub fn on_synced(&mut self) {
-        let Doing::Syncing(shard) = self.doing else {
-            unreachable!("nobody waits for the journal")
-        };
+        let Doing::Syncing(shard) = self.doing else { unreachable!("no sync is in progress") };
         self.doing = Doing::Synced(shard);
     }
 
@@ -316,7 +314,9 @@ impl StoreDriver {
         tables: &dyn Tables,
         notices: &mut Vec<Notice>,
     ) -> Result<(), StoreError> {
-        let Doing::Persisting(shard) = self.doing else { unreachable!("nothing is persisted") };
+        let Doing::Persisting(shard) = self.doing else {
+            unreachable!("no table is being persisted")
+        };
         self.doing = Doing::Nothing;
         let mark = match done {
             Err(StoreError::Full { .. }) => {
@@ -334,7 +334,8 @@ impl StoreDriver {
         notices.extend([Notice::Durable { shard, applied: mark.applied }, Notice::Untidy(shard)]);
         match self.jobs.front() {
             Some(Job::Undurable) => {
-                let (shard, mark) = self.undurable.pop_front().expect("it was persisted for this");
+                let (shard, mark) =
+                    self.undurable.pop_front().expect("a flush awaits this persist");
                 notices.push(Notice::Flushed { shard, mark });
             }
             Some(Job::One(_) | Job::AnyOf(_)) => drop(self.jobs.pop_front()),

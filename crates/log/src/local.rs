@@ -240,7 +240,7 @@ impl Log for LocalLog {
     }
 
     fn begin_install(&mut self) {
-        assert!(self.lost, "a copy gets the table of another one only when it begins");
+        assert!(self.lost, "only a new replica installs another's table");
     }
 
     fn install(&mut self, applied: Index, _: Term) {
@@ -388,7 +388,7 @@ mod tests {
         log.persisted(out.seq);
         let out = write(&mut log, &mut journal);
         assert!(out.commit == 2 && out.committed.is_empty() && out.persist.is_empty());
-        assert_eq!(log.committed_after(1, 6, 9), Committed::Other, "that is another copy's");
+        assert_eq!(log.committed_after(1, 6, 9), Committed::Other, "the term is another replica's");
         log.compact(1);
         assert_eq!(log.committed_after(0, 7, 9), Committed::Gone);
 

@@ -106,10 +106,10 @@ impl std::fmt::Display for RestoreError {
             Self::State => write!(f, "invalid term and vote saved with the log"),
             Self::NoState => write!(f, "the log has entries but its term and vote are missing"),
             Self::Gap { expected, found } => {
-                write!(f, "the log goes on with entry {found} where {expected} belongs")
+                write!(f, "the log has entry {found} where entry {expected} was expected")
             }
             Self::AnotherLog(index) => {
-                write!(f, "the store was made from another entry {index} than the log has")
+                write!(f, "the store and the log disagree on entry {index}")
             }
             Self::Members(index) => write!(f, "entry {index} has an invalid list of members"),
             Self::NotAVoter(node) => write!(f, "node {node} is not among the members"),

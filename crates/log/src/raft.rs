@@ -382,7 +382,7 @@ impl Log for RaftLog {
     }
 
     fn begin_install(&mut self) {
-        assert!(!self.alone, "there is nobody to get a snapshot from");
+        assert!(!self.alone, "the only member cannot receive a snapshot");
         self.be_busy();
         self.prepare_install();
     }
@@ -475,7 +475,7 @@ impl Log for RaftLog {
     }
 
     fn persisted(&mut self, seq: u64) {
-        assert!(seq <= self.last_seq, "write {seq} was never asked for (last {})", self.last_seq);
+        assert!(seq <= self.last_seq, "write {seq} was never issued (last {})", self.last_seq);
         let mut end = None;
         while let Some(written) = self.written.pop_front_if(|written| written.seq <= seq) {
             end = written.last.or(end);
@@ -492,7 +492,7 @@ impl Log for RaftLog {
     }
 
     fn applied(&mut self, upto: Index) {
-        assert!(upto <= self.delivered, "{upto} was applied but only {} given", self.delivered);
+        assert!(upto <= self.delivered, "applied {upto} but delivered {}", self.delivered);
         if upto > self.applied {
             self.applied = upto;
             let agreed = self.raft.raft_log.committed.min(self.raft.raft_log.persisted);

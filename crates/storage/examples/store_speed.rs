@@ -127,7 +127,7 @@ fn write(dir: &Path, distinct: u64, rounds: u64, shards: u32) -> Result<(), Stor
     persisting.print("persist", records);
     maintaining.print("maintain", records);
     let all = (writing.cpu + persisting.cpu + maintaining.cpu) * 1e6 / records as f64;
-    println!("all of that: {all:.2} µs of CPU each");
+    println!("total: {all:.2} µs of CPU each");
     println!("after: {:?}", store.stats());
     Ok(())
 }
@@ -159,7 +159,7 @@ fn read(dir: &Path, records: u64, shards: u32) -> Result<(), Box<dyn std::error:
     {
         spent.on(|| {
             for (shard, key) in &keys {
-                let found = tables[*shard as usize].get(key).expect("the store is whole");
+                let found = tables[*shard as usize].get(key).expect("the store is intact");
                 assert_eq!(found.map(|v| v.len()), expected);
             }
         });

@@ -57,7 +57,7 @@ mod tests {
             synced
         };
         assert_eq!(synced("a/b/c"), [root.path(), &path("a"), &path("a/b")]);
-        assert_eq!(synced("a/b/c"), [path("a/b")], "a crash may have come before");
+        assert_eq!(synced("a/b/c"), [path("a/b")], "an existing one is synced too");
         assert_eq!(synced("a/b/d/e"), [path("a/b"), path("a/b/d")]);
     }
 }

@@ -109,8 +109,8 @@ mod tests {
         let mut pace = Pace::default();
         let (pause, still) = run(&mut pace, 0, 10, 80);
         assert!(pause >= 1_000, "{pause} µs");
-        assert!(still <= 2, "{still} stood still in the last second");
-        assert_eq!(run(&mut pace, 10 * SECOND, 60, u32::MAX).0, 0, "it is rationed no more");
+        assert!(still <= 2, "{still} stalls in the last second");
+        assert_eq!(run(&mut pace, 10 * SECOND, 60, u32::MAX).0, 0, "the quota was lifted");
     }
 
     #[test]

@@ -88,7 +88,7 @@ fn writes_wait_while_the_tables_lack_too_much() {
         ticket += 1;
         server.append(ticket, 20_000, true);
         server.serve();
-        assert!(ticket < 100, "nobody is told to wait");
+        assert!(ticket < 100, "writes were never throttled");
     }
     assert!(server.journal.trimmable_bytes() > 1 << 20);
     // Persisting a few entries is not enough; persisting half is.
@@ -164,7 +164,7 @@ fn what_nobody_waits_for_gathers_and_is_synced_in_time() {
     assert_eq!((waits, server.driver.wait().ends_with), (EndsWith::Awaited, EndsWith::Awaited));
     server.append(3, 1, true);
     server.run(server.now);
-    assert_eq!(server.appends, [(1, false), (2, true)], "one that is waited for ends the wait");
+    assert_eq!(server.appends, [(1, false), (2, true)], "an awaited frame ends the wait");
     server.append(4, 1, false);
     server.run(server.now + RELAXED_SYNC - MILLISECOND);
     assert_eq!(server.appends.len(), 3);

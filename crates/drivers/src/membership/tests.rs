@@ -67,7 +67,7 @@ fn a_newcomer_is_welcome_when_the_map_names_it() {
     assert!(node.reply(1, b"-NOQUORUM of it\r\n").is_empty() && node.next().is_empty());
     node.now = node.driver.next_at().unwrap();
     assert_eq!(admitted(&node.next()), [(1, "n3".into())]);
-    assert!(node.reply(1, b":3\r\n").is_empty(), "it would not know where it is");
+    assert!(node.reply(1, b":3\r\n").is_empty(), "the map does not list the node yet");
     let mut notices = Vec::new();
     let next = map(0, 3, &[(1, 11), (2, 12), (3, 13)]);
     assert!(node.driver.is_news(&next) && node.driver.on_map(node.now, next, &mut notices));
@@ -97,7 +97,7 @@ fn what_is_new_of_a_node_is_told_until_the_map_says_it() {
     node.now = 10 * PATIENCE;
     node.reply(1, b"-UNKNOWN\r\n");
     node.now += AGAIN;
-    assert_eq!(node.next().len(), 1, "it is never given up");
+    assert_eq!(node.next().len(), 1, "the update is retried indefinitely");
 }
 
 #[test]

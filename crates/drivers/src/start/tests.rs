@@ -89,5 +89,5 @@ fn a_damaged_table_makes_no_replica_where_there_was_none() {
     start.lose(&mut journal, &mut recovered, 0).unwrap();
     let opened = start.open(&mut journal, recovered, &tables).unwrap();
     assert!(opened.starts[0].is_empty() && open(journal.into_disk()).1.shards.is_empty());
-    assert_eq!(*tables.0.borrow(), [0, 1], "what is left of them goes");
+    assert_eq!(*tables.0.borrow(), [0, 1], "leftover tables are dropped");
 }

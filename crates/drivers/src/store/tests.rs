@@ -79,7 +79,7 @@ impl Server {
                     self.driver.on_synced();
                 }
                 Next::Persist(shard) => {
-                    assert!(std::mem::take(&mut synced), "the journal goes first");
+                    assert!(std::mem::take(&mut synced), "the journal is synced first");
                     tables.unpersisted.borrow_mut().remove(&shard);
                     let mark = tables.marks.borrow().get(&shard).copied().unwrap_or_default();
                     self.driver.on_persisted(Ok(mark), tables, notices).unwrap();

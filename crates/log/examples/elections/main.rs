@@ -60,10 +60,10 @@ fn run(words: &[&str]) {
     };
     let (mut replicas, mut changes, mut states_max) = (3, 0, 20_000_000);
     for word in words {
-        let (name, number) = word.split_once('=').expect("words have the form name=number");
+        let (name, number) = word.split_once('=').expect("options have the form name=value");
         if name == "without" {
             let guard = Guard::ALL.into_iter().find(|guard| format!("{guard:?}") == number);
-            rules.without = Some(guard.expect("protocol::Guard has all names"));
+            rules.without = Some(guard.expect("`without` names a variant of protocol::Guard"));
             continue;
         }
         let number: usize = number.parse().expect("a number follows the equals sign");
@@ -76,7 +76,7 @@ fn run(words: &[&str]) {
             "crashes" => rules.crashes = number > 0,
             "rivals" => rules.rivals = number > 0,
             "states" => states_max = number,
-            _ => panic!("unknown word: {name}"),
+            _ => panic!("unknown option: {name}"),
         }
     }
     rules.members = members(replicas, changes);
@@ -109,9 +109,9 @@ fn report<const N: usize>(rules: &Rules, states_max: usize) {
     let (outcome, states) = search::<N>(rules, states_max);
     let took = start.elapsed().as_secs();
     match outcome {
-        Outcome::Complete => println!("  nothing wrong in all {states} states, {took} s"),
+        Outcome::Complete => println!("  no violation in all {states} states, {took} s"),
         Outcome::Stopped(steps) => {
-            println!("  nothing wrong within {steps} steps, {states} states, {took} s");
+            println!("  no violation within {steps} steps, {states} states, {took} s");
         }
         Outcome::Found(wrong, path) => {
             println!("  {wrong}: after {} steps, {states} states, {took} s", path.len());

@@ -151,12 +151,12 @@ impl std::fmt::Display for Step {
             Self::Vote { from, to } => write!(f, "{from} votes for {to}"),
             Self::Lead { at } => write!(f, "{at} leads"),
             Self::Append { at, change: false } => write!(f, "{at} appends an entry"),
-            Self::Append { at, change: true } => write!(f, "{at} appends a change of members"),
+            Self::Append { at, change: true } => write!(f, "{at} appends a membership change"),
             Self::Receive { at, term, first, last } => {
                 write!(f, "{at} gets {first}..{last} from the leader of term {term}")
             }
             Self::Heartbeat { at, from } => write!(f, "{at} gets a heartbeat from {from}"),
-            Self::HearCommit { at, from } => write!(f, "{at} hears from {from} what is committed"),
+            Self::HearCommit { at, from } => write!(f, "{at} learns the commit index from {from}"),
             Self::TakeLog { at, from, upto } => write!(f, "{at} takes {upto} entries from {from}"),
             Self::Install { at, term, upto } => {
                 write!(f, "{at} installs a snapshot of {upto} from the leader of term {term}")
@@ -194,8 +194,8 @@ impl Rules {
             let mut next = Vec::new();
             self.next(&state, &mut next);
             let step = next.into_iter().find(|(step, _)| step == wanted);
-            let (step, mut after) = step.expect("five replicas and three terms can do this");
-            self.settle(&state, step, &mut after).expect("nothing is wrong with elections alone");
+            let (step, mut after) = step.expect("rivals needs five replicas and three terms");
+            self.settle(&state, step, &mut after).expect("elections alone violate no invariant");
             after
         })
     }
@@ -565,10 +565,10 @@ impl Rules {
     fn check<const N: usize>(&self, state: &State<N>) -> Result<(), Wrong> {
         for replica in &state.replicas {
             if replica.log.shared(state.committed) < replica.commit {
-                return Err("a replica takes for committed what is not");
+                return Err("a replica treats an uncommitted entry as committed");
             }
             if replica.log.shared(state.held) < state.held.len() {
-                return Err("a replica gave up what the others may have dropped");
+                return Err("a replica truncated entries that the others may have compacted");
             }
         }
         for (term, (log, _)) in (1..).zip(&state.led) {

@@ -20,7 +20,7 @@ impl RaftLog {
         let mut entries: Vec<Entry> = store.gone().after(after).map(empty).collect();
         let mut bytes = 0;
         for index in store.first().max(after + 1)..=self.commit() {
-            let slot = store.get(index).expect("the log has all between its first and last entry");
+            let slot = store.get(index).expect("the log has no gaps");
             // Never end a reply in the middle of a split payload.
             if bytes >= bytes_max && !continues(&slot.payload) {
                 break;

@@ -255,7 +255,7 @@ impl RaftLog {
     /// See [`Log::install`](crate::Log::install).
     pub(super) fn begin_after(&mut self, applied: Index, term: Term) {
         let prepared = self.loss.as_mut().map(|loss| std::mem::take(&mut loss.installing));
-        assert_eq!(prepared, Some(true), "a snapshot was installed that nobody prepared for");
+        assert_eq!(prepared, Some(true), "install was called without begin_install");
         if term > self.raft.term {
             self.raft.become_follower(term, 0);
             self.settle();

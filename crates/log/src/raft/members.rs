@@ -216,7 +216,7 @@ impl RaftLog {
 
     /// Proposes a change towards `members`. Returns `None` if none is allowed yet.
     pub(super) fn change_members(&mut self, members: &Members) -> Option<Index> {
-        assert!(!members.voters.is_empty(), "a group without voters was asked for");
+        assert!(!members.voters.is_empty(), "a group needs at least one voter");
         let is_early = self.change_under_way()
             || !self.waiting.is_empty()
             || !self.raft.commit_to_current_term();

@@ -143,7 +143,7 @@ impl RaftLog {
             let last = self.raft.store().get(commit);
             assert!(
                 last.is_none_or(|slot| slot.term <= ended),
-                "entry {commit} of a later term than {ended} would pass for an own proposal"
+                "entry {commit} of a later term would be mistaken for a proposal of term {ended}"
             );
             self.delivered = self.delivered.max(commit);
             self.rebuilding = true;

@@ -173,7 +173,7 @@ impl Store {
     /// Drops the first entry.
     #[inline]
     pub(super) fn pop_first(&mut self) {
-        let slot = self.slots.pop_front().expect("the caller asked for no more than there is");
+        let slot = self.slots.pop_front().expect("the store is not empty");
         self.bytes -= slot.payload.len() + ENTRY_OVERHEAD_BYTES;
         self.gone.push(self.first, &slot);
         self.first += 1;

@@ -241,7 +241,7 @@ fn messages_survive_the_wire() {
     assert_eq!(got.payloads[0], (2, Arc::new(b"five".to_vec())));
     assert_eq!(got.payloads[1].1.len(), 300);
     for cut in 0..bytes.len() {
-        assert!(wire::decode(1, 2, &bytes[..cut]).is_none(), "cut at {cut}");
+        assert!(wire::decode(1, 2, &bytes[..cut]).is_none(), "truncated at {cut}");
     }
     // An append whose position is not the one before its entries.
     (message.index, message.log_term) = (6, 3);

@@ -63,7 +63,7 @@ fn damaged(input: &[u8]) {
         Ok((journal, recovered)) => {
             let kept =
                 (0..=frames.len()).rev().find(|&kept| left(&frames[..kept]) == recovered.shards);
-            let kept = kept.expect("what opens is what the first frames left");
+            let kept = kept.expect("recovery yields a prefix of the frames");
             assert!(blocks.len() > 1 || kept >= marked, "{kept} of {marked} marked frames");
             goes_on(journal);
         }
@@ -82,7 +82,7 @@ fn written(script: &[u8]) -> (MemoryDisk, Vec<Record>, usize) {
         let shard = u32::from(byte >> 6);
         let body = match byte % 8 {
             0 => {
-                journal.mark().expect("the disk has room");
+                journal.mark().expect("the disk is not full");
                 marked = frames.len();
                 continue;
             }
@@ -95,11 +95,11 @@ fn written(script: &[u8]) -> (MemoryDisk, Vec<Record>, usize) {
             }
         };
         let record = Record { shard, body };
-        journal.append(std::slice::from_ref(&record), byte & 8 != 0).expect("the disk has room");
+        journal.append(std::slice::from_ref(&record), byte & 8 != 0).expect("the disk is not full");
         frames.push(record);
     }
     // Ensure that there is a segment to corrupt.
-    journal.append(&[Record { shard: 9, body: Body::State(vec![9]) }], true).expect("has room");
+    journal.append(&[Record { shard: 9, body: Body::State(vec![9]) }], true).expect("not full");
     frames.push(Record { shard: 9, body: Body::State(vec![9]) });
     (journal.into_disk(), frames, marked)
 }
@@ -128,7 +128,7 @@ fn left(frames: &[Record]) -> BTreeMap<u32, RecoveredShard> {
 fn goes_on(mut journal: Journal<MemoryDisk>) {
     let entry = Entry { term: 99, index: 1 << 40, payload: Arc::new(vec![1]) };
     let record = Record { shard: 5, body: Body::Entry(entry.clone()) };
-    journal.append(&[record], true).expect("the disk has room");
+    journal.append(&[record], true).expect("the disk is not full");
     let (_, recovered) = open(journal.into_disk()).expect("it opened before");
     assert_eq!(recovered.shards[&5].entries.last(), Some(&entry));
 }

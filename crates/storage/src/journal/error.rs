@@ -12,8 +12,8 @@ use std::sync::Arc;
 pub enum JournalError {
     /// A file operation failed. The journal is poisoned.
     #[error(
-        "{op} {}: {source}. Stop the node, look after the disk and start again: everything \
-         that was acknowledged is read back, or named if it cannot be", path.display()
+        "{op} {}: {source}. Stop the node, check the disk and restart: every acknowledged write \
+         is recovered or reported as lost", path.display()
     )]
     Io {
         /// The failed operation.
@@ -25,8 +25,8 @@ pub enum JournalError {
     },
     /// The prepared segments and the disk are full. Nothing was written; the journal stays usable.
     #[error(
-        "the journal has no room for {needed_bytes} bytes and the disk is full. Free disk \
-         space, or flush the shards that pin the oldest segment, and try again"
+        "the journal cannot append {needed_bytes} bytes: the disk is full. Free disk space, or \
+         flush the shards that pin the oldest segment, and try again"
     )]
     Full {
         /// The space that the call needed.
@@ -86,14 +86,14 @@ impl fmt::Display for Rot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "synced data of the journal is damaged: {} at byte {}, sequence {}: {}; concerned: ",
+            "synced data of the journal is damaged: {} at byte {}, sequence {}: {}; affected: ",
             self.path.display(),
             self.offset,
             self.sequence,
             self.what
         )?;
         if self.lost.is_empty() {
-            write!(f, "shards cannot be told")?;
+            write!(f, "unknown shards")?;
         }
         for (i, lost) in self.lost.iter().enumerate() {
             let comma = if i == 0 { "" } else { ", " };

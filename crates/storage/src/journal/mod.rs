@@ -306,7 +306,7 @@ impl<D: Disk> Journal<D> {
         let overhead = RESERVE_BYTES + BLOCK_BYTES as u64;
         let prepared: u64 = self.prepared.iter().map(|p| p.bytes.saturating_sub(overhead)).sum();
         let disk_free_bytes =
-            self.disk.free_bytes().map_err(|e| self.error("asking the free bytes of", 0, e))?;
+            self.disk.free_bytes().map_err(|e| self.error("checking the free space of", 0, e))?;
         Ok(Room { prepared_bytes: in_current + prepared, disk_free_bytes })
     }
 
@@ -478,7 +478,7 @@ impl<D: Disk> Journal<D> {
         while done < bytes {
             let len = (bytes - done).min(ZEROS_BYTES as u64);
             let wrote = self.disk.write(segment, offset + done, &zeros[..len as usize], false);
-            self.io_unless_full("cutting the tail of", segment, bytes, wrote)?;
+            self.io_unless_full("truncating the tail of", segment, bytes, wrote)?;
             done += len;
         }
         let synced = self.disk.sync(segment);

@@ -232,7 +232,7 @@ impl<'a, D: Disk> Reading<'a, D> {
             let end = self.apply(&mut segment, newest.journal, expected)?;
             expected = Some(end.sequence);
             let what = if number == newest.number {
-                let what = "a frame that a later one knows to be synced is damaged";
+                let what = "a frame is damaged that a later frame marks as synced";
                 newest.tail.proven.then_some(what)
             } else {
                 let next = self.load(number + 1, end.sequence)?.header(0)?;

@@ -20,9 +20,9 @@ pub enum StoreError {
     },
     /// The data on disk is corrupt.
     #[error(
-        "the store in {} is damaged: {what}; this copy of the shard is lost: stop the node, move \
-         the directory away and start again, so that the replica is fetched from its peers or \
-         restored from a backup", path.display()
+        "the store in {} is damaged: {what}; this replica of the shard is lost: stop the node, \
+         move the directory away and start again, so that the replica is fetched from its peers \
+         or restored from a backup", path.display()
     )]
     Damaged {
         /// The tree's directory.
@@ -32,8 +32,8 @@ pub enum StoreError {
     },
     /// The disk is full; nothing was changed.
     #[error(
-        "the disk has no room to write or compact {}, which takes {needed_bytes} bytes, if only for \
-         a while; make room", path.display()
+        "not enough disk space to write or compact {}, which temporarily needs {needed_bytes} \
+         bytes; free some space", path.display()
     )]
     Full {
         /// The tree's directory.

@@ -35,7 +35,7 @@ pub(super) fn create_dir(dir: &Path) -> Result<(), StoreError> {
 /// Returns the free bytes available to this process on the file system of `dir`.
 pub(super) fn free_bytes(dir: &Path) -> Result<u64, StoreError> {
     let stat = rustix::fs::statvfs(dir)
-        .map_err(|e| StoreError::io("ask the free bytes of", dir, e.into()))?;
+        .map_err(|e| StoreError::io("check the free space of", dir, e.into()))?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 

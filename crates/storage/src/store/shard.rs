@@ -265,7 +265,7 @@ impl Generation {
             Ok(true) => error,
             Ok(false) => {
                 let why =
-                    format!("it wrote a manifest that the tree does not know, after: {error}");
+                    format!("the manifest on disk no longer matches the tree, after: {error}");
                 StoreError::io("compact", &self.dir, std::io::Error::other(why))
             }
             Err(error) => error,
@@ -433,7 +433,7 @@ impl Shard {
         let (recent, gone) = (Recent::default(), Gone::default());
         let found = Snapshot::take(&generation, recent, Checkpoint::default(), gone);
         let Some(mark) = found.stored_checkpoint()? else {
-            return Err(StoreError::damaged(&generation.dir, "it holds no mark"));
+            return Err(StoreError::damaged(&generation.dir, "it has no checkpoint"));
         };
         let gone = found.stored_gone()?;
         // New writes must be newer than every range tombstone, even if compactions have zeroed the

@@ -271,7 +271,7 @@ impl View {
     }
 
     fn malformed(&self) -> StoreError {
-        StoreError::damaged(&self.generation.dir, "a record has a wrong length")
+        StoreError::damaged(&self.generation.dir, "a record has the wrong length")
     }
 }
 

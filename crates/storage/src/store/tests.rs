@@ -232,7 +232,7 @@ fn a_table_tells_how_much_lies_below_a_key() {
         let end = key(1_000_000);
         table.bytes_below(&key(at), &end) * 100 / table.bytes_below(&end, &end).max(1)
     };
-    assert_eq!(percent(1_000_000), 0, "it cannot tell before there are files");
+    assert_eq!(percent(1_000_000), 0, "no estimate without files");
     let mut prng = Prng::new(7);
     for applied in 1..=20 {
         // 90% of the keys fall into 5% of the range.
@@ -266,7 +266,7 @@ fn a_prefix_of_ff_bytes_and_a_cleared_shard() {
     assert_eq!(contents(&*store.table(1)).unwrap().len(), 3, "the clear was not persisted");
     store.write(flush(1, 3, true, vec![])).unwrap();
     store.persist(1).unwrap();
-    assert!(store.maintain(1).unwrap(), "the old generation goes");
+    assert!(store.maintain(1).unwrap(), "the old generation is removed");
     drop(store);
     let store = open(dir.path());
     assert_eq!(contents(&*store.table(1)).unwrap().len(), 0);
@@ -473,7 +473,7 @@ fn a_truncated_or_missing_file_is_an_error() {
     for path in files_of(dir.path()) {
         let whole = std::fs::read(&path).unwrap();
         std::fs::write(&path, &whole[..whole.len() / 2]).unwrap();
-        assert!(read_all(dir.path()).is_err(), "{} was cut", path.display());
+        assert!(read_all(dir.path()).is_err(), "{} was truncated", path.display());
         // Without its pointer a shard is a leftover by definition.
         if !path.ends_with("pointer") {
             std::fs::remove_file(&path).unwrap();
@@ -526,10 +526,10 @@ fn a_shard_with_a_table_that_cannot_be_read_goes_on_with_the_others() {
             }
         }
     }
-    assert!(damaged > 300, "it is said each time: {damaged}");
+    assert!(damaged > 300, "corruption is reported every time: {damaged}");
     assert!(store.stats().runs_max < 20, "{:?}", store.stats());
     assert_eq!(table.get(b"b").unwrap().unwrap(), b"399");
-    assert!(table.get(&key(unreadable)).is_err(), "nothing is made up");
+    assert!(table.get(&key(unreadable)).is_err(), "the corrupt key stays unreadable");
     assert!((0..400).filter(|n| table.get(&key(*n)).is_ok()).count() > 300);
     // Corrupt data can be deleted without being read.
     applied += 1;
@@ -550,7 +550,7 @@ fn the_first_failure_ends_writing_but_not_reading() {
     }
     assert_eq!(store.table(1).get(b"a").unwrap().unwrap(), b"1");
     store.write(flush(2, 1, false, vec![])).unwrap();
-    assert_eq!(store.persist(2).unwrap().applied, 1, "other shards go on");
+    assert_eq!(store.persist(2).unwrap().applied, 1, "other shards are unaffected");
     drop(store);
     assert_eq!(open(dir.path()).shards(), [2]);
 }
@@ -626,16 +626,16 @@ fn a_killed_process_leaves_a_persisted_state() {
         let store = open(dir.path());
         let table = store.table(1);
         let mark = table.mark();
-        assert!(mark.applied >= promised, "{promised} was promised, {mark:?} is there");
+        assert!(mark.applied >= promised, "persisted {promised} but recovered {mark:?}");
         assert!(mark.applied.is_multiple_of(3) && mark.applied >= at);
         while at < mark.applied {
             at += 1;
             apply(&mut model, &child_flush(at));
         }
         assert_eq!(mark, child_mark(at));
-        assert!(contents(&*table).unwrap() == model, "not the state of mark {at}");
+        assert!(contents(&*table).unwrap() == model, "wrong contents at checkpoint {at}");
     }
-    assert!(at > 100, "the children got nowhere");
+    assert!(at > 100, "the child processes made too little progress");
 }
 
 fn child_mark(at: u64) -> Checkpoint {
@@ -699,7 +699,7 @@ fn a_scan_tells_of_what_it_passes_over() {
     assert_eq!(first(&[5, 1]), Some((vec![5, 1], None)), "a tombstone in a file");
     assert_eq!(first(&[5, 20]), Some((vec![5, 20], Some(vec![20]))));
     store.write(flush(1, 3, false, vec![TableOp::DeletePrefix(vec![5])])).unwrap();
-    assert_eq!(first(&[5, 50]), Some((vec![5, 50], None)), "of a removed prefix");
+    assert_eq!(first(&[5, 50]), Some((vec![5, 50], None)), "a range tombstone");
 }
 
 #[test]
@@ -739,7 +739,7 @@ fn compactions_bound_the_runs_and_the_room_and_keep_what_counts() {
         assert!(contents(&*store.table(1)).unwrap() == model, "after round {round}");
     }
     let between = 5;
-    assert!(runs_most > shard::RUNS_MERGE + 1, "no level between was used");
+    assert!(runs_most > shard::RUNS_MERGE + 1, "no intermediate level was used");
     assert!(runs_most <= shard::RUNS_MERGE + between + 1, "{runs_most} runs");
     let live: usize = model.iter().map(|(key, value)| key.len() + value.len()).sum();
     assert!(room_most < 4 * live as u64, "{room_most} bytes on disk for {live}");
@@ -914,7 +914,7 @@ fn with_little_room_left_removed_pairs_give_theirs_back() {
     apply(&mut model, &removal);
     store.write(removal).unwrap();
     store.persist(0).unwrap();
-    assert!(!store.maintain(0).unwrap(), "there is room");
+    assert!(!store.maintain(0).unwrap(), "space is not low yet");
     disk.fill(40 << 20);
     let before = store.disk_bytes();
     while store.maintain(0).unwrap() {}

@@ -57,7 +57,7 @@ pub(super) fn newer_logs_survive_the_wire_and_nonsense_does_not() {
     let bytes = encode_own(&own);
     assert_eq!(decode_own(&bytes), Some(own));
     for cut in 0..bytes.len() {
-        assert_eq!(decode_own(&bytes[..cut]), None, "cut at {cut}");
+        assert_eq!(decode_own(&bytes[..cut]), None, "truncated at {cut}");
     }
     for (term, after, terms) in [
         (1, (4, 1), &TERMS[..]),

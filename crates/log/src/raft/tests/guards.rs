@@ -16,7 +16,7 @@ fn needs(bug: Mutation, story: fn()) {
     set(Some(bug));
     let ended_well = std::panic::catch_unwind(story).is_ok();
     set(None);
-    assert!(!ended_well, "nobody notices {bug:?}");
+    assert!(!ended_well, "the scenario does not detect {bug:?}");
 }
 
 /// Voters whose messages are delivered under the test's control.

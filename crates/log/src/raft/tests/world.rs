@@ -204,7 +204,7 @@ impl World {
         self.rules = rules;
         for (at, replica) in self.replicas.iter_mut().enumerate() {
             let log = replica.as_mut().map(|replica| &mut replica.log);
-            log.expect("nobody has crashed yet").set_election_rule(rules[at % rules.len()]);
+            log.expect("no replica has crashed yet").set_election_rule(rules[at % rules.len()]);
         }
         self
     }
@@ -650,7 +650,7 @@ impl World {
                 continue;
             }
             assert_eq!(replica.log.members(), members);
-            assert!(!replica.log.is_lost(), "replica {id} never came back");
+            assert!(!replica.log.is_lost(), "replica {id} never recovered");
             let end = replica.log.commit();
             // Internal entries may come last.
             assert!(end >= last && end <= last + 4, "{end} of {last}");
