@@ -205,8 +205,8 @@ impl LogAnswer {
                 put_varint(&mut out, *commit);
                 put_varint(&mut out, size.map_or(0, |size| size.saturating_add(1)));
                 put_varint(&mut out, moments.len() as u64);
-                for (moment, index) in moments {
-                    put_varint(&mut out, *moment);
+                for (marker, index) in moments {
+                    put_varint(&mut out, *marker);
                     put_varint(&mut out, *index);
                 }
                 record::put_entries(&mut out, entries);
@@ -297,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_come_as_they_were_sent() {
+    fn replies_round_trip() {
         let entries = vec![Entry { index: 300, term: 2, payload: b"p".to_vec() }];
         let here = LogAnswer::Here {
             size: Some(0),

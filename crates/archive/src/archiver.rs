@@ -41,13 +41,13 @@ use std::collections::BTreeMap;
 const COPIES_MAX: usize = 4;
 
 /// Delay before retrying a shard that could not reply.
-const LATER_MS: Millis = 20;
+const RETRY_MS: Millis = 20;
 
 /// Delay before polling a log again after a large, a small or an empty reply.
 const PAUSES_MS: [Millis; 3] = [0, 200, 1_000];
 
 /// A reply with this many bytes of entries counts as large.
-const MUCH_BYTES: usize = 256 << 10;
+const LARGE_REPLY_BYTES: usize = 256 << 10;
 
 /// A table is copied again once the log after it reaches both the table's size and this minimum.
 const LOG_BYTES_MIN: u64 = 16 << 20;
@@ -59,10 +59,10 @@ const COPY_MS_MAX: Millis = 24 * 3_600 * 1_000;
 const CUT_MS_PER_SHARD: Millis = 10;
 
 /// Timeout of a cut.
-const CUT_MS: Millis = 5_000;
+const CUT_TIMEOUT_MS: Millis = 5_000;
 
 /// Delay before retrying an abandoned cut.
-const AGAIN_MS: Millis = 500;
+const CUT_RETRY_MS: Millis = 500;
 
 /// Damps the size estimate: tables smaller than this are a poor sample.
 const SAMPLE_BYTES: f64 = 65_536.0;
@@ -222,17 +222,17 @@ enum Table {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// Waiting for the next cut.
-    Resting,
+    Idle,
     /// Fetching the list of shards.
-    Looking,
+    Listing,
     /// Sending the marker.
-    Beginning,
+    SendingMarker,
     /// Collecting each shard's end index.
-    Ending(Millis),
+    CollectingEnds(Millis),
     /// Verifying that no leader has changed.
-    Proving(Millis),
+    VerifyingLeaders(Millis),
     /// Verifying that the cluster map has not changed.
-    Checking(Millis),
+    VerifyingMap(Millis),
 }
 
 impl Archiver {
@@ -242,7 +242,7 @@ impl Archiver {
             every_ms,
             about: About::default(),
             shards: BTreeMap::new(),
-            phase: Phase::Resting,
+            phase: Phase::Idle,
             until: 0,
             is_asked: false,
             backed_up: 0,
@@ -315,8 +315,10 @@ impl Archiver {
     /// Returns the next request that is due. With `copies` false no tables are requested, which
     /// lets the caller limit the read rate.
     pub fn next(&mut self, now: Millis, copies: bool) -> Option<Ask> {
-        if matches!(self.phase, Phase::Ending(_) | Phase::Proving(_)) && now >= self.until {
-            self.give_up(now);
+        if matches!(self.phase, Phase::CollectingEnds(_) | Phase::VerifyingLeaders(_))
+            && now >= self.until
+        {
+            self.abandon_cut(now);
         }
         if !self.is_asked
             && let Some(ask) = self.next_of_all(now)
@@ -327,7 +329,7 @@ impl Archiver {
         let wants_log = |(_, shard): &(_, &mut Shard)| !shard.log_asked && now >= shard.log_at;
         if let Some((&id, shard)) = self.shards.iter_mut().find(wants_log) {
             shard.log_asked = true;
-            shard.proves = matches!(self.phase, Phase::Proving(_));
+            shard.proves = matches!(self.phase, Phase::VerifyingLeaders(_));
             let after = shard.since.map(|_| (shard.after, shard.after_term));
             return Some(Ask::Log { shard: id, after });
         }
@@ -336,12 +338,12 @@ impl Archiver {
 
     fn next_of_all(&mut self, now: Millis) -> Option<Ask> {
         match self.phase {
-            Phase::Resting if now >= self.until => {
-                self.phase = Phase::Looking;
+            Phase::Idle if now >= self.until => {
+                self.phase = Phase::Listing;
                 Some(Ask::About)
             }
-            Phase::Beginning => Some(Ask::Moment { time: now, backed_up: self.backed_up }),
-            Phase::Checking(_) => Some(Ask::About),
+            Phase::SendingMarker => Some(Ask::Moment { time: now, backed_up: self.backed_up }),
+            Phase::VerifyingMap(_) => Some(Ask::About),
             _ => None,
         }
     }
@@ -383,8 +385,10 @@ impl Archiver {
             _ => None,
         });
         let phase = match self.phase {
-            Phase::Resting | Phase::Ending(_) | Phase::Proving(_) => Some(self.until),
-            Phase::Looking | Phase::Beginning | Phase::Checking(_) => (!self.is_asked).then_some(0),
+            Phase::Idle | Phase::CollectingEnds(_) | Phase::VerifyingLeaders(_) => Some(self.until),
+            Phase::Listing | Phase::SendingMarker | Phase::VerifyingMap(_) => {
+                (!self.is_asked).then_some(0)
+            }
         };
         logs.chain(tables).chain(phase).min().unwrap_or(self.until)
     }
@@ -403,15 +407,17 @@ impl Archiver {
                 self.is_asked = false;
                 match answer.and_then(About::decode) {
                     Some(about) => self.on_about(now, about, records),
-                    None => self.give_up(now),
+                    None => self.abandon_cut(now),
                 }
             }
             Ask::Moment { .. } => {
                 self.is_asked = false;
-                let moment = answer.and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
-                match moment {
-                    Some(moment) if self.phase == Phase::Beginning => self.begin_cut(now, moment),
-                    _ => self.give_up(now),
+                let marker = answer.and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
+                match marker {
+                    Some(marker) if self.phase == Phase::SendingMarker => {
+                        self.begin_cut(now, marker)
+                    }
+                    _ => self.abandon_cut(now),
                 }
             }
             Ask::Log { shard, .. } => {
@@ -426,15 +432,15 @@ impl Archiver {
     }
 
     fn on_about(&mut self, now: Millis, about: About, records: &mut Vec<Record>) {
-        if let Phase::Checking(moment) = self.phase {
+        if let Phase::VerifyingMap(marker) = self.phase {
             if about != self.about {
-                return self.give_up(now);
+                return self.abandon_cut(now);
             }
             let ends = self.shards.iter().map(|(id, shard)| (*id, shard.end.unwrap_or_default()));
-            records.push(Record::Cut(Cut { time: moment, about, ends: ends.collect() }));
-            self.progress.cut = Some(moment);
+            records.push(Record::Cut(Cut { time: marker, about, ends: ends.collect() }));
+            self.progress.cut = Some(marker);
             let least_ms = self.shards.len() as u64 * CUT_MS_PER_SHARD;
-            return self.rest(now + self.every_ms.max(least_ms));
+            return self.idle_until(now + self.every_ms.max(least_ms));
         }
         self.shards.retain(|id, _| about.shards.contains(id));
         for &id in &about.shards {
@@ -442,18 +448,18 @@ impl Archiver {
         }
         self.about = about;
         if self.shards.values().all(|shard| shard.has_copy && shard.term > 0) {
-            self.phase = Phase::Beginning;
+            self.phase = Phase::SendingMarker;
         } else {
-            self.rest(now + AGAIN_MS);
+            self.idle_until(now + CUT_RETRY_MS);
         }
     }
 
-    fn begin_cut(&mut self, now: Millis, moment: Millis) {
+    fn begin_cut(&mut self, now: Millis, marker: Millis) {
         for shard in self.shards.values_mut() {
             (shard.led_in, shard.end, shard.is_proven) = (shard.term, None, false);
             shard.log_at = 0;
         }
-        (self.phase, self.until) = (Phase::Ending(moment), now + CUT_MS);
+        (self.phase, self.until) = (Phase::CollectingEnds(marker), now + CUT_TIMEOUT_MS);
     }
 
     fn on_log(&mut self, now: Millis, id: ShardId, answer: LogAnswer, records: &mut Vec<Record>) {
@@ -467,16 +473,16 @@ impl Archiver {
                 }
                 (term, moments, entries)
             }
-            LogAnswer::Later => return shard.log_at = now + LATER_MS,
+            LogAnswer::Later => return shard.log_at = now + RETRY_MS,
             LogAnswer::Other => {
                 self.progress.is_other = true;
-                return shard.log_at = now + LATER_MS;
+                return shard.log_at = now + RETRY_MS;
             }
             LogAnswer::Gone => {
                 let copy = shard.copy + 1;
                 *shard = Shard { copy, ..Shard::default() };
                 self.progress.gaps += 1;
-                return self.give_up(now);
+                return self.abandon_cut(now);
             }
         };
         shard.term = new_term;
@@ -484,7 +490,7 @@ impl Archiver {
         let entries: Vec<_> =
             entries.into_iter().filter(|entry| entry.index > shard.after).collect();
         let bytes: usize = entries.iter().map(|entry| entry.payload.len()).sum();
-        let pause = usize::from(bytes < MUCH_BYTES) + usize::from(entries.is_empty());
+        let pause = usize::from(bytes < LARGE_REPLY_BYTES) + usize::from(entries.is_empty());
         shard.log_at = now + PAUSES_MS[pause];
         if let Some(last) = entries.last() {
             (shard.after, shard.after_term) = (last.index, last.term);
@@ -492,33 +498,35 @@ impl Archiver {
             self.progress.bytes += bytes as u64;
             records.push(Record::Log { shard: id, entries });
         }
-        let (Phase::Ending(moment) | Phase::Proving(moment)) = self.phase else { return };
+        let (Phase::CollectingEnds(marker) | Phase::VerifyingLeaders(marker)) = self.phase else {
+            return;
+        };
         if shard.term != shard.led_in {
-            return self.give_up(now);
+            return self.abandon_cut(now);
         }
-        if let Phase::Proving(_) = self.phase {
+        if let Phase::VerifyingLeaders(_) = self.phase {
             shard.is_proven |= shard.proves;
         } else {
-            let end = moments.iter().find(|(of, _)| *of == moment).map(|(_, index)| *index);
+            let end = moments.iter().find(|(of, _)| *of == marker).map(|(_, index)| *index);
             shard.end = shard.end.or(end);
             if shard.end.is_none_or(|end| shard.after < end) {
-                shard.log_at = now + LATER_MS;
+                shard.log_at = now + RETRY_MS;
             }
         }
-        self.go_on(moment);
+        self.advance_cut(marker);
     }
 
-    fn go_on(&mut self, moment: Millis) {
+    fn advance_cut(&mut self, marker: Millis) {
         let mut shards = self.shards.values_mut();
         match self.phase {
-            Phase::Ending(_) if shards.all(|s| s.end.is_some_and(|end| s.after >= end)) => {
-                self.phase = Phase::Proving(moment);
+            Phase::CollectingEnds(_) if shards.all(|s| s.end.is_some_and(|end| s.after >= end)) => {
+                self.phase = Phase::VerifyingLeaders(marker);
                 for shard in self.shards.values_mut() {
                     shard.log_at = 0;
                 }
             }
-            Phase::Proving(_) if shards.all(|shard| shard.is_proven) => {
-                self.phase = Phase::Checking(moment);
+            Phase::VerifyingLeaders(_) if shards.all(|shard| shard.is_proven) => {
+                self.phase = Phase::VerifyingMap(marker);
             }
             _ => {}
         }
@@ -539,7 +547,7 @@ impl Archiver {
         }
         *is_asked = false;
         match answer {
-            TableAnswer::Later => *at = now + LATER_MS,
+            TableAnswer::Later => *at = now + RETRY_MS,
             TableAnswer::Gone => {
                 shard.copy += 1;
                 shard.table = Table::Missing;
@@ -568,14 +576,14 @@ impl Archiver {
     }
 
     /// Abandons the current cut.
-    fn give_up(&mut self, now: Millis) {
-        if self.phase != Phase::Resting {
-            self.rest(now + AGAIN_MS);
+    fn abandon_cut(&mut self, now: Millis) {
+        if self.phase != Phase::Idle {
+            self.idle_until(now + CUT_RETRY_MS);
         }
     }
 
-    fn rest(&mut self, until: Millis) {
-        (self.phase, self.until) = (Phase::Resting, until);
+    fn idle_until(&mut self, until: Millis) {
+        (self.phase, self.until) = (Phase::Idle, until);
     }
 }
 
@@ -585,7 +593,7 @@ mod tests {
     use crate::Checkpoint;
 
     #[test]
-    fn what_is_left_goes_by_sizes_and_not_by_shards() {
+    fn remaining_bytes_are_estimated_from_shard_sizes() {
         const GB: u64 = 1 << 30;
         let shard = |size| Shard { size, ..Shard::default() };
         let shards = [(0, shard(Some(0))), (1, shard(Some(2 * GB))), (2, shard(None))].into();

@@ -215,7 +215,7 @@ mod tests {
     use crate::SpaceAbout;
 
     #[test]
-    fn records_follow_each_other_and_a_cut_one_is_refused() {
+    fn records_round_trip_and_a_truncated_one_is_rejected() {
         let space = SpaceAbout {
             id: 1,
             name: "cart".into(),

@@ -62,9 +62,9 @@ rare_paths! {
         "A voter had recently heard from a leader.";
     CampaignPromised, "campaign held back by a promise",
         "A lease promise delayed a campaign.";
-    HandOverTaken, "hand-over taken",
+    TransferAccepted, "hand-over taken",
         "A leadership transfer made a replica campaign.";
-    HandOverRefused, "hand-over refused while lost",
+    TransferRejected, "hand-over refused while lost",
         "A lost replica rejected a leadership transfer.";
     LogHanded, "log handed to a candidate",
         "A voter sent a candidate its missing entries.";
@@ -82,9 +82,9 @@ rare_paths! {
         "A leader appended the entry that a lost replica needs to vote again.";
     PiecesBroken, "long entry broken off",
         "A leader's term ended partway through a split entry.";
-    WholeByItself, "lost replica whole by its log",
+    RecoveredByLog, "lost replica whole by its log",
         "A lost replica's log regained its former length.";
-    WholeByLeader, "lost replica whole by a leader's word",
+    RecoveredByBarrier, "lost replica whole by a leader's word",
         "A lost replica reached the index set by the leader.";
     MembersLearned, "members learned after a snapshot",
         "A replica got the membership from the leader after a snapshot.";
@@ -98,7 +98,7 @@ rare_paths! {
         "A follower was asked to sleep before it had caught up.";
     WokenByLoss, "sleeping replica woken by a lost peer",
         "A peer became unreachable while a group slept.";
-    StoodAlone, "replica left alone",
+    ForcedSoleVoter, "replica left alone",
         "Forced recovery made a replica the only voter.";
 
     LeadershipGained, "leadership gained",

@@ -53,7 +53,7 @@ const FULL_RETRY: Micros = 500 * MILLISECOND;
 
 /// Below this much free space, workers are notified of every change by 1/256 of it, since a single
 /// write may need gigabytes.
-const SHORT_BYTES: u64 = 4 << 30;
+const LOW_SPACE_BYTES: u64 = 4 << 30;
 
 /// Below this much free space, few spare segments are kept: the tables need the space more.
 const SPARE_BYTES: u64 = 1 << 30;
@@ -63,10 +63,10 @@ const SPARE_BYTES: u64 = 1 << 30;
 const SPARE_SEGMENTS: usize = 4;
 
 /// Interval of free-space checks while space is low or writes are throttled.
-const LOOK_AGAIN: Micros = SECOND;
+const SPACE_CHECK_TIGHT: Micros = SECOND;
 
 /// Interval of free-space checks while idle, to keep the reported figure current.
-const LOOK_SELDOM: Micros = 60 * SECOND;
+const SPACE_CHECK_IDLE: Micros = 60 * SECOND;
 
 /// A request to the journal. `W` identifies a caller that waits for a sync.
 #[derive(Debug)]
@@ -192,10 +192,10 @@ pub struct JournalDriver<W> {
     /// The last durable index of each shard's table.
     durable: BTreeMap<ShardId, Index>,
     /// `durable` has changed since the last trim.
-    trims: bool,
+    needs_trim: bool,
     /// A free-space check is due.
-    looks: bool,
-    looked_at: Micros,
+    needs_space_check: bool,
+    space_checked_at: Micros,
     free_bytes: u64,
     /// The time of the last activity.
     active_at: Micros,
@@ -207,7 +207,7 @@ pub struct JournalDriver<W> {
     store_waits: bool,
     /// The spare segments have already been released for the current append.
     has_no_spares: bool,
-    told: Told,
+    reported: DiskState,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -227,7 +227,7 @@ enum Doing {
 
 /// The disk state last reported to the workers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Told {
+struct DiskState {
     free_bytes: Option<u64>,
     full: bool,
     reserve_used: bool,
@@ -254,9 +254,9 @@ impl<W> JournalDriver<W> {
             batch: Batch::default(),
             doing: Doing::Nothing,
             durable,
-            trims: false,
-            looks: false,
-            looked_at: now,
+            needs_trim: false,
+            needs_space_check: false,
+            space_checked_at: now,
             free_bytes: 0,
             active_at: now,
             is_resting: false,
@@ -264,7 +264,7 @@ impl<W> JournalDriver<W> {
             pace: Pace::default(),
             store_waits: false,
             has_no_spares: false,
-            told: Told::default(),
+            reported: DiskState::default(),
         }
     }
 
@@ -276,16 +276,16 @@ impl<W> JournalDriver<W> {
         match request {
             Request::Durable { shard, applied } => {
                 self.durable.insert(shard, applied);
-                self.trims = true;
+                self.needs_trim = true;
             }
             Request::StoreWaits(waits) => {
                 self.store_waits = waits;
-                self.looks = true;
+                self.needs_space_check = true;
             }
             Request::Used => {
                 (self.active_at, self.is_resting) = (now, false);
                 // The worker's append may have used much of the free space.
-                self.looks = true;
+                self.needs_space_check = true;
             }
             request => self.waiting.push_back(request),
         }
@@ -318,9 +318,9 @@ impl<W> JournalDriver<W> {
             Doing::Appending(_) => unreachable!("the result of the last append was not reported"),
             Doing::Full(until) => {
                 // Until the batch is written, only trim, which frees space.
-                let trims = self.trims;
+                let needs_trim = self.needs_trim;
                 self.trim(journal)?;
-                return Ok(if trims || now >= until {
+                return Ok(if needs_trim || now >= until {
                     self.append(now)
                 } else {
                     Next::Wait(self.wait())
@@ -328,16 +328,16 @@ impl<W> JournalDriver<W> {
             }
             Doing::Nothing | Doing::Gathering(_) | Doing::Pausing(_) => {}
         }
-        if self.told.free_bytes.is_none() {
+        if self.reported.free_bytes.is_none() {
             self.free_bytes = journal.room()?.disk_free_bytes;
-            self.tell(Told { free_bytes: Some(self.free_bytes), ..self.told }, notices);
+            self.report(DiskState { free_bytes: Some(self.free_bytes), ..self.reported }, notices);
         }
         // Workers append to the journal, too.
-        let is_tight = self.is_tight() && now >= self.looked_at + LOOK_AGAIN;
-        if self.trims || self.looks || is_tight || journal.wants_prepare() {
+        let is_tight = self.is_tight() && now >= self.space_checked_at + SPACE_CHECK_TIGHT;
+        if self.needs_trim || self.needs_space_check || is_tight || journal.wants_prepare() {
             self.active_at = now;
             self.trim(journal)?;
-            self.look_after_room(now, journal, notices)?;
+            self.check_space(now, journal, notices)?;
         }
         match self.doing {
             Doing::Gathering(until) | Doing::Pausing(until) if now < until => {
@@ -353,7 +353,7 @@ impl<W> JournalDriver<W> {
             self.active_at = now;
             journal.mark()?;
             self.is_resting = true;
-            self.look_after_room(now, journal, notices)?;
+            self.check_space(now, journal, notices)?;
         }
         Ok(Next::Wait(self.wait()))
     }
@@ -362,8 +362,11 @@ impl<W> JournalDriver<W> {
     pub fn wait(&self) -> Wait {
         let (until, ends_with) = match self.doing {
             Doing::Appending(_) | Doing::Ended => (Micros::MAX, EndsWith::Nothing),
-            Doing::Full(until) => (if self.trims { 0 } else { until }, EndsWith::Request),
-            _ if self.trims || self.looks || self.told.free_bytes.is_none() => {
+            Doing::Full(until) => (if self.needs_trim { 0 } else { until }, EndsWith::Request),
+            _ if self.needs_trim
+                || self.needs_space_check
+                || self.reported.free_bytes.is_none() =>
+            {
                 (0, EndsWith::Request)
             }
             Doing::Gathering(until) => (until, EndsWith::Awaited),
@@ -436,7 +439,7 @@ impl<W> JournalDriver<W> {
         }
         self.doing = Doing::Full(now + FULL_RETRY);
         // Even writes that free space would queue behind this batch.
-        self.tell(Told { full: true, reserve_used: true, ..self.told }, notices);
+        self.report(DiskState { full: true, reserve_used: true, ..self.reported }, notices);
         Ok(())
     }
 
@@ -480,21 +483,21 @@ impl<W> JournalDriver<W> {
         match self.unsynced_since {
             Some(since) => since + RELAXED_SYNC,
             None if !self.is_resting => self.active_at + IDLE_MARK,
-            None if self.is_tight() => self.looked_at + LOOK_AGAIN,
-            None => self.looked_at + LOOK_SELDOM,
+            None if self.is_tight() => self.space_checked_at + SPACE_CHECK_TIGHT,
+            None => self.space_checked_at + SPACE_CHECK_IDLE,
         }
     }
 
     /// Whether the reported disk state may change soon.
     fn is_tight(&self) -> bool {
-        let is_short = self.told.free_bytes.is_some_and(|free| free < SHORT_BYTES);
-        self.told.full || self.told.throttled || is_short
+        let is_short = self.reported.free_bytes.is_some_and(|free| free < LOW_SPACE_BYTES);
+        self.reported.full || self.reported.throttled || is_short
     }
 
     /// Trims the journal if the tables have advanced.
     fn trim<D: Disk>(&mut self, journal: &mut Journal<D>) -> Result<(), JournalError> {
-        if std::mem::take(&mut self.trims) {
-            self.looks = true;
+        if std::mem::take(&mut self.needs_trim) {
+            self.needs_space_check = true;
             journal.trim(&|shard| self.durable.get(&shard).copied().unwrap_or(0))?;
         }
         Ok(())
@@ -502,13 +505,13 @@ impl<W> JournalDriver<W> {
 
     /// Prepares the next segment, reports the disk state, and requests flushes of the shards that
     /// pin the oldest segments.
-    fn look_after_room<D: Disk>(
+    fn check_space<D: Disk>(
         &mut self,
         now: Micros,
         journal: &mut Journal<D>,
         notices: &mut Vec<Notice<W>>,
     ) -> Result<(), JournalError> {
-        (self.looks, self.looked_at) = (false, now);
+        (self.needs_space_check, self.space_checked_at) = (false, now);
         let free_bytes = journal.room()?.disk_free_bytes;
         let spare_segments = match free_bytes {
             // The store needs the space now.
@@ -533,14 +536,14 @@ impl<W> JournalDriver<W> {
         // The current segment cannot be trimmed, so counting it could throttle writes forever.
         let waiting_bytes = journal.trimmable_bytes();
         let resume_bytes = behind_bytes_max / 4 * 3;
-        let now = Told {
+        let now = DiskState {
             free_bytes: Some(room.disk_free_bytes),
             full: !prepared && is_short || is_low(DISK_RESERVE_BYTES) || self.store_waits,
             reserve_used: is_short && is_low(DISK_RESERVE_BYTES / 2),
             throttled: waiting_bytes
-                > if self.told.throttled { resume_bytes } else { behind_bytes_max },
+                > if self.reported.throttled { resume_bytes } else { behind_bytes_max },
         };
-        self.tell(now, notices);
+        self.report(now, notices);
         if now.full {
             notices.push(Notice::MakeRoom);
         }
@@ -548,16 +551,16 @@ impl<W> JournalDriver<W> {
     }
 
     /// Notifies the workers of changes in the disk state.
-    fn tell(&mut self, mut now: Told, notices: &mut Vec<Notice<W>>) {
-        let known = self.told.free_bytes;
-        let step = |known| if known < SHORT_BYTES { SHORT_BYTES / 256 } else { known / 8 };
+    fn report(&mut self, mut now: DiskState, notices: &mut Vec<Notice<W>>) {
+        let known = self.reported.free_bytes;
+        let step = |known| if known < LOW_SPACE_BYTES { LOW_SPACE_BYTES / 256 } else { known / 8 };
         let is_near = |free: &u64| known.is_some_and(|known| free.abs_diff(known) <= step(known));
         if let Some(free) = now.free_bytes.filter(|free| !is_near(free)) {
             notices.push(Notice::DiskFree(free));
         } else {
             now.free_bytes = known;
         }
-        let before = std::mem::replace(&mut self.told, now);
+        let before = std::mem::replace(&mut self.reported, now);
         if now.reserve_used != before.reserve_used {
             notices.push(Notice::ReserveUsed(now.reserve_used));
         }

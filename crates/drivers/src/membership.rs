@@ -42,8 +42,8 @@ const REPLICAS: u8 = 3;
 const REPAIR_AFTER_MS: Millis = 5 * 60 * 1_000;
 
 /// The retry delay and the timeout of requests to the meta group.
-const AGAIN: Micros = 200 * MILLISECOND;
-const PATIENCE: Micros = 15 * SECOND;
+const RETRY_DELAY: Micros = 200 * MILLISECOND;
+const TIMEOUT: Micros = 15 * SECOND;
 
 /// How long a node waits for the map to show its confirmation of a CA rotation's phase.
 /// At the bound: it confirms again.
@@ -149,14 +149,14 @@ pub struct MembershipDriver<W> {
     own: Member,
     copy: Option<Copy>,
     /// In a test cluster: the meta group's map has the new identity.
-    is_told_apart: bool,
+    has_new_identity: bool,
     /// An update of this node's entry is in flight.
     introducing: bool,
     /// The last step of a CA rotation that this node confirmed, and when.
     confirmed: Option<(Step, Micros)>,
     /// Announced addresses that are newer than the map.
     moved: BTreeMap<NodeId, String>,
-    asked: BTreeMap<u64, Asked<W>>,
+    pending: BTreeMap<u64, Pending<W>>,
     last_ticket: u64,
     /// Admitted nodes waiting for a map that lists them, with their deadlines.
     welcomed: Vec<(NodeId, W, Micros)>,
@@ -164,7 +164,7 @@ pub struct MembershipDriver<W> {
 
 /// A pending request to the meta group.
 #[derive(Debug)]
-struct Asked<W> {
+struct Pending<W> {
     change: Change,
     then: Then<W>,
     until: Micros,
@@ -182,7 +182,7 @@ enum Then<W> {
     /// This node's entry is up to date.
     Introduced,
     /// The map has the test cluster's identity.
-    ToldApart,
+    NewIdentity,
     /// A client learns which CA rotation to wait for.
     Rotation(W),
     /// Nothing: the next map shows whether the confirmation counted.
@@ -245,11 +245,11 @@ impl<W> MembershipDriver<W> {
             map,
             own,
             copy,
-            is_told_apart: false,
+            has_new_identity: false,
             introducing: false,
             confirmed: None,
             moved: BTreeMap::new(),
-            asked: BTreeMap::new(),
+            pending: BTreeMap::new(),
             last_ticket: 0,
             welcomed: Vec::new(),
         }
@@ -293,17 +293,17 @@ impl<W> MembershipDriver<W> {
 
     /// Returns when [`MembershipDriver::next`] is due, if ever.
     pub fn next_at(&self) -> Option<Micros> {
-        let asked = self.asked.values().filter_map(|asked| asked.again);
-        asked.chain(self.welcomed.iter().map(|(_, _, until)| *until)).min()
+        let pending = self.pending.values().filter_map(|pending| pending.again);
+        pending.chain(self.welcomed.iter().map(|(_, _, until)| *until)).min()
     }
 
     /// Sends due requests to the meta group, and drops joining nodes whose wait for a map timed
     /// out.
     pub fn next(&mut self, now: Micros, notices: &mut Vec<Notice<W>>) {
-        for (&ticket, asked) in &mut self.asked {
-            if asked.again.is_some_and(|again| again <= now) {
-                asked.again = None;
-                notices.push(Notice::Change { ticket, change: Box::new(asked.change.clone()) });
+        for (&ticket, pending) in &mut self.pending {
+            if pending.again.is_some_and(|again| again <= now) {
+                pending.again = None;
+                notices.push(Notice::Change { ticket, change: Box::new(pending.change.clone()) });
             }
         }
         self.welcomed.retain(|(_, _, until)| *until > now);
@@ -344,7 +344,7 @@ impl<W> MembershipDriver<W> {
         let change = Change::Ca(CaChange::Confirm { node: self.node, step });
         let is_recent =
             self.confirmed.is_some_and(|(last, at)| last == step && now < at + CONFIRM_AGAIN);
-        if !is_recent && self.asked.values().all(|asked| asked.change != change) {
+        if !is_recent && self.pending.values().all(|pending| pending.change != change) {
             self.confirmed = Some((step, now));
             self.ask(now, change, Then::Confirmed, notices);
         }
@@ -388,7 +388,7 @@ impl<W> MembershipDriver<W> {
         reply: &[u8],
         notices: &mut Vec<Notice<W>>,
     ) {
-        let Some(mut asked) = self.asked.remove(&ticket) else { return };
+        let Some(mut pending) = self.pending.remove(&ticket) else { return };
         let text = String::from_utf8_lossy(reply);
         let text = text.trim_end();
         let result = match text.strip_prefix(':') {
@@ -396,7 +396,7 @@ impl<W> MembershipDriver<W> {
             None => Err(text.trim_start_matches('-').to_owned()),
         };
         // Transient errors, also as older releases word them. Every change is safe to retry.
-        let passes = [
+        let transient = [
             "NOQUORUM",
             "UNKNOWN",
             BEING_FOUNDED,
@@ -405,23 +405,24 @@ impl<W> MembershipDriver<W> {
             // From a leader of an older release whose map was overwritten. Its successor repairs it.
             "WRONGTYPE",
         ];
-        let is_open = result.as_ref().is_err_and(|e| passes.iter().any(|p| e.starts_with(p)));
-        let is_own = matches!(asked.then, Then::Introduced | Then::ToldApart);
-        if is_open && (is_own || now < asked.until) {
-            asked.again = Some(now + AGAIN);
-            self.asked.insert(ticket, asked);
+        let is_transient =
+            result.as_ref().is_err_and(|e| transient.iter().any(|p| e.starts_with(p)));
+        let is_own = matches!(pending.then, Then::Introduced | Then::NewIdentity);
+        if is_transient && (is_own || now < pending.until) {
+            pending.again = Some(now + RETRY_DELAY);
+            self.pending.insert(ticket, pending);
             return;
         }
         if let (Change::Admit { hash, candidate }, Then::Welcome { any_name: true, .. }, Err(why)) =
-            (&asked.change, &asked.then, &result)
+            (&pending.change, &pending.then, &result)
             && why.contains("has the name")
         {
             let name = free_name(&self.map, &candidate.name);
             let candidate = Box::new(Member { name, ..(**candidate).clone() });
             let change = Change::Admit { hash: hash.clone(), candidate };
-            return self.ask(now, change, asked.then, notices);
+            return self.ask(now, change, pending.then, notices);
         }
-        self.answered(now, asked.then, result, notices);
+        self.answered(now, pending.then, result, notices);
     }
 
     /// Handles a call from a node that has no link to this one.
@@ -466,12 +467,12 @@ impl<W> MembershipDriver<W> {
     /// Updates this node's entry in the cluster map.
     pub fn introduce(&mut self, now: Micros, notices: &mut Vec<Notice<W>>) {
         if let Some(Copy { id, name }) = self.copy.clone()
-            && !self.is_told_apart
+            && !self.has_new_identity
         {
             // The meta group may still have the original cluster's map, whatever is on this node's
             // disk.
             if !std::mem::replace(&mut self.introducing, true) {
-                self.ask(now, Change::BecomeEventual { id, name }, Then::ToldApart, notices);
+                self.ask(now, Change::BecomeEventual { id, name }, Then::NewIdentity, notices);
             }
             return;
         }
@@ -489,13 +490,13 @@ impl<W> MembershipDriver<W> {
     }
 
     fn ask(&mut self, now: Micros, change: Change, then: Then<W>, notices: &mut Vec<Notice<W>>) {
-        if self.asked.len() >= ASKED_MAX {
+        if self.pending.len() >= ASKED_MAX {
             let why = "ERR too many pending cluster changes; try again later".into();
             return self.answered(now, then, Err(why), notices);
         }
         self.last_ticket += 1;
-        let asked = Asked { change, then, until: now + PATIENCE, again: Some(now) };
-        self.asked.insert(self.last_ticket, asked);
+        let pending = Pending { change, then, until: now + TIMEOUT, again: Some(now) };
+        self.pending.insert(self.last_ticket, pending);
         self.next(now, notices);
     }
 
@@ -514,18 +515,18 @@ impl<W> MembershipDriver<W> {
                 if self.map.nodes.contains_key(&node) {
                     notices.push(Notice::Answer(who, Answer::Welcome(node)));
                 } else {
-                    self.welcomed.push((node, who, now + PATIENCE));
+                    self.welcomed.push((node, who, now + TIMEOUT));
                 }
             }
             (Then::Welcome { who, .. }, Err(why)) => {
                 let why = why.trim_start_matches("ERR ").to_owned();
                 notices.push(Notice::Answer(who, Answer::Refused(why)));
             }
-            (Then::ToldApart, Ok(_)) => {
-                (self.is_told_apart, self.introducing) = (true, false);
+            (Then::NewIdentity, Ok(_)) => {
+                (self.has_new_identity, self.introducing) = (true, false);
                 self.introduce(now, notices);
             }
-            (Then::Introduced | Then::ToldApart, result) => {
+            (Then::Introduced | Then::NewIdentity, result) => {
                 self.introducing = false;
                 notices.extend(result.err().map(Notice::NotIntroduced));
             }

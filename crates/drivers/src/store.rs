@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 const IDLE: Micros = 500 * MILLISECOND;
 
 /// Persisting a shard needs free space of 1.5 times its unpersisted bytes, plus this margin.
-const PERSIST_ROOM_BYTES: u64 = 8 << 20;
+const PERSIST_MARGIN_BYTES: u64 = 8 << 20;
 
 /// Time spent persisting tables at shutdown.
 /// At the bound: the journal keeps what the tables lack.
@@ -155,7 +155,7 @@ pub struct StoreDriver {
     hurried: BTreeSet<ShardId>,
     /// Flushes waiting for disk space, at most one per shard. They are dropped at shutdown, since
     /// the journal has their contents.
-    no_room: VecDeque<Flush>,
+    deferred: VecDeque<Flush>,
     /// Shards waiting for disk space. The journal driver knows whether there are any.
     short: BTreeSet<ShardId>,
     /// The time of the last retry on a full disk.
@@ -207,7 +207,7 @@ impl StoreDriver {
             unpersisted_bytes_max,
             undurable: VecDeque::new(),
             hurried: BTreeSet::new(),
-            no_room: VecDeque::new(),
+            deferred: VecDeque::new(),
             short: BTreeSet::new(),
             retried_at: now,
             active_at: now,
@@ -261,12 +261,12 @@ impl StoreDriver {
         loop {
             if let Some(shard) = self.next_shard(now) {
                 self.active_at = now;
-                if self.has_room_for(shard, tables)? {
+                if self.has_space_for(shard, tables)? {
                     self.unpersisted.remove(&shard);
                     self.doing = Doing::Syncing(shard);
                     return Ok(Next::Sync);
                 }
-                self.on_no_room(shard, tables, notices);
+                self.on_disk_full(shard, tables, notices);
             } else if matches!(self.doing, Doing::Ended) {
                 return Ok(Next::End);
             } else if let Some(request) = self.requests.pop_front() {
@@ -322,14 +322,14 @@ impl StoreDriver {
             Err(StoreError::Full { .. }) => {
                 // This triggers the next compaction attempt.
                 notices.push(Notice::Untidy(shard));
-                self.on_no_room(shard, tables, notices);
+                self.on_disk_full(shard, tables, notices);
                 return Ok(());
             }
             done => done?,
         };
         // Another flush of the shard may be waiting for space by now.
-        if self.no_room.iter().all(|flush| flush.shard != shard) {
-            self.note_room(shard, true, notices);
+        if self.deferred.iter().all(|flush| flush.shard != shard) {
+            self.note_space(shard, true, notices);
         }
         notices.extend([Notice::Durable { shard, applied: mark.applied }, Notice::Untidy(shard)]);
         match self.jobs.front() {
@@ -374,17 +374,17 @@ impl StoreDriver {
     }
 
     /// Defers persisting a shard until there is disk space.
-    fn on_no_room(&mut self, shard: ShardId, tables: &dyn Tables, notices: &mut Vec<Notice>) {
+    fn on_disk_full(&mut self, shard: ShardId, tables: &dyn Tables, notices: &mut Vec<Notice>) {
         self.unpersisted.insert(shard, tables.unpersisted_bytes(shard));
-        self.note_room(shard, false, notices);
+        self.note_space(shard, false, notices);
         if let Some(Job::One(_) | Job::Undurable | Job::Largest) = self.jobs.front() {
             self.jobs.pop_front();
         }
     }
 
-    fn has_room_for(&self, shard: ShardId, tables: &dyn Tables) -> Result<bool, StoreError> {
+    fn has_space_for(&self, shard: ShardId, tables: &dyn Tables) -> Result<bool, StoreError> {
         let bytes = tables.unpersisted_bytes(shard);
-        Ok(tables.free_bytes()? >= bytes + bytes / 2 + PERSIST_ROOM_BYTES)
+        Ok(tables.free_bytes()? >= bytes + bytes / 2 + PERSIST_MARGIN_BYTES)
     }
 
     /// Serves a request. Returns the flush to write, if any.
@@ -433,14 +433,14 @@ impl StoreDriver {
         notices: &mut Vec<Notice>,
     ) -> Result<Option<Flush>, StoreError> {
         let (shard, mark, durable) = (flush.shard, flush.mark, flush.durable);
-        let has_room = tables.free_bytes()? >= PERSIST_ROOM_BYTES
+        let has_space = tables.free_bytes()? >= PERSIST_MARGIN_BYTES
             && match tables.make_ready(shard, flush.clear) {
                 Err(StoreError::Full { .. }) => false,
                 done => done.map(|()| true)?,
             };
-        if !has_room {
-            self.no_room.push_back(flush);
-            self.note_room(shard, false, notices);
+        if !has_space {
+            self.deferred.push_back(flush);
+            self.note_space(shard, false, notices);
             return Ok(None);
         }
         self.doing = Doing::Writing { shard, mark, durable };
@@ -450,7 +450,7 @@ impl StoreDriver {
     /// Retries the work that was waiting for disk space.
     fn retry(&mut self, now: Micros) {
         self.retried_at = now;
-        for flush in self.no_room.drain(..).rev() {
+        for flush in self.deferred.drain(..).rev() {
             self.requests.push_front(Request::Write(flush));
         }
         self.jobs.push_back(Job::Undurable);
@@ -471,18 +471,18 @@ impl StoreDriver {
         tables.drop_shard(shard)?;
         self.unpersisted.remove(&shard);
         self.hurried.remove(&shard);
-        self.no_room.retain(|flush| flush.shard != shard);
+        self.deferred.retain(|flush| flush.shard != shard);
         self.undurable.retain(|(other, _)| *other != shard);
-        self.note_room(shard, true, notices);
+        self.note_space(shard, true, notices);
         notices.push(Notice::Durable { shard, applied: 0 });
         Ok(())
     }
 
     /// Notifies the journal driver when the first shard starts, or the last stops, waiting for
     /// space.
-    fn note_room(&mut self, shard: ShardId, has_room: bool, notices: &mut Vec<Notice>) {
+    fn note_space(&mut self, shard: ShardId, has_space: bool, notices: &mut Vec<Notice>) {
         let before = self.short.is_empty();
-        if has_room {
+        if has_space {
             self.short.remove(&shard);
         } else {
             self.short.insert(shard);

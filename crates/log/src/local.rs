@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_durable_is_committed_and_comes_back() {
+    fn durable_entries_are_committed_and_survive_a_restart() {
         let mut journal = Restored::default();
         let mut log = LocalLog::open(0, NAME, journal.clone()).unwrap();
         assert_eq!([log.propose(vec![1]), log.propose(vec![2])], [Ok(1), Ok(2)]);
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_copy_goes_on_behind_its_table_and_a_damaged_one_is_nobody() {
+    fn a_new_replica_continues_after_its_table_and_a_corrupt_one_loses_its_name() {
         let mut journal = Restored::default();
         let mut log = LocalLog::open(0, NAME, Restored { lost: true, ..journal.clone() }).unwrap();
         write(&mut log, &mut journal);

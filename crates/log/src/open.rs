@@ -91,13 +91,13 @@ pub enum RestoreError {
         found: Index,
     },
     /// The log and the table disagree on the term of the last applied entry, at this index.
-    AnotherLog(Index),
+    TermMismatch(Index),
     /// The membership change at this index is malformed.
     Members(Index),
     /// The replica is not among the members.
     NotAVoter(NodeId),
     /// The replica has lost data, and there is no other member to recover it from.
-    NobodyToAsk,
+    NoOtherReplica,
 }
 
 impl std::fmt::Display for RestoreError {
@@ -108,12 +108,14 @@ impl std::fmt::Display for RestoreError {
             Self::Gap { expected, found } => {
                 write!(f, "the log has entry {found} where entry {expected} was expected")
             }
-            Self::AnotherLog(index) => {
+            Self::TermMismatch(index) => {
                 write!(f, "the store and the log disagree on entry {index}")
             }
             Self::Members(index) => write!(f, "entry {index} has an invalid list of members"),
             Self::NotAVoter(node) => write!(f, "node {node} is not among the members"),
-            Self::NobodyToAsk => write!(f, "part of the log is lost and there is no other replica"),
+            Self::NoOtherReplica => {
+                write!(f, "part of the log is lost and there is no other replica")
+            }
         }
     }
 }

@@ -58,7 +58,7 @@ use crate::{
 use learners::Vouching;
 pub use lease::{CLOCK_DRIFT_MAX_PERCENT, LEASE_MS};
 use lease::{Lease, Promise};
-use lost::{Loss, Patient};
+use lost::{Loss, LostPeer};
 use members::Conf;
 use pieces::{Assembly, Waiting};
 use quorate_base::ids::NodeId;
@@ -71,7 +71,7 @@ use reads::Reads;
 use restore::{Start, restore};
 use sleep::Sleep;
 use std::collections::{BTreeMap, VecDeque};
-use store::{Store, slip};
+use store::{Store, engine_entry};
 
 /// The engine's unit of time.
 pub const TICK_MS: Millis = 10;
@@ -138,7 +138,7 @@ pub struct RaftLog {
     waiting: Waiting,
     assembly: Assembly,
     /// The leader announced that it may be silent until then.
-    patient_until: Millis,
+    leader_silent_until: Millis,
     /// Leadership was lost, and the node has not called [`Log::replay_after`] yet.
     rebuilding: bool,
 
@@ -154,7 +154,7 @@ pub struct RaftLog {
     life: u64,
     /// Journal entries up to this index are obsolete.
     void: Index,
-    patients: BTreeMap<NodeId, Patient>,
+    lost_peers: BTreeMap<NodeId, LostPeer>,
     vouching: Vouching,
 
     election_rule: ElectionRule,
@@ -262,7 +262,7 @@ impl RaftLog {
             unsent: false,
             waiting: Waiting::default(),
             assembly: Assembly::default(),
-            patient_until: 0,
+            leader_silent_until: 0,
             rebuilding: false,
             conf,
             conf_index: state.conf_index,
@@ -270,7 +270,7 @@ impl RaftLog {
             loss: None,
             life: state.life,
             void: state.void,
-            patients: BTreeMap::new(),
+            lost_peers: BTreeMap::new(),
             vouching: Vouching::default(),
             election_rule: ElectionRule::Raft,
             candidacy: None,
@@ -290,7 +290,7 @@ impl RaftLog {
             reached: Reached::default(),
             raft,
         };
-        log.redraw();
+        log.reset_election_timeout();
         log.trim();
         if state.lost {
             log.start_lost(&state);
@@ -319,7 +319,7 @@ impl Log for RaftLog {
         if !self.accepts() {
             return Err(NotLeader { leader: self.leader().filter(|leader| *leader != self.id) });
         }
-        self.be_busy();
+        self.note_activity();
         if self.waiting.is_empty() {
             return Ok(self.append(payload));
         }
@@ -337,7 +337,7 @@ impl Log for RaftLog {
         if !self.accepts() {
             return Err(NotLeader { leader: self.leader().filter(|leader| *leader != self.id) });
         }
-        self.be_busy();
+        self.note_activity();
         Ok(self.enqueue(payload, Some(piece_bytes)))
     }
 
@@ -348,12 +348,12 @@ impl Log for RaftLog {
 
     fn wait_for(&mut self, of: NodeId, until: Millis) {
         if self.raft.leader_id == of {
-            self.patient_until = until;
+            self.leader_silent_until = until;
         }
     }
 
     fn read(&mut self, now: Time, proof: Proof, id: u64) {
-        self.be_busy();
+        self.note_activity();
         self.check_clocks(now);
         let leads = self.leading.is_some() && self.raft.commit_to_current_term();
         if leads && proof == Proof::Lease && self.lease.covers(now) {
@@ -375,7 +375,7 @@ impl Log for RaftLog {
 
     fn peer_gone(&mut self, now: Time, peer: NodeId) {
         if peer != self.id {
-            self.patient_until = 0;
+            self.leader_silent_until = 0;
             self.lose_peer(peer);
             self.check_clocks(now);
         }
@@ -383,7 +383,7 @@ impl Log for RaftLog {
 
     fn begin_install(&mut self) {
         assert!(!self.alone, "the only member cannot receive a snapshot");
-        self.be_busy();
+        self.note_activity();
         self.prepare_install();
     }
 
@@ -407,7 +407,7 @@ impl Log for RaftLog {
         if !self.accepts() {
             return Err(NotLeader { leader: self.leader().filter(|leader| *leader != self.id) });
         }
-        self.be_busy();
+        self.note_activity();
         Ok(self.change_members(members))
     }
 
@@ -454,7 +454,7 @@ impl Log for RaftLog {
         self.now = now;
         self.advance(now.mono);
         self.append_own();
-        self.look_sleepy();
+        self.sleep_if_idle();
     }
 
     fn next_deadline(&self) -> Option<Millis> {
@@ -487,7 +487,7 @@ impl Log for RaftLog {
         }
         if !self.alone {
             self.settle();
-            self.look_whole();
+            self.check_recovered();
         }
     }
 
@@ -555,7 +555,7 @@ impl Log for RaftLog {
         if bound {
             return self.reached.mark(RarePath::CampaignPromised);
         }
-        self.be_busy();
+        self.note_activity();
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgHup);
         self.call(message);
@@ -563,7 +563,7 @@ impl Log for RaftLog {
 
     fn transfer(&mut self, to: NodeId) {
         if self.leading.is_some() && to != self.id {
-            self.be_busy();
+            self.note_activity();
             self.lease.revoke();
             let mut message = Message::default();
             message.set_msg_type(MessageType::MsgTransferLeader);

@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_directory_that_got_a_name_is_synced() {
+    fn the_parent_of_each_new_directory_is_synced() {
         let root = tempfile::tempdir().unwrap();
         let path = |name: &str| root.path().join(name);
         let synced = |dir: &str| {

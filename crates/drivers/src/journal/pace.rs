@@ -19,18 +19,18 @@
 
 use crate::{MILLISECOND, Micros, SECOND};
 
-/// A sync has stalled if it takes longer than this and than [`STILL_TIMES`] the average.
-const STILL: Micros = 2 * MILLISECOND;
-const STILL_TIMES: Micros = 8;
+/// A sync has stalled if it takes longer than this and than [`STALL_FACTOR`] the average.
+const STALL: Micros = 2 * MILLISECOND;
+const STALL_FACTOR: Micros = 8;
 
 /// A single stall can have any cause; a second one within this time suggests a quota.
-const AGAIN: Micros = 250 * MILLISECOND;
+const STALL_WINDOW: Micros = 250 * MILLISECOND;
 
 /// How much the pause grows per stall, and how much it shrinks per second without one.
 const LONGER: Micros = 100;
 const SHORTER: Micros = 50;
 
-/// Under a quota the pause grows again within this time. After it, the pause halves every [`AGAIN`].
+/// Under a quota the pause grows again within this time. After it, the pause halves every [`STALL_WINDOW`].
 const RECOVERED: Micros = (LONGER / SHORTER + 1) * SECOND;
 
 /// The longest pause, measured between the starts of two syncs.
@@ -41,7 +41,7 @@ const PAUSE_MAX: Micros = 1_800;
 pub(super) struct Pace {
     pause: Micros,
     /// The time of the last stall.
-    still: Option<Micros>,
+    stalled: Option<Micros>,
     /// When the pause changed last.
     changed: Option<Micros>,
     /// When the pause is halved next, unless it grows before.
@@ -56,14 +56,14 @@ impl Pace {
         let now = began + time;
         let usual = self.usual.unwrap_or(time);
         self.usual = Some((usual * 7 + time) / 8);
-        if time > STILL && time > usual * STILL_TIMES {
-            if self.still.is_some_and(|still| now - still < AGAIN) {
+        if time > STALL && time > usual * STALL_FACTOR {
+            if self.stalled.is_some_and(|stalled| now - stalled < STALL_WINDOW) {
                 self.pause = (self.pause + LONGER).min(PAUSE_MAX);
                 self.halve_at = now + RECOVERED;
             }
-            (self.still, self.changed) = (Some(now), Some(now));
+            (self.stalled, self.changed) = (Some(now), Some(now));
         } else if self.pause > LONGER && now >= self.halve_at {
-            (self.pause, self.halve_at) = (self.pause / 2, now + AGAIN);
+            (self.pause, self.halve_at) = (self.pause / 2, now + STALL_WINDOW);
         } else if self.changed.is_some_and(|changed| now - changed >= SECOND) {
             self.pause = self.pause.saturating_sub(SHORTER);
             self.changed = Some(now).filter(|_| self.pause > 0);
@@ -82,34 +82,34 @@ mod tests {
 
     const USUAL: Micros = 100;
 
-    /// Syncs as often as `pace` allows, on a disk limited to `ration` syncs per 100 ms. Returns the
+    /// Syncs as often as `pace` allows, on a disk limited to `quota` syncs per 100 ms. Returns the
     /// pause and the number of stalls in the last second.
-    fn run(pace: &mut Pace, begin: Micros, seconds: u64, ration: u32) -> (Micros, u32) {
-        let (mut now, mut period, mut left, mut still) = (begin, begin, ration, 0);
+    fn run(pace: &mut Pace, begin: Micros, seconds: u64, quota: u32) -> (Micros, u32) {
+        let (mut now, mut period, mut left, mut stalled) = (begin, begin, quota, 0);
         let end = begin + seconds * SECOND;
         while now < end {
             while now >= period + 100 * MILLISECOND {
-                (period, left) = (period + 100 * MILLISECOND, ration);
+                (period, left) = (period + 100 * MILLISECOND, quota);
             }
             let mut time = USUAL;
             if left == 0 {
                 time += period + 100 * MILLISECOND - now;
-                still += u32::from(end - now < SECOND);
+                stalled += u32::from(end - now < SECOND);
             } else {
                 left -= 1;
             }
             pace.took(now, time);
             now += time.max(pace.pause());
         }
-        (pace.pause(), still)
+        (pace.pause(), stalled)
     }
 
     #[test]
-    fn where_syncs_are_rationed_there_are_fewer() {
+    fn syncs_are_paced_under_a_quota() {
         let mut pace = Pace::default();
-        let (pause, still) = run(&mut pace, 0, 10, 80);
+        let (pause, stalled) = run(&mut pace, 0, 10, 80);
         assert!(pause >= 1_000, "{pause} µs");
-        assert!(still <= 2, "{still} stalls in the last second");
+        assert!(stalled <= 2, "{stalled} stalls in the last second");
         assert_eq!(run(&mut pace, 10 * SECOND, 60, u32::MAX).0, 0, "the quota was lifted");
     }
 

@@ -72,7 +72,7 @@ impl Server {
     }
 
     /// Takes the notices about a full disk and throttling.
-    fn told(&mut self) -> Vec<Notice<u32>> {
+    fn reported(&mut self) -> Vec<Notice<u32>> {
         let is_how = |notice: &Notice<u32>| {
             matches!(notice, Notice::DiskFull(_) | Notice::ReserveUsed(_) | Notice::Throttled(_))
         };
@@ -81,10 +81,10 @@ impl Server {
 }
 
 #[test]
-fn writes_wait_while_the_tables_lack_too_much() {
+fn writes_are_throttled_while_the_tables_lag() {
     let mut server = Server::new();
     let mut ticket = 0;
-    while server.told().is_empty() {
+    while server.reported().is_empty() {
         ticket += 1;
         server.append(ticket, 20_000, true);
         server.serve();
@@ -95,51 +95,51 @@ fn writes_wait_while_the_tables_lack_too_much() {
     for (applied, expected) in [(4, vec![]), (ticket / 2, vec![Notice::Throttled(false)])] {
         server.ask(Request::Durable { shard: 0, applied });
         server.serve();
-        assert_eq!(server.told(), expected, "{applied} of {ticket}");
+        assert_eq!(server.reported(), expected, "{applied} of {ticket}");
     }
 }
 
 #[test]
-fn a_shard_that_is_gone_keeps_nobody_waiting() {
+fn a_removed_shard_does_not_throttle_writes() {
     let mut server = Server::new();
     for ticket in 1..80 {
         server.append(ticket, 20_000, true);
         server.serve();
     }
-    assert_eq!(server.told(), [Notice::Throttled(true)]);
+    assert_eq!(server.reported(), [Notice::Throttled(true)]);
     server.frame(80, Body::State(Vec::new()), true);
     server.run(server.now + SECOND);
-    assert_eq!(server.told(), [Notice::Throttled(false)]);
+    assert_eq!(server.reported(), [Notice::Throttled(false)]);
 }
 
 #[test]
-fn a_long_frame_that_cannot_go_yet_keeps_nobody_waiting() {
+fn a_large_frame_in_the_current_segment_does_not_throttle_writes() {
     let mut server = Server::new();
     server.append(1, 3 << 20, true);
     server.run(SECOND);
     assert!(server.journal.bytes() > 3 << 20);
-    assert!(server.told().is_empty());
+    assert!(server.reported().is_empty());
     // The frame counts from when its segment is closed until it is trimmed.
     server.append(2, 1, true);
     server.run(2 * SECOND);
-    assert_eq!(server.told(), [Notice::Throttled(true)]);
+    assert_eq!(server.reported(), [Notice::Throttled(true)]);
     server.ask(Request::Durable { shard: 0, applied: 2 });
     server.serve();
-    assert_eq!(server.told(), [Notice::Throttled(false)]);
+    assert_eq!(server.reported(), [Notice::Throttled(false)]);
 }
 
 #[test]
-fn a_store_that_waits_for_room_means_a_full_disk() {
+fn a_store_waiting_for_space_means_a_full_disk() {
     let mut server = Server::new();
     for waits in [true, true, false] {
         server.ask(Request::StoreWaits(waits));
         server.serve();
     }
-    assert_eq!(server.told(), [Notice::DiskFull(true), Notice::DiskFull(false)]);
+    assert_eq!(server.reported(), [Notice::DiskFull(true), Notice::DiskFull(false)]);
 }
 
 #[test]
-fn an_append_takes_what_waits_up_to_a_bound_in_order() {
+fn frames_are_batched_in_order_up_to_a_bound() {
     let mut server = Server::new();
     for (ticket, bytes) in [(1, 1 << 20), (2, 1 << 20), (3, 20 << 20), (4, 1), (5, 1)] {
         server.append(ticket, bytes, true);
@@ -154,7 +154,7 @@ fn an_append_takes_what_waits_up_to_a_bound_in_order() {
 }
 
 #[test]
-fn what_nobody_waits_for_gathers_and_is_synced_in_time() {
+fn relaxed_frames_are_batched_and_synced_in_time() {
     let mut server = Server::new();
     server.run(SECOND);
     server.append(1, 1, false);
@@ -173,7 +173,7 @@ fn what_nobody_waits_for_gathers_and_is_synced_in_time() {
 }
 
 #[test]
-fn the_end_is_marked_when_nobody_has_appended_for_a_while() {
+fn an_idle_journal_marks_its_end() {
     let mut server = Server::new();
     server.append(1, 1, true);
     server.serve();
@@ -189,7 +189,7 @@ fn the_end_is_marked_when_nobody_has_appended_for_a_while() {
 }
 
 #[test]
-fn an_append_waits_for_room_and_then_goes_on() {
+fn an_append_is_retried_until_there_is_space() {
     let mut server = Server::new();
     server.append(1, 1, true);
     server.run(SECOND);
@@ -199,7 +199,7 @@ fn an_append_waits_for_room_and_then_goes_on() {
     server.append(2, 1, true);
     server.ask(Request::Sync(7));
     server.run(server.now + 3 * SECOND);
-    assert_eq!(server.told(), [Notice::ReserveUsed(true), Notice::DiskFull(true)]);
+    assert_eq!(server.reported(), [Notice::ReserveUsed(true), Notice::DiskFull(true)]);
     let disk = server.journal.disk_mut();
     (disk.capacity_bytes, disk.refuses_writes) = (0, false);
     // A trim may free space, so it triggers an immediate retry.
@@ -208,11 +208,11 @@ fn an_append_waits_for_room_and_then_goes_on() {
     assert!(server.notices.contains(&Notice::Persisted { worker: 0, ticket: 2 }));
     assert!(server.notices.contains(&Notice::Synced(7)));
     server.run(server.now + 2 * SECOND);
-    assert_eq!(server.told(), [Notice::ReserveUsed(false), Notice::DiskFull(false)]);
+    assert_eq!(server.reported(), [Notice::ReserveUsed(false), Notice::DiskFull(false)]);
 }
 
 #[test]
-fn the_end_comes_after_everything_is_durable() {
+fn closing_makes_everything_durable() {
     let mut server = Server::new();
     server.append(1, 1, false);
     server.ask(Request::Close);

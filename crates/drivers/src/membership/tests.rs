@@ -76,7 +76,7 @@ fn a_newcomer_is_welcome_when_the_map_names_it() {
 }
 
 #[test]
-fn a_name_that_nobody_chose_gives_way_and_a_refusal_is_told() {
+fn a_taken_default_name_is_changed_and_a_rejection_is_reported() {
     let mut node = Node::new();
     node.join("n2", "newcomer");
     let again = node.reply(1, b"-ERR another node has the name n2\r\n");
@@ -87,16 +87,16 @@ fn a_name_that_nobody_chose_gives_way_and_a_refusal_is_told() {
 }
 
 #[test]
-fn what_is_new_of_a_node_is_told_until_the_map_says_it() {
+fn a_node_retries_updating_its_map_entry_indefinitely() {
     let mut node = Node::new();
     node.driver.own.peer_address = "10.9.9.9:7000".into();
     let mut notices = Vec::new();
     node.driver.introduce(0, &mut notices);
     node.driver.introduce(0, &mut notices);
     assert!(matches!(&notices[..], [Notice::Change { ticket: 1, .. }]), "{notices:?}");
-    node.now = 10 * PATIENCE;
+    node.now = 10 * TIMEOUT;
     node.reply(1, b"-UNKNOWN\r\n");
-    node.now += AGAIN;
+    node.now += RETRY_DELAY;
     assert_eq!(node.next().len(), 1, "the update is retried indefinitely");
 }
 
@@ -107,7 +107,7 @@ fn an_upgraded_node_introduces_itself_once_an_overwritten_map_is_repaired() {
     node.driver.introduce(0, &mut Vec::new());
     for error in ["WRONGTYPE Operation against a key", BEING_REPAIRED] {
         assert!(node.reply(1, format!("-{error}\r\n").as_bytes()).is_empty());
-        node.now += 2 * PATIENCE;
+        node.now += 2 * TIMEOUT;
         assert_eq!(node.next().len(), 1, "{error}");
     }
 }
@@ -141,7 +141,7 @@ fn a_phase_of_a_rotation_is_confirmed_until_the_map_shows_it() {
 }
 
 #[test]
-fn who_has_no_link_hears_what_it_missed() {
+fn calls_without_a_link_exchange_addresses_and_maps() {
     let mut node = Node::new();
     let here = |node, directory| Here {
         node,
@@ -166,20 +166,20 @@ fn who_has_no_link_hears_what_it_missed() {
 }
 
 #[test]
-fn who_was_removed_or_given_up_is_told_and_nobody_else() {
+fn only_removed_or_abandoned_nodes_are_left_behind() {
     let before = map(0, 5, &[(1, 11), (2, 12), (3, 13), (4, 14), (5, 15)]);
     let without = map(0, 5, &[(1, 11), (2, 12), (3, 13), (5, 15)]);
     assert!(is_left_behind(4, &before, &without));
     assert!(!is_left_behind(5, &before, &without) && !is_left_behind(4, &before, &before));
     // Only node 1 survived, with an outdated map; another node has joined since.
     let was_away = map(0, 3, &[(1, 11), (2, 12), (3, 13)]);
-    let anew = map(2, 4, &[(1, 11), (4, 24)]);
+    let recovered = map(2, 4, &[(1, 11), (4, 24)]);
     for node in 2..=5 {
-        assert!(is_left_behind(node, &before, &anew), "node {node}");
+        assert!(is_left_behind(node, &before, &recovered), "node {node}");
     }
     // Nodes left out by the recovery cannot expel members of the recovered cluster.
     for known in [&before, &without, &was_away] {
-        assert!(!is_left_behind(4, &anew, known) && !is_left_behind(1, &anew, known));
+        assert!(!is_left_behind(4, &recovered, known) && !is_left_behind(1, &recovered, known));
     }
     // Nor can a node expel one that is newer than its own map.
     assert!(!is_left_behind(5, &before, &was_away));

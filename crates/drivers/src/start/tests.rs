@@ -58,7 +58,7 @@ fn damaged() -> MemoryDisk {
 }
 
 #[test]
-fn a_node_that_stands_alone_refuses_a_damaged_log() {
+fn a_standalone_node_rejects_a_corrupt_log() {
     let (config, tables) = (config(None), Empty::default());
     let (mut journal, recovered) = open(damaged());
     let error = Start::new(&config, 1).open(&mut journal, recovered, &tables).err();
@@ -67,7 +67,7 @@ fn a_node_that_stands_alone_refuses_a_damaged_log() {
 }
 
 #[test]
-fn a_replica_with_a_damaged_log_is_lost_for_good_where_others_have_it() {
+fn a_corrupt_log_in_a_cluster_durably_marks_its_replica_lost() {
     let (config, tables) = (config(Some(of_three())), Empty::default());
     let (mut journal, recovered) = open(damaged());
     let opened = Start::new(&config, 1).open(&mut journal, recovered, &tables).unwrap();

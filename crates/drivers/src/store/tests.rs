@@ -114,7 +114,7 @@ fn a_shard_that_was_flushed_before_the_journal_waits_for_it_is_persisted() {
 }
 
 #[test]
-fn a_table_that_is_opened_anew_is_empty_and_the_journal_keeps_what_comes() {
+fn reopening_a_table_empties_it_and_resets_its_durable_index() {
     let mut server = Server::new();
     server.write(0, 7, 1, false);
     server.driver.ask(Request::Hurry(0));
@@ -126,7 +126,7 @@ fn a_table_that_is_opened_anew_is_empty_and_the_journal_keeps_what_comes() {
 }
 
 #[test]
-fn the_shard_with_the_most_is_persisted_when_all_have_too_much() {
+fn the_largest_shard_is_persisted_when_over_budget() {
     let mut server = Server::new();
     for (shard, bytes) in [(0, 300), (1, 600), (2, 99)] {
         server.write(shard, 1, bytes, false);
@@ -158,11 +158,11 @@ fn a_flush_that_must_be_durable_is_reported_when_it_is() {
 }
 
 #[test]
-fn what_finds_no_room_waits_and_the_journal_knows() {
+fn a_full_disk_defers_work_and_notifies_the_journal() {
     let mut server = Server::new();
     server.write(0, 1, 100, false);
     server.run(0);
-    server.tables.free_bytes.set(PERSIST_ROOM_BYTES);
+    server.tables.free_bytes.set(PERSIST_MARGIN_BYTES);
     // There is enough space to write a flush, but not to persist it.
     server.write(1, 2, 100, true);
     server.run(5 * SECOND);
@@ -182,7 +182,7 @@ fn what_finds_no_room_waits_and_the_journal_knows() {
 }
 
 #[test]
-fn what_is_left_is_persisted_before_the_end() {
+fn closing_persists_all_tables() {
     let mut server = Server::new();
     server.write(0, 1, 1, false);
     server.write(1, 1, 1, false);
@@ -193,7 +193,7 @@ fn what_is_left_is_persisted_before_the_end() {
 }
 
 #[test]
-fn a_flush_that_waits_for_room_is_not_forgotten_when_its_table_is_persisted() {
+fn a_deferred_flush_survives_a_persist_of_its_table() {
     let mut server = Server::new();
     server.write(0, 1, 10, false);
     server.run(0);

@@ -168,7 +168,7 @@ impl std::fmt::Display for Step {
 }
 
 /// A violated invariant.
-pub(crate) type Wrong = &'static str;
+pub(crate) type Violation = &'static str;
 
 /// Three elections among five: 0 leads in terms 1 and 3, 4 in term 2, and no entry is replicated.
 const RIVALS: [Step; 12] = [
@@ -500,7 +500,7 @@ impl Rules {
         before: &State<N>,
         step: Step,
         state: &mut State<N>,
-    ) -> Result<(), Wrong> {
+    ) -> Result<(), Violation> {
         if let Step::Lead { at } = step
             && before.led[before.replicas[at].term as usize - 1].0 != Log::default()
         {
@@ -521,7 +521,7 @@ impl Rules {
     }
 
     /// Advances a leader's commit index. Returns whether it moved.
-    fn commit<const N: usize>(&self, state: &mut State<N>, at: usize) -> Result<bool, Wrong> {
+    fn commit<const N: usize>(&self, state: &mut State<N>, at: usize) -> Result<bool, Violation> {
         let leader = state.replicas[at];
         if leader.role != Role::Leader {
             return Ok(false);
@@ -562,7 +562,7 @@ impl Rules {
         Ok(true)
     }
 
-    fn check<const N: usize>(&self, state: &State<N>) -> Result<(), Wrong> {
+    fn check<const N: usize>(&self, state: &State<N>) -> Result<(), Violation> {
         for replica in &state.replicas {
             if replica.log.shared(state.committed) < replica.commit {
                 return Err("a replica treats an uncommitted entry as committed");

@@ -1,6 +1,6 @@
 //! Breadth-first search of all reachable states.
 
-use crate::protocol::{Rules, State, Step, Wrong};
+use crate::protocol::{Rules, State, Step, Violation};
 use std::collections::{HashMap, VecDeque, hash_map::Entry};
 use std::hash::{BuildHasherDefault, Hasher};
 
@@ -11,7 +11,7 @@ pub(crate) enum Outcome<const N: usize> {
     /// The state limit was reached. There is no violation in fewer steps than this.
     Stopped(u32),
     /// A violation and the trace that leads to it.
-    Found(Wrong, Vec<(Step, State<N>)>),
+    Found(Violation, Vec<(Step, State<N>)>),
 }
 
 /// Fingerprints are hashes already.

@@ -17,7 +17,7 @@ const LINE_TICKS: (u64, u64) = (2, 12);
 const _: () = assert!(LINE_TICKS.0 + LINE_TICKS.1 < ELECTION_TICKS_MAX - ELECTION_TICKS);
 
 /// After this many terms without a leader, each further term doubles the election timeout.
-const HASTY_TERMS: u32 = 5;
+const BACKOFF_AFTER_TERMS: u32 = 5;
 
 /// Doublings of the election timeout.
 /// At the bound: a majority that needs an even slower disk elects no leader.
@@ -27,12 +27,12 @@ impl RaftLog {
     /// Returns the length of an engine tick, which grows while elections fail. A vote is sent only
     /// once it is durable, so a slow disk's vote would otherwise always arrive a term too late.
     pub(super) fn tick_ms(&self) -> Millis {
-        TICK_MS << self.leaderless_terms.saturating_sub(HASTY_TERMS).min(DOUBLINGS_MAX)
+        TICK_MS << self.leaderless_terms.saturating_sub(BACKOFF_AFTER_TERMS).min(DOUBLINGS_MAX)
     }
 
     /// Picks a new election timeout. A leader's followers get staggered timeouts by their rank in
     /// the line of succession, which avoids split votes. Without a leader the timeout is random.
-    pub(super) fn redraw(&mut self) {
+    pub(super) fn reset_election_timeout(&mut self) {
         let leader = self.raft.leader_id;
         let place = self.conf.place_in_line(self.id, leader, self.shard);
         self.election_ticks = match place.filter(|_| leader != 0 && leader != self.id) {
@@ -75,12 +75,12 @@ impl RaftLog {
                 _ => 0,
             };
             self.seen = now;
-            self.patient_until = 0;
+            self.leader_silent_until = 0;
             self.reads.restart();
             self.lease.restart();
-            self.patients.clear();
+            self.lost_peers.clear();
             self.vouching = Vouching::default();
-            self.redraw();
+            self.reset_election_timeout();
             let term = (now.1 == StateRole::Leader).then_some(now.0);
             if self.leading.map(|leading| leading.term) != term {
                 if let Some(ended) = self.leading.filter(|_| !self.gained) {
@@ -115,14 +115,14 @@ impl RaftLog {
         self.sleep.quiet_ticks += ticks;
         // After a long pause, more ticks than one election timeout achieve nothing.
         for _ in 0..ticks.min(ELECTION_TICKS_MAX) {
-            if now < self.patient_until && self.raft.state == StateRole::Follower {
+            if now < self.leader_silent_until && self.raft.state == StateRole::Follower {
                 break;
             }
-            self.hold_back();
+            self.suppress_campaign();
             let led = self.raft.state == StateRole::Leader;
             if self.raft.tick() {
                 if self.raft.state != StateRole::Leader {
-                    self.redraw();
+                    self.reset_election_timeout();
                     if led {
                         self.reached.mark(RarePath::QuorumLost);
                     }
@@ -173,7 +173,7 @@ impl RaftLog {
 
     pub(super) fn on_engine_message(&mut self, now: Millis, incoming: Incoming) {
         let Incoming { mut message, payloads, floor } = incoming;
-        if self.sleep.asleep && self.says_nothing_new(&message) {
+        if self.sleep.asleep && self.is_redundant_reply(&message) {
             return;
         }
         self.wake();
@@ -191,29 +191,29 @@ impl RaftLog {
             message.commit = 0;
             self.reached.mark_if(beyond, RarePath::HeartbeatBeyond);
         }
-        let told_to_campaign = message.get_msg_type() == MessageType::MsgTimeoutNow;
+        let is_transfer = message.get_msg_type() == MessageType::MsgTimeoutNow;
         if self.is_stale_rejection(&message)
             || self.is_of_another_life(&message)
-            || self.must_not_answer(&message)
+            || self.must_ignore(&message)
             || !self.keeps_promise(now, &message)
-            || told_to_campaign && self.would_lead_early()
+            || is_transfer && self.would_lead_early()
         {
             return;
         }
-        self.reached.mark_if(told_to_campaign, RarePath::HandOverTaken);
+        self.reached.mark_if(is_transfer, RarePath::TransferAccepted);
         self.note_vouching(&message);
         self.resume_after_snapshot(&message);
         let (from, first) = (message.from, message.index + 1);
         self.floor = self.floor.max(floor);
-        let lacking = self.look_past_log(&mut message);
+        let lacking = self.inspect_vote_request(&mut message);
         let _ = self.raft.step(message);
         self.adopt(first, payloads);
         self.settle();
         if let Some(lacking) = lacking {
-            self.hand_log(from, lacking);
+            self.send_log(from, lacking);
         }
         if leader {
-            self.look_whole();
+            self.check_recovered();
             if heartbeat {
                 self.ask_barrier(from);
             }

@@ -90,7 +90,7 @@ impl RaftLog {
     /// Inspects a stale candidate's request before the engine does. Rewrites a pre-vote so that it
     /// passes the log check. For a vote, which will be rejected, returns the entries that the
     /// candidate lacks.
-    pub(super) fn look_past_log(&mut self, message: &mut Message) -> Option<Lacking> {
+    pub(super) fn inspect_vote_request(&mut self, message: &mut Message) -> Option<Lacking> {
         let kind = message.get_msg_type();
         let asks = matches!(kind, MessageType::MsgRequestPreVote | MessageType::MsgRequestVote);
         if !asks
@@ -102,7 +102,7 @@ impl RaftLog {
         {
             return None;
         }
-        let lacking = self.what_lacks(message);
+        let lacking = self.missing_entries(message);
         if kind == MessageType::MsgRequestVote && is_kept(ElectionGuard::VoteForNewLog) {
             return lacking;
         }
@@ -123,7 +123,7 @@ impl RaftLog {
 
     /// Returns the entries to send; `None` if the candidate needs a snapshot, which only leaders
     /// send.
-    fn what_lacks(&self, request: &Message) -> Option<Lacking> {
+    fn missing_entries(&self, request: &Message) -> Option<Lacking> {
         let store = self.raft.store();
         let end = (request.index, request.log_term);
         let agreed = (request.commit, request.commit_term);
@@ -142,7 +142,7 @@ impl RaftLog {
     }
 
     /// Sends a candidate its missing entries, if they were the only reason to deny it the vote.
-    pub(super) fn hand_log(&mut self, to: NodeId, lacking: Lacking) {
+    pub(super) fn send_log(&mut self, to: NodeId, lacking: Lacking) {
         let Lacking { term, after, last } = lacking;
         let is_free = self.raft.vote == 0 && self.raft.leader_id == 0;
         let is_in_term = self.raft.term == term || !is_kept(ElectionGuard::HandInTerm);
@@ -199,9 +199,11 @@ impl RaftLog {
         let NewerLog { term, after, commit, entries } = newer;
         // Discard the votes received so far: a leader's log must be durable.
         self.raft.become_follower(term, 0);
-        let slips: Vec<_> =
-            (after.0 + 1..).zip(&entries).map(|(at, (term, _))| store::slip(at, *term)).collect();
-        let taken = self.raft.raft_log.maybe_append(after.0, after.1, commit, &slips);
+        let engine_entries: Vec<_> = (after.0 + 1..)
+            .zip(&entries)
+            .map(|(at, (term, _))| store::engine_entry(at, *term))
+            .collect();
+        let taken = self.raft.raft_log.maybe_append(after.0, after.1, commit, &engine_entries);
         assert!(taken.is_some(), "the position before the entries was compared");
         self.adopt(after.0 + 1, entries);
         self.settle();

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_removed_replica_said_makes_no_voter_of_the_next_one() {
+    fn an_ack_from_a_removed_replica_does_not_promote_its_successor() {
         let (mut logs, mut now) = (leader_and_newcomer(), 0);
         pass(&mut logs, &mut now);
         assert!(matches!(logs[0].reconfigure(&members(&[1], &[2])), Ok(Some(_))));

@@ -90,7 +90,7 @@ pub(super) struct Loss {
 
 /// What a leader knows of a lost peer, in its term.
 #[derive(Debug)]
-pub(super) struct Patient {
+pub(super) struct LostPeer {
     life: u64,
     /// For a peer that forgot its votes: the barrier entry, once appended.
     marker: Option<Index>,
@@ -140,7 +140,7 @@ impl RaftLog {
     }
 
     /// Whether to hide this message from the engine, because a lost replica must not act on it.
-    pub(super) fn must_not_answer(&mut self, message: &Message) -> bool {
+    pub(super) fn must_ignore(&mut self, message: &Message) -> bool {
         let Some(loss) = &self.loss else { return false };
         match message.get_msg_type() {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
@@ -149,7 +149,7 @@ impl RaftLog {
                 refused
             }
             MessageType::MsgTimeoutNow => {
-                self.reached.mark(RarePath::HandOverRefused);
+                self.reached.mark(RarePath::TransferRejected);
                 true
             }
             MessageType::MsgAppend => !loss.knows_members && !message.entries.is_empty(),
@@ -158,7 +158,7 @@ impl RaftLog {
     }
 
     /// Keeps the engine from campaigning while that is unsafe. Call before each tick.
-    pub(super) fn hold_back(&mut self) {
+    pub(super) fn suppress_campaign(&mut self) {
         if (self.loss.is_some() || self.would_lead_early())
             && self.raft.election_elapsed + 1 >= self.raft.randomized_election_timeout()
         {
@@ -199,11 +199,11 @@ impl RaftLog {
         if conf_index > self.conf_index {
             self.set_conf(conf_index, conf);
         }
-        self.look_whole();
+        self.check_recovered();
     }
 
     /// Ends the lost state if the replica has caught up.
-    pub(super) fn look_whole(&mut self) {
+    pub(super) fn check_recovered(&mut self) {
         let Some(loss) = self.loss.as_ref().filter(|loss| !loss.installing) else { return };
         let persisted = self.raft.raft_log.persisted;
         let end = (self.raft.raft_log.term(persisted).unwrap_or(0), persisted);
@@ -212,7 +212,7 @@ impl RaftLog {
             .barrier
             .is_some_and(|(term, barrier)| term == self.raft.term && self.commit() >= barrier);
         if held || told {
-            let path = if held { RarePath::WholeByItself } else { RarePath::WholeByLeader };
+            let path = if held { RarePath::RecoveredByLog } else { RarePath::RecoveredByBarrier };
             self.reached.mark(path);
             if loss.forgot_votes && self.raft.vote == 0 {
                 self.raft.vote = self.raft.leader_id;
@@ -288,7 +288,7 @@ impl RaftLog {
         (self.delivered, self.applied, self.compactable) = (applied, applied, applied);
         (self.rebuilding, self.ended) = (false, None);
         self.settle();
-        self.look_whole();
+        self.check_recovered();
         if self.raft.leader_id != 0 {
             let mut message = Message::default();
             message.set_msg_type(MessageType::MsgAppendResponse);
@@ -303,7 +303,7 @@ impl RaftLog {
 
     /// Handles a peer's `Lost` in the term that this replica leads.
     pub(super) fn on_lost(&mut self, from: NodeId, life: u64, forgot_votes: bool, last: Index) {
-        let known = self.patients.get(&from).map(|patient| patient.life);
+        let known = self.lost_peers.get(&from).map(|lost_peer| lost_peer.life);
         if known.is_some_and(|known| comes_after(known, life)) {
             return;
         }
@@ -313,13 +313,13 @@ impl RaftLog {
         if forgot_votes {
             self.doubt(from);
         }
-        let Some(patient) = self.patients.get_mut(&from) else { return };
+        let Some(lost_peer) = self.lost_peers.get_mut(&from) else { return };
         // The incarnation may be known from an acknowledgement, which does not mention lost votes.
-        patient.wants_marker |= forgot_votes;
+        lost_peer.wants_marker |= forgot_votes;
         let commit = self.raft.raft_log.committed;
-        let barrier = match patient.marker {
+        let barrier = match lost_peer.marker {
             Some(marker) => (commit >= marker).then_some(marker),
-            None if patient.wants_marker => None,
+            None if lost_peer.wants_marker => None,
             None => self.raft.commit_to_current_term().then_some(commit),
         };
         let (term, agreed, conf_index) = (self.raft.term, commit, self.conf_index);
@@ -332,12 +332,12 @@ impl RaftLog {
 
     /// Appends the barrier entry for lost peers that forgot their votes.
     pub(super) fn append_markers(&mut self) {
-        let wanted = |patient: &Patient| patient.wants_marker && patient.marker.is_none();
-        if self.patients.values().any(wanted) {
+        let wanted = |lost_peer: &LostPeer| lost_peer.wants_marker && lost_peer.marker.is_none();
+        if self.lost_peers.values().any(wanted) {
             self.reached.mark(RarePath::MarkerAppended);
             let index = self.append(Vec::new());
-            for patient in self.patients.values_mut().filter(|patient| wanted(patient)) {
-                patient.marker = Some(index);
+            for lost_peer in self.lost_peers.values_mut().filter(|lost_peer| wanted(lost_peer)) {
+                lost_peer.marker = Some(index);
             }
         }
     }
@@ -350,7 +350,7 @@ impl RaftLog {
         progress.become_probe();
         progress.next_idx = last.min(end) + 1;
         progress.recent_active = true;
-        self.patients.insert(peer, Patient { life, marker: None, wants_marker: forgot_votes });
+        self.lost_peers.insert(peer, LostPeer { life, marker: None, wants_marker: forgot_votes });
         self.unsent = true;
     }
 
@@ -360,13 +360,13 @@ impl RaftLog {
         if message.get_msg_type() != MessageType::MsgAppendResponse {
             return false;
         }
-        let Some(patient) = self.patients.get(&message.from) else { return false };
+        let Some(lost_peer) = self.lost_peers.get(&message.from) else { return false };
         let life = message.context.as_ref().try_into().map_or(0, u64::from_le_bytes);
-        if life == patient.life {
+        if life == lost_peer.life {
             return false;
         }
         self.reached.mark(RarePath::OldLifeIgnored);
-        if message.term == self.raft.term && comes_after(life, patient.life) {
+        if message.term == self.raft.term && comes_after(life, lost_peer.life) {
             let last = if message.reject { message.reject_hint } else { message.index };
             self.begin_life(message.from, life, false, last);
         }
@@ -376,7 +376,7 @@ impl RaftLog {
     /// Appends an internal or proposed entry and returns its index.
     pub(super) fn append(&mut self, payload: Vec<u8>) -> Index {
         let (index, term) = (self.raft.store().last() + 1, self.raft.term);
-        let taken = self.raft.append_entry(&mut [super::slip(index, term)]);
+        let taken = self.raft.append_entry(&mut [super::engine_entry(index, term)]);
         assert!(taken, "the engine refused an entry though it has no size limit");
         self.raft.mut_store().push(term, Arc::new(payload));
         self.unsent = true;

@@ -80,9 +80,9 @@ impl Conf {
         }
         let [voters, outgoing, learners, learners_next] = lists;
         let conf = Self { voters, outgoing, learners, learners_next };
-        let apart = conf.learners.iter().all(|id| !conf.votes(*id));
+        let disjoint = conf.learners.iter().all(|id| !conf.votes(*id));
         let next = conf.learners_next.iter().all(|id| conf.outgoing.contains(id));
-        (!conf.voters.is_empty() && apart && next).then_some(conf)
+        (!conf.voters.is_empty() && disjoint && next).then_some(conf)
     }
 
     /// Decodes the configuration in a membership change.
@@ -210,14 +210,14 @@ fn sorted(ids: &[NodeId]) -> Vec<NodeId> {
 
 impl RaftLog {
     /// Whether a membership change is uncommitted or in its joint phase.
-    pub(super) fn change_under_way(&self) -> bool {
+    pub(super) fn change_in_progress(&self) -> bool {
         self.conf.is_joint() || self.raft.store().first_change().is_some()
     }
 
     /// Proposes a change towards `members`. Returns `None` if none is allowed yet.
     pub(super) fn change_members(&mut self, members: &Members) -> Option<Index> {
         assert!(!members.voters.is_empty(), "a group needs at least one voter");
-        let is_early = self.change_under_way()
+        let is_early = self.change_in_progress()
             || !self.waiting.is_empty()
             || !self.raft.commit_to_current_term();
         if is_early || !self.may_all_vote(members) {
@@ -297,7 +297,7 @@ impl RaftLog {
         if self.leading.is_some() || unfit || !is_durable {
             return None;
         }
-        self.reached.mark(RarePath::StoodAlone);
+        self.reached.mark(RarePath::ForcedSoleVoter);
         if self.loss.take().is_some() {
             self.void = self.void.min(self.raft.store().first() - 1);
         }
@@ -328,7 +328,7 @@ impl RaftLog {
             **id != self.id && self.conf.voters.contains(id) && !self.is_gone(**id)
         });
         // A peer that was lost in this term may still be, and would reject the transfer.
-        let is_sound = |id: &NodeId| !self.patients.contains_key(id);
+        let is_sound = |id: &NodeId| !self.lost_peers.contains_key(id);
         peers
             .max_by_key(|(id, peer)| {
                 (peer.recent_active, is_sound(id), peer.matched, std::cmp::Reverse(**id))

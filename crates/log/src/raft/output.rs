@@ -9,7 +9,7 @@ use quorate_base::Index;
 use quorate_base::mutation::{Mutation, active};
 use quorate_base::rare::RarePath;
 use raft::StateRole;
-use raft::eraftpb::{Entry as Slip, Message, MessageType};
+use raft::eraftpb::{Entry as EngineEntry, Message, MessageType};
 use std::sync::Arc;
 
 impl RaftLog {
@@ -91,7 +91,7 @@ impl RaftLog {
         question[..8].copy_from_slice(&self.id.to_le_bytes());
         question[8..].copy_from_slice(&self.next_question.to_le_bytes());
         self.next_question = self.next_question.wrapping_add(1);
-        let entry = Slip { data: question.to_vec().into(), ..Slip::default() };
+        let entry = EngineEntry { data: question.to_vec().into(), ..EngineEntry::default() };
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgReadIndex);
         message.set_entries(vec![entry].into());
@@ -101,9 +101,9 @@ impl RaftLog {
 
     /// Encodes all outgoing messages and decides which must wait for the sync.
     pub(super) fn send(&mut self, out: &mut Outputs) {
-        let nothing_under_way = self.written.is_empty();
+        let all_durable = self.written.is_empty();
         out.send_now.append(&mut self.own_now);
-        let waiting = if nothing_under_way { &mut out.send_now } else { &mut out.send_durable };
+        let waiting = if all_durable { &mut out.send_now } else { &mut out.send_durable };
         waiting.append(&mut self.own_durable);
         if self.raft.msgs.is_empty() {
             return;
@@ -121,7 +121,7 @@ impl RaftLog {
                 MessageType::MsgAppendResponse => !active(Mutation::AckUnsynced),
                 _ => false,
             };
-            if nothing_under_way || (term_is_durable && !waits) {
+            if all_durable || (term_is_durable && !waits) {
                 out.send_now.push((message.to, bytes));
             } else {
                 out.send_durable.push((message.to, bytes));

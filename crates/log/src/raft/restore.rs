@@ -70,7 +70,7 @@ pub(super) fn restore(
     state.lost |= lost;
     state.forgot_votes |= lost;
     if state.lost && conf.is_only(id) {
-        return Err(RestoreError::NobodyToAsk);
+        return Err(RestoreError::NoOtherReplica);
     }
     let mut store = if state.lost {
         let ends = entries.iter().map(|entry| (entry.term, entry.index));
@@ -161,7 +161,7 @@ fn history(
         store.push(entry.term, entry.payload);
     }
     if store.term(applied) != Ok(applied_term) {
-        return Err(RestoreError::AnotherLog(applied));
+        return Err(RestoreError::TermMismatch(applied));
     }
     Ok(store)
 }

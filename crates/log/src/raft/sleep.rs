@@ -45,7 +45,7 @@ pub(super) struct Sleep {
 
 impl RaftLog {
     /// Wakes the replica and resets its idle time.
-    pub(super) fn be_busy(&mut self) {
+    pub(super) fn note_activity(&mut self) {
         self.sleep.quiet_ticks = 0;
         self.wake();
     }
@@ -60,7 +60,7 @@ impl RaftLog {
         if self.raft.state == StateRole::Leader {
             self.raft.ping();
         } else {
-            self.redraw();
+            self.reset_election_timeout();
         }
     }
 
@@ -101,7 +101,7 @@ impl RaftLog {
     }
 
     /// Whether a message to a sleeping leader is a redundant late reply.
-    pub(super) fn says_nothing_new(&self, message: &Message) -> bool {
+    pub(super) fn is_redundant_reply(&self, message: &Message) -> bool {
         if self.leading.is_none() || message.term != self.raft.term {
             return false;
         }
@@ -116,7 +116,7 @@ impl RaftLog {
     }
 
     /// Puts the group to sleep if it is idle.
-    pub(super) fn look_sleepy(&mut self) {
+    pub(super) fn sleep_if_idle(&mut self) {
         if self.sleep.quiet_ticks < QUIET_TICKS || !self.is_settled() {
             return;
         }
@@ -139,7 +139,7 @@ impl RaftLog {
             && self.raft.lead_transferee.is_none()
             && self.is_idle_at(last)
             && self.applied == last
-            && !self.change_under_way();
+            && !self.change_in_progress();
         idle && !self.doubts_learners()
             && self.conf.is_quorum(|id| !self.is_gone(id))
             && self.raft.prs().iter().all(|(id, peer)| {

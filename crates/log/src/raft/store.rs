@@ -10,7 +10,7 @@
 
 use super::members::is_change;
 use quorate_base::{Index, Term};
-use raft::eraftpb::{Entry as Slip, Snapshot};
+use raft::eraftpb::{Entry as EngineEntry, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -197,23 +197,23 @@ impl Storage for Store {
         high: u64,
         max_size: impl Into<Option<u64>>,
         _context: GetEntriesContext,
-    ) -> raft::Result<Vec<Slip>> {
+    ) -> raft::Result<Vec<EngineEntry>> {
         if low < self.first {
             return Err(Error::Store(StorageError::Compacted));
         }
         assert!(high <= self.last() + 1, "entries up to {high} of {} asked for", self.last());
         let limit = max_size.into().unwrap_or(u64::MAX);
         let mut bytes = 0u64;
-        let mut slips = Vec::with_capacity((high - low) as usize);
+        let mut engine_entries = Vec::with_capacity((high - low) as usize);
         for index in low..high {
             let slot = self.get(index).expect("first ≤ index ≤ last, checked above");
             bytes += slot.payload.len() as u64;
-            if bytes > limit && !slips.is_empty() {
+            if bytes > limit && !engine_entries.is_empty() {
                 break;
             }
-            slips.push(slip(index, slot.term));
+            engine_entries.push(engine_entry(index, slot.term));
         }
-        Ok(slips)
+        Ok(engine_entries)
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
@@ -244,6 +244,6 @@ impl Storage for Store {
 }
 
 /// The engine's view of an entry: a position without its payload.
-pub(super) fn slip(index: Index, term: Term) -> Slip {
-    Slip { index, term, ..Slip::default() }
+pub(super) fn engine_entry(index: Index, term: Term) -> EngineEntry {
+    EngineEntry { index, term, ..EngineEntry::default() }
 }

@@ -123,7 +123,7 @@ fn a_single_voter_comes_back_from_every_prefix() {
 }
 
 #[test]
-fn each_life_has_a_term_of_its_own() {
+fn each_restart_begins_a_new_term() {
     let mut log = alone(Restored::default());
     let mut journal = take(&mut log).persist;
     for life in 2..5 {
@@ -134,7 +134,7 @@ fn each_life_has_a_term_of_its_own() {
 }
 
 #[test]
-fn whoever_follows_from_outside_goes_on_after_a_restart() {
+fn an_archiver_can_continue_after_a_restart() {
     fn settle(log: &mut RaftLog) -> Vec<Record> {
         let out = take(log);
         log.persisted(out.seq);
@@ -197,12 +197,12 @@ fn damage_on_disk_is_reported() {
         assert_eq!(start(&[1], restored), Some(RestoreError::State));
     }
     let restored = Restored { entries, applied: 1, applied_term: 1, ..Restored::default() };
-    assert_eq!(start(&[1], restored), Some(RestoreError::AnotherLog(1)));
+    assert_eq!(start(&[1], restored), Some(RestoreError::TermMismatch(1)));
     assert_eq!(start(&[2, 3], Restored::default()), Some(RestoreError::NotAVoter(1)));
 }
 
 #[test]
-fn nonsense_from_a_peer_is_counted_and_dropped() {
+fn malformed_messages_are_counted_and_dropped() {
     let mut log = RaftLog::new(SHARD, 1, &[1, 2, 3], Restored::default(), 9).unwrap();
     log.tick(clocks(0));
     log.step(clocks(0), 2, &[]);
@@ -234,7 +234,7 @@ fn messages_survive_the_wire() {
     message.set_msg_type(MessageType::MsgAppend);
     (message.from, message.to, message.term) = (1, 2, 3);
     (message.index, message.log_term, message.commit) = (4, 1, 5);
-    message.set_entries(vec![slip(5, 2), slip(6, 3)].into());
+    message.set_entries(vec![engine_entry(5, 2), engine_entry(6, 3)].into());
     let bytes = wire::encode(&message, 4, &store).unwrap();
     let got = wire::decode(1, 2, &bytes).unwrap();
     assert_eq!((&got.message, got.floor), (&message, 4));
@@ -246,23 +246,23 @@ fn messages_survive_the_wire() {
     // An append whose position is not the one before its entries.
     (message.index, message.log_term) = (6, 3);
     assert_eq!(wire::encode(&message, 4, &store).unwrap(), bytes);
-    message.set_entries(vec![slip(5, 1)].into());
+    message.set_entries(vec![engine_entry(5, 1)].into());
     assert_eq!(wire::encode(&message, 4, &store), None);
 }
 
 /// Encodes an append from the leader of `term`, with entries after `(index, log_term)`.
 fn append(term: Term, (index, log_term): (Index, Term), terms: &[Term], commit: Index) -> Vec<u8> {
     let mut store = Store::new(index, log_term);
-    let mut slips = Vec::new();
+    let mut engine_entries = Vec::new();
     for term in terms {
         store.push(*term, Arc::new(vec![*term as u8]));
-        slips.push(slip(store.last(), *term));
+        engine_entries.push(engine_entry(store.last(), *term));
     }
     let mut message = Message::default();
     message.set_msg_type(MessageType::MsgAppend);
     (message.term, message.index, message.log_term) = (term, index, log_term);
     message.commit = commit;
-    message.set_entries(slips.into());
+    message.set_entries(engine_entries.into());
     wire::encode(&message, 0, &store).unwrap()
 }
 
@@ -326,7 +326,7 @@ fn an_empty_snapshot_takes_a_replica_back_to_the_beginning() {
 }
 
 #[test]
-fn what_is_left_of_a_group_goes_on_alone_with_all_that_it_has() {
+fn a_forced_sole_voter_commits_its_whole_log() {
     let mut log = RaftLog::new(SHARD, 1, &[1, 2, 3], Restored::default(), 9).unwrap();
     log.tick(clocks(0));
     log.step(clocks(0), 2, &append(1, (0, 0), &[1, 1, 1], 1));
@@ -337,7 +337,7 @@ fn what_is_left_of_a_group_goes_on_alone_with_all_that_it_has() {
     let mut message = Message::default();
     message.set_msg_type(MessageType::MsgAppend);
     (message.term, message.index, message.log_term, message.commit) = (1, 3, 1, 1);
-    message.set_entries(vec![slip(4, 1)].into());
+    message.set_entries(vec![engine_entry(4, 1)].into());
     log.step(clocks(0), 2, &wire::encode(&message, 0, &store).unwrap());
     let mut records = take(&mut log).persist;
     log.persisted(log.last_seq);
@@ -362,7 +362,7 @@ fn what_is_left_of_a_group_goes_on_alone_with_all_that_it_has() {
 }
 
 #[test]
-fn nobody_goes_on_alone_before_all_that_it_has_is_durable() {
+fn forcing_a_sole_voter_requires_a_durable_log() {
     let mut log = RaftLog::new(SHARD, 1, &[1, 2, 3], Restored::default(), 9).unwrap();
     log.tick(clocks(0));
     log.step(clocks(0), 2, &append(1, (0, 0), &[1, 1], 1));
@@ -374,7 +374,7 @@ fn nobody_goes_on_alone_before_all_that_it_has_is_durable() {
 }
 
 #[test]
-fn a_replica_that_becomes_the_only_voter_while_its_journal_hangs_leads_when_that_goes_on() {
+fn a_new_sole_voter_leads_only_after_its_journal_has_synced() {
     let mut log = RaftLog::new(SHARD, 1, &[1, 2], Restored::default(), 9).unwrap();
     log.tick(clocks(0));
     let mut store = Store::new(0, 0);
@@ -382,7 +382,7 @@ fn a_replica_that_becomes_the_only_voter_while_its_journal_hangs_leads_when_that
     let mut message = Message::default();
     message.set_msg_type(MessageType::MsgAppend);
     message.term = 1;
-    message.set_entries(vec![slip(1, 1)].into());
+    message.set_entries(vec![engine_entry(1, 1)].into());
     log.step(clocks(0), 2, &wire::encode(&message, 0, &store).unwrap());
     let out = take(&mut log);
     log.persisted(out.seq);

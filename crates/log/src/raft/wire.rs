@@ -21,12 +21,12 @@
 
 use super::elections::NewerLog;
 use super::members::{Conf, is_change};
-use super::store::{Store, slip};
+use super::store::{Store, engine_entry};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Term};
 use raft::Storage;
-use raft::eraftpb::{Entry as Slip, Message, MessageType};
+use raft::eraftpb::{Entry as EngineEntry, Message, MessageType};
 use std::sync::Arc;
 
 /// The message kinds accepted from a peer, with their tags.
@@ -249,14 +249,17 @@ pub(super) fn decode(from: NodeId, to: NodeId, bytes: &[u8]) -> Option<Incoming>
     if kind == MessageType::MsgAppend {
         let before = (message.index, message.log_term);
         payloads = decode_entries(&mut reader, before, count, message.term)?;
-        let slips = (message.index + 1..).zip(&payloads).map(|(at, (term, _))| slip(at, *term));
-        message.set_entries(slips.collect::<Vec<_>>().into());
+        let engine_entries =
+            (message.index + 1..).zip(&payloads).map(|(at, (term, _))| engine_entry(at, *term));
+        message.set_entries(engine_entries.collect::<Vec<_>>().into());
     } else if count != usize::from(asks || kind == MessageType::MsgReadIndexResp) {
         return None;
     } else if count == 1 {
         let _term = reader.varint()?;
         let question = reader.bytes()?.to_vec();
-        message.set_entries(vec![Slip { data: question.into(), ..Slip::default() }].into());
+        message.set_entries(
+            vec![EngineEntry { data: question.into(), ..EngineEntry::default() }].into(),
+        );
     }
     reader.is_empty().then_some(Incoming { message, payloads, floor })
 }

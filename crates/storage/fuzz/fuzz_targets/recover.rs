@@ -39,7 +39,7 @@ fn any_bytes(segments: &[u8]) {
         disk.replace(number, Some(bytes.to_vec()));
     }
     if let Ok((journal, _)) = open(disk) {
-        goes_on(journal);
+        assert_appendable(journal);
     }
 }
 
@@ -65,7 +65,7 @@ fn damaged(input: &[u8]) {
                 (0..=frames.len()).rev().find(|&kept| left(&frames[..kept]) == recovered.shards);
             let kept = kept.expect("recovery yields a prefix of the frames");
             assert!(blocks.len() > 1 || kept >= marked, "{kept} of {marked} marked frames");
-            goes_on(journal);
+            assert_appendable(journal);
         }
         Err(error) => {
             assert!(!blocks.is_empty(), "an undamaged journal is refused: {error}");
@@ -125,7 +125,7 @@ fn left(frames: &[Record]) -> BTreeMap<u32, RecoveredShard> {
 }
 
 /// Asserts that an append to the recovered journal survives reopening.
-fn goes_on(mut journal: Journal<MemoryDisk>) {
+fn assert_appendable(mut journal: Journal<MemoryDisk>) {
     let entry = Entry { term: 99, index: 1 << 40, payload: Arc::new(vec![1]) };
     let record = Record { shard: 5, body: Body::Entry(entry.clone()) };
     journal.append(&[record], true).expect("the disk is not full");

@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_segment_of_states_alone_does_not_hide_who_pins_the_next() {
+    fn an_unpinned_segment_does_not_hide_the_pins_of_the_next() {
         let mut ledger = Ledger::default();
         ledger.begin(1, 1);
         ledger.note(&Item::State { shard: 3, state: b"s" });
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_again_does_not_pin_where_it_was() {
+    fn rewritten_entries_unpin_their_old_segment() {
         let entry = |shard, index| Item::Entry { shard, term: 1, index, payload: b"e" };
         let mut ledger = Ledger::default();
         ledger.begin(1, 1);
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_that_was_forgotten_pins_only_what_came_since() {
+    fn only_entries_after_a_tombstone_pin_segments() {
         let entry = |shard, index| Item::Entry { shard, term: 1, index, payload: b"e" };
         let mut ledger = Ledger::default();
         ledger.begin(1, 1);

@@ -204,7 +204,7 @@ impl<D: Disk> Journal<D> {
         self.ledger.assert_takes(records.iter().map(|record| record.shard));
         let bytes = self.buffer.fill(records.iter().map(Item::from));
         assert!(bytes <= FRAME_BYTES_MAX, "a frame of {bytes} bytes is too long");
-        self.make_room(bytes as u64, RESERVE_BYTES)?;
+        self.ensure_space(bytes as u64, RESERVE_BYTES)?;
         self.write_frame(sync)?;
         self.marked = false;
         for record in records {
@@ -233,12 +233,12 @@ impl<D: Disk> Journal<D> {
         if self.marked || self.sequence == 0 {
             return Ok(());
         }
-        unless_full(self.write_checkpoint()).map(|_| ())
+        unless_full(self.write_mark()).map(|_| ())
     }
 
-    fn write_checkpoint(&mut self) -> Result<(), JournalError> {
+    fn write_mark(&mut self) -> Result<(), JournalError> {
         self.buffer.fill(std::iter::empty());
-        self.make_room(BLOCK_BYTES as u64, BLOCK_BYTES as u64)?;
+        self.ensure_space(BLOCK_BYTES as u64, BLOCK_BYTES as u64)?;
         // A new segment's start frame also serves as a mark.
         if !self.marked {
             self.write_frame(true)?;
@@ -271,7 +271,7 @@ impl<D: Disk> Journal<D> {
     /// recovery can detect a missing one.
     fn release(&mut self, count: usize) -> Result<(), JournalError> {
         self.buffer.fill(std::iter::empty());
-        self.make_room(BLOCK_BYTES as u64, 0)?;
+        self.ensure_space(BLOCK_BYTES as u64, 0)?;
         self.write_frame_naming_oldest(true, self.ledger.oldest_after(count))?;
         self.marked = true;
         for _ in 0..count {
@@ -372,7 +372,7 @@ impl<D: Disk> Journal<D> {
 
     /// Switches to the next segment if `bytes` and `reserve` do not fit the current one. Must
     /// precede every write.
-    fn make_room(&mut self, bytes: u64, reserve: u64) -> Result<(), JournalError> {
+    fn ensure_space(&mut self, bytes: u64, reserve: u64) -> Result<(), JournalError> {
         self.overwrite_remains()?;
         if self.ledger.current().is_some_and(|now| self.tail + bytes + reserve <= now.bytes) {
             return Ok(());

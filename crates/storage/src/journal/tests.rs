@@ -57,7 +57,7 @@ enum Op {
         sync: bool,
     },
     Sync,
-    Checkpoint,
+    Mark,
     /// Trims all but the last `keep` entries of each shard. Shard 0 advances by at most `lag`.
     Trim {
         keep: u64,
@@ -89,7 +89,7 @@ fn ops() -> impl Strategy<Value = Op> {
         1 => (0..3u32, 1..40u64, any::<bool>())
             .prop_map(|(shard, next, sync)| Op::Forget { shard, next, sync }),
         2 => Just(Op::Sync),
-        1 => Just(Op::Checkpoint),
+        1 => Just(Op::Mark),
         3 => (0..6u64, 0..20u64).prop_map(|(keep, lag)| Op::Trim { keep, lag }),
         1 => Just(Op::Prepare),
         2 => any::<bool>().prop_map(Op::Refuse),
@@ -262,7 +262,7 @@ impl Model {
                 done
             }
             Op::Sync => journal.sync().map(|()| self.synced = self.frames.len()),
-            Op::Checkpoint => journal.mark().map(|()| self.synced = self.frames.len()),
+            Op::Mark => journal.mark().map(|()| self.synced = self.frames.len()),
             Op::Trim { keep, lag } => {
                 let frames = self.frames.len();
                 for (&shard, &last) in &self.last {
@@ -350,7 +350,7 @@ fn every_operation_of_a_script_may_be_the_last() {
             Op::Forget { shard: round % 3, next: 1 + u64::from(round) * 7, sync: round == 2 },
         ]);
     }
-    script.extend([Op::Checkpoint, Op::Reopen, append(0, 1, 0, 1, true)]);
+    script.extend([Op::Mark, Op::Reopen, append(0, 1, 0, 1, true)]);
     let mut disk = MemoryDisk::default();
     Model::default().run(&mut disk, &script);
     let operations = disk.operations;
@@ -408,7 +408,7 @@ fn a_flipped_bit_below_the_mark_is_found_or_harmless() {
 }
 
 #[test]
-fn rot_names_what_it_hit() {
+fn a_corruption_error_lists_the_lost_entries() {
     let mut disk = small(0);
     disk.bytes_mut(1).unwrap()[2 * BLOCK_BYTES + 85] ^= 1;
     let error = Journal::open(disk.clone(), options()).unwrap_err();
@@ -428,7 +428,7 @@ fn rot_names_what_it_hit() {
 
 /// A recycled segment that was not started still holds old frames with client data.
 #[test]
-fn a_value_that_looks_like_a_frame_is_none() {
+fn a_value_cannot_forge_a_frame() {
     let (mut journal, _) = open(small(0));
     journal.prepare().unwrap();
     let mut disk = journal.into_disk();
@@ -476,7 +476,7 @@ fn a_missing_segment_is_rot() {
 }
 
 #[test]
-fn damage_of_the_unmarked_end_is_cut_for_good() {
+fn a_corrupt_unmarked_tail_is_truncated_permanently() {
     let disk = small(1);
     let (mut journal, recovered) = open(disk.clone());
     let end = journal.tail as usize - BLOCK_BYTES;
@@ -496,7 +496,7 @@ fn damage_of_the_unmarked_end_is_cut_for_good() {
 }
 
 #[test]
-fn reordered_unsynced_frames_are_cut_from_the_first_gap() {
+fn reordered_unsynced_frames_are_truncated_at_the_first_gap() {
     let (mut journal, _) = open(MemoryDisk::default());
     journal.append(&[entry(1, 1, "a")], true).unwrap();
     for index in 2..=4 {
@@ -550,7 +550,7 @@ fn a_full_disk_refuses_before_writing_and_trimming_helps() {
 
 /// The number of earlier operations determines how much of a rejected write reaches the disk.
 #[test]
-fn a_frame_that_found_no_room_never_comes_back() {
+fn a_frame_rejected_by_a_full_disk_never_reappears() {
     for before in 0..18 {
         for appended in 1..=7 {
             let (mut journal, _) = open(MemoryDisk::default());
@@ -582,7 +582,7 @@ fn a_frame_that_found_no_room_never_comes_back() {
 }
 
 #[test]
-fn a_torn_tail_is_cut_once_there_is_room() {
+fn a_torn_tail_is_truncated_once_there_is_space() {
     let (mut journal, _) = open(MemoryDisk::default());
     journal.append(&[entry(1, 1, "a")], true).unwrap();
     (2..=4).for_each(|index| journal.append(&[entry(1, index, "b")], false).unwrap());
@@ -641,7 +641,7 @@ fn a_large_frame_gets_a_segment_of_its_own() {
 }
 
 #[test]
-fn the_first_failure_is_repeated_for_ever() {
+fn the_first_failure_poisons_the_journal() {
     let (mut journal, _) = open(MemoryDisk::default());
     journal.append(&[entry(1, 1, "x")], false).unwrap();
     let disk = journal.disk_mut();
@@ -657,7 +657,7 @@ fn the_first_failure_is_repeated_for_ever() {
 }
 
 #[test]
-fn what_came_before_a_tombstone_counts_no_more() {
+fn a_tombstone_discards_earlier_records() {
     let (mut journal, _) = open(MemoryDisk::default());
     journal.append(&[state(1, b"x"), entry(1, 50, "old"), entry(2, 1, "y")], true).unwrap();
     journal.append(&[state(1, b""), state(3, b"")], true).unwrap();
@@ -692,7 +692,7 @@ fn a_shard_that_was_forgotten_keeps_no_segment_and_stays_forgotten() {
 }
 
 #[test]
-fn what_was_trimmed_of_an_earlier_life_does_not_count_for_the_next() {
+fn a_tombstone_resets_the_trim_index() {
     let (mut journal, _) = open(MemoryDisk::default());
     for index in 1..=12 {
         journal.append(&[state(9, b"first"), entry(9, index, "old")], false).unwrap();

@@ -67,7 +67,7 @@ impl StoreError {
     }
 
     /// Wraps the error of an operation that must never be retried, such as a sync.
-    pub(super) fn for_good(doing: &'static str, path: &Path, source: std::io::Error) -> Self {
+    pub(super) fn fatal(doing: &'static str, path: &Path, source: std::io::Error) -> Self {
         Self::Io { doing, path: path.to_owned(), source }
     }
 
@@ -76,7 +76,7 @@ impl StoreError {
     }
 
     /// Whether the error means a full disk or an exceeded quota.
-    pub(super) fn is_out_of_room(error: &lsm_tree::Error) -> bool {
+    pub(super) fn is_disk_full(error: &lsm_tree::Error) -> bool {
         matches!(error, lsm_tree::Error::Io(error) if is_full(error))
     }
 
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_disk_cannot_read_is_damaged() {
+    fn a_read_error_counts_as_corruption() {
         let is_damaged = |doing, errno: rustix::io::Errno| {
             let error = std::io::Error::from_raw_os_error(errno.raw_os_error());
             let error = StoreError::tree(doing, Path::new("x"), lsm_tree::Error::Io(error));

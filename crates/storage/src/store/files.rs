@@ -40,7 +40,7 @@ pub(super) fn free_bytes(dir: &Path) -> Result<u64, StoreError> {
 }
 
 pub(super) fn sync_dir(dir: &Path) -> Result<(), StoreError> {
-    durable::sync_dir(dir).map_err(|e| StoreError::for_good("sync", dir, e))
+    durable::sync_dir(dir).map_err(|e| StoreError::fatal("sync", dir, e))
 }
 
 /// Removes a directory that may be gone already.
@@ -117,7 +117,7 @@ pub(super) fn check_tree(dir: &Path) -> Result<(), StoreError> {
     };
     for table in tables {
         let path = dir.join("tables").join(table.to_string());
-        if !contents_are_whole(&path).map_err(|e| unreadable(dir, &path, e))? {
+        if !contents_are_intact(&path).map_err(|e| unreadable(dir, &path, e))? {
             return Err(StoreError::damaged(dir, format!("table {table} fails its checksum")));
         }
     }
@@ -183,7 +183,7 @@ fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
     Some(*head)
 }
 
-fn contents_are_whole(path: &Path) -> std::io::Result<bool> {
+fn contents_are_intact(path: &Path) -> std::io::Result<bool> {
     const TRAILER: usize = 38;
     const CONTENTS_MAX: u64 = 64 << 10;
     let mut file = File::open(path)?;

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! A pair's sequence number shows whether it predates the removal, so compactions may zero only the
-//! numbers below every removal: see [`Gone::watermark`].
+//! numbers below every removal: see [`RangeTombstones::watermark`].
 
 use super::keys::KEY_MAX;
 use lsm_tree::SeqNo;
@@ -26,9 +26,9 @@ pub(super) const RECORDS_TO: &[u8] = b"\xffq";
 
 /// The removed prefixes of a tree, oldest first.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Gone(Vec<(Vec<u8>, SeqNo)>);
+pub(super) struct RangeTombstones(Vec<(Vec<u8>, SeqNo)>);
 
-impl Gone {
+impl RangeTombstones {
     /// Whether a range tombstone covers the pair with this stored key and sequence number.
     #[inline]
     pub(super) fn hides(&self, stored: &[u8], seqno: SeqNo) -> bool {

@@ -18,7 +18,7 @@ pub(super) const KEY_MAX: usize = 32 << 10;
 /// Above every key of a table.
 pub(super) const END: &[u8] = &[0xff];
 
-pub(super) const MARK: &[u8] = b"\xffmark";
+pub(super) const CHECKPOINT: &[u8] = b"\xffmark";
 
 /// Returns the tree key for `key`.
 pub(super) fn stored(key: &[u8]) -> Cow<'_, [u8]> {

@@ -9,7 +9,7 @@
 //! switch did happen, memory and disk disagree, and the shard stops.
 
 use super::error::READ;
-use super::gone::{self, Gone};
+use super::gone::{self, RangeTombstones};
 use super::keys;
 use super::recent::{Batch, Recent};
 use super::snapshot::{Published, Snapshot};
@@ -146,13 +146,13 @@ impl Generation {
                 .try_for_each(|from| pull(from, into).map(drop)),
         };
         match done {
-            Err(error) if StoreError::is_out_of_room(&error) => {
+            Err(error) if StoreError::is_disk_full(&error) => {
                 self.was_misjudged.store(true, Ordering::Relaxed);
                 return Err(CompactError::Full { files, plan });
             }
             Err(error) => {
                 // The error may come from a read or a write; find out which.
-                let is_unreadable = self.look_for_damage();
+                let is_unreadable = self.scan_for_corruption();
                 return Err(match fail(error) {
                     error @ StoreError::Damaged { .. } => CompactError::Damaged { files, error },
                     error if is_unreadable => {
@@ -170,7 +170,7 @@ impl Generation {
     }
 
     /// Scans all tables after a failed compaction. Returns whether any is unreadable.
-    fn look_for_damage(&self) -> bool {
+    fn scan_for_corruption(&self) -> bool {
         // Other errors, such as running out of file descriptors, are not corruption.
         let says_so =
             |error| matches!(StoreError::tree(READ, &self.dir, error), StoreError::Damaged { .. });
@@ -201,7 +201,7 @@ impl Generation {
         if self.is_rest_damaged.load(Ordering::Relaxed) {
             return None;
         } else if self.tree.l0_run_count() < RUNS_MERGE {
-            return self.plan_for_room();
+            return self.plan_for_space();
         }
         let version = self.tree.current_version();
         let mut sizes = Vec::new();
@@ -225,7 +225,7 @@ impl Generation {
 
     /// Plans a full compaction if disk space is low and enough of the tree is garbage, which only a
     /// full compaction reclaims.
-    fn plan_for_room(&self) -> Option<Plan> {
+    fn plan_for_space(&self) -> Option<Plan> {
         let is_short = files::free_bytes(&self.dir).is_ok_and(|free| free < SHORT_BYTES);
         if !is_short || self.is_base_damaged.load(Ordering::Relaxed) {
             return None;
@@ -254,14 +254,14 @@ impl Generation {
     fn after(&self, error: CompactError) -> StoreError {
         match error {
             CompactError::Other(error) => error,
-            CompactError::Damaged { files, error } => self.taken_back(&files, error),
-            CompactError::Full { files, plan, .. } => self.taken_back(&files, self.full(plan)),
+            CompactError::Damaged { files, error } => self.rolled_back(&files, error),
+            CompactError::Full { files, plan, .. } => self.rolled_back(&files, self.full(plan)),
         }
     }
 
     /// Rolls back a compaction. Returns `error`, or a fatal error if the rollback fails.
-    fn taken_back(&self, files: &BTreeSet<u64>, error: StoreError) -> StoreError {
-        match self.take_back(files) {
+    fn rolled_back(&self, files: &BTreeSet<u64>, error: StoreError) -> StoreError {
+        match self.roll_back(files) {
             Ok(true) => error,
             Ok(false) => {
                 let why =
@@ -278,7 +278,7 @@ impl Generation {
 
     /// Removes the tables that are neither in `files` nor in the tree. Returns false if the current
     /// manifest on disk is not the tree's.
-    fn take_back(&self, files: &BTreeSet<u64>) -> Result<bool, StoreError> {
+    fn roll_back(&self, files: &BTreeSet<u64>) -> Result<bool, StoreError> {
         let version = self.tree.current_version();
         if files::current_version(&self.dir)? != version.id() {
             return Ok(false);
@@ -358,7 +358,7 @@ struct Writer {
     /// The unpersisted writes of `live`.
     recent: Recent,
     /// The range tombstones of `live`.
-    gone: Gone,
+    gone: RangeTombstones,
     /// The oldest range tombstone has been converted to point tombstones up to this key.
     gone_until: Vec<u8>,
     /// A cleared generation that the pointer file still names.
@@ -390,7 +390,7 @@ impl Shard {
             durable: Checkpoint::default(),
             next_generation: 1,
             recent: Recent::default(),
-            gone: Gone::default(),
+            gone: RangeTombstones::default(),
             gone_until: Vec::new(),
             superseded: None,
             retired: Vec::new(),
@@ -430,7 +430,7 @@ impl Shard {
         // `lsm-tree` would treat a missing manifest as a new tree.
         files::check_tree(&tree_dir)?;
         let generation = Generation::open(number, tree_dir, &shared)?;
-        let (recent, gone) = (Recent::default(), Gone::default());
+        let (recent, gone) = (Recent::default(), RangeTombstones::default());
         let found = Snapshot::take(&generation, recent, Checkpoint::default(), gone);
         let Some(mark) = found.stored_checkpoint()? else {
             return Err(StoreError::damaged(&generation.dir, "it has no checkpoint"));
@@ -491,7 +491,7 @@ impl Shard {
                 let counts = writer.pointed == Some(old.number);
                 if counts { writer.superseded = Some(old) } else { writer.retired.push(old) }
             }
-            (writer.gone, writer.gone_until) = (Gone::default(), Vec::new());
+            (writer.gone, writer.gone_until) = (RangeTombstones::default(), Vec::new());
             writer.recent = Recent::default();
         }
         writer.live = writer.live.take().or_else(|| writer.next.take());
@@ -512,7 +512,7 @@ impl Shard {
             }
         }
         batch.add_ops(ops);
-        batch.put(keys::MARK, &keys::encode_checkpoint(flush.mark));
+        batch.put(keys::CHECKPOINT, &keys::encode_checkpoint(flush.mark));
         writer.recent.push(batch);
         writer.written = flush.mark;
         self.publish(writer);
@@ -583,17 +583,17 @@ impl Shard {
         }
         let files = files::table_files(&live.dir)?;
         match live.add(&writer.recent) {
-            Err(error) if StoreError::is_out_of_room(&error) => {
+            Err(error) if StoreError::is_disk_full(&error) => {
                 // Wait for a concurrent compaction, whose output would look like leftovers.
                 let _compacting = live.compacting.lock().expect("no holder of this lock panics");
-                return Err(match live.take_back(&files)? {
+                return Err(match live.roll_back(&files)? {
                     true => {
                         let needed_bytes = self.unpersisted_bytes();
                         StoreError::Full { path: live.dir.clone(), needed_bytes }
                     }
                     false => {
                         let error = std::io::Error::other(format!("{error:?}"));
-                        StoreError::for_good("write", &live.dir, error)
+                        StoreError::fatal("write", &live.dir, error)
                     }
                 });
             }
@@ -610,7 +610,7 @@ impl Shard {
             let mut writer = self.writer();
             self.check(&writer)?;
             // Unreadable pairs stay hidden by their range tombstone and must not block compaction.
-            let buries = match self.bury(&mut writer) {
+            let buries = match self.expand_range_tombstone(&mut writer) {
                 Err(StoreError::Damaged { .. }) => {
                     writer.gone.postpone_oldest();
                     writer.gone_until.clear();
@@ -655,7 +655,7 @@ impl Shard {
 
     /// Converts part of the oldest range tombstone to point tombstones, invisibly to readers.
     /// Returns false if there is none or memory is short.
-    fn bury(&self, writer: &mut Writer) -> Result<bool, StoreError> {
+    fn expand_range_tombstone(&self, writer: &mut Writer) -> Result<bool, StoreError> {
         let Some((prefix, removed_at)) = writer.gone.oldest() else { return Ok(false) };
         let Some(live) = writer.live.clone() else { return Ok(false) };
         if self.unpersisted_bytes() >= TOMBSTONE_BYTES_MAX {
@@ -663,7 +663,7 @@ impl Shard {
         }
         let (prefix, end) = (prefix.to_vec(), keys::after_prefix(prefix));
         let recent = writer.recent.clone();
-        let all = Snapshot::take(&live, recent, writer.written, Gone::default());
+        let all = Snapshot::take(&live, recent, writer.written, RangeTombstones::default());
         let from = writer.gone_until.clone().max(prefix.clone());
         let mut batch = Batch::new(live.seqno.next());
         let (mut buried, mut passed, mut reached) = (0, 0, None);
@@ -700,7 +700,7 @@ impl Shard {
         writer.failed = None;
         writer.pointed = None;
         (writer.written, writer.durable) = (Checkpoint::default(), Checkpoint::default());
-        (writer.gone, writer.gone_until) = (Gone::default(), Vec::new());
+        (writer.gone, writer.gone_until) = (RangeTombstones::default(), Vec::new());
         writer.recent = Recent::default();
         let (live, superseded) = (writer.live.take(), writer.superseded.take());
         writer.retired.extend(live.into_iter().chain(superseded));
@@ -768,7 +768,7 @@ impl Shard {
 fn delete_prefix(
     before: &Snapshot,
     batch: &mut Batch,
-    gone: &mut Gone,
+    gone: &mut RangeTombstones,
     prefix: Vec<u8>,
     seqno: SeqNo,
 ) -> Result<(), StoreError> {

@@ -8,7 +8,7 @@
 
 use super::StoreError;
 use super::error::READ;
-use super::gone::{self, Gone};
+use super::gone::{self, RangeTombstones};
 use super::keys;
 use super::recent::{Merged, Recent};
 use super::shard::Generation;
@@ -56,7 +56,7 @@ struct View {
     generation: Arc<Generation>,
     /// Newer than the files.
     recent: Recent,
-    gone: Gone,
+    gone: RangeTombstones,
 }
 
 /// Where a shard publishes its newest snapshot.
@@ -73,7 +73,7 @@ impl Snapshot {
         generation: &Arc<Generation>,
         recent: Recent,
         mark: Checkpoint,
-        gone: Gone,
+        gone: RangeTombstones,
     ) -> Self {
         let seqno = generation.next_seqno();
         Self { mark, view: Some(View::capture(generation, seqno, recent, gone)) }
@@ -100,7 +100,7 @@ impl Snapshot {
     /// Reads the tree's checkpoint record, if any.
     pub(super) fn stored_checkpoint(&self) -> Result<Option<Checkpoint>, StoreError> {
         let Some(view) = &self.view else { return Ok(None) };
-        match view.pair(keys::MARK)? {
+        match view.pair(keys::CHECKPOINT)? {
             Some(pair) => {
                 keys::decode_checkpoint(&pair.value).map(Some).ok_or_else(|| view.malformed())
             }
@@ -109,9 +109,9 @@ impl Snapshot {
     }
 
     /// Reads the tree's range tombstones.
-    pub(super) fn stored_gone(&self) -> Result<Gone, StoreError> {
+    pub(super) fn stored_gone(&self) -> Result<RangeTombstones, StoreError> {
         let mut records = Vec::new();
-        let Some(view) = &self.view else { return Ok(Gone::default()) };
+        let Some(view) = &self.view else { return Ok(RangeTombstones::default()) };
         for pair in view.pairs(gone::RECORDS_FROM, Bound::Excluded(gone::RECORDS_TO)) {
             let pair = pair.map_err(|e| view.error(e))?;
             if !is_live(&pair) {
@@ -121,7 +121,7 @@ impl Snapshot {
             records.push(record.ok_or_else(|| view.malformed())?);
         }
         records.sort_unstable_by_key(|(_, seqno)| *seqno);
-        let mut gone = Gone::default();
+        let mut gone = RangeTombstones::default();
         records.into_iter().for_each(|(prefix, seqno)| gone.add(prefix, seqno));
         Ok(gone)
     }
@@ -198,7 +198,12 @@ impl Snapshot {
 
 impl View {
     /// Captures the tree's current files, for reading as of `seqno`.
-    fn capture(generation: &Arc<Generation>, seqno: SeqNo, recent: Recent, gone: Gone) -> Self {
+    fn capture(
+        generation: &Arc<Generation>,
+        seqno: SeqNo,
+        recent: Recent,
+        gone: RangeTombstones,
+    ) -> Self {
         let tree = &generation.tree;
         let version = tree.current_version();
         let (levels, files, sizes) = (version.clone(), version.clone(), version.clone());

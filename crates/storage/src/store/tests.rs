@@ -223,7 +223,7 @@ fn a_scan_stops_when_told_and_honours_its_bounds() {
 }
 
 #[test]
-fn a_table_tells_how_much_lies_below_a_key() {
+fn a_table_estimates_the_bytes_below_a_key() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let table = store.table(1);
@@ -335,7 +335,7 @@ fn a_value_of_100_megabytes_comes_back() {
 }
 
 #[test]
-fn a_reader_beside_the_writer_sees_whole_flushes() {
+fn a_concurrent_reader_sees_whole_flushes() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let done = AtomicBool::new(false);
@@ -487,7 +487,7 @@ fn a_truncated_or_missing_file_is_an_error() {
 
 #[test]
 #[ignore = "long"]
-fn a_shard_with_a_table_that_cannot_be_read_goes_on_with_the_others() {
+fn a_shard_keeps_working_around_an_unreadable_table() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let write = |applied: u64, ops| {
@@ -632,13 +632,13 @@ fn a_killed_process_leaves_a_persisted_state() {
             at += 1;
             apply(&mut model, &child_flush(at));
         }
-        assert_eq!(mark, child_mark(at));
+        assert_eq!(mark, child_checkpoint(at));
         assert!(contents(&*table).unwrap() == model, "wrong contents at checkpoint {at}");
     }
     assert!(at > 100, "the child processes made too little progress");
 }
 
-fn child_mark(at: u64) -> Checkpoint {
+fn child_checkpoint(at: u64) -> Checkpoint {
     if at == 0 { Checkpoint::default() } else { child_flush(at).mark }
 }
 
@@ -677,7 +677,7 @@ fn a_removed_prefix_goes_piece_by_piece_and_survives_reopening() {
 }
 
 #[test]
-fn a_scan_tells_of_what_it_passes_over() {
+fn a_scan_reports_tombstones() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     store.write(flush(1, 1, false, (0..100u8).map(|n| put([5, n], [n])).collect())).unwrap();
@@ -704,11 +704,11 @@ fn a_scan_tells_of_what_it_passes_over() {
 
 #[test]
 #[ignore = "long"]
-fn compactions_bound_the_runs_and_the_room_and_keep_what_counts() {
+fn compactions_bound_runs_and_disk_use_and_keep_live_data() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path());
     let (mut model, mut prng) = (Model::new(), Prng::new(3));
-    let (mut runs_most, mut room_most) = (0, 0);
+    let (mut runs_most, mut disk_bytes_most) = (0, 0);
     let key = |n: u64| (n as u16).to_be_bytes().to_vec();
     for round in 0..150u64 {
         // The first round fills the base; the others change little.
@@ -735,14 +735,14 @@ fn compactions_bound_the_runs_and_the_room_and_keep_what_counts() {
         while store.maintain(1).unwrap() {}
         let stats = store.stats();
         runs_most = runs_most.max(stats.runs_max);
-        room_most = room_most.max(stats.disk_bytes);
+        disk_bytes_most = disk_bytes_most.max(stats.disk_bytes);
         assert!(contents(&*store.table(1)).unwrap() == model, "after round {round}");
     }
     let between = 5;
     assert!(runs_most > shard::RUNS_MERGE + 1, "no intermediate level was used");
     assert!(runs_most <= shard::RUNS_MERGE + between + 1, "{runs_most} runs");
     let live: usize = model.iter().map(|(key, value)| key.len() + value.len()).sum();
-    assert!(room_most < 4 * live as u64, "{room_most} bytes on disk for {live}");
+    assert!(disk_bytes_most < 4 * live as u64, "{disk_bytes_most} bytes on disk for {live}");
     for n in 0..3000 {
         assert!(store.table(1).get(&key(n)).unwrap() == model.get(&key(n)).cloned(), "key {n}");
     }
@@ -794,7 +794,7 @@ fn add_run(store: &Store, model: &mut Model, n: u64) -> Result<Checkpoint, Store
 
 #[test]
 #[ignore = "needs root"]
-fn what_finds_no_room_leaves_everything_as_it_was() {
+fn a_full_disk_leaves_the_store_unchanged() {
     let disk = SmallDisk::mount(64);
     let dir = disk.0.path().join("store");
     let store = open(&dir);
@@ -852,7 +852,7 @@ fn what_finds_no_room_leaves_everything_as_it_was() {
 
 #[test]
 #[ignore = "needs root"]
-fn persists_go_on_without_compactions_until_there_are_too_many_runs() {
+fn persists_continue_without_compactions_up_to_the_run_limit() {
     let disk = SmallDisk::mount(64);
     let dir = disk.0.path().join("store");
     let store = open(&dir);
@@ -878,7 +878,7 @@ fn persists_go_on_without_compactions_until_there_are_too_many_runs() {
 }
 
 #[test]
-fn removing_what_was_dropped_needs_no_room() {
+fn removing_an_old_generation_needs_no_space() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let mut model = Model::new();
@@ -904,7 +904,7 @@ fn removing_what_was_dropped_needs_no_room() {
 
 #[test]
 #[ignore = "needs root"]
-fn with_little_room_left_removed_pairs_give_theirs_back() {
+fn low_disk_space_triggers_compaction_of_deleted_pairs() {
     let disk = SmallDisk::mount(64);
     let store = open(&disk.0.path().join("store"));
     let mut model = Model::new();
@@ -924,7 +924,7 @@ fn with_little_room_left_removed_pairs_give_theirs_back() {
 
 #[test]
 #[ignore = "needs root"]
-fn what_begins_a_table_needs_room_and_may_be_tried_again() {
+fn creating_a_table_on_a_full_disk_can_be_retried() {
     let disk = SmallDisk::mount(4);
     let dir = disk.0.path().join("store");
     let store = open(&dir);

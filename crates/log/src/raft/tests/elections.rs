@@ -52,7 +52,7 @@ pub(super) fn campaign(log: &mut RaftLog) -> [Vec<u8>; 2] {
 }
 
 #[test]
-pub(super) fn newer_logs_survive_the_wire_and_nonsense_does_not() {
+pub(super) fn newer_logs_round_trip_and_malformed_ones_are_rejected() {
     let own = Own::NewerLog(newer_log(3, (4, 1), &TERMS));
     let bytes = encode_own(&own);
     assert_eq!(decode_own(&bytes), Some(own));
@@ -75,7 +75,7 @@ pub(super) fn newer_logs_survive_the_wire_and_nonsense_does_not() {
 }
 
 #[test]
-fn only_who_says_that_it_takes_logs_is_told_more_than_no() {
+fn a_log_is_sent_only_if_both_sides_use_the_paxos_rule() {
     use ElectionRule::{Paxos, Raft};
     for (candidate, asked) in [(Raft, Raft), (Raft, Paxos), (Paxos, Raft), (Paxos, Paxos)] {
         let requests = campaign(&mut voter(1, candidate, &[1]));
@@ -117,7 +117,7 @@ fn a_candidate_takes_a_newer_log_and_campaigns_with_it() {
 }
 
 #[test]
-fn requests_that_make_no_sense_are_refused() {
+fn inconsistent_vote_requests_are_rejected() {
     for (end, commit) in [((0, 0), (1, 1)), ((1, 1), (u64::MAX, 1)), ((1, 1), (1, 9))] {
         let mut log = voter(2, ElectionRule::Paxos, &TERMS);
         for kind in [MessageType::MsgRequestPreVote, MessageType::MsgRequestVote] {
@@ -134,7 +134,7 @@ fn requests_that_make_no_sense_are_refused() {
 }
 
 #[test]
-fn no_log_that_is_handed_over_ends_a_replica() {
+fn no_received_log_crashes_a_candidate() {
     let mut prng = Prng::new(1);
     let mut taken = 0;
     for _ in 0..500 {
@@ -157,7 +157,7 @@ fn no_log_that_is_handed_over_ends_a_replica() {
 
 /// A long log is sent in several parts, one per election.
 #[test]
-fn a_voter_hands_over_no_more_than_its_bound() {
+fn a_voter_sends_no_more_than_its_bound() {
     let mut log = voter(2, ElectionRule::Paxos, &[]);
     let mut store = Store::new(0, 0);
     let mut message = Message::default();
@@ -166,7 +166,7 @@ fn a_voter_hands_over_no_more_than_its_bound() {
     for term in [1, 2, 2, 2] {
         store.push(term, Arc::new(vec![7; NEWER_LOG_BYTES_MAX / 2]));
     }
-    message.set_entries((1..).zip([1, 2, 2, 2]).map(|(at, term)| slip(at, term)).collect());
+    message.set_entries((1..).zip([1, 2, 2, 2]).map(|(at, term)| engine_entry(at, term)).collect());
     log.step(clocks(0), 5, &wire::encode(&message, 0, &store).unwrap());
     sent(&mut log);
     log.tick(clocks(2 * ELECTION_MS));

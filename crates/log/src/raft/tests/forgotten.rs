@@ -5,7 +5,7 @@ use super::*;
 
 /// The others may have removed the replica and gone on in a later term, unknown to this leader.
 #[test]
-fn a_snapshot_does_not_make_it_count_for_a_leader_without_a_majority() {
+fn a_snapshot_does_not_make_a_lost_replica_count_towards_a_quorum() {
     let mut group = Group::of(3);
     group.elect(0, &[0, 1, 2]);
     group.replicate(0, &[0, 1, 2]);

@@ -10,11 +10,11 @@ use quorate_base::mutation::{ElectionGuard, set};
 
 const NOW: Millis = ELECTION_MS;
 
-/// Asserts that `story` passes normally and fails with `bug`.
-fn needs(bug: Mutation, story: fn()) {
-    story();
+/// Asserts that `scenario` passes normally and fails with `bug`.
+fn needs(bug: Mutation, scenario: fn()) {
+    scenario();
     set(Some(bug));
-    let ended_well = std::panic::catch_unwind(story).is_ok();
+    let ended_well = std::panic::catch_unwind(scenario).is_ok();
     set(None);
     assert!(!ended_well, "the scenario does not detect {bug:?}");
 }
@@ -124,7 +124,7 @@ fn five_voters_keep_what_a_candidate_knows_to_be_committed() {
 /// A candidate receives a newer log after another replica has won the same term and relies on the
 /// candidate's acknowledgements.
 #[test]
-fn who_hears_a_leader_keeps_what_it_acknowledges() {
+fn a_follower_keeps_the_entries_it_acknowledged() {
     needs(Mutation::Unguarded(ElectionGuard::TakeAsCandidate), || {
         let mut log = voter(1, Paxos, &[]);
         campaign(&mut log);
@@ -156,7 +156,7 @@ fn a_leader_takes_no_log() {
 
 /// By then the candidate may have acknowledged entries that the others have since compacted.
 #[test]
-fn a_log_that_was_handed_over_in_an_earlier_term_comes_too_late() {
+fn a_log_sent_in_an_earlier_term_is_ignored() {
     needs(Mutation::Unguarded(ElectionGuard::TakeAsCandidate), || {
         let mut log = voter(1, Paxos, &[]);
         campaign(&mut log);
@@ -181,7 +181,7 @@ fn of_two_logs_the_newer_one_stays() {
 
 /// Two voters have different first entries, and one sends only the entries after its own.
 #[test]
-fn logs_are_not_put_together_from_two() {
+fn two_logs_are_never_spliced() {
     needs(Mutation::Unguarded(ElectionGuard::TakeBehindShared), || {
         let mut log = voter(1, Paxos, &[1]);
         campaign(&mut log);
@@ -195,7 +195,7 @@ fn logs_are_not_put_together_from_two() {
 /// Otherwise a candidate could lead with entries of later terms than its own, and its log could
 /// look newer than those that hold the committed entries.
 #[test]
-fn who_has_gone_on_to_a_later_term_hands_over_nothing() {
+fn a_voter_in_a_later_term_sends_no_log() {
     needs(Mutation::Unguarded(ElectionGuard::HandInTerm), || {
         let [_, request] = campaign(&mut voter(1, Paxos, &[1]));
         let mut log = voter(2, Paxos, &[1]);
@@ -210,7 +210,7 @@ fn who_has_gone_on_to_a_later_term_hands_over_nothing() {
 }
 
 #[test]
-fn what_a_candidate_took_counts_when_it_is_durable() {
+fn a_received_log_is_acknowledged_only_when_durable() {
     needs(Mutation::AckUnsynced, || {
         let mut log = voter(1, Paxos, &[]);
         campaign(&mut log);

@@ -102,7 +102,7 @@ fn a_group_without_a_leader_finds_one_when_the_rule_changes() {
 
 /// The partitions that a group survives under either rule.
 #[test]
-fn a_majority_with_a_new_log_in_its_middle_goes_on() {
+fn a_majority_around_an_up_to_date_hub_stays_available() {
     type Shape = fn(usize, usize, (usize, usize)) -> bool;
     let shapes: [(&str, u64, Shape); 4] = [
         ("star around another", 5, |from, to, (_, hub)| from == hub || to == hub),

@@ -133,20 +133,20 @@ fn a_commit_without_a_quorum_and_an_endless_lease_are_found() {
 
 #[test]
 #[ignore = "long"]
-fn followers_that_are_too_far_behind_go_on_from_snapshots() {
+fn lagging_followers_catch_up_from_snapshots() {
     let total = run(0..150, far_behind);
     assert!(total.snapshots > 100 && total.half_installs > 10, "{total:?}");
 }
 
 #[test]
 #[ignore = "long"]
-fn replicas_that_lost_something_come_back() {
+fn lost_replicas_recover() {
     let total = run(0..300, damaged);
     assert!(total.damages > 300 && total.snapshots > 100, "{total:?}");
 }
 
 #[test]
-fn replicas_that_lost_something_and_do_not_say_so_do_harm() {
+fn unreported_data_loss_fails_the_checks() {
     let world = |seed| damaged(seed).with(|faults| faults.deny_damage = true);
     assert!(failures(60, world) > 0);
 }
@@ -175,7 +175,7 @@ fn groups_sleep_and_wake() {
 /// The state record's commit index must not cover an unsynced entry, since the disk may hold a
 /// conflicting one.
 #[test]
-fn what_is_committed_but_not_durable_is_not_remembered() {
+fn the_saved_commit_index_covers_only_durable_entries() {
     changing(34_615).run();
 }
 
@@ -248,7 +248,7 @@ fn one_round_of_votes_replaces_a_dead_leader() {
 
 /// If one of two voters dies just after a third is committed, the survivors must elect a leader.
 #[test]
-fn new_members_count_at_once_and_not_with_what_comes_next() {
+fn a_committed_membership_change_is_announced_at_once() {
     for seed in 0..50 {
         let mut world = calm(World::new(seed)).with(|faults| faults.propose = 0);
         world = world.elect_by(RULES[seed as usize % RULES.len()]);
@@ -275,7 +275,7 @@ fn new_members_count_at_once_and_not_with_what_comes_next() {
 }
 
 #[test]
-fn leadership_is_handed_over_on_demand() {
+fn leadership_is_transferred_on_demand() {
     let mut world = calm(World::new(1));
     (0..400).for_each(|_| world.step());
     let before = leader(&world);
@@ -350,7 +350,7 @@ fn a_lease_ends_when_either_clock_says_so() {
 }
 
 #[test]
-fn who_restarts_votes_for_nobody_for_a_while() {
+fn a_restarted_replica_does_not_vote_for_an_election_timeout() {
     let state = encode_state(
         &State { term: 1, knows_members: true, ..State::default() },
         &Conf::of_voters(&[1, 2, 3]),
@@ -393,7 +393,7 @@ fn settle(now: Millis, logs: &mut [RaftLog]) {
 
 #[test]
 #[ignore = "long"]
-fn ten_thousand_sleeping_groups_want_no_time() {
+fn ten_thousand_sleeping_groups_need_no_timers() {
     let mut groups: Vec<Vec<RaftLog>> = Vec::new();
     for seed in 0..10_000u64 {
         let log =

@@ -246,7 +246,7 @@ impl World {
             // Sessions ensure that an old incarnation's messages never follow a new one's.
             self.network.retain(|_, (from, _, _)| *from != at);
         }
-        self.tell_peers(at, false);
+        self.notify_peers(at, false);
     }
 
     /// Crashes a replica. Its disk keeps a prefix of the writes in flight.
@@ -257,7 +257,7 @@ impl World {
         self.write(at, under_way.into_iter().take(kept).collect());
         self.seen.crashes += 1;
         self.seen.half_installs += u64::from(replica.half_installed.is_some());
-        self.tell_peers(at, true);
+        self.notify_peers(at, true);
     }
 
     fn write(&mut self, at: usize, records: Vec<Record>) {
@@ -290,7 +290,7 @@ impl World {
     }
 
     /// Notifies the others that a replica is unreachable, or has started a new session.
-    fn tell_peers(&mut self, about: usize, gone: bool) {
+    fn notify_peers(&mut self, about: usize, gone: bool) {
         for at in 0..self.nodes() {
             let now = self.clock(at);
             if at != about
@@ -309,7 +309,7 @@ impl World {
     /// Isolates or reconnects a replica.
     fn cut(&mut self, at: usize, gone: bool) {
         self.cut_off = gone.then_some(at);
-        self.tell_peers(at, gone);
+        self.notify_peers(at, gone);
         for peer in (0..self.nodes()).filter(|peer| *peer != at) {
             let now = self.clock(at);
             if let Some(replica) = &mut self.replicas[at] {
@@ -566,7 +566,7 @@ impl World {
         self.take(to);
     }
 
-    fn misfortune(&mut self) {
+    fn inject_faults(&mut self) {
         for at in 0..self.nodes() {
             if self.replicas[at].is_none() {
                 if self.chance(50) {
@@ -619,7 +619,7 @@ impl World {
 
     pub(super) fn run(mut self) -> Seen {
         while self.now < FAULTS_MS {
-            self.misfortune();
+            self.inject_faults();
             self.step();
         }
         (self.faults.lose, self.faults.reconfigure) = (0, 0);
