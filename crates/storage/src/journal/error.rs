@@ -25,7 +25,7 @@ pub enum JournalError {
     },
     /// The prepared segments and the disk are full. Nothing was written; the journal stays usable.
     #[error(
-        "the journal cannot append {needed_bytes} bytes: the disk is full. Free disk space, or \
+        "not enough disk space to append {needed_bytes} bytes to the journal. Free some space, or \
          flush the shards that pin the oldest segment, and try again"
     )]
     Full {
