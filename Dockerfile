@@ -1,8 +1,10 @@
-# docker build --tag quorate .
+# docker build --tag quorate --build-arg QUORATE_BUILD_COMMIT=$(git rev-parse --short=10 HEAD) .
 # docker run --publish 127.0.0.1:6379:6379 --volume quorate:/data quorate
 FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
+# For `quorate --version`: the build context has no .git.
+ARG QUORATE_BUILD_COMMIT
 RUN cargo build --release --locked --bin quorate
 
 FROM debian:bookworm-slim

@@ -1,129 +1,42 @@
-//! `quorate cluster` and `quorate node`: what changes a cluster, asked of one of its nodes.
+//! The subcommands that inspect and change a running cluster. They use RESP, as any client could.
 //!
-//! They say in RESP what any client could say, and explain the answer.
+//! ```text
+//! status.rs     `quorate status`
+//! top.rs        `quorate top`
+//! cluster.rs    `quorate cluster` and `quorate node`
+//! rotate_ca.rs  `quorate cluster rotate-ca`
+//! drain.rs      `quorate node drain --wait`
+//! recover.rs    `quorate recover`
+//! spaces.rs     `quorate space`
+//! ```
 
-use crate::cli::{At, ClusterArgs, ClusterSetting, ClusterVerb, NodeArgs, NodeVerb, StatusArgs};
-use crate::look::{ask_any, end, node_list, status, wait_until_empty};
-use quorate_base::text::shell_quote;
-use serde_json::Value;
-use std::net::SocketAddr;
-use std::process::ExitCode;
-use std::time::{Duration, Instant};
+mod cluster;
+mod drain;
+mod recover;
+mod rotate_ca;
+mod spaces;
+mod status;
+mod top;
 
-/// How long a change of the cluster may take: a leader may have to be elected for it, and a node
-/// that becomes the first of a cluster writes its tables before.
-const PATIENCE: Duration = Duration::from_secs(60);
+use quorate_base::text::printable_lines;
 
-/// The answer for a moment after `quorate cluster init`, and how soon to ask again.
-const BEING_FOUNDED: &str = "TRYAGAIN the cluster is being founded";
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+pub(crate) use cluster::{cluster, node};
+pub(crate) use drain::wait_until_empty;
+pub(crate) use recover::recover;
+pub(crate) use spaces::space;
+pub(crate) use status::{node_list, status};
+pub(crate) use top::top;
 
-/// Asks the first of the nodes that answers. Waits for a cluster that is being founded, so that a
-/// script can go on right after `quorate cluster init`.
-fn ask(at: &At, args: &[&str]) -> Result<Value, String> {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        match ask_any(at, args, PATIENCE) {
-            Err(why) if why.starts_with(BEING_FOUNDED) && Instant::now() < deadline => {
-                std::thread::sleep(RETRY_PAUSE);
-            }
-            answer => return answer,
+/// Prints what was done, or why it was not.
+pub(crate) fn end(result: Result<String, String>) -> std::process::ExitCode {
+    match result {
+        Ok(text) => {
+            println!("{}", printable_lines(&text));
+            std::process::ExitCode::SUCCESS
         }
-    }
-}
-
-/// `quorate cluster`.
-pub(crate) fn cluster(args: &ClusterArgs) -> ExitCode {
-    let at = &args.at;
-    end(match &args.verb {
-        ClusterVerb::Status => {
-            return status(&StatusArgs { at: at.clone(), shards: false, json: false });
+        Err(why) => {
+            eprintln!("quorate: {}", printable_lines(&why));
+            std::process::ExitCode::FAILURE
         }
-        ClusterVerb::Token { expires } => token(at, *expires),
-        ClusterVerb::Init { name: None } => ask(at, &["QUORATE", "CLUSTER", "INIT"]).map(founded),
-        ClusterVerb::Init { name: Some(name) } => {
-            ask(at, &["QUORATE", "CLUSTER", "INIT", "NAME", name]).map(founded)
-        }
-        ClusterVerb::RotateCa(args) => crate::rotate_ca::rotate(at, args),
-        ClusterVerb::Explain { shard } => {
-            ask(at, &["QUORATE", "CLUSTER", "EXPLAIN", &shard.to_string()]).map(text)
-        }
-        ClusterVerb::Set { setting, value } => {
-            let setting = match setting {
-                ClusterSetting::RepairAfter => "repair-after",
-                ClusterSetting::ShardSize => "shard-size",
-                ClusterSetting::ShardLoad => "shard-load",
-            };
-            ask(at, &["QUORATE", "CLUSTER", "SET", setting, value])
-                .map(|_| format!("{setting} is {value}"))
-        }
-    })
-}
-
-/// `quorate node`.
-pub(crate) fn node(args: &NodeArgs) -> ExitCode {
-    let change = |verb, node: &str, done: String| {
-        ask(&args.at, &["QUORATE", "NODE", verb, node]).map(|_| done)
-    };
-    end(match &args.verb {
-        NodeVerb::List => node_list(&args.at),
-        NodeVerb::Drain { node, wait } => {
-            let done = format!(
-                "what node '{node}' holds moves to the others; to see what is left: quorate node \
-                 drain {} --wait{}",
-                shell_quote(node),
-                args.at.flags()
-            );
-            let drained = change("DRAIN", node, done);
-            if *wait { drained.and_then(|_| wait_until_empty(&args.at, node)) } else { drained }
-        }
-        NodeVerb::Undrain { node } => {
-            change("UNDRAIN", node, format!("node '{node}' holds data again"))
-        }
-        NodeVerb::Remove { node } => {
-            change("REMOVE", node, format!("node '{node}' is no part of the cluster any more"))
-        }
-    })
-}
-
-fn founded(_: Value) -> String {
-    "this node is the first of a cluster; `quorate cluster token` lets others join".into()
-}
-
-fn text(value: Value) -> String {
-    match value {
-        Value::String(text) => text.trim_end().to_owned(),
-        other => other.to_string(),
-    }
-}
-
-fn token(at: &At, expires: u64) -> Result<String, String> {
-    let reply = ask(at, &["QUORATE", "CLUSTER", "TOKEN", "EXPIRES", &expires.to_string()])?;
-    let part = |at: usize| reply.get(at).and_then(Value::as_str);
-    let (Some(address), Some(token)) = (part(0), part(1)) else {
-        return Err("invalid answer from the node".into());
-    };
-    let time = time(expires);
-    let whom = if address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback()) {
-        format!(
-            "Only nodes on this machine reach this one (see --advertise and --peer-listen of \
-             `quorate serve --help`). They may join within {time}:"
-        )
-    } else {
-        format!("On each machine that is to join, within {time}:")
-    };
-    let (address, token) = (shell_quote(address), shell_quote(token));
-    Ok(format!("{whom}\n\n  quorate serve --join {address} --token {token}"))
-}
-
-/// Some seconds as people say it.
-fn time(seconds: u64) -> String {
-    let units = [(86_400, "day"), (3_600, "hour"), (60, "minute"), (1, "second")];
-    let unit =
-        units.iter().find(|(length, _)| seconds >= *length && seconds.is_multiple_of(*length));
-    match unit {
-        Some((length, name)) if seconds / length == 1 => format!("1 {name}"),
-        Some((length, name)) => format!("{} {name}s", seconds / length),
-        None => format!("{seconds} seconds"),
     }
 }

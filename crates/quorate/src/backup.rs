@@ -1,55 +1,19 @@
-//! `quorate backup`: backups of a running node or cluster.
-//!
-//! ```text
-//! archiving.rs  asks the nodes (crates/archive says what), and shows how far it is
-//! beside.rs     leaves it to an archiver that is already at work
-//! keeping.rs    writes what they answer, in threads of their own
-//! maintenance.rs checks a series and applies --keep
-//! nodes.rs      connects to nodes and checks their history
-//! pace.rs       how fast tables are read
-//! replicas.rs   which replica of an eventual shard is archived
-//! series.rs     continues the last series or starts a new one
-//! unshared.rs   asks the other copies of eventual shards
-//! repository.rs      where backups are kept, and how: see there for the layout
-//! ```
+//! `quorate backup`: runs a verb of [`quorate_backup`] and prints the result.
 
-mod archiving;
-mod beside;
-mod keeping;
-mod maintenance;
-mod nodes;
-mod pace;
-mod replicas;
-pub(crate) mod repository;
-mod series;
-mod unshared;
-
-use crate::cli::{At, BackupArgs, BackupVerb, How, Place};
-use crate::look::Session;
-use crate::look::text::{age, bytes, count};
+use crate::cli::{BackupArgs, BackupVerb};
 use crate::restore;
-use crate::serve::signal;
-use archiving::{Done, Plan, now};
-use nodes::{Caller, PATIENCE, about, tell_nodes};
-pub(crate) use nodes::{Host, call};
-use quorate_base::Millis;
-use quorate_base::text::{printable_lines, shell_quote};
-use repository::{Key, Repository};
-use series::archive;
+use quorate_backup::{create, follow, verify};
+use quorate_base::text::printable_lines;
 use std::process::ExitCode;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-
-/// How often a cut is tried until a backup has its one, and how often one is made where changes follow.
-const CREATE_CUT_MS: Millis = 500;
-const FOLLOW_CUT_MS: Millis = 1_000;
 
 /// Executes `quorate backup`.
 pub(crate) fn backup(args: &BackupArgs) -> ExitCode {
     let done = match &args.verb {
         BackupVerb::Create { place, how, full } => create(&args.at, place, how, *full),
         BackupVerb::Follow { place, how } => follow(&args.at, place, how),
-        BackupVerb::Verify { place, deep } => verify(&args.at, place, *deep),
+        BackupVerb::Verify { place, deep } => {
+            verify(&args.at, place, deep.then_some(restore::try_last))
+        }
     };
     match done {
         Ok(said) => {
@@ -61,134 +25,4 @@ pub(crate) fn backup(args: &BackupArgs) -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-/// Has a node write a backup of its cluster to a directory, for its own use.
-pub(crate) fn create_for(host: &dyn Host, url: &str) -> Result<(), String> {
-    let (caller, every_ms, stop) = (Caller::Node(host), CREATE_CUT_MS, Arc::default());
-    let plan = Plan {
-        caller,
-        url,
-        key: None,
-        follows: false,
-        is_full: true,
-        every_ms,
-        rate: None,
-        keep_ms: None,
-        stop,
-    };
-    archive(&plan).map(drop)
-}
-
-fn plan<'a>(at: &'a At, place: &'a Place, how: &How, follows: bool) -> Result<Plan<'a>, String> {
-    let key = Key::find(place.key_file.as_deref()).map_err(|error| error.to_string())?;
-    let every_ms = if follows { FOLLOW_CUT_MS } else { CREATE_CUT_MS };
-    let stop = Arc::<AtomicBool>::default();
-    let (url, rate, keep_ms) = (&place.url, how.rate, how.keep);
-    Ok(Plan {
-        caller: Caller::Command(at),
-        url,
-        key,
-        follows,
-        is_full: false,
-        every_ms,
-        rate,
-        keep_ms,
-        stop,
-    })
-}
-
-fn create(at: &At, place: &Place, how: &How, is_full: bool) -> Result<String, String> {
-    let begun = now();
-    let done =
-        archive(&Plan { is_full, ..plan(at, place, how, false)? }).and_then(require_all_nodes)?;
-    let ended = now();
-    let how = match done.progress {
-        Some(progress) => format!(
-            "{} copied from {} in {}",
-            bytes(progress.bytes),
-            count(progress.shards, "shard"),
-            age(ended.saturating_sub(begun))
-        ),
-        None => "changes already follow to it".into(),
-    };
-    Ok(format!(
-        "{} has everything up to {} ago: {how}\n\
-         bring it back with: quorate restore {} --data DIR",
-        done.series,
-        age(ended.saturating_sub(done.cut)),
-        shell_quote(&place.url),
-    ))
-}
-
-fn follow(at: &At, place: &Place, how: &How) -> Result<String, String> {
-    let plan = plan(at, place, how, true)?;
-    eprintln!(
-        "quorate: changes follow to {} until this is stopped, written every ten seconds",
-        place.url
-    );
-    stop_on_signal(Arc::clone(&plan.stop)).map_err(|error| error.to_string())?;
-    let done = archive(&plan).and_then(require_all_nodes)?;
-    Ok(format!("{} has everything up to {} ago", done.series, age(now().saturating_sub(done.cut))))
-}
-
-fn require_all_nodes(done: Done) -> Result<Done, String> {
-    if done.unreached.is_empty() {
-        return Ok(done);
-    }
-    Err(format!(
-        "{} can be restored, but may lack writes to eventual spaces, because these nodes did not answer: {}. \
-         Repeat the backup when they are back or forgotten",
-        done.series,
-        done.unreached.join(", ")
-    ))
-}
-
-/// The second signal ends the process at once.
-fn stop_on_signal(stop: Arc<AtomicBool>) -> std::io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    std::thread::spawn(move || {
-        if runtime.block_on(signal(false)).is_ok() {
-            stop.store(true, Ordering::Relaxed);
-            let _ = runtime.block_on(signal(false));
-            std::process::exit(1);
-        }
-    });
-    Ok(())
-}
-
-/// Reads all of a backup, and says what it is good for; an error if anything is wrong with it.
-fn verify(at: &At, place: &Place, deep: bool) -> Result<String, String> {
-    let key = Key::find(place.key_file.as_deref()).map_err(|error| error.to_string())?;
-    let repository =
-        Repository::open(&place.url, key.as_ref()).map_err(|error| error.to_string())?;
-    let (mut said, mut is_sound, mut clusters) = (String::new(), true, Vec::new());
-    for series in repository.series().map_err(|error| error.to_string())? {
-        let verified = repository.verify(&series).map_err(|error| error.to_string())?;
-        said += &format!("{}\n{}", series.name(), verified.report(now()));
-        is_sound &= verified.problems.is_empty();
-        clusters.push(series.cluster());
-    }
-    if clusters.is_empty() {
-        return Err(format!("{} has no backups yet", place.url));
-    }
-    if deep {
-        match restore::try_last(place) {
-            Ok(tried) => said += &tried,
-            Err(why) => {
-                said += &format!("PROBLEM: no node starts with the last moment: {why}");
-                is_sound = false;
-            }
-        }
-    }
-    if !is_sound {
-        return Err(format!("something is wrong with {}:\n{said}", place.url));
-    }
-    // Where no node runs, nobody needs to know.
-    if let Ok(mut session) = Session::open(at, PATIENCE)
-        && about(&mut session).is_ok_and(|about| clusters.contains(&about.cluster))
-    {
-        tell_nodes(&mut session, 0, now());
-    }
-    Ok(said.trim_end().to_owned())
 }

@@ -7,15 +7,16 @@ mod sim;
 #[cfg(test)]
 mod spellings;
 
-pub(crate) use backup::{BackupArgs, BackupVerb, How, Place};
+pub(crate) use backup::{BackupArgs, BackupVerb};
 pub(crate) use restore::RestoreArgs;
 pub(crate) use sim::SimArgs;
 
-use crate::config::{self, TlsSettings};
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use quorate_base::text::shell_quote;
-use quorate_log::ElectionRule;
-use quorate_node::cluster::SpaceKind;
+use quorate_client::args::{
+    At, Consensus, Consistency, Durability, SplitTransactions, UnsafeCommands, regions_flag,
+    seconds_flag, size_flag,
+};
+use quorate_server::{DrillArgs, ServeArgs, eviction_flag};
 use std::path::PathBuf;
 
 /// A durable key-value database that speaks the Redis protocol.
@@ -23,7 +24,7 @@ use std::path::PathBuf;
 /// `quorate serve` starts a node with nothing to configure: any Redis client can use it, and no
 /// write is acknowledged before it is on disk.
 #[derive(Debug, Parser)]
-#[command(name = "quorate", version, arg_required_else_help = true)]
+#[command(name = "quorate", version = env!("VERSION_WITH_COMMIT"), arg_required_else_help = true)]
 #[command(
     after_help = "Try it:\n  quorate serve &\n  redis-cli set greeting hello\n  redis-cli get greeting\n\n\
                   `quorate serve --requirepass-file FILE` makes a node ask for a password. Commands that talk to\n\
@@ -40,7 +41,7 @@ pub(crate) enum Command {
     /// Start a node and serve Redis clients
     Serve(ServeArgs),
     /// Try five nodes in three regions, and break them in the browser
-    Demo(crate::demo::DemoArgs),
+    Demo(quorate_demo::DemoArgs),
     /// Say how the nodes are: health, leaders, copies, load
     Status(StatusArgs),
     /// Watch the nodes, refreshed each second
@@ -127,84 +128,13 @@ pub(crate) struct ClusterArgs {
     pub(crate) verb: ClusterVerb,
 }
 
-const DEFAULT_AT: &str = "127.0.0.1:6379";
-
-/// Where a command that speaks to a node finds one, and how it speaks to it.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct At {
-    /// Where clients connect to a node; further ones are asked if it does not answer. If it wants a
-    /// password, set QUORATE_PASSWORD, and QUORATE_USER unless it is the default user's
-    #[arg(
-        long = "at",
-        global = true,
-        value_name = "HOST:PORT,...",
-        value_delimiter = ',',
-        default_value = DEFAULT_AT,
-        env = "QUORATE_AT"
-    )]
-    pub(crate) nodes: Vec<String>,
-
-    #[command(flatten)]
-    pub(crate) secured: Secured,
-}
-
-/// How a command speaks TLS with nodes.
-#[derive(Clone, Debug, Default, Args)]
-pub(crate) struct Secured {
-    /// Speak TLS with the nodes, whose certificates an authority signed that this machine trusts
-    #[arg(long, global = true, env = "QUORATE_TLS", value_parser = config::switch_flag, help_heading = "TLS")]
-    pub(crate) tls: bool,
-
-    /// The same, and this is the authority, a PEM file
-    #[arg(long, global = true, value_name = "FILE", env = "QUORATE_CACERT", help_heading = "TLS")]
-    pub(crate) cacert: Option<PathBuf>,
-
-    /// What nodes are shown that want a certificate
-    #[arg(
-        long,
-        global = true,
-        value_name = "FILE",
-        env = "QUORATE_CERT",
-        requires = "key",
-        help_heading = "TLS"
-    )]
-    pub(crate) cert: Option<PathBuf>,
-
-    /// The key to it
-    #[arg(
-        long,
-        global = true,
-        value_name = "FILE",
-        env = "QUORATE_KEY",
-        requires = "cert",
-        help_heading = "TLS"
-    )]
-    pub(crate) key: Option<PathBuf>,
-}
-
-impl At {
-    /// What to add to another command so that it speaks to the same nodes in the same way.
-    pub(crate) fn flags(&self) -> String {
-        let file = |flag, path: &Option<PathBuf>| {
-            let word = path.as_ref().map(|path| shell_quote(&path.to_string_lossy()));
-            word.map_or(String::new(), |word| format!(" --{flag} {word}"))
-        };
-        let nodes = shell_quote(&self.nodes.join(","));
-        let at = if nodes == DEFAULT_AT { String::new() } else { format!(" --at {nodes}") };
-        let Secured { tls, cacert, cert, key } = &self.secured;
-        let tls = if *tls { " --tls" } else { "" };
-        let files = [("cacert", cacert), ("cert", cert), ("key", key)];
-        at + tls + &files.map(|(flag, path)| file(flag, path)).concat()
-    }
-}
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterVerb {
     /// Print the command that lets other machines join; a node that stands alone becomes the first
     /// of a cluster
     Token {
         /// How long others may join with it: seconds, or a duration such as 30m or 7d
-        #[arg(long, value_name = "TIME", default_value_t = 3_600, value_parser = config::seconds_flag)]
+        #[arg(long, value_name = "TIME", default_value_t = 3_600, value_parser = seconds_flag)]
         expires: u64,
     },
     /// Make a node that stands alone the first of a cluster
@@ -221,7 +151,7 @@ pub(crate) enum ClusterVerb {
         shard: u32,
     },
     /// Replace the certificate authority, so that its old key and old join tokens admit nobody
-    RotateCa(crate::rotate_ca::RotateCaArgs),
+    RotateCa(RotateCaArgs),
     /// Change when the cluster replaces replicas and splits shards
     Set {
         /// What to change
@@ -229,6 +159,14 @@ pub(crate) enum ClusterVerb {
         /// A duration such as 5m, a size such as 1gb, or requests a second; `default` or `off` for a shard's
         value: String,
     },
+}
+
+/// What `quorate cluster rotate-ca` takes.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RotateCaArgs {
+    /// How long to wait for the nodes, in seconds or such as 5m; a rotation that has started continues afterwards
+    #[arg(long, value_name = "TIME", default_value_t = 60, value_parser = seconds_flag)]
+    pub(crate) timeout: u64,
 }
 
 /// What `quorate cluster set` changes.
@@ -321,31 +259,6 @@ pub(crate) struct RecoverArgs {
     pub(crate) force: bool,
 }
 
-const DRILL_ABOUT: &str = "\
-Makes copies of a cluster's data directories a cluster of their own: neither it nor the original has
-links with the other, whatever addresses they know. So a backup can be tried out while the original
-runs. Without this, copies that reach the original nodes are turned away.
-
-The copies may be on several machines: run it on each, with the same --name. Their processes must not run
-yet. Never run it on the data directory of a node that is to go on.";
-
-const DRILL_HELP: &str = "\
-Examples:
-  quorate drill /backup/n1 /backup/n2 /backup/n3
-  quorate drill --name friday /backup/n1         a second drill of the same cluster";
-
-/// What `quorate drill` takes.
-#[derive(Debug, Args)]
-#[command(long_about = DRILL_ABOUT, after_help = DRILL_HELP)]
-pub(crate) struct DrillArgs {
-    /// Copies of data directories
-    #[arg(required = true, value_name = "COPY")]
-    pub(crate) copies: Vec<PathBuf>,
-    /// Copies with the same name find each other, and no others
-    #[arg(long, default_value = "drill", value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    pub(crate) name: String,
-}
-
 const SPACE_HELP: &str = "\
 Examples:
   quorate space list
@@ -432,16 +345,16 @@ pub(crate) struct SpaceOptions {
     #[arg(long, value_enum)]
     pub(crate) durability: Option<Durability>,
     /// How many bytes its keys may take, such as 512mb; 0 for as much as there is room
-    #[arg(long, value_name = "SIZE", value_parser = config::size_flag)]
+    #[arg(long, value_name = "SIZE", value_parser = size_flag)]
     pub(crate) max_size: Option<u64>,
     /// Which keys go when it is full: allkeys-lru and the like, Redis' names for `maxmemory-policy`
-    #[arg(long, value_name = "POLICY", value_parser = config::eviction_flag)]
+    #[arg(long, value_name = "POLICY", value_parser = eviction_flag)]
     pub(crate) eviction: Option<String>,
     /// How its shards elect their leaders: `paxos` also where nodes reach each other only in part
     #[arg(long, value_enum)]
     pub(crate) consensus: Option<Consensus>,
     /// The only regions that its keys may be in, separated by commas; `any` for all
-    #[arg(long, value_name = "REGION,...", value_parser = config::regions_flag)]
+    #[arg(long, value_name = "REGION,...", value_parser = regions_flag)]
     pub(crate) regions: Option<String>,
     /// Whether an eventual space executes commands that need agreement, such as SET NX and LPOP
     #[arg(long, value_enum)]
@@ -497,296 +410,4 @@ pub(crate) struct ImportArgs {
     /// Accept the base file of an append-only directory, which lacks all writes since the last rewrite
     #[arg(long)]
     pub(crate) allow_aof_base: bool,
-}
-
-const SERVE_HELP: &str = "\
-Examples:
-  quorate serve                                  a durable node on 127.0.0.1:6379
-  quorate serve --durability relaxed             faster: acknowledged in memory, on disk within a second
-  quorate serve --listen 0.0.0.0:6379 --data /var/lib/quorate    other machines can reach it: set a
-                                                 password first, see docs/users.md
-  quorate serve --config quorate.toml            spaces with promises of their own, see below
-  quorate serve --tls-cert node.pem --tls-key node.key       clients may speak TLS: docs/tls.md
-
-A cluster that other machines join while it runs:
-
-  quorate serve                                  on the first machine
-  quorate cluster token                          there, too: prints the command for the others
-
-Clients may connect to any of its nodes. Nodes speak TLS with each other.
-
-A cluster of fixed nodes keeps a copy of everything on each. Start one command on each machine, the
-list of peers being the same:
-
-  quorate serve --node 1 --listen 0.0.0.0:6379 --peers 1=host1:7379,2=host2:7379,3=host3:7379
-
-A node of it that lost its data directory has forgotten what it agreed to, and is turned away until it
-is started with --replace, once. What such nodes say to each other is neither encrypted nor
-authenticated without --peer-cert, --peer-key and --peer-ca: keep the peer addresses in a network of
-your own.
-
-Every setting can also come from the environment (QUORATE_LISTEN, QUORATE_DATA, ...) or from the
-file given by --config; a flag wins over the environment, and that over the file:
-
-  listen = \"127.0.0.1:6379\"
-  data = \"quorate-data-2\"      # new, because of the space below
-  durability = \"sync\"          # of the default space
-  memory = \"4 GiB\"             # data beyond it is served from disk
-
-  [[space]]                    # keys that start with a prefix, the longest prefix wins
-  name = \"cache\"
-  prefix = \"cache:\"
-  durability = \"relaxed\"
-  shards = 4
-
-and for a node of a cluster of fixed nodes:
-
-  [cluster]
-  name = \"quorate\"             # QUORATE_CLUSTER
-  node = 1                     # QUORATE_NODE
-  peers = [\"1=host1:7379\", \"2=host2:7379\", \"3=host3:7379\"]    # QUORATE_PEERS
-  peer_listen = \"0.0.0.0:7379\" # QUORATE_PEER_LISTEN";
-
-/// What `quorate serve` takes. `None` leaves it to the environment, the file, or the default.
-#[derive(Debug, Default, Args)]
-#[command(after_help = SERVE_HELP)]
-pub(crate) struct ServeArgs {
-    /// Where clients connect; a port alone is one of 127.0.0.1 [default: 127.0.0.1:6379]
-    #[arg(long, value_name = "ADDR:PORT", value_parser = config::address_flag)]
-    pub(crate) listen: Option<String>,
-
-    /// Where the page, metrics (/metrics) and health (/health) are served over HTTP; a port alone is
-    /// one of 127.0.0.1 [default: nowhere]
-    #[arg(long, value_name = "ADDR:PORT", value_parser = config::address_flag)]
-    pub(crate) http: Option<String>,
-
-    /// The data directory, created if missing [default: ./quorate-data]
-    #[arg(long, value_name = "DIR")]
-    pub(crate) data: Option<PathBuf>,
-
-    #[command(flatten)]
-    pub(crate) tls: TlsSettings,
-
-    /// When a write is acknowledged: once it is on disk (sync), or at once and on disk within a
-    /// second (relaxed) [default: sync]
-    #[arg(long, value_enum)]
-    pub(crate) durability: Option<Durability>,
-
-    /// How many bytes the keys of the default space may take before some are evicted, such as 512mb
-    #[arg(long, value_name = "SIZE", value_parser = config::size_flag)]
-    pub(crate) max_size: Option<u64>,
-
-    /// Which keys go then: allkeys-lru and the like, Redis' names for `maxmemory-policy`
-    /// [default: noeviction]
-    #[arg(long, value_name = "POLICY", value_parser = config::eviction_flag)]
-    pub(crate) eviction: Option<String>,
-
-    /// How a node of a cluster makes sure, before it answers a read, that no other one leads by now:
-    /// by a lease, which rests on clocks, or by a majority, which is asked each time [default: lease]
-    #[arg(long, value_enum, help_heading = "Cluster")]
-    pub(crate) reads: Option<Reads>,
-
-    /// Join the cluster of the node that waits for others there; `quorate cluster token` on a node
-    /// of it prints the whole command. Once joined, a node starts without it
-    #[arg(long, value_name = "HOST:PORT", env = "QUORATE_JOIN", help_heading = "Cluster")]
-    pub(crate) join: Option<String>,
-
-    /// What lets this node in
-    #[arg(
-        long,
-        value_name = "TOKEN",
-        env = "QUORATE_TOKEN",
-        hide_env_values = true,
-        help_heading = "Cluster"
-    )]
-    pub(crate) token: Option<String>,
-
-    /// Join as a gateway: it serves clients and holds no data
-    #[arg(
-        long,
-        env = "QUORATE_STATELESS",
-        value_parser = config::switch_flag,
-        help_heading = "Cluster"
-    )]
-    pub(crate) stateless: bool,
-    /// Serve only the connection that is standard input, and end with the parent process
-    #[arg(long, hide = true)]
-    pub(crate) for_parent: bool,
-
-    /// Give the default user this password, unless it has one already. Other users of the machine can
-    /// see flags: prefer --requirepass-file or QUORATE_REQUIREPASS
-    #[arg(long, value_name = "PASSWORD", value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    pub(crate) requirepass: Option<String>,
-
-    /// Like --requirepass, with the password in a file
-    #[arg(long, value_name = "FILE")]
-    pub(crate) requirepass_file: Option<PathBuf>,
-
-    /// Let clients on this machine do everything without a password, to set one that was forgotten
-    #[arg(long)]
-    pub(crate) trust_local: bool,
-
-    /// What this node is called in a cluster that nodes join [default: its machine's name]
-    #[arg(long, value_name = "NAME", help_heading = "Cluster")]
-    pub(crate) name: Option<String>,
-
-    /// Where it is: copies of a key are spread over regions, and may be kept to some
-    #[arg(long, value_name = "REGION", help_heading = "Cluster")]
-    pub(crate) region: Option<String>,
-
-    /// What fails together with it, as a rack or a building: copies are spread over zones
-    #[arg(long, value_name = "ZONE", help_heading = "Cluster")]
-    pub(crate) zone: Option<String>,
-
-    /// Where other nodes reach this one, if that is not where it waits for them
-    /// [default: its machine's address]
-    #[arg(long, value_name = "HOST[:PORT]", help_heading = "Cluster")]
-    pub(crate) advertise: Option<String>,
-
-    /// This node's id among the peers; makes it a node of a cluster of fixed nodes
-    #[arg(long, value_name = "ID", value_parser = config::node_flag, help_heading = "Cluster")]
-    pub(crate) node: Option<String>,
-
-    /// Every node of the cluster, this one included, the same list on each
-    #[arg(long, value_name = "ID=HOST:PORT,...", help_heading = "Cluster")]
-    pub(crate) peers: Option<String>,
-
-    /// Where the other nodes connect [default: the own entry in --peers; without those, the port of
-    /// --listen plus 1000 on all addresses, from the moment that the node is one of a cluster]
-    #[arg(long, value_name = "ADDR:PORT", help_heading = "Cluster")]
-    pub(crate) peer_listen: Option<String>,
-
-    /// What this node shows the others: a certificate in a PEM file, instead of one that the cluster
-    /// issues; on all nodes or none. Without it nodes of --peers speak in plain text
-    #[arg(long, value_name = "FILE", help_heading = "Cluster")]
-    pub(crate) peer_cert: Option<PathBuf>,
-
-    /// The key to it
-    #[arg(long, value_name = "FILE", help_heading = "Cluster")]
-    pub(crate) peer_key: Option<PathBuf>,
-
-    /// Who signs the nodes' certificates; whatever it signs is a node's
-    #[arg(long, value_name = "FILE", help_heading = "Cluster")]
-    pub(crate) peer_ca: Option<PathBuf>,
-
-    /// The cluster's name; nodes of clusters with other names are turned away [default: quorate]
-    #[arg(long, value_name = "NAME", help_heading = "Cluster")]
-    pub(crate) cluster: Option<String>,
-
-    /// Do no more than releases of this level can, so that the cluster may still go back to them;
-    /// see docs/upgrades.md [default: all that this release can]
-    #[arg(long, value_name = "N", value_parser = config::level_flag, help_heading = "Cluster")]
-    pub(crate) level: Option<String>,
-
-    /// Over how long the load of shards is measured: for tests, which cannot wait for minutes until
-    /// small ones are merged
-    #[arg(long, value_name = "MS", hide = true, value_parser = config::milliseconds_flag)]
-    pub(crate) load_window_ms: Option<u64>,
-
-    /// This node's data was lost: begin with an empty directory, and get everything from the
-    /// other nodes before it counts again. Not for the first start of a cluster
-    #[arg(long, help_heading = "Cluster")]
-    pub(crate) replace: bool,
-
-    /// A TOML file with settings
-    #[arg(long, value_name = "FILE", env = "QUORATE_CONFIG")]
-    pub(crate) config: Option<PathBuf>,
-
-    /// Threads that serve clients [default: half of the cores]
-    #[arg(long, value_name = "N", value_parser = config::workers_flag)]
-    pub(crate) workers: Option<String>,
-
-    /// Memory for data, such as "512 MiB"; beyond it cold data is served from disk
-    /// [default: half of what it may use]
-    #[arg(long, value_name = "SIZE")]
-    pub(crate) memory: Option<String>,
-
-    /// How log lines look [default: human]
-    #[arg(long, value_enum)]
-    pub(crate) log_format: Option<LogFormat>,
-
-    /// What is logged: error, warn, info, debug, trace, or per module [default: info]
-    #[arg(long, value_name = "FILTER")]
-    pub(crate) log: Option<String>,
-}
-
-/// See [`ServeArgs::durability`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Durability {
-    /// On disk before the acknowledgement
-    Sync,
-    /// In memory before the acknowledgement, on disk within a second
-    Relaxed,
-}
-
-/// See [`SpaceOptions::consensus`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Consensus {
-    /// Only a replica with all recent writes can lead
-    Raft,
-    /// Any replica that reaches a majority can lead; it gets recent writes from there
-    Paxos,
-}
-
-impl Consensus {
-    pub(crate) fn rule(self) -> ElectionRule {
-        match self {
-            Self::Raft => ElectionRule::Raft,
-            Self::Paxos => ElectionRule::Paxos,
-        }
-    }
-}
-
-/// The kind of a space.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Consistency {
-    /// Writes have one order; only the side with a majority serves
-    Strong,
-    /// Every copy serves, also while it is cut off; concurrent writes are merged
-    Eventual,
-}
-
-impl Consistency {
-    pub(crate) fn kind(self) -> SpaceKind {
-        match self {
-            Self::Strong => SpaceKind::Strong,
-            Self::Eventual => SpaceKind::Eventual,
-        }
-    }
-}
-
-/// See [`SpaceOptions::unsafe_commands`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum UnsafeCommands {
-    /// Clients at two copies may both succeed, or get the same element
-    Allow,
-    /// They are answered with an error; so it is in a new space
-    Refuse,
-}
-
-/// See [`SpaceOptions::split_transactions`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum SplitTransactions {
-    /// It is atomic only for keys with the same {tag}
-    Allow,
-    /// It is answered with CROSSSLOT; the default of a new space
-    Refuse,
-}
-
-/// See [`ServeArgs::reads`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Reads {
-    /// Without messages, as long as clocks count right
-    Lease,
-    /// A round trip later, whatever the clocks say: for virtual machines that are paused
-    Majority,
-}
-
-/// See [`ServeArgs::log_format`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum LogFormat {
-    /// For people
-    Human,
-    /// One JSON object a line
-    Json,
 }

@@ -17,8 +17,8 @@ mod writer;
 
 use crate::cli::ImportArgs;
 use check::{Discard, DryRun};
-use quorate_base::limits::VALUE_BYTES_MAX;
 use quorate_base::text::printable_lines;
+use quorate_client::rdb::{MEMBER_EXPIRY_FIELD, MODULE_DATA, STORED_BYTES_MAX};
 use quorate_data::parse::glob;
 use quorate_data::rdb::{Item, RdbError, RdbReader};
 use report::Progress;
@@ -26,19 +26,7 @@ pub(crate) use report::Report;
 use source::Source;
 use std::process::ExitCode;
 use std::time::{SystemTime, UNIX_EPOCH};
-pub(crate) use writer::{Writer, put_restore};
-
-/// The longest value that fits one argument of `RESTORE` with what surrounds it.
-pub(crate) const STORED_BYTES_MAX: usize = VALUE_BYTES_MAX - 16;
-
-/// The length of the random hexadecimal mark that ends a diskless transfer.
-pub(crate) const EOF_MARK_BYTES: usize = 40;
-
-/// The RDB field in which KeyDB names an expiring member of the preceding key.
-pub(crate) const MEMBER_EXPIRY_FIELD: &[u8] = b"keydb-subexpire-key";
-
-/// Why [`Item::ModuleData`] is left out.
-pub(crate) const MODULE_DATA: &str = "data that a module keeps outside its keys";
+pub(crate) use writer::Writer;
 
 /// The exit code if something was left out.
 const LEFT_OUT: u8 = 3;

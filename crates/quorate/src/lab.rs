@@ -2,8 +2,8 @@
 
 mod text;
 
-use crate::cli::Consensus;
 use clap::Args;
+use quorate_client::args::Consensus;
 use quorate_node::cluster::elections::name_of;
 use quorate_sim::Micros;
 use quorate_sim::lab::{EXPERIMENTS, Error, Experiment, Settings, Who, page};

@@ -4,38 +4,32 @@
 //! one node, which settles what was in doubt then as any node does that starts.
 //!
 //! ```text
-//! when.rs      moments as people write them
-//! source.rs    which backup it is, and its records
-//! tables.rs    the tables of all shards, from these
 //! trial.rs     a node that runs for a while with restored data
 //! walk.rs      goes through its keys
 //! into.rs      writes some of them to a node that runs
 //! rdb.rs       writes all of them to a file for Redis
 //! ```
 //!
-//! What else a node needs beside the tables is made in `serve/restored.rs`.
+//! [`quorate_backup::restore`] rebuilds the tables, and [`Restoring`] the rest of the data directory.
 
 mod into;
 pub(crate) mod rdb;
-pub(crate) mod source;
-mod tables;
-pub(crate) mod trial;
+mod trial;
 mod walk;
-pub(crate) mod when;
 
-use crate::cli::{Place, RestoreArgs};
-use crate::look::text::{age, bytes, count};
-use crate::serve::{Restored, Restoring};
+use crate::cli::RestoreArgs;
 use quorate_archive::About;
+use quorate_backup::Place;
+use quorate_backup::restore::{Moment, Source, Tables, time};
 use quorate_base::Millis;
 use quorate_base::text::{printable, printable_lines, shell_quote};
-use source::{Moment, Source};
+use quorate_client::terminal::{age, bytes, count};
+use quorate_server::{Restored, Restoring};
 use std::fmt::Write as _;
 use std::io::IsTerminal as _;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-use tables::Tables;
 
 /// How often the line with the progress changes.
 const REFRESH: Duration = Duration::from_millis(250);
@@ -59,7 +53,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> ExitCode {
 
 fn run(args: &RestoreArgs) -> Result<(String, ExitCode), String> {
     let now = now();
-    let time = args.to.as_deref().map(|text| when::parse(text, now)).transpose()?;
+    let time = args.to.as_deref().map(|text| time::parse(text, now)).transpose()?;
     let source = Source::open(&args.place, args.series.as_deref())?;
     if args.list {
         let problems = source.problems();
@@ -117,7 +111,7 @@ fn describe(moment: &Moment, now: Millis) -> String {
         "" => "the node".to_owned(),
         name => format!("the cluster '{}'", printable(name)),
     };
-    format!("{name} as of {}, {} ago", when::show(cut.time), age(now.saturating_sub(cut.time)))
+    format!("{name} as of {}, {} ago", time::show(cut.time), age(now.saturating_sub(cut.time)))
 }
 
 /// Hears how many further bytes were restored. An error ends the restore.

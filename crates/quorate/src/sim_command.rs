@@ -1,8 +1,9 @@
 //! `quorate sim`: simulated clusters of the real node, with faults, until one breaks a promise.
 
-use crate::cli::{Consensus, SimArgs};
+use crate::cli::SimArgs;
 use quorate_base::rare::{RarePath, Reached};
 use quorate_base::text::shell_quote;
+use quorate_client::args::Consensus;
 use quorate_node::cluster::elections::name_of;
 use quorate_sim::{EventualLoad, Kind, Options, Outcome, SECOND, Stats, load, page, run_seed};
 use std::io::{IsTerminal as _, Write as _};

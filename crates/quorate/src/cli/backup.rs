@@ -1,10 +1,8 @@
 //! `quorate backup`.
 
-use super::At;
-use crate::config::{duration_flag, rate_flag};
 use clap::{Args, Subcommand};
-use quorate_base::Millis;
-use std::path::PathBuf;
+use quorate_backup::{How, Place};
+use quorate_client::args::At;
 
 const BACKUP_ABOUT: &str = "\
 Copies a node, or a whole cluster, while it serves: everything as of one moment, to a directory or to
@@ -64,27 +62,4 @@ pub(crate) enum BackupVerb {
         #[arg(long)]
         deep: bool,
     },
-}
-
-/// Where the backup is.
-#[derive(Debug, Args)]
-pub(crate) struct Place {
-    /// A directory, or s3://BUCKET/PATH
-    #[arg(value_name = "URL")]
-    pub(crate) url: String,
-    /// The file with the key of an encrypted backup [default: the key in QUORATE_BACKUP_KEY]
-    #[arg(long, value_name = "FILE")]
-    pub(crate) key_file: Option<PathBuf>,
-}
-
-/// How it is made.
-#[derive(Debug, Args)]
-pub(crate) struct How {
-    /// Read the tables no faster than so much a second, such as 100mb [default: 32mb while clients
-    /// are served, else no limit]
-    #[arg(long, value_name = "SIZE", value_parser = rate_flag)]
-    pub(crate) rate: Option<u64>,
-    /// Keep this period restorable, such as 7d, and delete this cluster's older backups
-    #[arg(long, value_name = "TIME", value_parser = duration_flag)]
-    pub(crate) keep: Option<Millis>,
 }

@@ -1,12 +1,13 @@
 //! Reads the command line, with the rules that hold for all options alike: an empty variable is
 //! unset, paths may begin with `~`, keywords have any case, and addresses of nodes become `HOST:PORT`.
 
-use super::{Cli, Command, Secured};
-use crate::config::address::{self, Address, CLIENT_PORT, LOOPBACK};
-use crate::config::environment;
+use super::{Cli, Command};
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::error::ErrorKind;
 use clap::{Arg, CommandFactory as _, FromArgMatches as _};
+use quorate_client::address::{self, Address, CLIENT_PORT, LOOPBACK};
+use quorate_client::args::Secured;
+use quorate_client::environment;
 use std::any::TypeId;
 use std::ffi::OsString;
 use std::path::PathBuf;

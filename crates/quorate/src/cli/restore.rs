@@ -1,8 +1,8 @@
 //! What `quorate restore` takes.
 
-use super::Secured;
-use super::backup::Place;
 use clap::Args;
+use quorate_backup::Place;
+use quorate_client::args::Secured;
 use std::path::PathBuf;
 
 const RESTORE_ABOUT: &str = "\

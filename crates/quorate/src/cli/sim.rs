@@ -1,9 +1,8 @@
 //! What `quorate sim` takes.
 
-use super::Consensus;
-use crate::config::seconds_flag;
 use clap::Args;
 use quorate_base::units::{self, DurationError};
+use quorate_client::args::{Consensus, seconds_flag};
 use std::path::PathBuf;
 
 /// The longest that the faults of a seed may last.

@@ -1,7 +1,7 @@
 //! One table of spellings for each kind of value, tried at every option that takes such a value.
 
 use super::{BackupVerb, Cli, ClusterVerb, Command, SpaceVerb};
-use crate::config::Config;
+use quorate_server::Config;
 
 /// A command line, in which `{}` stands for `value`.
 fn command(line: &str, value: &str) -> Option<Command> {
@@ -28,7 +28,7 @@ fn setting(name: &str, value: &str) -> Option<Config> {
     by_variable
 }
 
-fn backup(line: &str, value: &str) -> Option<super::How> {
+fn backup(line: &str, value: &str) -> Option<quorate_backup::How> {
     let Command::Backup(args) = command(line, value)? else { return None };
     let BackupVerb::Create { how, .. } = args.verb else { return None };
     Some(how)
@@ -81,7 +81,9 @@ fn durations() {
     let readers: [Reader<u64>; 7] = [
         |text| backup("backup create b --keep {}", text)?.keep,
         |text| Some(serve("--load-window-ms {}", text)?.load_window_ms),
-        |text| Some(NOW_MS - crate::restore::when::parse(&format!("-{text}"), NOW_MS).ok()?),
+        |text| {
+            Some(NOW_MS - quorate_backup::restore::time::parse(&format!("-{text}"), NOW_MS).ok()?)
+        },
         |text| Some(crate::lab::time(text).ok()?.0 / 1_000),
         |text| {
             let Command::Cluster(args) = command("cluster token --expires {}", text)? else {

@@ -1,6 +1,6 @@
 //! What was taken, what was not and why; and how far it is.
 
-use crate::look::text::{age, bytes, count, short};
+use quorate_client::terminal::{age, bytes, count, short};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufWriter, IsTerminal as _, Write as _};

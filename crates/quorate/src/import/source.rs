@@ -1,7 +1,7 @@
 //! The file that is read, and what it is if it is no RDB file.
 
-use super::EOF_MARK_BYTES;
 use quorate_base::text::shell_quote;
+use quorate_client::rdb::EOF_MARK_BYTES;
 use quorate_data::rdb::{RdbError, RdbReader};
 use std::fs::File;
 use std::io::{ErrorKind, Read};

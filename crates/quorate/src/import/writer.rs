@@ -2,14 +2,13 @@
 
 use super::report::Report;
 use super::{Key, NO_DATABASE, Sink};
-use crate::cli::At;
-use crate::look::Session;
 use quorate_base::Millis;
-use quorate_data::rdb::StoredValue;
+use quorate_client::args::At;
+use quorate_client::connection::Session;
+use quorate_client::rdb::put_restore;
 use quorate_resp::write_request;
 use serde_json::Value;
 use std::collections::VecDeque;
-use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 /// Requests are sent together once they have so many bytes, or are so many.
@@ -260,39 +259,6 @@ impl Sink for Writer<'_> {
     fn report(&mut self) -> &mut Report {
         self.report
     }
-}
-
-/// Appends the request that creates a key as it was in a file.
-pub(crate) fn put_restore(
-    out: &mut Vec<u8>,
-    name: &[u8],
-    expiry: Option<Millis>,
-    idle_seconds: Option<u64>,
-    value: &StoredValue<'_>,
-    replace: bool,
-) {
-    let idle = idle_seconds.map(|seconds| seconds.to_string());
-    let words = 5 + usize::from(replace) + 2 * usize::from(idle.is_some());
-    // Writing into a vector does not fail.
-    let _ = write!(out, "*{words}\r\n$7\r\nRESTORE\r\n");
-    put_bulk(out, name);
-    put_bulk(out, expiry.unwrap_or(0).to_string().as_bytes());
-    let _ = write!(out, "${}\r\n", value.payload_bytes());
-    value.put_payload(out);
-    let _ = write!(out, "\r\n$6\r\nABSTTL\r\n");
-    if replace {
-        put_bulk(out, b"REPLACE");
-    }
-    if let Some(idle) = idle {
-        put_bulk(out, b"IDLETIME");
-        put_bulk(out, idle.as_bytes());
-    }
-}
-
-fn put_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
-    let _ = write!(out, "${}\r\n", bytes.len());
-    out.extend_from_slice(bytes);
-    out.extend_from_slice(b"\r\n");
 }
 
 /// Whether an error says that the key or the library exists.

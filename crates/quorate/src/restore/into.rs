@@ -1,12 +1,13 @@
 //! Keys of a backup, written to a node that runs.
 
-use super::source::Moment;
 use super::trial::Trial;
 use super::walk::walk;
-use crate::backup::call;
-use crate::cli::{At, RestoreArgs};
+use crate::cli::RestoreArgs;
 use crate::import::{Report, Writer};
-use crate::look::Session;
+use quorate_backup::call;
+use quorate_backup::restore::Moment;
+use quorate_client::args::At;
+use quorate_client::connection::Session;
 use quorate_data::database;
 use quorate_resp::Value;
 use std::process::ExitCode;

@@ -1,21 +1,19 @@
 //! All keys of a moment as an RDB file, which Redis 7 and later servers load.
 
-use super::source::{Moment, Source};
 use super::trial::{Client, Scratch, Trial};
 use super::walk::walk;
-use crate::backup::Host;
-use crate::look::text::count;
-use crate::rdb_file;
+use quorate_backup::restore::{Moment, Source};
+use quorate_client::host::Host;
+use quorate_client::terminal::count;
 use quorate_data::commands::read_libraries;
 use quorate_resp::Value;
+use quorate_server::rdb_file;
+use quorate_server::rdb_file::Sink;
 use std::io::Write as _;
 use std::path::Path;
 
 /// Bytes that are collected for a write.
 const PIECE_BYTES: usize = 1 << 20;
-
-/// Takes the bytes of a file, piece by piece.
-pub(crate) type Sink<'a> = dyn FnMut(&[u8]) -> Result<(), String> + 'a;
 
 /// Restores a moment for a while, and writes what a node then has; what was written.
 pub(super) fn write(moment: &Moment, path: &Path) -> Result<String, String> {
@@ -33,13 +31,17 @@ pub(super) fn write(moment: &Moment, path: &Path) -> Result<String, String> {
     Ok(format!("{} has {}", path.display(), count(keys as usize, "key")))
 }
 
-/// The same for a node that has made a backup at `url`, and has room below `scratch`; how many keys.
-pub(crate) fn write_for(
+/// Implements [`rdb_file::ExportCluster`], for `BGSAVE` and `SYNC` in a cluster. The keys are read from
+/// a node that starts from a backup, because that resolves the transactions and migrations in flight.
+pub(crate) fn export_cluster(
     host: &dyn Host,
-    url: &str,
-    scratch: Scratch,
+    dir: &Path,
     sink: &mut Sink<'_>,
 ) -> Result<u64, String> {
+    let scratch = Scratch::create(dir.to_owned())?;
+    let backup = dir.join("backup");
+    let url = backup.to_str().ok_or("the name of the data directory is not UTF-8")?;
+    quorate_backup::create_for(host, url)?;
     let moment = Source::with_key(url, None, None)?.at(None)?;
     export(&moment, Trial::start_in(scratch, &moment, &mut |_| host.check_room())?, sink)
 }

@@ -1,12 +1,13 @@
 //! A node that runs for a while on this machine, with restored data. It serves one connection, which
 //! it inherits: others on the machine cannot read the data through it.
 
-use super::source::Moment;
 use super::{Progress, Watch, restore_to, spaces_file};
-use crate::dial::socket_pair;
-use crate::serve::{Restored, Restoring, random, signal};
+use quorate_backup::restore::Moment;
+use quorate_client::dial::socket_pair;
+use quorate_client::os::{random, signal};
 use quorate_data::database::{self, DATABASES};
 use quorate_resp::{ReplyDecoder, Value, write_request};
+use quorate_server::{Restored, Restoring};
 use std::fs::{DirBuilder, File};
 use std::future::poll_fn;
 use std::io::{Read as _, Write as _};

@@ -5,7 +5,7 @@ mod contents;
 mod load;
 mod proxy;
 
-use crate::exchange::{catch_up, info};
+use crate::redis_sync::{catch_up, info};
 use crate::support::members::{Place, joined, run, token};
 use crate::support::{Client, Node, Redis, alone, eventually, free_address, seed};
 use contents::assert_equal;

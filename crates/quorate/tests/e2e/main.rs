@@ -4,6 +4,7 @@
 //! needs a tool, root or more than ten seconds is marked `#[ignore = "reason"]`; see "Tests" in
 //! `CONTRIBUTING.md`.
 
+mod admin;
 mod advice;
 mod backup;
 mod backup_series;
@@ -11,22 +12,21 @@ mod clients;
 mod cluster;
 mod crash;
 mod damage;
+mod dashboard;
 mod demo;
 mod differential;
 mod drill;
 mod eventual;
-mod exchange;
 mod following;
 mod growth;
 mod import;
 mod lab;
-mod look;
 mod map_repair;
-mod page;
 mod partial_partition;
 mod procedures;
 mod process;
 mod recover_regions;
+mod redis_sync;
 mod regions;
 mod restore;
 mod rotate_ca;

@@ -407,7 +407,7 @@ mod follow {
         let names = words.filter(|word| word.starts_with("quorate_"));
         // Only nodes with certificates of their own, or that were told of a backup, have these.
         let rare = ["quorate_certificate", "quorate_backup"];
-        let source = text("crates/quorate/src/serve/http/metrics.rs");
+        let source = text("crates/server/src/http/metrics.rs");
         let is_rare = |name: &str| {
             rare.iter().any(|prefix| name.starts_with(prefix))
                 && source.contains(&format!("\"{}\"", &name["quorate_".len()..]))

@@ -137,6 +137,19 @@ fn arguments_that_make_no_sense_are_named() {
 }
 
 #[test]
+fn the_version_names_the_release_and_the_commit() {
+    let output = quorate().arg("--version").output().unwrap();
+    let line = String::from_utf8(output.stdout).unwrap();
+    let rest = line.trim_end().strip_prefix(concat!("quorate ", env!("CARGO_PKG_VERSION"), " ("));
+    let commit = rest.and_then(|rest| rest.strip_suffix(')')).expect(&line);
+    let is_hash = commit.len() >= 10 && commit.bytes().all(|byte| byte.is_ascii_hexdigit());
+    match option_env!("QUORATE_BUILD_COMMIT").map(str::trim) {
+        None | Some("") => assert!(is_hash || commit == "unknown commit", "{line}"),
+        Some(given) => assert_eq!(commit, given),
+    }
+}
+
+#[test]
 fn a_setting_may_come_from_the_environment() {
     let data = directory();
     let refused = quorate()

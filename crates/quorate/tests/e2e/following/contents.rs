@@ -1,6 +1,6 @@
 //! Compares all keys and functions of a source and its follower.
 
-use crate::exchange::{catch_up, info};
+use crate::redis_sync::{catch_up, info};
 use crate::support::{Client, Value, eventually};
 use std::collections::BTreeMap;
 

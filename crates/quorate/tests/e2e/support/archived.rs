@@ -1,5 +1,5 @@
 //! A backup as an archiver would have written it, made from directories of nodes that do not run: in the
-//! layout of `src/backup/repository.rs`, neither compressed nor encrypted.
+//! layout of `backup/src/repository.rs`, neither compressed nor encrypted.
 
 use quorate_archive::{About, Checkpoint, Cut, Entry, Record, SpaceAbout};
 use quorate_base::codec::Reader;

@@ -1,0 +1,588 @@
+//! `quorate backup create` and `quorate backup follow`: an archiver at work.
+//!
+//! One thread speaks with the nodes and never waits for the storage, since a node keeps entries for an
+//! archiver only for a while. Others write (`uploads.rs`).
+
+use crate::maintenance::{DeepChecks, Maintained, maintain};
+use crate::nodes::{Caller, Found, PATIENCE, send_marker, tell_nodes};
+use crate::other_replicas::Collector;
+use crate::rate_limit::Pace;
+use crate::replicas::Replicas;
+use crate::repository::{Depth, Key, Repository, RepositoryError, Series, Writer};
+use crate::uploads::{Keeping, Kept};
+use quorate_archive::{About, Archiver, Ask, Progress, Record};
+use quorate_base::Millis;
+use quorate_client::connection::Session;
+use quorate_client::os::random;
+use quorate_client::terminal::{age, bytes, count};
+use quorate_resp::{Value, write_request};
+use std::collections::VecDeque;
+use std::io::{IsTerminal as _, Write as _};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant, SystemTime};
+
+/// Questions on their way to the nodes.
+/// At the bound: the next waits for an answer.
+const ASKED_MAX: usize = 64;
+
+/// How long to wait before the nodes are called again.
+const RECONNECT: Duration = Duration::from_secs(1);
+
+/// Nodes that cannot be reached for so long end a backup that is not to go on for ever.
+const AWAY_MAX: Duration = Duration::from_secs(120);
+
+/// Errors are told when they last so long, and then again; one that lasts longer ends a backup that is
+/// not to go on for ever.
+const TROUBLE: Duration = Duration::from_secs(20);
+const TROUBLE_MAX: Duration = Duration::from_secs(300);
+
+/// How often `follow` checks its series and applies `--keep`: once in that time, within these limits.
+const MAINTAIN_MS: (Millis, Millis) = (10_000, 3_600_000);
+
+/// How often a marker is made while there are no cuts.
+const MARKER_EVERY: Duration = Duration::from_secs(2);
+
+/// How often it is said at most that shards are copied again, because their logs went on or because the
+/// storage failed.
+const SAY_GAPS: Duration = Duration::from_secs(10);
+const SAY_LOST: Duration = Duration::from_secs(60);
+
+/// How long to try to make a last cut once somebody has asked to stop.
+const STOP_MS: Millis = 20_000;
+
+/// How soon a shard is copied again whose copy could not be written.
+const COPY_AGAIN_MS: Millis = 5_000;
+
+/// How often it looks up while tables have to wait, and when nothing happens.
+const NAP: Duration = Duration::from_millis(2);
+const LOOK_UP: Duration = Duration::from_millis(100);
+
+/// How often a line says how far it is, on a terminal and elsewhere.
+const SHOW: Duration = Duration::from_millis(500);
+const SHOW_IN_LOG: Duration = Duration::from_secs(60);
+
+/// What an archiver is to do.
+pub(crate) struct Plan<'a> {
+    pub(crate) caller: Caller<'a>,
+    pub(crate) url: &'a str,
+    pub(crate) key: Option<Key>,
+    /// It goes on for ever.
+    pub(crate) follows: bool,
+    /// It starts a new series.
+    pub(crate) is_full: bool,
+    /// How often it makes a cut.
+    pub(crate) every_ms: Millis,
+    /// Bytes of tables a second, if it is not left to [`Pace`].
+    pub(crate) rate: Option<u64>,
+    /// For how long everything is to be restorable.
+    pub(crate) keep_ms: Option<Millis>,
+    /// Somebody has asked to stop.
+    pub(crate) stop: Arc<AtomicBool>,
+}
+
+impl Plan<'_> {
+    /// Prints a message in place of the progress line.
+    pub(crate) fn say(&self, text: &str) {
+        self.clear_line();
+        match self.caller {
+            Caller::Command(_) => eprintln!("quorate: {text}"),
+            Caller::Node(_) => tracing::info!("the RDB file takes longer: {text}"),
+        }
+    }
+
+    fn clear_line(&self) {
+        if matches!(self.caller, Caller::Command(_)) && std::io::stderr().is_terminal() {
+            eprint!("\r\x1b[K");
+        }
+    }
+}
+
+/// Why a series is not written any further.
+pub(crate) enum Ended {
+    Failed(String),
+    /// Only a new series can continue the backup.
+    Unusable(String),
+    /// See [`Found::OtherCluster`].
+    OtherCluster(u64),
+}
+
+impl From<String> for Ended {
+    fn from(why: String) -> Self {
+        Self::Failed(why)
+    }
+}
+
+impl From<RepositoryError> for Ended {
+    fn from(error: RepositoryError) -> Self {
+        let why = error.to_string();
+        if error.is_damage() { Self::Unusable(why) } else { Self::Failed(why) }
+    }
+}
+
+/// A backup that can be restored.
+pub(crate) struct Done {
+    pub(crate) series: String,
+    pub(crate) cut: Millis,
+    /// `None` if another archiver has made it.
+    pub(crate) progress: Option<Progress>,
+    /// Nodes with eventual replicas that could not be asked for their writes.
+    pub(crate) unreached: Vec<String>,
+}
+
+/// See the module.
+struct Archiving<'a> {
+    plan: &'a Plan<'a>,
+    id: u64,
+    archiver: Archiver,
+    collector: Collector,
+    keeping: Keeping,
+    replicas: Replicas,
+    repository: &'a Repository,
+    writer: &'a Writer,
+    /// The series before this archiver wrote to it.
+    inherited: Series,
+    session: Option<Session>,
+    /// On their way, and since when; `None` for a marker without a cut.
+    asked: VecDeque<(Option<Ask>, Instant)>,
+    /// The last two markers. The older one has had time to reach the disks of all nodes.
+    markers: [Millis; 2],
+    marked_at: Instant,
+    away_since: Option<Instant>,
+    pace: Pace,
+    begun: Instant,
+    shown: Option<Instant>,
+    maintained_at: Option<Instant>,
+    deep_checks: DeepChecks,
+    maintenance: Option<JoinHandle<Result<Maintained, RepositoryError>>>,
+    /// The last error of the nodes or the storage.
+    last_error: Option<String>,
+    /// Those that were told, and when.
+    gaps: (u64, Option<Instant>),
+    /// When it was said last that a copy was lost.
+    lost: Option<Instant>,
+    /// What nodes have answered instead of what was asked for, since the last cut: since when, and when
+    /// that was told.
+    trouble: Option<(Instant, Instant)>,
+    /// Why it cannot go on.
+    fatal: Option<String>,
+    /// When somebody asked to stop: one more cut is made.
+    stopped: Option<Millis>,
+}
+
+/// Adds to a series: one cut, or all changes until it is stopped.
+pub(crate) fn write_series(
+    plan: &Plan<'_>,
+    repository: &Repository,
+    writer: &Writer,
+) -> Result<Done, Ended> {
+    let (replicas, begun) = (Replicas(writer.clone()), Instant::now());
+    let mut archiving = Archiving {
+        plan,
+        id: random().map_err(|error| error.to_string())?,
+        archiver: Archiver::resume(now(), plan.every_ms, &replicas.resume()),
+        collector: Collector::default(),
+        keeping: Keeping::start(writer.clone(), plan.follows),
+        replicas,
+        repository,
+        writer,
+        inherited: writer.listing()?,
+        session: None,
+        asked: VecDeque::new(),
+        markers: [0; 2],
+        marked_at: begun,
+        away_since: Some(begun),
+        pace: Pace::new(plan.rate, begun),
+        begun,
+        shown: None,
+        maintained_at: None,
+        deep_checks: DeepChecks::default(),
+        maintenance: None,
+        last_error: None,
+        gaps: (0, None),
+        lost: None,
+        trouble: None,
+        fatal: None,
+        stopped: None,
+    };
+    let cut = archiving.run();
+    plan.clear_line();
+    if matches!(cut, Err(Ended::Unusable(_) | Ended::OtherCluster(_))) {
+        // These may be the last changes of data that no longer exists anywhere else.
+        archiving.keeping.finish();
+    }
+    let (progress, unreached) =
+        (Some(archiving.archiver.progress()), archiving.collector.unreached());
+    Ok(Done { series: writer.series(), cut: cut?, progress, unreached })
+}
+
+impl Archiving<'_> {
+    /// Returns the time of the last cut.
+    fn run(&mut self) -> Result<Millis, Ended> {
+        let inherited_cut = self.writer.last_cut();
+        if !self.plan.follows {
+            // Deleting first may be what makes room for the backup.
+            let maintained =
+                maintain(self.repository, &self.inherited, Depth::Names, self.plan.keep_ms);
+            self.on_maintained(maintained)?;
+        }
+        loop {
+            if let Some(cut) = self.hear_keepers()?
+                && Some(cut) > inherited_cut
+                && !self.plan.follows
+            {
+                return self.end(cut);
+            }
+            if self.plan.stop.load(Ordering::Relaxed) {
+                let asked = *self.stopped.get_or_insert_with(now);
+                if self.archiver.progress().cut >= Some(asked) || now() > asked + STOP_MS {
+                    return self.stop(asked);
+                }
+            }
+            if self.archiver.progress().is_other {
+                return Err(Ended::Unusable("the nodes' logs differ from the backup".into()));
+            }
+            if self.plan.follows {
+                self.tick_maintenance()?;
+            }
+            match self.plan.caller {
+                Caller::Command(_) => self.show(),
+                Caller::Node(host) => host.check_room()?,
+            }
+            if self.session.is_none() && !self.reconnect()? {
+                std::thread::sleep(RECONNECT);
+                continue;
+            }
+            if let Err(why) = self.converse() {
+                if let Some(why) = self.fatal.take() {
+                    return Err(why.into());
+                }
+                self.lose(&why);
+            }
+        }
+    }
+
+    /// Asks what there is to ask, and takes an answer if any is to come.
+    fn converse(&mut self) -> Result<(), String> {
+        let Some(mut session) = self.session.take() else { return Ok(()) };
+        let done = self.converse_with(&mut session);
+        self.session = done.is_ok().then_some(session);
+        done
+    }
+
+    fn next_questions(&mut self) -> Vec<u8> {
+        let mut questions = Vec::new();
+        if self.marked_at.elapsed() > MARKER_EVERY && self.asked.len() < ASKED_MAX {
+            self.marked_at = Instant::now();
+            write_request(&mut questions, &Ask::Moment { time: now(), backed_up: 0 }.command(0));
+            self.asked.push_back((None, self.marked_at));
+        }
+        while self.asked.len() < ASKED_MAX && !self.keeping.is_full() {
+            let copies = Instant::now() >= self.copies_at() && !self.keeping.is_busy();
+            let Some(ask) = self.archiver.next(now(), copies) else { break };
+            write_request(&mut questions, &self.replicas.command(&ask, self.id));
+            self.asked.push_back((Some(ask), Instant::now()));
+        }
+        questions
+    }
+
+    fn converse_with(&mut self, session: &mut Session) -> Result<(), String> {
+        let questions = self.next_questions();
+        if !questions.is_empty() {
+            session.send(&questions)?;
+        }
+        let Some((ask, asked_at)) = self.asked.front().cloned() else {
+            let wait = Duration::from_millis(self.archiver.next_at().saturating_sub(now()));
+            // A pause between two pieces may be over sooner.
+            let pause = self.copies_at().checked_duration_since(Instant::now());
+            std::thread::sleep(wait.clamp(pause.map_or(NAP, |pause| pause.min(NAP)), LOOK_UP));
+            return Ok(());
+        };
+        let answer = match session.receive_value()? {
+            Value::Bulk(bytes) => Some(self.examine(ask.as_ref(), bytes)?),
+            Value::Int(marker) => {
+                self.markers = [self.markers[1], marker.unsigned_abs()];
+                self.marked_at = Instant::now();
+                Some(marker.to_string().into_bytes())
+            }
+            Value::Error(error) if error.starts_with("NOPERM") || error.starts_with("NOAUTH") => {
+                return Err(error);
+            }
+            Value::Error(error) => {
+                self.note_trouble(&error)?;
+                None
+            }
+            _ => None,
+        };
+        self.asked.pop_front();
+        let Some(ask) = ask else { return Ok(()) };
+        let mut records = Vec::new();
+        self.archiver.on_answer(now(), &ask, answer.as_deref(), &mut records);
+        if let (Some(Record::Table { .. }), Some(answer)) = (records.first(), &answer) {
+            self.pace.on_piece(asked_at, answer.len(), self.archiver.progress().is_busy);
+        }
+        if !records.is_empty() {
+            self.keep(records);
+        }
+        Ok(())
+    }
+
+    /// Looks at an answer before the archiver gets it.
+    fn examine(&self, ask: Option<&Ask>, answer: Vec<u8>) -> Result<Vec<u8>, String> {
+        match ask {
+            Some(Ask::Log { shard, .. }) => return Ok(self.replicas.on_log(*shard, answer)),
+            Some(Ask::About) => match About::decode(&answer) {
+                Some(about) if about.cluster != self.inherited.cluster() => {
+                    return Err("the node belongs to another cluster now".into());
+                }
+                Some(about) => self.replicas.on_about(&about),
+                None => {}
+            },
+            _ => {}
+        }
+        Ok(answer)
+    }
+
+    fn keep(&mut self, mut records: Vec<Record>) {
+        self.writer.update(|state| state.marker = self.markers[0]);
+        records.iter_mut().for_each(|record| self.replicas.add_generations(record));
+        records.iter().for_each(|record| self.collector.note(record));
+        if let Some(cut) = records.iter().find_map(Record::cut) {
+            self.trouble = None;
+            if let Caller::Command(at) = self.plan.caller {
+                let say = |text: &str| self.plan.say(text);
+                self.keeping.keep(self.collector.collect(at, cut, !self.plan.follows, say));
+            }
+        }
+        self.keeping.keep(records);
+    }
+
+    /// When the next piece of a table may be asked for.
+    fn copies_at(&self) -> Instant {
+        let pieces = self.asked.iter().filter(|(ask, _)| matches!(ask, Some(Ask::Table { .. })));
+        self.pace.next_at(pieces.count())
+    }
+
+    /// A node has answered with an error. Most pass, as while a shard gets another leader.
+    fn note_trouble(&mut self, error: &str) -> Result<(), String> {
+        let now = Instant::now();
+        self.last_error = Some(error.to_owned());
+        let (since, told) = *self.trouble.get_or_insert((now, now));
+        if now.duration_since(since) > TROUBLE_MAX && !self.plan.follows {
+            self.fatal = Some(error.to_owned());
+            return Err(error.to_owned());
+        }
+        if now.duration_since(told) > TROUBLE {
+            self.trouble = Some((since, now));
+            self.plan.say(&format!("there is no backup of this moment: {error}"));
+        }
+        Ok(())
+    }
+
+    /// What became of what was to be kept; the time of the last cut that can be restored.
+    fn hear_keepers(&mut self) -> Result<Option<Millis>, String> {
+        for kept in self.keeping.news() {
+            match kept {
+                Kept::Cut(_) if matches!(self.plan.caller, Caller::Node(_)) => {}
+                Kept::Cut(cut) => self.archiver.has_kept(cut),
+                Kept::TableBegun(shard) => self.collector.begin_again(shard),
+                Kept::TableLost(shard, why) => {
+                    self.archiver.copy_again(shard, now() + COPY_AGAIN_MS);
+                    if self.lost.is_none_or(|told| told.elapsed() > SAY_LOST) {
+                        self.lost = Some(Instant::now());
+                        self.plan.say(&format!("shard {shard} is copied again: {why}"));
+                    }
+                    self.last_error = Some(why);
+                }
+                Kept::Delayed(why) => {
+                    self.plan.say(&format!("the storage does not take the log: {why}"));
+                    self.last_error = Some(why);
+                }
+                Kept::Failed(why) => return Err(why),
+            }
+        }
+        let gaps = self.archiver.progress().gaps;
+        let (told, at) = self.gaps;
+        if gaps > told && at.is_none_or(|at| at.elapsed() > SAY_GAPS) {
+            self.gaps = (gaps, Some(Instant::now()));
+            let shards = count((gaps - told) as usize, "shard");
+            self.plan.say(&format!(
+                "copying {shards} again, as the log has moved on or another replica answers; points in \
+                 time until then cannot be restored"
+            ));
+        }
+        Ok(self.writer.last_cut())
+    }
+
+    /// Ends `follow`. Fails unless everything up to the time `asked` is stored.
+    fn stop(&mut self, asked: Millis) -> Result<Millis, Ended> {
+        self.keeping.finish();
+        let state = match self.hear_keepers()? {
+            Some(cut) if cut >= asked => {
+                self.check_at_stop().map_err(|error| error.to_string())?;
+                return Ok(cut);
+            }
+            Some(cut) => format!("with the last {} not backed up", age(asked - cut)),
+            None => "before there was anything to restore".into(),
+        };
+        let why = match &self.last_error {
+            Some(error) => format!("the last error was: {error}"),
+            None => "the nodes or the storage did not finish in time".into(),
+        };
+        Err(format!("stopped {state}; {why}").into())
+    }
+
+    fn check_at_stop(&mut self) -> Result<(), RepositoryError> {
+        // Maintenance may be deleting objects. Damage that it has found is found again below.
+        drop(self.maintenance.take().map(JoinHandle::join));
+        let series = self.writer.listing()?;
+        self.deep_checks.check_if_due(self.repository, &series)?;
+        self.repository.check(&series, Depth::Names)
+    }
+
+    /// Ends `create`, whose cut is stored.
+    fn end(&mut self, cut: Millis) -> Result<Millis, Ended> {
+        // The answers to its last questions do not matter.
+        self.session = None;
+        let Caller::Command(at) = self.plan.caller else { return Ok(cut) };
+        self.keeping.finish();
+        let series = self.writer.listing()?;
+        self.repository.check(&series, Depth::Reused(&self.inherited))?;
+        if let Ok(mut session) = Session::open(at, PATIENCE) {
+            tell_nodes(&mut session, cut, 0);
+        }
+        let maintained = maintain(self.repository, &series, Depth::Names, self.plan.keep_ms)
+            .map_err(|error| format!("the backup is complete, but --keep failed: {error}"))?;
+        maintained.deleted.iter().for_each(|text| self.plan.say(text));
+        Ok(cut)
+    }
+
+    fn lose(&mut self, why: &str) {
+        self.session = None;
+        let now = now();
+        let mut records = Vec::new();
+        for ask in self.asked.drain(..).filter_map(|(ask, _)| ask) {
+            self.archiver.on_answer(now, &ask, None, &mut records);
+        }
+        self.away_since = Some(Instant::now());
+        self.plan.say(&format!("{why}; another node is asked"));
+    }
+
+    /// Every connection is checked: the nodes may have been replaced or rolled back since the last.
+    fn reconnect(&mut self) -> Result<bool, Ended> {
+        let marker = self.writer.update(|state| state.marker);
+        // Cuts must ascend even if the clock was set back.
+        let time = now().max(marker + 1);
+        let why = match self.plan.caller.find(self.inherited.cluster(), marker) {
+            Ok(Found::Same(mut session)) => match send_marker(&mut session, time) {
+                Ok(marker) => {
+                    (self.session, self.away_since) = (Some(session), None);
+                    (self.markers, self.marked_at) = ([marker; 2], Instant::now());
+                    return Ok(true);
+                }
+                Err(why) => why,
+            },
+            Ok(Found::OtherCluster(other)) => return Err(Ended::OtherCluster(other)),
+            Ok(Found::OtherHistory) => {
+                return Err(Ended::Unusable(format!(
+                    "the nodes have no record of where {} ends, as after a rollback of their data",
+                    self.writer.series()
+                )));
+            }
+            Err(why) => why,
+        };
+        if self.away_since.is_some_and(|since| since.elapsed() > AWAY_MAX) {
+            if !self.plan.follows {
+                return Err(why.into());
+            }
+            self.away_since = Some(Instant::now());
+            self.plan.say(&why);
+        } else if self.last_error.is_none() {
+            self.plan.say(&why);
+        }
+        self.last_error = Some(why);
+        Ok(false)
+    }
+
+    /// Starts maintenance in the background when it is due, and takes its result.
+    fn tick_maintenance(&mut self) -> Result<(), Ended> {
+        if let Some(thread) = self.maintenance.take_if(|thread| thread.is_finished()) {
+            self.on_maintained(thread.join().expect("maintenance does not panic"))?;
+        }
+        let keep_ms = self.plan.keep_ms;
+        let every_ms = keep_ms.unwrap_or(Millis::MAX).clamp(MAINTAIN_MS.0, MAINTAIN_MS.1);
+        let is_due = |last: Instant| last.elapsed() >= Duration::from_millis(every_ms);
+        if self.maintenance.is_none() && self.maintained_at.is_none_or(is_due) {
+            self.maintained_at = Some(Instant::now());
+            let deep_checks = self.deep_checks.clone();
+            let (repository, writer) = (self.repository.clone(), self.writer.clone());
+            let run = move || {
+                let series = writer.listing()?;
+                deep_checks.check_if_due(&repository, &series)?;
+                maintain(&repository, &series, Depth::Names, keep_ms)
+            };
+            self.maintenance = Some(std::thread::spawn(run));
+        }
+        Ok(())
+    }
+
+    fn on_maintained(
+        &mut self,
+        maintained: Result<Maintained, RepositoryError>,
+    ) -> Result<(), Ended> {
+        match maintained {
+            Ok(Maintained { deleted, stale }) => {
+                deleted.iter().for_each(|text| self.plan.say(text));
+                stale.into_iter().for_each(|shard| self.archiver.renew(shard, !self.plan.follows));
+            }
+            Err(error) if error.is_damage() => return Err(error.into()),
+            Err(error) => self.plan.say(&format!("cannot check or delete old backups: {error}")),
+        }
+        Ok(())
+    }
+
+    fn show(&mut self) {
+        let is_terminal = std::io::stderr().is_terminal();
+        let every = if is_terminal { SHOW } else { SHOW_IN_LOG };
+        if self.shown.is_some_and(|shown| shown.elapsed() < every) {
+            return;
+        }
+        let is_first = self.shown.replace(Instant::now()).is_none();
+        if is_first && !is_terminal {
+            return;
+        }
+        let line = progress_line(&self.archiver.progress(), self.begun.elapsed());
+        if is_terminal {
+            eprint!("\r\x1b[K{line}");
+            let _ = std::io::stderr().flush();
+        } else {
+            eprintln!("{line}");
+        }
+    }
+}
+
+fn progress_line(progress: &Progress, elapsed: Duration) -> String {
+    let Progress { copied, shards, bytes: read, bytes_left, cut, .. } = *progress;
+    let speed = (read as f64 / elapsed.as_secs_f64().max(0.001)) as u64;
+    let mut line = if copied < shards {
+        format!("copied {copied} of {}, {}", count(shards, "shard"), bytes(read))
+    } else {
+        format!("following {}, {}", count(shards, "shard"), bytes(read))
+    };
+    if copied < shards {
+        line += &format!(", {}/s", bytes(speed));
+    }
+    if let Some(left) = bytes_left.filter(|left| *left > 0 && speed > 0) {
+        line += &format!(", about {} left", age(left.saturating_mul(1_000) / speed));
+    }
+    if let Some(cut) = cut {
+        line += &format!(", last cut {} ago", age(now().saturating_sub(cut)));
+    }
+    line
+}
+
+pub(crate) fn now() -> Millis {
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    since.map_or(0, |since| since.as_millis() as u64)
+}

@@ -1,0 +1,29 @@
+//! The options that locate a repository and control how it is written.
+
+use clap::Args;
+use quorate_base::Millis;
+use quorate_client::args::{duration_flag, rate_flag};
+use std::path::PathBuf;
+
+/// Where the backup is.
+#[derive(Debug, Args)]
+pub struct Place {
+    /// A directory, or s3://BUCKET/PATH
+    #[arg(value_name = "URL")]
+    pub(crate) url: String,
+    /// The file with the key of an encrypted backup [default: the key in QUORATE_BACKUP_KEY]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) key_file: Option<PathBuf>,
+}
+
+/// How it is made.
+#[derive(Debug, Args)]
+pub struct How {
+    /// Read the tables no faster than so much a second, such as 100mb [default: 32mb while clients
+    /// are served, else no limit]
+    #[arg(long, value_name = "SIZE", value_parser = rate_flag)]
+    pub rate: Option<u64>,
+    /// Keep this period restorable, such as 7d, and delete this cluster's older backups
+    #[arg(long, value_name = "TIME", value_parser = duration_flag)]
+    pub keep: Option<Millis>,
+}

@@ -1,0 +1,126 @@
+//! Connections to the nodes, and the check that they still have the history that a series archived.
+
+use crate::archiving::now;
+use quorate_archive::{About, Ask, History};
+use quorate_base::Millis;
+use quorate_client::args::At;
+use quorate_client::connection::Session;
+use quorate_client::host::Host;
+use quorate_resp::{Value, write_request};
+use std::time::Duration;
+
+/// How long a node may take for an answer before another one is asked.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+
+/// For whom an archiver works.
+#[derive(Clone, Copy)]
+pub(crate) enum Caller<'a> {
+    /// A command, which names nodes.
+    Command(&'a At),
+    /// A node that wants the data for a moment. That is no backup to rely on, and nobody is told of it.
+    Node(&'a dyn Host),
+}
+
+impl Caller<'_> {
+    pub(crate) fn session(self) -> Result<Session, String> {
+        match self {
+            Self::Command(at) => Session::open(at, PATIENCE),
+            Self::Node(host) => Session::over(host.connect()?, PATIENCE),
+        }
+    }
+
+    /// Connects to a node of `cluster`, if possible to one that knows `marker`.
+    pub(crate) fn find(self, cluster: u64, marker: Millis) -> Result<Found, String> {
+        let examine = |mut session| {
+            Ok(match about(&mut session)?.cluster {
+                other if other != cluster => Found::OtherCluster(other),
+                _ if knows(&mut session, marker)? => Found::Same(session),
+                _ => Found::OtherHistory,
+            })
+        };
+        let Self::Command(at) = self else { return examine(self.session()?) };
+        let (mut other_cluster, mut is_other_history, mut failures) = (None, false, Vec::new());
+        for address in &at.nodes {
+            match Session::connect(at, address, PATIENCE).and_then(examine) {
+                Ok(Found::OtherCluster(other)) => other_cluster = other_cluster.or(Some(other)),
+                Ok(Found::OtherHistory) => is_other_history = true,
+                Ok(same) => return Ok(same),
+                Err(why) => failures.push(format!("no answer from {address}: {why}")),
+            }
+        }
+        match other_cluster {
+            _ if is_other_history => Ok(Found::OtherHistory),
+            // One wiped node must not end the backup of a cluster whose other nodes are down.
+            Some(other) if failures.is_empty() => Ok(Found::OtherCluster(other)),
+            _ => Err(failures.join("; ")),
+        }
+    }
+}
+
+/// See [`Caller::find`].
+pub(crate) enum Found {
+    /// The series can continue with this node.
+    Same(Session),
+    /// The cluster may have been rolled back.
+    OtherHistory,
+    /// The addresses now belong to the cluster or standalone node with this id.
+    OtherCluster(u64),
+}
+
+/// Whether the node's data descends from what it was at a marker; 0 stands for an empty series.
+fn knows(session: &mut Session, marker: Millis) -> Result<bool, String> {
+    if marker == 0 {
+        return Ok(true);
+    }
+    match call(session, &["QUORATE", "ARCHIVE", "HISTORY"])? {
+        Value::Bulk(bytes) => Ok(History::decode(&bytes).is_some_and(|it| it.contains(marker))),
+        // Nodes of release 8da1496 know only the newest marker, and only until they all restart.
+        Value::Error(error) if error.starts_with("ERR QUORATE ARCHIVE has") => {
+            Ok(send_marker(session, 0)? > marker)
+        }
+        other => Err(unexpected(other)),
+    }
+}
+
+/// Makes a marker and returns it: `time`, unless the node has seen a later one.
+pub(crate) fn send_marker(session: &mut Session, time: Millis) -> Result<Millis, String> {
+    match call(session, &Ask::Moment { time, backed_up: 0 }.command(0))? {
+        Value::Int(marker) => Ok(marker.unsigned_abs()),
+        other => Err(unexpected(other)),
+    }
+}
+
+/// Reports to the nodes up to when there is a backup, and when one was verified; 0 says nothing.
+pub(crate) fn tell_nodes(session: &mut Session, backed_up: Millis, verified: Millis) {
+    let times = [now(), backed_up, verified].map(|time| time.to_string());
+    // They hear it next time.
+    let _ = call(session, &["QUORATE", "ARCHIVE", "MOMENT", &times[0], &times[1], &times[2]]);
+}
+
+/// What there is to archive.
+pub(crate) fn about(session: &mut Session) -> Result<About, String> {
+    match call(session, &Ask::About.command(0))? {
+        Value::Bulk(bytes) => {
+            About::decode(&bytes).ok_or_else(|| "the node's answer makes no sense".into())
+        }
+        Value::Error(error) if error.starts_with("ERR unknown subcommand") => {
+            Err("the node is of a release that has no backups: upgrade it first".into())
+        }
+        other => Err(unexpected(other)),
+    }
+}
+
+/// Sends a command and waits for its reply.
+pub fn call<A: AsRef<[u8]>>(session: &mut Session, command: &[A]) -> Result<Value, String> {
+    let mut request = Vec::new();
+    write_request(&mut request, command);
+    session.send(&request)?;
+    session.receive_value()
+}
+
+fn unexpected(reply: Value) -> String {
+    match reply {
+        Value::Error(error) => error.trim_start_matches("ERR ").to_owned(),
+        other => format!("the node's answer makes no sense: {other:?}"),
+    }
+}

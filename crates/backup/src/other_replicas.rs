@@ -1,0 +1,187 @@
+//! What other copies of eventual shards have than the one whose log is followed. Their nodes are asked
+//! directly, as they may be cut off from the rest.
+
+use crate::nodes::about;
+use quorate_archive::{Cut, Record, UnsharedAnswer};
+use quorate_base::ShardId;
+use quorate_base::ids::NodeId;
+use quorate_client::args::At;
+use quorate_client::connection::Session;
+use quorate_data::eventual::VersionVector;
+use quorate_node::cluster::replica_sets::Copies;
+use quorate_node::cluster::{ClusterMap, Member};
+use quorate_resp::{Value, write_request};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// How long a node may take for an answer.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// How long a node is left alone that did not answer.
+const REST: Duration = Duration::from_secs(10);
+
+/// Batches that are taken of one node for one cut.
+/// At the bound: the next cut has more. A backup that ends with this one takes all.
+const CUT_BYTES_MAX: usize = 32 << 20;
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct Collector {
+    /// What the backup has of each shard.
+    kept: BTreeMap<ShardId, VersionVector>,
+    nodes: BTreeMap<String, Node>,
+}
+
+#[derive(Default)]
+struct Node {
+    session: Option<Session>,
+    /// When it last did not answer, if it has not since.
+    failed: Option<Instant>,
+}
+
+impl Collector {
+    /// The backup has this from now on.
+    pub(crate) fn note(&mut self, record: &Record) {
+        match record {
+            Record::Log { shard, entries } => {
+                let kept = self.kept.entry(*shard).or_default();
+                entries.iter().for_each(|entry| kept.add_entry(&entry.payload));
+            }
+            Record::Unshared { shard, batches, .. } => {
+                let kept = self.kept.entry(*shard).or_default();
+                batches.iter().for_each(|batch| kept.add_entry(batch));
+            }
+            Record::Table { .. } | Record::Cut(_) => {}
+        }
+    }
+
+    /// A new copy of a shard's table has begun: who restores that reads nothing from before.
+    pub(crate) fn begin_again(&mut self, shard: ShardId) {
+        self.kept.remove(&shard);
+    }
+
+    /// The nodes that did not answer for the last cut.
+    pub(crate) fn unreached(&self) -> Vec<String> {
+        self.nodes
+            .iter()
+            .filter(|(_, node)| node.failed.is_some())
+            .map(|(name, _)| name.clone())
+            .collect()
+    }
+
+    /// What belongs in front of a cut, which may be the last one. `say` is told of nodes that do not answer.
+    pub(crate) fn collect(
+        &mut self,
+        at: &At,
+        cut: &Cut,
+        is_last: bool,
+        say: impl Fn(&str),
+    ) -> Vec<Record> {
+        let Some(map) = ClusterMap::decode(&cut.about.map) else { return Vec::new() };
+        let bytes_max = if is_last { usize::MAX } else { CUT_BYTES_MAX };
+        if is_last {
+            self.kept.clear();
+        }
+        let mut nodes = std::mem::take(&mut self.nodes);
+        let answers: Vec<_> = std::thread::scope(|scope| {
+            let mut threads = Vec::new();
+            for (id, member) in &map.nodes {
+                let has_copy = |shard: &&ShardId| is_one_of_several(&map.copies[*shard], *id);
+                let kept =
+                    |shard: &ShardId| (*shard, self.kept.get(shard).cloned().unwrap_or_default());
+                let shards: Vec<_> = map.copies.keys().filter(has_copy).map(kept).collect();
+                if !shards.is_empty() {
+                    let mut node = nodes.remove(&member.name).unwrap_or_default();
+                    let ask = move || (node.ask(at, member, shards, bytes_max), node);
+                    threads.push((&member.name, scope.spawn(ask)));
+                }
+            }
+            let join = |(name, thread): (_, std::thread::ScopedJoinHandle<'_, _>)| {
+                (name, thread.join().expect("asking a node does not panic"))
+            };
+            threads.into_iter().map(join).collect()
+        });
+        let mut records = Vec::new();
+        for (name, (answer, mut node)) in answers {
+            match answer {
+                Ok(more) => records.extend(more),
+                Err(why) if node.failed.replace(Instant::now()).is_none() => say(&format!(
+                    "node {name} does not answer, and what only it has of eventual spaces is not in the \
+                     backup: {why}"
+                )),
+                Err(_) => {}
+            }
+            self.nodes.insert(name.clone(), node);
+        }
+        records.iter().for_each(|record| self.note(record));
+        records
+    }
+}
+
+/// The nodes that a [`Collector`] could not ask now.
+pub(crate) fn unreachable_nodes(at: &At) -> Result<Vec<String>, String> {
+    let cluster = about(&mut Session::open(at, PATIENCE)?)?;
+    let Some(map) = ClusterMap::decode(&cluster.map) else { return Ok(Vec::new()) };
+    let answers = |member: &Member| {
+        Session::connect(at, &member.client_address, PATIENCE).is_ok_and(|mut session| {
+            session.send(b"PING\r\n").and_then(|()| session.receive_value()).is_ok()
+        })
+    };
+    let is_asked = |id| map.copies.values().any(|copies| is_one_of_several(copies, id));
+    let silent = map.nodes.iter().filter(|(id, member)| is_asked(**id) && !answers(member));
+    Ok(silent.map(|(_, member)| member.name.clone()).collect())
+}
+
+fn is_one_of_several(copies: &Copies, node: NodeId) -> bool {
+    copies.all.len() > 1 && copies.at(node).is_some()
+}
+
+impl Node {
+    /// What it has of these shards beyond their contexts.
+    fn ask(
+        &mut self,
+        at: &At,
+        member: &Member,
+        mut shards: Vec<(ShardId, VersionVector)>,
+        bytes_max: usize,
+    ) -> Result<Vec<Record>, String> {
+        if self.failed.is_some_and(|failed| failed.elapsed() < REST) {
+            return Ok(Vec::new());
+        }
+        let mut session = match self.session.take() {
+            Some(session) => session,
+            None => Session::connect(at, &member.client_address, PATIENCE)?,
+        };
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        while !shards.is_empty() && bytes < bytes_max {
+            let mut questions = Vec::new();
+            for (shard, kept) in &shards {
+                let (shard, mut context) = (shard.to_string(), Vec::new());
+                kept.encode(&mut context);
+                let args: [&[u8]; 5] =
+                    [b"QUORATE", b"ARCHIVE", b"UNSHARED", shard.as_bytes(), &context];
+                write_request(&mut questions, &args);
+            }
+            session.send(&questions)?;
+            for (shard, mut kept) in std::mem::take(&mut shards) {
+                let answer = match session.receive_value()? {
+                    Value::Bulk(bytes) => UnsharedAnswer::decode(&bytes),
+                    Value::Error(error) => return Err(error),
+                    _ => None,
+                };
+                let UnsharedAnswer { copy, has_more, batches } =
+                    answer.ok_or("its answer makes no sense")?;
+                bytes += batches.iter().map(Vec::len).sum::<usize>();
+                if has_more {
+                    batches.iter().for_each(|batch| kept.add_entry(batch));
+                    shards.push((shard, kept));
+                }
+                if !batches.is_empty() {
+                    records.push(Record::Unshared { shard, copy, batches });
+                }
+            }
+        }
+        (self.session, self.failed) = (Some(session), None);
+        Ok(records)
+    }
+}

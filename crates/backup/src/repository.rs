@@ -1,0 +1,247 @@
+//! Where backups are kept: a directory or a bucket full of sealed objects.
+//!
+//! ```text
+//! URL/quorate-backup.json                              format, id, check of the key     repository/head.rs
+//! URL/<series>/                                        <UTC time>-<cluster>             repository/names.rs
+//!     table-<shard>-<copy>-<number>-<applied>-<log>[-end]
+//!     log-<number>[-<first cut>-<last cut>]
+//!     since-<time>-<log>
+//!     writer
+//!     state
+//! ```
+//!
+//! A *series* is what one archiver, or several after each other, kept of a cluster: copies of all
+//! shards, and the log behind them. Every object but `writer` and `state` has [`Record`]s or nothing, and is
+//! sealed (`repository/sealed.rs`): it cannot be cut short, damaged or exchanged unnoticed. It is there as a whole
+//! or not at all, and never changes. Names tell what can be restored, so that finding out takes a
+//! listing:
+//!
+//! - `table-…`: a piece of a copy of a shard's table. A copy is complete if the pieces from 0 to the
+//!   one with `-end` are there. It contains the shard's log up to `applied`, and the objects of the log
+//!   before number `log` have nothing behind that.
+//! - `log-…`: log entries of all shards, in the order in which they came, and cuts between them. Only
+//!   cuts that can be restored are kept: each of their shards has a complete copy and the log from there
+//!   to the cut without a gap. `repository/coverage.rs` decides that. The name has the times of the first and the
+//!   last one, in milliseconds since 1970.
+//! - `since-…`: cuts before that time cannot be restored any more, and log objects before that number
+//!   are not needed, since [`Repository::retire`] deletes what
+//!   only they needed. The highest one counts.
+//! - `writer`: who may write. An archiver that goes on with a series takes it over, and the one before
+//!   notices it before its next object. Whoever is done deletes it.
+//! - `state`: the archiver's heartbeat, and what the next one needs to continue (`repository/state.rs`).
+//!
+//! To restore a cut, take the tables of [`Repository::plan`], then go through its log objects in order and
+//! take each entry that is the next one of its shard, up to the cut's end. The others are older, come
+//! again, or are behind the cut.
+//!
+//! All calls wait for the storage, which retries for a while what may pass (`repository/storage.rs`). They belong on
+//! threads that may wait.
+
+mod check;
+mod coverage;
+pub(crate) mod generation;
+mod head;
+mod key;
+mod names;
+mod plan;
+mod retention;
+mod sealed;
+mod series;
+mod state;
+mod storage;
+#[cfg(test)]
+mod tests;
+mod verify;
+mod writer;
+
+pub(crate) use check::Depth;
+pub(crate) use key::Key;
+pub(crate) use plan::Plan;
+pub(crate) use series::Series;
+pub(crate) use state::{ArchiverState, Replica};
+pub(crate) use storage::StorageError;
+pub(crate) use writer::{TableCopy, Writer};
+
+use names::{Name, SeriesName};
+use quorate_archive::Record;
+use quorate_base::Millis;
+use quorate_base::codec::Reader;
+use sealed::{Damage, Seal};
+use series::Object;
+use std::sync::Arc;
+use storage::Storage;
+
+/// Why a backup cannot be read or written.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RepositoryError {
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error("there is no backup at {0}")]
+    Missing(String),
+    #[error("{0} is damaged: {1}")]
+    Head(String, String),
+    #[error("the backup at {0} has format {1}, which a later release wrote: use that one")]
+    Later(String, u64),
+    #[error("{0}")]
+    Key(String),
+    #[error("the backup at {0} is encrypted: give its key")]
+    KeyMissing(String),
+    #[error("the backup at {0} is encrypted with another key")]
+    KeyWrong(String),
+    #[error(
+        "a key was given, and the backup at {0} is not encrypted: leave out the key, or begin an \
+             encrypted backup at another place"
+    )]
+    KeyNeedless(String),
+    #[error("{0}: {1}")]
+    Damaged(String, Damage),
+    #[error("the copy {1} of shard {0} has lost some of its pieces")]
+    PiecesMissing(quorate_base::ShardId, u64),
+    #[error("{0} has lost its log object number {1}")]
+    LogMissing(String, u64),
+    #[error("{0} is incomplete: {1}")]
+    Incomplete(String, coverage::Gap),
+    #[error("another archiver goes on with {0}")]
+    TakenOver(String),
+    #[error("{0} is gone: was it deleted, or is a disk not mounted any more?")]
+    Gone(String),
+    #[error("{0} has nothing that can be restored yet")]
+    Unfinished(String),
+    #[error("{0} cannot restore that time: it begins at {since}", since = names::time_text(*.1))]
+    TooEarly(String, Millis),
+    #[error("{0} cannot be restored at that time: a shard of it, {1}, has no copy")]
+    CopyMissing(String, quorate_base::ShardId),
+}
+
+impl RepositoryError {
+    /// An object of the series is lost or damaged, so that only a full backup helps.
+    pub(crate) fn is_damage(&self) -> bool {
+        matches!(
+            self,
+            Self::Damaged(..) | Self::LogMissing(..) | Self::CopyMissing(..) | Self::Incomplete(..)
+        )
+    }
+
+    /// Retrying a write cannot help.
+    pub(crate) fn is_permanent(&self) -> bool {
+        matches!(self, Self::TakenOver(_) | Self::Gone(_) | Self::Storage(StorageError::Expired(_)))
+    }
+}
+
+type Result<T> = std::result::Result<T, RepositoryError>;
+
+/// A place with backups.
+#[derive(Clone)]
+pub(crate) struct Repository(Arc<Store>);
+
+/// What is shared with those that write to it.
+struct Store {
+    storage: Storage,
+    seal: Seal,
+}
+
+/// One object to read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Place {
+    path: String,
+    /// Its size.
+    pub(crate) bytes: u64,
+}
+
+impl Repository {
+    /// Opens the place at `url`, which has backups, to read or write them.
+    pub(crate) fn open(url: &str, key: Option<&Key>) -> Result<Self> {
+        Self::open_at(Storage::parse(url)?, key)
+    }
+
+    /// The same; a place without backups becomes one with them.
+    pub(crate) fn create(url: &str, key: Option<&Key>) -> Result<Self> {
+        Self::create_at(Storage::parse(url)?, key)
+    }
+
+    fn open_at(storage: Storage, key: Option<&Key>) -> Result<Self> {
+        let head = storage
+            .get(head::NAME)?
+            .ok_or_else(|| RepositoryError::Missing(storage.to_string()))?;
+        let seal = head::open(&storage.to_string(), &head, key)?;
+        Ok(Self(Arc::new(Store { storage, seal })))
+    }
+
+    fn create_at(storage: Storage, key: Option<&Key>) -> Result<Self> {
+        if storage.get(head::NAME)?.is_none() {
+            storage.put_if_absent(head::NAME, &head::new(key))?;
+        }
+        Self::open_at(storage, key)
+    }
+
+    /// All series, the oldest first. Reads only names.
+    pub(crate) fn series(&self) -> Result<Vec<Series>> {
+        self.series_where(|_| true)
+    }
+
+    /// The series of one cluster or standalone node, the oldest first.
+    pub(crate) fn series_of(&self, cluster: u64) -> Result<Vec<Series>> {
+        self.series_where(|name| name.cluster == cluster)
+    }
+
+    fn series_where(&self, is_wanted: impl Fn(&SeriesName) -> bool) -> Result<Vec<Series>> {
+        let folders = self.0.storage.folders()?;
+        let mut names: Vec<_> = folders.iter().filter_map(|name| SeriesName::parse(name)).collect();
+        names.sort_unstable();
+        names.into_iter().filter(is_wanted).map(|name| self.0.series(name)).collect()
+    }
+
+    /// Begins a series of a cluster, or of a node that stands alone.
+    pub(crate) fn begin(&self, cluster: u64, now: Millis) -> Result<Writer> {
+        let taken = self.0.storage.folders()?;
+        let mut name = SeriesName::new(now, cluster);
+        while taken.contains(&name.to_string()) {
+            name = name.next();
+        }
+        Writer::take(Arc::clone(&self.0), name)
+    }
+
+    /// Goes on with a series, whose archiver so far has to stop. [`Writer::positions`] tells where.
+    pub(crate) fn resume(&self, series: &Series) -> Result<Writer> {
+        Writer::take(Arc::clone(&self.0), series.name)
+    }
+
+    /// What to read to restore the last cut that is not after `time`, or the last one of all.
+    pub(crate) fn plan(&self, series: &Series, time: Option<Millis>) -> Result<Plan> {
+        plan::plan(&self.0, series, time)
+    }
+
+    /// The records of an object, in their order.
+    pub(crate) fn records(&self, place: &Place) -> Result<Vec<Record>> {
+        self.0.records(&place.path)
+    }
+}
+
+impl Store {
+    fn series(&self, name: SeriesName) -> Result<Series> {
+        let found = self.storage.list(&name.to_string())?;
+        let mut objects: Vec<_> = found
+            .into_iter()
+            .filter_map(|(name, bytes)| Some(Object { name: Name::parse(&name)?, bytes }))
+            .collect();
+        objects.sort_unstable();
+        Ok(Series { name, objects })
+    }
+
+    fn records(&self, path: &str) -> Result<Vec<Record>> {
+        let damaged = |damage| RepositoryError::Damaged(path.to_owned(), damage);
+        let bytes = self.storage.get(path)?.ok_or_else(|| damaged(Damage::Gone))?;
+        let plain = self.seal.open(path, &bytes).map_err(damaged)?;
+        let (mut reader, mut records) = (Reader::new(&plain), Vec::new());
+        while !reader.is_empty() {
+            records.push(Record::decode(&mut reader).ok_or_else(|| damaged(Damage::Strange))?);
+        }
+        Ok(records)
+    }
+
+    fn put(&self, path: &str, records: &[&Record]) -> Result<()> {
+        let mut plain = Vec::new();
+        records.iter().for_each(|record| record.encode(&mut plain));
+        Ok(self.storage.put(path, &self.seal.seal(path, &plain))?)
+    }
+}

@@ -1,0 +1,102 @@
+//! The user's key of an encrypted backup: 32 bytes, written as 64 hexadecimal digits.
+
+use super::RepositoryError;
+use ring::hmac;
+use std::path::Path;
+
+/// It has the key, for whoever does not name a file.
+const VARIABLE: &str = "QUORATE_BACKUP_KEY";
+
+/// Never printed and never stored.
+pub struct Key([u8; 32]);
+
+impl Key {
+    /// From a file, or else from `QUORATE_BACKUP_KEY`; none if neither is given.
+    pub(crate) fn find(file: Option<&Path>) -> Result<Option<Self>, RepositoryError> {
+        if let Some(path) = file {
+            let shown = path.display().to_string();
+            // Whatever is no text is no key either.
+            let text = std::fs::read(path).map_err(|error| {
+                RepositoryError::Key(format!("{shown} cannot be read: {error}"))
+            })?;
+            return Self::parse(&String::from_utf8_lossy(&text), &shown).map(Some);
+        }
+        let text = quorate_client::environment::variable(VARIABLE);
+        if text.is_none() && std::env::var_os(VARIABLE).is_some() {
+            eprintln!("quorate: {VARIABLE} is empty, so no key is used");
+        }
+        text.map(|text| Self::parse(&text, VARIABLE)).transpose()
+    }
+
+    /// `place` is where `text` comes from.
+    pub(crate) fn parse(text: &str, place: &str) -> Result<Self, RepositoryError> {
+        // Editors begin files with a mark and end lines in their own way.
+        let digits = text.trim_start_matches('\u{feff}').trim();
+        let key = unhex(digits).and_then(|bytes| bytes.try_into().ok());
+        key.map(Self).ok_or_else(|| {
+            let is_hex = digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+            let found = match digits.chars().count() {
+                0 => "nothing".to_owned(),
+                count if is_hex => format!("{count}"),
+                _ => "other characters".to_owned(),
+            };
+            RepositoryError::Key(format!(
+                "{place} is no key: that would be 64 hexadecimal digits, as `openssl rand -hex 32` \
+                 prints, and it has {found}"
+            ))
+        })
+    }
+
+    /// 32 bytes for one purpose in one backup, which do not tell the key.
+    pub(super) fn derive(&self, purpose: &str, id: &str) -> [u8; 32] {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &self.0);
+        let tag = hmac::sign(&key, format!("quorate backup {id} {purpose}").as_bytes());
+        tag.as_ref().try_into().expect("SHA-256 has 32 bytes")
+    }
+}
+
+pub(super) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn unhex(text: &str) -> Option<Vec<u8>> {
+    let digit = |byte: &u8| char::from(*byte).to_digit(16).map(|digit| digit as u8);
+    let byte = |pair: &[u8]| Some(digit(&pair[0])? << 4 | digit(pair.get(1)?)?);
+    text.as_bytes().chunks(2).map(byte).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_come_from_files_of_any_editor() {
+        let digits = "0123456789abcdefABCDEF".repeat(3)[..64].to_owned();
+        let expected = Key::parse(&digits, "x").map(|key| key.0).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("key");
+        for text in [format!("{digits}\n"), format!("\u{feff}{digits}\r\n"), format!(" {digits} ")]
+        {
+            std::fs::write(&path, text).unwrap();
+            assert_eq!(Key::find(Some(&path)).unwrap().unwrap().0, expected);
+        }
+        let none = Key::find(Some(&dir.path().join("none"))).map(|_| ()).unwrap_err().to_string();
+        assert!(none.contains("none cannot be read: No such file"), "{none}");
+    }
+
+    #[test]
+    fn what_is_no_key_is_refused_without_being_shown() {
+        for (text, found) in [
+            ("", "nothing"),
+            ("\r\n", "nothing"),
+            ("abcd", "it has 4"),
+            (&"a".repeat(63), "it has 63"),
+            (&"a".repeat(66), "it has 66"),
+            ("correct horse battery staple", "other characters"),
+            (&"é".repeat(32), "other characters"),
+        ] {
+            let error = Key::parse(text, "the file").map(|_| ()).unwrap_err().to_string();
+            assert!(error.starts_with("the file is no key") && error.ends_with(found), "{error}");
+        }
+    }
+}

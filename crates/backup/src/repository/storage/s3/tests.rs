@@ -1,0 +1,370 @@
+//! Against a storage in this process that has bad days, and against SeaweedFS if it is installed.
+
+use super::super::Storage;
+use super::*;
+use crate::repository::tests::check_every_moment;
+use std::collections::BTreeMap;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+
+/// What becomes of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fate {
+    Fine,
+    /// The answer comes in small parts.
+    Slow,
+    /// It is done, and the connection is cut in the middle of the answer.
+    Cut,
+    /// Nothing is done, and there is never an answer.
+    Silent,
+    Busy,
+    Refused(u16, &'static str),
+}
+
+/// A storage with a bucket called "shop".
+struct Mock {
+    address: SocketAddr,
+    objects: Arc<Mutex<BTreeMap<String, Vec<u8>>>>,
+}
+
+impl Mock {
+    /// `fate` is asked with the number of each request, from 1.
+    fn start(fate: fn(u64) -> Fate) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let objects = Arc::<Mutex<BTreeMap<String, Vec<u8>>>>::default();
+        let (stored, count) = (Arc::clone(&objects), Arc::new(Mutex::new(0)));
+        // It ends with the tests.
+        std::thread::spawn(move || {
+            for stream in listener.incoming() {
+                let (stored, count) = (Arc::clone(&stored), Arc::clone(&count));
+                std::thread::spawn(move || {
+                    let next = || {
+                        let mut count = count.lock().unwrap();
+                        *count += 1;
+                        fate(*count)
+                    };
+                    // Whoever hangs up is heard no more.
+                    let _ = answer_all(stream.unwrap(), &stored, &next);
+                });
+            }
+        });
+        Self { address, objects }
+    }
+
+    fn storage(&self, url: &str) -> Storage {
+        storage(url, &format!("http://{}", self.address))
+    }
+}
+
+fn storage(url: &str, endpoint: &str) -> Storage {
+    let variable = |name: &str| match name {
+        "AWS_ENDPOINT_URL" => Some(endpoint.to_owned()),
+        "AWS_ACCESS_KEY_ID" => Some("key".to_owned()),
+        "AWS_SECRET_ACCESS_KEY" => Some("secret\r\n".to_owned()),
+        _ => None,
+    };
+    Storage::parse_with(url, &variable).unwrap()
+}
+
+fn answer_all(
+    stream: TcpStream,
+    stored: &Mutex<BTreeMap<String, Vec<u8>>>,
+    next: &dyn Fn() -> Fate,
+) -> std::io::Result<()> {
+    let mut reader = BufReader::new(stream);
+    loop {
+        let (mut head, mut body_bytes, mut sum) = (String::new(), 0, String::new());
+        let mut line = String::new();
+        while reader.read_line(&mut line)? > 2 {
+            let (name, value) = line.split_once(':').unwrap_or((&line, ""));
+            match &name.to_ascii_lowercase()[..] {
+                "content-length" => body_bytes = value.trim().parse().unwrap(),
+                "x-amz-content-sha256" => value.trim().clone_into(&mut sum),
+                _ if head.is_empty() => head.clone_from(&line),
+                _ => {}
+            }
+            line.clear();
+        }
+        if head.is_empty() {
+            return Ok(());
+        }
+        let mut body = vec![0; body_bytes];
+        reader.read_exact(&mut body)?;
+        let digest = ring::digest::digest(&ring::digest::SHA256, &body);
+        assert_eq!(sum, crate::repository::key::hex(digest.as_ref()));
+        let fate = next();
+        let (status, text) = match fate {
+            Fate::Silent => {
+                // Until the other end has had enough.
+                let _ = reader.read(&mut [0]);
+                return Ok(());
+            }
+            Fate::Busy => (503, refusal("SlowDown")),
+            Fate::Refused(status, code) => (status, refusal(code)),
+            _ => answer(&head, body, &mut stored.lock().unwrap()),
+        };
+        let stream = reader.get_mut();
+        write!(stream, "HTTP/1.1 {status} X\r\nContent-Length: {}\r\n\r\n", text.len())?;
+        match fate {
+            Fate::Cut => {
+                stream.write_all(&text[..text.len() / 2])?;
+                return Ok(());
+            }
+            Fate::Slow => {
+                for part in text.chunks(text.len() / 4 + 1) {
+                    std::thread::sleep(Duration::from_millis(5));
+                    stream.write_all(part)?;
+                }
+            }
+            _ => stream.write_all(&text)?,
+        }
+    }
+}
+
+fn refusal(code: &str) -> Vec<u8> {
+    format!("<Error><Code>{code}</Code><Message>no</Message></Error>").into_bytes()
+}
+
+fn answer(head: &str, body: Vec<u8>, stored: &mut BTreeMap<String, Vec<u8>>) -> (u16, Vec<u8>) {
+    let mut parts = head.split(' ');
+    let (method, url) = (parts.next().unwrap(), parts.next().unwrap());
+    let (path, query) = url.split_once('?').unwrap_or((url, ""));
+    let Some(name) = path.strip_prefix("/shop") else {
+        return (404, refusal("NoSuchBucket"));
+    };
+    let name = name.trim_start_matches('/').to_owned();
+    match method {
+        "PUT" => {
+            stored.insert(name, body);
+            (200, Vec::new())
+        }
+        "DELETE" => {
+            stored.remove(&name);
+            (204, Vec::new())
+        }
+        "GET" if name.is_empty() => (200, list(query, stored).into_bytes()),
+        "GET" => stored
+            .get(&name)
+            .map_or_else(|| (404, refusal("NoSuchKey")), |body| (200, body.clone())),
+        _ => (501, refusal("NotImplemented")),
+    }
+}
+
+/// Pages of three.
+fn list(query: &str, stored: &BTreeMap<String, Vec<u8>>) -> String {
+    let value = |name: &str| {
+        let mut parts = query.split('&').filter_map(|part| part.split_once('='));
+        let value = parts.find(|(found, _)| *found == name).map(|(_, value)| value);
+        super::super::unescape(value.unwrap_or_default()).unwrap()
+    };
+    let (prefix, after) = (value("prefix"), value("continuation-token"));
+    let is_deep = value("delimiter").is_empty();
+    let mut found: Vec<_> = stored
+        .iter()
+        .filter_map(|(name, body)| {
+            let rest = name.strip_prefix(&prefix)?;
+            match rest.split_once('/').filter(|_| !is_deep) {
+                Some((folder, _)) => Some((format!("{prefix}{folder}/"), None)),
+                None => Some((name.clone(), Some(body.len()))),
+            }
+        })
+        .filter(|(name, _)| *name > after)
+        .collect();
+    found.dedup();
+    let (page, is_last) = (&found[..found.len().min(3)], found.len() <= 3);
+    let mut text = format!("<ListBucketResult><IsTruncated>{}</IsTruncated>", !is_last);
+    for (name, bytes) in page {
+        text += &match bytes {
+            Some(bytes) => {
+                format!("<Contents><Key>{name}</Key><Size>{bytes}</Size></Contents>")
+            }
+            None => format!("<CommonPrefixes><Prefix>{name}</Prefix></CommonPrefixes>"),
+        };
+    }
+    if let Some((last, _)) = page.last().filter(|_| !is_last) {
+        text += &format!("<NextContinuationToken>{last}</NextContinuationToken>");
+    }
+    text + "</ListBucketResult>"
+}
+
+#[test]
+#[ignore = "long"]
+fn every_moment_comes_back_from_a_bucket_with_bad_days() {
+    let mock = Mock::start(|request| match request % 10 {
+        _ if request <= 5 => Fate::Busy,
+        _ if request == 37 => Fate::Silent,
+        0 => Fate::Busy,
+        3 => Fate::Cut,
+        5 => Fate::Slow,
+        _ => Fate::Fine,
+    });
+    check_every_moment(&|| mock.storage("s3://shop/backups/one"));
+    let objects = mock.objects.lock().unwrap();
+    assert!(objects.keys().all(|name| name.starts_with("backups/one/")), "{:?}", objects.keys());
+}
+
+#[test]
+#[ignore = "long"]
+fn a_bucket_may_have_nothing_but_backups() {
+    let mock = Mock::start(|_| Fate::Fine);
+    check_every_moment(&|| mock.storage("s3://shop"));
+    let storage = mock.storage("s3://shop/");
+    let folders = storage.folders().unwrap();
+    let objects = storage.list(&folders[0]).unwrap();
+    assert!(objects.len() > 3 && folders.len() == 1, "it takes several pages");
+    let paths: Vec<_> = objects.iter().map(|(name, _)| format!("{}/{name}", folders[0])).collect();
+    storage.delete(&paths).unwrap();
+    storage.delete(&paths).unwrap();
+    assert!(storage.folders().unwrap().is_empty());
+}
+
+#[test]
+fn errors_name_the_cause() {
+    let said = |fate: fn(u64) -> Fate, url: &str| {
+        Mock::start(fate).storage(url).put("log", b"1").unwrap_err().to_string()
+    };
+    for (said, expected) in [
+        (
+            said(|_| Fate::Fine, "s3://shoe/a"),
+            "s3://shoe/a/log cannot be written: there is no bucket shoe",
+        ),
+        (
+            said(|_| Fate::Refused(403, "AccessDenied"), "s3://shop"),
+            "s3://shop/log cannot be written: access denied: the access key may not do \
+             that (no)",
+        ),
+        (
+            said(|_| Fate::Busy, "s3://shop"),
+            "s3://shop/log cannot be written: 503 Service Unavailable SlowDown: no",
+        ),
+    ] {
+        assert_eq!(said, expected);
+    }
+    let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let error =
+        storage("s3://shop", &format!("http://{closed}")).get("log").unwrap_err().to_string();
+    assert!(error.contains("cannot be read") && error.contains("refused"), "{error}");
+}
+
+#[test]
+fn settings_are_checked_before_anything_is_sent() {
+    let wrong = |url: &str, set: &[(&str, &str)]| {
+        let find = |name: &str| set.iter().find(|(set, _)| *set == name);
+        let variable = |name: &str| Some(find(name)?.1.to_owned());
+        Storage::parse_with(url, &variable).map(|_| ()).unwrap_err().to_string()
+    };
+    let id = ("AWS_ACCESS_KEY_ID", "key");
+    for (said, expected) in [
+        (wrong("s3://", &[]), "a bucket is named as in s3://bucket/prefix"),
+        (wrong("s3://a b/c", &[]), "a bucket is named as in s3://bucket/prefix"),
+        (wrong("s3://shop", &[]), "AWS_ACCESS_KEY_ID is not set"),
+        (wrong("s3://shop", &[id]), "AWS_SECRET_ACCESS_KEY is not set"),
+        (wrong("s3://shop", &[id, ("AWS_SECRET_ACCESS_KEY", " ")]), "SECRET_ACCESS_KEY is not set"),
+        (wrong("s3://shop", &[("AWS_ENDPOINT_URL", "localhost:9000")]), "has to begin with http"),
+    ] {
+        assert!(said.contains(expected), "{said}");
+    }
+}
+
+#[test]
+fn buckets_have_their_usual_addresses() {
+    let address = |url: &str, region: &'static str, endpoint: &'static str| {
+        let variable = |name: &str| match name {
+            "AWS_REGION" => Some(region.to_owned()),
+            "AWS_ENDPOINT_URL_S3" => Some(endpoint.to_owned()),
+            "AWS_S3_ADDRESSING_STYLE" => url.contains("virtual").then(|| "virtual".to_owned()),
+            _ => Some("x".to_owned()),
+        };
+        let Ok(Storage::Bucket(bucket)) = Storage::parse_with(url, &variable) else { panic!() };
+        format!("{}{}{}", bucket.origin, bucket.root, bucket.prefix)
+    };
+    for (url, region, endpoint, expected) in [
+        ("s3://shop/a/", "", "https://s3.example:443/", "https://s3.example/shop/a/"),
+        ("s3://shop/virtual", "", "https://s3.example", "https://shop.s3.example/virtual/"),
+        ("s3://shop", "", "http://localhost:9000/x", "http://localhost:9000/x/shop/"),
+    ] {
+        assert_eq!(address(url, region, endpoint), expected);
+    }
+    assert_eq!(amazon("s3", "cn-north-1"), "https://s3.cn-north-1.amazonaws.com.cn");
+}
+
+/// SeaweedFS with a bucket called "shop". It checks signatures.
+struct Seaweed {
+    server: Child,
+    endpoint: String,
+    ports: Vec<u16>,
+    _dir: tempfile::TempDir,
+}
+
+impl Seaweed {
+    /// `None` if another process has taken one of its ports.
+    fn start() -> Option<Self> {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = dir.path().join("s3.json");
+        let text = r#"{"identities": [{"name": "test", "actions": ["Admin"],
+                       "credentials": [{"accessKey": "key", "secretKey": "secret"}]}]}"#;
+        std::fs::write(&settings, text).unwrap();
+        // All are held at the same time, so that they differ.
+        let ports: Vec<_> = (0..8).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
+        let ports: Vec<_> =
+            ports.into_iter().map(|port| port.local_addr().unwrap().port()).collect();
+        let mut command = Command::new("weed");
+        command.args(["server", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-filer", "-s3"]);
+        command.args(["-s3.port.iceberg=0", "-master.telemetry=false", "-volume.max=20"]);
+        command.arg("-master.volumeSizeLimitMB=64");
+        for (name, port) in ["master", "volume", "filer", "s3"].iter().zip(ports.chunks(2)) {
+            command.arg(format!("-{name}.port={}", port[0]));
+            command.arg(format!("-{name}.port.grpc={}", port[1]));
+        }
+        command.arg(format!("-dir={}", dir.path().display()));
+        command.arg(format!("-s3.config={}", settings.display()));
+        let server = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        let server = server.expect("this test needs weed, the server of SeaweedFS");
+        let endpoint = format!("http://127.0.0.1:{}", ports[6]);
+        let mut started = Self { server, endpoint, ports, _dir: dir };
+        let Storage::Bucket(bucket) = started.storage("s3://shop") else { panic!() };
+        // It refuses until it has started.
+        while bucket.send_once(&Method::PUT, "", &[], &[], &[]).is_err() {
+            if started.server.try_wait().unwrap().is_some() {
+                return None;
+            }
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        Some(started)
+    }
+
+    fn storage(&self, url: &str) -> Storage {
+        storage(url, &self.endpoint)
+    }
+}
+
+impl Drop for Seaweed {
+    fn drop(&mut self) {
+        // It may have ended.
+        let _ = self.server.kill();
+        let _ = self.server.wait();
+        // It leaves sockets there, whatever it is told.
+        for entry in std::fs::read_dir("/tmp").into_iter().flatten().flatten() {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let is_mine = |port: &u16| name.ends_with(&format!("-{port}.sock"));
+            if name.starts_with("seaweedfs-") && self.ports.iter().any(is_mine) {
+                let _ = std::fs::remove_file(entry.path());
+            }
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs weed (SeaweedFS)"]
+fn every_moment_comes_back_from_seaweedfs() {
+    let server = (0..5).find_map(|_| Seaweed::start()).expect("SeaweedFS starts");
+    check_every_moment(&|| server.storage("s3://shop/a b"));
+    let storage = server.storage("s3://shop");
+    [b"1", b"2"].into_iter().for_each(|bytes| storage.put_if_absent("once", bytes).unwrap());
+    assert_eq!(storage.get("once").unwrap().unwrap(), b"1");
+    let unknown = server.storage("s3://shoe").get("log").unwrap_err().to_string();
+    assert!(unknown.contains("there is no bucket shoe"), "{unknown}");
+}

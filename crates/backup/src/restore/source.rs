@@ -1,0 +1,251 @@
+//! Which backup is restored, and its records.
+
+use super::time;
+use crate::repository::{Key, Place, Plan, Repository, RepositoryError, Series};
+use quorate_archive::{Cut, Record};
+use quorate_base::Millis;
+use quorate_client::terminal::{age, bytes};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt::Write as _;
+use std::sync::mpsc::{Receiver, channel};
+
+/// Parts of a backup that are fetched at the same time, each by a thread.
+/// At the bound: the next waits until the first of them is restored.
+const FETCHED_MAX: usize = 4;
+
+/// Times of one series without a gap that are shown.
+/// At the bound: the first is, and the last ones.
+const RANGES_SHOWN_MAX: usize = 20;
+
+/// Moments are shown in whole seconds.
+const SECOND: Millis = 1_000;
+
+/// A place with backups.
+pub struct Source {
+    repository: Repository,
+    url: String,
+    series: Vec<Series>,
+}
+
+/// A moment that can be restored.
+pub struct Moment {
+    repository: Repository,
+    plan: Plan,
+}
+
+impl Source {
+    /// Only this series counts, if one is named.
+    pub fn open(place: &crate::Place, only: Option<&str>) -> Result<Self, String> {
+        let key = Key::find(place.key_file.as_deref()).map_err(|error| error.to_string())?;
+        Self::with_key(&place.url, key.as_ref(), only)
+    }
+
+    /// The same, whatever key the environment has.
+    pub fn with_key(url: &str, key: Option<&Key>, only: Option<&str>) -> Result<Self, String> {
+        let text = |error: RepositoryError| error.to_string();
+        let repository = Repository::open(url, key).map_err(text)?;
+        let mut series = repository.series().map_err(text)?;
+        if let Some(name) = only {
+            series.retain(|series| series.name() == name);
+            if series.is_empty() {
+                return Err(format!("{url} has no series '{name}': --list shows all"));
+            }
+        }
+        Ok(Self { repository, url: url.to_owned(), series })
+    }
+
+    /// What can be restored, for people.
+    pub fn list(&self, now: Millis) -> String {
+        let mut text = String::new();
+        for series in &self.series {
+            let (name, bytes) = (series.name(), bytes(series.bytes()));
+            let mut ranges: Vec<String> = series.ranges().into_iter().map(show_range).collect();
+            if ranges.len() > RANGES_SHOWN_MAX {
+                let more = ranges.len() + 1 - RANGES_SHOWN_MAX;
+                ranges.splice(1..=more, [format!("and {more} more")]);
+            }
+            let age = series.restorable().map(|(_, last)| age(now.saturating_sub(last)));
+            let what = age.map_or_else(
+                || "nothing yet".into(),
+                // The others stand below the first.
+                |age| {
+                    ranges.join(&format!("\n{:1$}", "", name.len() + 2)) + &format!("  ({age} ago)")
+                },
+            );
+            let _ = writeln!(text, "{name}  {what}  {bytes}");
+        }
+        if text.is_empty() {
+            format!("{} has no backups yet", self.url)
+        } else {
+            text.trim_end().into()
+        }
+    }
+
+    /// The series that have lost log objects, for people.
+    pub fn problems(&self) -> Vec<String> {
+        let problem = |series: &Series| {
+            let lost = RepositoryError::LogMissing(series.name(), series.missing_log()?);
+            Some(format!("PROBLEM: {lost}; `quorate backup verify` shows what can be restored"))
+        };
+        self.series.iter().filter_map(problem).collect()
+    }
+
+    /// The time that `--to` means.
+    pub fn resolve(&self, time: Millis, now: Millis) -> Result<Millis, String> {
+        let ranges = self.series.iter().flat_map(Series::ranges);
+        resolve(&ranges.flat_map(<[Millis; 2]>::from).collect::<Vec<_>>(), time, now)
+    }
+
+    /// The last moment that is not after `time`, or the last one of all.
+    pub fn at(self, time: Option<Millis>) -> Result<Moment, String> {
+        let Self { repository, url, series } = self;
+        let usable = || series.iter().filter_map(|series| Some((series.restorable()?, series)));
+        let clusters: BTreeSet<u64> = usable().map(|(_, series)| series.cluster()).collect();
+        if clusters.len() > 1 {
+            return Err(format!(
+                "{url} has backups of several clusters or nodes: say which with --series; --list shows \
+                 them"
+            ));
+        }
+        // Series overlap after `create --full` beside `follow`; the closest cut counts.
+        let until = |series: &Series| {
+            let time = time.unwrap_or(Millis::MAX);
+            let range = series.ranges().into_iter().rfind(|(first, _)| *first <= time);
+            range.map(|(_, last)| last.min(time))
+        };
+        let fitting = series.iter().filter_map(|series| Some((until(series)?, series)));
+        let Some((_, series)) = fitting.max_by_key(|(until, _)| *until) else {
+            let first = usable().map(|((since, _), _)| since).min();
+            return Err(match first {
+                Some(since) => {
+                    format!("the backups at {url} begin later: at {}", time::show(since))
+                }
+                None => format!("{url} has nothing that can be restored yet"),
+            });
+        };
+        Moment::of(&repository, series, time).map_err(|error| {
+            if error.is_damage() && usable().count() > 1 {
+                format!("{error}; choose another series with --series: --list shows them")
+            } else {
+                error.to_string()
+            }
+        })
+    }
+
+    /// The last moment of each cluster.
+    pub fn last(&self) -> Result<Vec<Moment>, String> {
+        let usable = self.series.iter().filter(|series| series.restorable().is_some());
+        // They are in order, and the last one of a cluster stays.
+        let series: BTreeMap<u64, &Series> =
+            usable.map(|series| (series.cluster(), series)).collect();
+        let moment = |series| Moment::of(&self.repository, series, None);
+        series
+            .into_values()
+            .map(moment)
+            .collect::<Result<_, _>>()
+            .map_err(|error| error.to_string())
+    }
+}
+
+impl Moment {
+    /// The last one of a series that is not after `time`, or the last one of all.
+    fn of(
+        repository: &Repository,
+        series: &Series,
+        time: Option<Millis>,
+    ) -> Result<Self, RepositoryError> {
+        Ok(Self { repository: repository.clone(), plan: repository.plan(series, time)? })
+    }
+
+    /// Returns the consistent cut that is restored.
+    pub fn cut(&self) -> &Cut {
+        &self.plan.cut
+    }
+
+    /// How much there is to read.
+    pub fn bytes(&self) -> u64 {
+        self.places().map(|place| place.bytes).sum()
+    }
+
+    /// First the tables, each in its order, then the log.
+    fn places(&self) -> impl Iterator<Item = &Place> {
+        self.plan.tables.values().flat_map(|table| &table.pieces).chain(&self.plan.logs)
+    }
+
+    /// The records in their order, and how many bytes had to be read for them.
+    pub fn records(&self) -> Records<'_> {
+        Records {
+            repository: &self.repository,
+            places: Box::new(self.places()),
+            fetched: VecDeque::new(),
+        }
+    }
+}
+
+/// `listed` are the times that `--list` shows without their milliseconds: a whole second stands for the
+/// one that is shown so. Other times are never rounded up, as that could include the mistake to undo.
+fn resolve(listed: &[Millis], time: Millis, now: Millis) -> Result<Millis, String> {
+    // The archiver's clock may have been ahead of this one.
+    if time > listed.iter().copied().fold(now, Millis::max).saturating_add(SECOND) {
+        return Err(format!(
+            "{} is in the future (it is now {}): check the time zone, or omit --to for the latest backup",
+            time::show(time),
+            time::show(now)
+        ));
+    }
+    Ok(listed.iter().copied().filter(|cut| cut - cut % SECOND == time).max().unwrap_or(time))
+}
+
+fn show_range((first, last): (Millis, Millis)) -> String {
+    let (first, last) = (time::show(first), time::show(last));
+    if first == last { last } else { format!("{first}  to  {last}") }
+}
+
+/// What was read, or why it could not be.
+type Part = Result<Vec<Record>, String>;
+
+/// See [`Moment::records`].
+pub struct Records<'a> {
+    repository: &'a Repository,
+    places: Box<dyn Iterator<Item = &'a Place> + 'a>,
+    /// On their way, the next one first.
+    fetched: VecDeque<(u64, Receiver<Part>)>,
+}
+
+impl Iterator for Records<'_> {
+    type Item = Result<(Vec<Record>, u64), String>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        while self.fetched.len() < FETCHED_MAX
+            && let Some(place) = self.places.next()
+        {
+            let (sender, receiver) = channel();
+            let (repository, wanted) = (self.repository.clone(), place.clone());
+            // Whoever gave up does not want it any more.
+            std::thread::spawn(move || {
+                let _ = sender.send(repository.records(&wanted).map_err(|error| error.to_string()));
+            });
+            self.fetched.push_back((place.bytes, receiver));
+        }
+        let (bytes, receiver) = self.fetched.pop_front()?;
+        let records = receiver.recv().unwrap_or_else(|_| Err("a part could not be read".into()));
+        Some(records.map(|records| (records, bytes)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listed_times_reach_their_backups_and_future_times_are_refused() {
+        let resolve = |time, now| resolve(&[10_700, 50_700], time, now);
+        for (time, meant) in
+            [(10_000, 10_700), (50_000, 50_700), (50_200, 50_200), (30_000, 30_000)]
+        {
+            assert_eq!(resolve(time, 90_000), Ok(meant));
+        }
+        assert_eq!(resolve(50_000, 0), Ok(50_700));
+        assert!(resolve(95_000, 90_000).unwrap_err().contains("is in the future"));
+    }
+}

@@ -1,0 +1,213 @@
+//! The tables of shards as of a cut: copies of them, and what followed replayed on top, as a node does
+//! that starts.
+//!
+//! What is in memory is written whenever it becomes much, so a backup may be larger than that.
+
+use crate::repository::generation;
+use quorate_archive::{Cut, Entry, Record};
+use quorate_base::{Index, Millis, ShardId, Term};
+use quorate_data::Keyspace;
+use quorate_data::eventual::Unshared;
+use quorate_data::table::{Checkpoint, Flush, TableOp};
+use quorate_storage::store::Store;
+use std::collections::BTreeMap;
+
+/// What shards have in memory while their logs are replayed, all together.
+/// At the bound: it goes to their tables.
+const REPLAYED_BYTES_MAX: usize = 128 << 20;
+
+/// What was written to tables and is not on disk yet.
+/// At the bound: it is written to disk.
+const UNPERSISTED_BYTES_MAX: usize = 64 << 20;
+
+/// Tables that are being restored.
+pub struct Tables<'a> {
+    store: &'a Store,
+    /// Keys the place hash.
+    seed: u64,
+    /// When the cut was.
+    time: Millis,
+    shards: BTreeMap<ShardId, Shard>,
+    replayed_bytes: usize,
+    unpersisted_bytes: usize,
+}
+
+struct Shard {
+    /// Where the cut has its log end.
+    end: Index,
+    /// The next piece of the copy of its table; none once it is complete.
+    next_piece: Option<u64>,
+    /// How much of its log it has.
+    applied: Index,
+    term: Term,
+    /// What is being replayed.
+    keyspace: Option<Keyspace>,
+    bytes: usize,
+    unshared: Unshared,
+}
+
+impl<'a> Tables<'a> {
+    /// Of all shards of `cut`; the store has nothing yet.
+    pub fn new(store: &'a Store, cut: &Cut) -> Self {
+        let shard = |(&shard, &end)| {
+            let (next_piece, keyspace, unshared) = (Some(0), None, Unshared::default());
+            (shard, Shard { end, next_piece, applied: 0, term: 0, keyspace, bytes: 0, unshared })
+        };
+        Self {
+            store,
+            seed: cut.about.seed,
+            time: cut.time,
+            shards: cut.ends.iter().map(shard).collect(),
+            replayed_bytes: 0,
+            unpersisted_bytes: 0,
+        }
+    }
+
+    /// Adds what a record has of these shards. Of each come the pieces of one copy of its table, and
+    /// then its log, of which parts may come twice.
+    pub fn add(&mut self, record: Record) -> Result<(), String> {
+        match record {
+            Record::Table { shard, number, mark, last, pairs, .. } => {
+                let mark = Checkpoint { applied: mark.applied, term: mark.term, keys: mark.keys };
+                self.add_piece(shard, (number, last), mark, pairs)
+            }
+            Record::Log { shard, entries } => self.replay(shard, &entries),
+            Record::Unshared { shard, copy, batches } => {
+                if let Some(own) = self.shards.get_mut(&shard) {
+                    own.unshared.add(copy, batches);
+                }
+                Ok(())
+            }
+            Record::Cut(_) => Ok(()),
+        }
+    }
+
+    fn add_piece(
+        &mut self,
+        shard: ShardId,
+        (number, is_last): (u64, bool),
+        mark: Checkpoint,
+        pairs: Vec<(Vec<u8>, Vec<u8>)>,
+    ) -> Result<(), String> {
+        let Some(own) = self.shards.get_mut(&shard) else { return Ok(()) };
+        if own.next_piece != Some(number) {
+            return Err(format!("piece {number} of the table of shard {shard} does not fit"));
+        } else if mark.applied > own.end {
+            let (applied, end) = (mark.applied, own.end);
+            return Err(format!(
+                "the table of shard {shard} has entry {applied} and not only {end}"
+            ));
+        }
+        own.next_piece = (!is_last).then_some(number + 1);
+        (own.applied, own.term) = (mark.applied, mark.term);
+        let bytes: usize = pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
+        let ops = pairs.into_iter().map(|(key, value)| TableOp::Put(key, value)).collect();
+        let mark = Checkpoint { applied: generation::index(mark.applied), ..mark };
+        self.write(Flush { shard, mark, clear: false, durable: false, ops }, bytes)
+    }
+
+    fn replay(&mut self, shard: ShardId, entries: &[Entry]) -> Result<(), String> {
+        for entry in entries {
+            let Some(own) = self.shards.get_mut(&shard) else { return Ok(()) };
+            if entry.index <= own.applied || entry.index > own.end {
+                continue;
+            } else if own.next_piece.is_some() {
+                return Err(format!("there is no whole copy of the table of shard {shard}"));
+            } else if entry.index > own.applied + 1 {
+                return Err(missing(shard, own.applied + 1, entry.index - 1));
+            }
+            let keyspace = match &mut own.keyspace {
+                Some(keyspace) => keyspace,
+                none => none.insert(open(self.store, shard, self.seed)?),
+            };
+            keyspace
+                .replay(generation::index(entry.index), &entry.payload)
+                .map_err(|error| format!("entry {} of shard {shard}: {error}", entry.index))?;
+            (own.applied, own.term) = (entry.index, entry.term);
+            own.unshared.note_logged(&entry.payload);
+            let bytes = keyspace.memory_bytes();
+            self.replayed_bytes = self.replayed_bytes - own.bytes + bytes;
+            own.bytes = bytes;
+            if self.replayed_bytes > REPLAYED_BYTES_MAX {
+                self.flush()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Merges what only other copies of eventual shards had, one shard at a time.
+    fn merge_unshared(&mut self) -> Result<(), String> {
+        for shard in Vec::from_iter(self.shards.keys().copied()) {
+            let own = self.shards.get_mut(&shard).expect("it was just listed");
+            if own.unshared.is_empty() {
+                continue;
+            }
+            let keyspace = own.keyspace.insert(open(self.store, shard, self.seed)?);
+            let unfit = |error| format!("what another copy had of shard {shard}: {error}");
+            while own
+                .unshared
+                .merge_next(keyspace, generation::index(own.applied) + 1, self.time)
+                .map_err(unfit)?
+            {
+                own.applied += 1;
+            }
+            own.bytes = keyspace.memory_bytes();
+            self.flush()?;
+        }
+        Ok(())
+    }
+
+    /// Writes to the tables what was replayed.
+    fn flush(&mut self) -> Result<(), String> {
+        let mut flushes = Vec::new();
+        for own in self.shards.values_mut() {
+            if let Some(mut keyspace) = own.keyspace.take() {
+                flushes.push((keyspace.cut(generation::index(own.applied), own.term), own.bytes));
+                own.bytes = 0;
+            }
+        }
+        self.replayed_bytes = 0;
+        flushes.into_iter().try_for_each(|(flush, bytes)| self.write(flush, bytes))
+    }
+
+    fn write(&mut self, flush: Flush, bytes: usize) -> Result<(), String> {
+        self.store.write(flush).map_err(|error| error.to_string())?;
+        self.unpersisted_bytes += bytes;
+        if self.unpersisted_bytes > UNPERSISTED_BYTES_MAX { self.persist() } else { Ok(()) }
+    }
+
+    fn persist(&mut self) -> Result<(), String> {
+        self.unpersisted_bytes = 0;
+        let mut shards = self.shards.keys();
+        shards.try_for_each(|shard| {
+            self.store.persist(*shard).map(drop).map_err(|error| error.to_string())
+        })
+    }
+
+    /// Everything was added: what each table on disk contains.
+    pub fn finish(mut self) -> Result<BTreeMap<ShardId, Checkpoint>, String> {
+        for (&shard, own) in &self.shards {
+            if own.next_piece.is_some() {
+                return Err(format!("there is no whole copy of the table of shard {shard}"));
+            } else if own.applied < own.end {
+                return Err(missing(shard, own.applied + 1, own.end));
+            }
+        }
+        self.flush()?;
+        self.merge_unshared()?;
+        self.persist()?;
+        let mark = |&shard| (shard, self.store.table(shard).mark());
+        Ok(self.shards.keys().map(mark).collect())
+    }
+}
+
+fn open(store: &Store, shard: ShardId, seed: u64) -> Result<Keyspace, String> {
+    let mut keyspace = Keyspace::new(shard, seed, store.table(shard));
+    keyspace.load_requests().map_err(|error| error.to_string())?;
+    Ok(keyspace)
+}
+
+fn missing(shard: ShardId, from: Index, to: Index) -> String {
+    let what = if from == to { format!("entry {from}") } else { format!("entries {from} to {to}") };
+    format!("{what} of shard {shard} are missing in the backup")
+}

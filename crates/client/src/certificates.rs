@@ -1,0 +1,256 @@
+//! Certificates and keys in PEM files, and the cryptography of all TLS here.
+
+use quorate_base::Millis;
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::crypto::{self, CryptoProvider};
+use rustls::pki_types::pem::{self, PemObject as _};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::{CertificateError, Error, RootCertStore};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Why a connection in TLS cannot be had.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsError {
+    /// Issuing a certificate failed.
+    #[error("a certificate cannot be made: {0}")]
+    Issue(#[from] rcgen::Error),
+    /// rustls rejected a certificate or a key.
+    #[error("a certificate or key cannot be used: {0}")]
+    Use(#[from] rustls::Error),
+    /// No verifier can be built from the CA certificates.
+    #[error("{0}")]
+    Verifier(#[from] rustls::server::VerifierBuilderError),
+    /// The named PEM input is unreadable or malformed.
+    #[error("{0} cannot be read: {1}")]
+    File(String, pem::Error),
+    /// A certificate and a key cannot be used together.
+    #[error("the certificate in {} cannot be used with the key in {}: {source}", cert.display(), key.display())]
+    Pair {
+        /// The certificate file.
+        cert: PathBuf,
+        /// The key file.
+        key: PathBuf,
+        /// Why rustls rejected them.
+        source: rustls::Error,
+    },
+    /// The certificate in this file is not X.509 version 3.
+    #[error(
+        "the certificate in {} is of X.509 version 1, which does not say what it is for, and TLS here \
+             takes version 3 only. Have it signed again with extensions: `openssl x509 -req` with \
+             -extfile, or as docs/tls.md shows", .0.display()
+    )]
+    Version(PathBuf),
+    /// A certificate is restricted to one side of a connection.
+    #[error(
+        "the certificate in {} is for {only} only, by its extended key usage, and a node is both ends \
+             of links with others. Public authorities sign none for that: leave out --peer-cert, as \
+             nodes that join get certificates by themselves, or sign one with an authority of your \
+             own, as docs/clusters.md shows", path.display()
+    )]
+    Purpose {
+        /// The certificate file.
+        path: PathBuf,
+        /// The side that it is valid for.
+        only: &'static str,
+    },
+    /// No certificate authority is available.
+    #[error("the cluster map has no authority that signs certificates")]
+    NoAuthority,
+}
+
+/// What encrypts and signs.
+pub fn provider() -> Arc<CryptoProvider> {
+    // It agrees on keys as everybody did until lately, and a quantum computer could find them. The
+    // other provider wants cmake, and takes longer to build than all of ours.
+    #[expect(deprecated)]
+    Arc::new(crypto::ring::default_provider())
+}
+
+/// The certificates in a file, at least one.
+pub fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let failed = |error| TlsError::File(path.display().to_string(), error);
+    let all = CertificateDer::pem_file_iter(path).map_err(failed)?;
+    let all: Vec<_> = all.collect::<Result<_, _>>().map_err(failed)?;
+    if all.is_empty() { Err(failed(pem::Error::NoItemsFound)) } else { Ok(all) }
+}
+
+/// The same of certificates that this end shows.
+pub fn own_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let chain = chain(path)?;
+    match ParsedCertificate::try_from(&chain[0]) {
+        Err(error) if is_version_1(&error) => Err(TlsError::Version(path.to_owned())),
+        // What else is wrong is said by whoever uses it.
+        _ => Ok(chain),
+    }
+}
+
+/// Whether a certificate was refused because it is of a version without extensions.
+pub fn is_version_1(error: &Error) -> bool {
+    let Error::InvalidCertificate(CertificateError::Other(error)) = error else { return false };
+    error.to_string().contains("UnsupportedCertVersion")
+}
+
+/// When certificates are valid, in milliseconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Validity {
+    /// The start of the period, in Unix time.
+    pub from: Millis,
+    /// The end of the period, in Unix time.
+    pub until: Millis,
+}
+
+/// When all of a chain are valid; `None` if one makes no sense.
+pub fn validity(chain: &[CertificateDer<'_>]) -> Option<Validity> {
+    let each = chain.iter().map(validity_of).collect::<Option<Vec<_>>>()?;
+    let from = each.iter().map(|one| one.from).max()?;
+    Some(Validity { from, until: each.iter().map(|one| one.until).min()?.max(from) })
+}
+
+fn validity_of(certificate: &CertificateDer<'_>) -> Option<Validity> {
+    let certificate = ParsedCertificate::try_from(certificate).ok()?;
+    let ms = |time: UnixTime| time.as_secs().saturating_mul(1_000);
+    // Who looks for its authority first looks at the time.
+    let from = match judge(&certificate, 0) {
+        Some(CertificateError::NotValidYetContext { not_before, .. }) => ms(not_before),
+        _ => 0,
+    };
+    let until = match judge(&certificate, u64::MAX) {
+        Some(CertificateError::ExpiredContext { not_after, .. }) => ms(not_after),
+        _ => Millis::MAX,
+    };
+    Some(Validity { from, until })
+}
+
+/// What is wrong with a server's certificate at a time, besides that nobody is trusted to sign it.
+fn judge(certificate: &ParsedCertificate<'_>, seconds: u64) -> Option<CertificateError> {
+    let (time, roots) = (at(seconds), RootCertStore::empty());
+    let algorithms = provider().signature_verification_algorithms.all;
+    let judged =
+        verify_server_cert_signed_by_trust_anchor(certificate, &roots, &[], time, algorithms);
+    match judged {
+        Err(Error::InvalidCertificate(error)) => Some(error),
+        _ => None,
+    }
+}
+
+fn at(seconds: u64) -> UnixTime {
+    UnixTime::since_unix_epoch(Duration::from_secs(seconds))
+}
+
+/// Refuses a node's certificate that it could show only when it is dialled, or only when it dials.
+pub fn check_purposes(
+    path: &Path,
+    chain: &[CertificateDer<'_>],
+    verifier: &dyn ClientCertVerifier,
+) -> Result<(), TlsError> {
+    let Some(validity) = validity(&chain[..1]) else { return Ok(()) };
+    // A clock may be wrong, and a certificate that has expired may be renewed.
+    let seconds = validity.from.div_ceil(1_000);
+    let is_purpose = |error: &CertificateError| {
+        matches!(
+            error,
+            CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. }
+        )
+    };
+    let refused = |only| Err(TlsError::Purpose { path: path.to_owned(), only });
+    let as_client = verifier.verify_client_cert(&chain[0], &[], at(seconds));
+    if matches!(as_client, Err(Error::InvalidCertificate(error)) if is_purpose(&error)) {
+        return refused("servers");
+    }
+    let parsed = ParsedCertificate::try_from(&chain[0])?;
+    if judge(&parsed, seconds).as_ref().is_some_and(is_purpose) {
+        return refused("clients");
+    }
+    Ok(())
+}
+
+/// The key in a file.
+pub fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+    PrivateKeyDer::from_pem_file(path)
+        .map_err(|error| TlsError::File(path.display().to_string(), error))
+}
+
+/// The authorities in a file, at least one.
+pub fn authorities(path: &Path) -> Result<RootCertStore, TlsError> {
+    let mut roots = RootCertStore::empty();
+    for certificate in chain(path)? {
+        roots.add(certificate)?;
+    }
+    Ok(roots)
+}
+
+/// The authorities that this machine trusts; none if it does not say which.
+pub(crate) fn trusted_here() -> RootCertStore {
+    let mut roots = RootCertStore::empty();
+    // One that makes no sense is of no use to anybody, and the others still are.
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    roots
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rcgen::{
+        BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    };
+    use rustls::server::WebPkiClientVerifier;
+
+    /// What `openssl x509 -req` of OpenSSL 3.0 makes without `-extfile`.
+    const VERSION_1: &str = "\
+-----BEGIN CERTIFICATE-----\n\
+MIHAMHQCAQEwBQYDK2VwMAwxCjAIBgNVBAMMAWEwIBcNMjYxMjI0MDc0MzE1WhgP\n\
+MjEyNjExMzAwNzQzMTVaMAwxCjAIBgNVBAMMAXgwKjAFBgMrZXADIQCVCE/a4WUp\n\
+L3STw1BYtfTyZhmoeA7T3sc++v4/Dt1DlzAFBgMrZXADQQA0xVURo3bA0jDHjtdI\n\
+ybBsI9R2+AyUyXVMgGnnOGBeNore6Mb4u94KmwdjsltbPJyTb1jde5piSgFRhPqQ\n\
+Zj8G\n\
+-----END CERTIFICATE-----\n";
+
+    #[test]
+    fn a_certificate_of_version_1_is_refused_in_plain_words() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let path = dir.path().join("v1.pem");
+        std::fs::write(&path, VERSION_1).unwrap();
+        assert!(own_chain(&path).unwrap_err().to_string().contains("X.509 version 1"));
+        // An authority may be of that version.
+        assert!(!authorities(&path).unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_certificate_tells_until_when_it_is_valid_and_what_for() {
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let mut roots = RootCertStore::empty();
+        roots.add(params.self_signed(&key).unwrap().der().clone()).unwrap();
+        let issuer = Issuer::new(params, key);
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider());
+        let verifier = verifier.build().unwrap();
+        let (server, client) =
+            (ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth);
+        for (purposes, only) in [
+            (vec![], None),
+            (vec![server.clone(), client.clone()], None),
+            (vec![server], Some("for servers only")),
+            (vec![client], Some("for clients only")),
+        ] {
+            let mut params = CertificateParams::new(["node".to_owned()]).unwrap();
+            // Long ago, which is not what is asked here.
+            params.not_before = rcgen::date_time_ymd(1999, 12, 31);
+            params.not_after = rcgen::date_time_ymd(2000, 1, 1);
+            params.extended_key_usages = purposes;
+            let key = KeyPair::generate().unwrap();
+            let chain = [params.signed_by(&key, &issuer).unwrap().der().clone()];
+            let until = 946_684_800_000;
+            let expected = Validity { from: until - 24 * 60 * 60 * 1_000, until };
+            assert_eq!(validity(&chain), Some(expected));
+            let refused = check_purposes(Path::new("node.pem"), &chain, &*verifier).err();
+            let refused = refused.map(|error| error.to_string());
+            assert_eq!(refused.is_some(), only.is_some(), "{refused:?}");
+            assert!(only.is_none_or(|only| refused.unwrap().contains(only)));
+        }
+    }
+}

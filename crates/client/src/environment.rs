@@ -1,0 +1,63 @@
+//! Values that reach the program without a shell: from files of variables, service units and the
+//! configuration. They may still have their quotes, a carriage return, or a `~`.
+
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+
+/// The value of a variable without white space and quotes around it; `None` if that leaves nothing.
+pub fn variable(name: impl AsRef<OsStr>) -> Option<String> {
+    let text = std::env::var_os(name)?;
+    Some(unquoted(&text.to_string_lossy()).to_owned()).filter(|text| !text.is_empty())
+}
+
+/// The text without white space and one pair of quotes around it.
+pub fn unquoted(text: &str) -> &str {
+    let text = text.trim();
+    let inner =
+        ['"', '\''].iter().find_map(|quote| text.strip_prefix(*quote)?.strip_suffix(*quote));
+    inner.unwrap_or(text)
+}
+
+/// The text without its line end. That is all a password loses: quotes and spaces may be part of it.
+pub fn without_line_end(text: &str) -> &str {
+    text.trim_end_matches(['\r', '\n'])
+}
+
+/// The path that was meant: unquoted, and with the home directory for a leading `~`. A path that
+/// exists as it is written stays, because an earlier release may have put data there.
+pub fn path(written: PathBuf) -> Result<PathBuf, String> {
+    path_with_home(written, std::env::home_dir().as_deref())
+}
+
+fn path_with_home(written: PathBuf, home: Option<&Path>) -> Result<PathBuf, String> {
+    let Some(text) = written.to_str().filter(|_| !written.exists()) else { return Ok(written) };
+    let path = Path::new(unquoted(text));
+    match (path.strip_prefix("~"), home) {
+        (Ok(below), Some(home)) => Ok(home.join(below)),
+        (Ok(_), None) => Err(format!("there is no home directory for the ~ in {}", path.display())),
+        (Err(_), _) => Ok(path.to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_is_cleaned_unless_it_exists_as_written() {
+        let meant = |text: &str| path_with_home(text.into(), Some(Path::new("/home/a"))).unwrap();
+        for (text, expected) in [
+            ("~/quorate", "/home/a/quorate"),
+            ("\"~/my data\"\r", "/home/a/my data"),
+            ("~other/x", "~other/x"),
+            ("a/~/b", "a/~/b"),
+        ] {
+            assert_eq!(meant(text), Path::new(expected), "{text:?}");
+        }
+        assert!(path_with_home("~/quorate".into(), None).is_err());
+        let dir = tempfile::tempdir().unwrap();
+        let odd = dir.path().join("data\r");
+        std::fs::create_dir(&odd).unwrap();
+        assert_eq!(meant(odd.to_str().unwrap()), odd);
+    }
+}

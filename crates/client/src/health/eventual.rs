@@ -1,0 +1,141 @@
+//! Copies of eventual shards: out of reach, far apart, or retired; and clocks that decide their conflicts.
+
+use super::Health::{Degraded, Down};
+use super::{Problem, called};
+use crate::survey::Survey;
+use crate::survey::eventual::{Lack, Told};
+use crate::terminal::{age, bytes, count};
+use quorate_base::Millis;
+use quorate_base::ids::NodeId;
+use quorate_node::cluster::replica_sets::EventualState;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A copy that lacks a change for longer is behind. Under load each always lacks some.
+pub const LAG_MS_MAX: Millis = 10_000;
+
+pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
+    found.extend(unserved(survey));
+    found.extend(full(survey));
+    found.extend(clocks(survey));
+    found.extend(retired(survey));
+    found.extend(behind(survey));
+}
+
+/// Shards that no copy serves.
+pub(super) fn unserved(survey: &Survey) -> Option<Problem> {
+    let all = survey.eventual_shards();
+    let unserved: Vec<_> = all.iter().filter(|listed| !survey.has_serving_copy(listed)).collect();
+    let explain = format!("quorate cluster explain {}", unserved.first()?.shard);
+    let of = count(all.len(), "eventual shard");
+    let what = format!("{} of {of} have no copy that serves", unserved.len());
+    let is_silent = |node: &NodeId| survey.answers().all(|facts| facts.node != *node);
+    let away: BTreeSet<_> = unserved.iter().flat_map(|it| it.servers()).filter(is_silent).collect();
+    Some(if away.is_empty() {
+        let advice = "if it lasts, look at the logs of the nodes that have their copies";
+        Problem::new(Down, &[], what, advice).run(explain)
+    } else {
+        let away = called(&Vec::from_iter(away));
+        let advice = format!(
+            "start {away} again: one copy is enough; only if all are gone for good, go on without them"
+        );
+        Problem::new(Down, &[], what, advice).run("quorate recover")
+    })
+}
+
+/// Copies that refuse writes.
+fn full(survey: &Survey) -> Vec<Problem> {
+    let is_full = |told: &Told<'_>| told.copy.refuses_writes();
+    let problem = |(node, shards)| {
+        let what = format!(
+            "node {node} refuses writes to {}: it keeps as much as it may for other copies",
+            count(shards, "eventual shard")
+        );
+        let advice = "bring it in reach of these copies, or of a majority of the nodes, which retires \
+                      them; or start it with more for the setting `backlog`";
+        Problem::new(Down, &[node], what, advice)
+    };
+    tally(survey.copies().filter(is_full).map(|told| told.node)).map(problem).collect()
+}
+
+fn clocks(survey: &Survey) -> Vec<Problem> {
+    let mut ahead: BTreeMap<NodeId, (Millis, BTreeSet<NodeId>)> = BTreeMap::new();
+    for told in survey.copies() {
+        for other in told.copy.others.iter().filter(|other| other.clock_ahead_ms > 0) {
+            let (most, of) = ahead.entry(other.node).or_default();
+            *most = other.clock_ahead_ms.max(*most);
+            of.insert(told.node);
+        }
+    }
+    let problem = |(node, (ms, of)): (NodeId, (Millis, BTreeSet<NodeId>))| {
+        let what = format!(
+            "the clock of node {node} is {} ahead of {}: its writes to eventual spaces win conflicts",
+            age(ms),
+            called(&Vec::from_iter(of))
+        );
+        let advice = "set the clocks right, and keep them so with NTP; its writes stay ahead until \
+                      the time has come that they carry";
+        Problem::new(Degraded, &[node], what, advice)
+    };
+    ahead.into_iter().map(problem).collect()
+}
+
+fn retired(survey: &Survey) -> Vec<Problem> {
+    let problem = |(node, copies)| {
+        let what = format!(
+            "node {node} has {} of eventual shards: the others keep no changes for it any more",
+            count(copies, "retired copy")
+        );
+        let advice = "once it is in reach it hands in the writes that only it has, and gets new copies, \
+                      by itself";
+        Problem::new(Degraded, &[node], what, advice)
+    };
+    let nodes =
+        survey.eventual_shards().iter().flat_map(|listed| listed.nodes(EventualState::Retired));
+    tally(nodes).map(problem).collect()
+}
+
+fn behind(survey: &Survey) -> Vec<Problem> {
+    let mut nodes: BTreeMap<NodeId, (usize, Lack)> = BTreeMap::new();
+    for ((_, node), lack) in survey.lack_by_copy().into_iter().filter(|(_, it)| it.changes > 0) {
+        let (shards, all) = nodes.entry(node).or_default();
+        *shards += 1;
+        all.add(lack);
+    }
+    nodes.retain(|_, (_, lack)| lack.age_ms > LAG_MS_MAX);
+    let problem = |(node, (shards, lack)): (NodeId, (usize, Lack))| {
+        let what = format!(
+            "node {node} lacks {} ({}) of {}",
+            count(lack.changes as usize, "change"),
+            bytes(lack.bytes),
+            count(shards, "eventual shard")
+        );
+        Problem::new(Degraded, &[node], what, how_it_goes_on(survey, node))
+            .lasting(Some(lack.age_ms))
+    };
+    nodes.into_iter().map(problem).collect()
+}
+
+/// What becomes of the changes that a node lacks.
+fn how_it_goes_on(survey: &Survey, node: NodeId) -> String {
+    let waits = |told: &Told<'_>| {
+        told.others().any(|other| other.node == node && other.lag_changes > 0 && !other.linked)
+    };
+    match survey.copies().filter(waits).map(|told| told.copy).max_by_key(|it| it.backlog_bytes) {
+        Some(fullest) => format!(
+            "they are kept, and merged when it is in reach again; it is retired from a shard that keeps \
+             more than {}, and the fullest keeps {}",
+            bytes(fullest.backlog_bytes_max),
+            bytes(fullest.backlog_bytes)
+        ),
+        None => "it catches up by itself; if the number grows, that node, its disk or its links are too \
+                 slow"
+            .into(),
+    }
+}
+
+/// How often each node is among these, ascending.
+fn tally(nodes: impl Iterator<Item = NodeId>) -> impl Iterator<Item = (NodeId, usize)> {
+    let mut counts = BTreeMap::new();
+    nodes.for_each(|node| *counts.entry(node).or_default() += 1);
+    counts.into_iter()
+}

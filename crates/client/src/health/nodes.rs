@@ -1,0 +1,128 @@
+//! What nodes say of themselves.
+
+use super::Health::{Degraded, Down};
+use super::{Problem, called};
+use crate::survey::Survey;
+use crate::terminal::{age, count};
+use quorate_base::ShardId;
+use quorate_base::ids::NodeId;
+use quorate_node::cluster::replica_sets::EventualState;
+use quorate_node::status::{CertificateStatus, NodeStatus, PauseStatus, ReplicaState, ShardStatus};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A journal whose syncs take longer is on a slow disk.
+const SYNC_US_MAX: u64 = 500_000;
+
+pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
+    let new = being_made(survey);
+    for asked in &survey.nodes {
+        let Some(facts) = asked.facts() else { continue };
+        if let Some(pause) = &facts.pause {
+            found.push(paused(facts, pause, asked.address.as_deref()));
+        }
+        of_disk(facts, found);
+        found.extend(facts.certificates.iter().filter(|c| c.runs_out).map(|c| expiring(facts, c)));
+        if facts.turned_away {
+            let what = format!("{} is turned away by the cluster", called(&[facts.node]));
+            let advice = "do not recover from it: stop it, and see its log for what to do";
+            found.push(Problem::new(Degraded, &[facts.node], what, advice));
+        }
+        if facts.stopping {
+            let what = format!("{} is about to stop", called(&[facts.node]));
+            let advice = "wait until it has, and start it again";
+            found.push(Problem::new(Degraded, &[facts.node], what, advice));
+        }
+        of_replicas(facts, &new, found);
+    }
+}
+
+/// Somebody has the node's clients wait.
+fn paused(facts: &NodeStatus, pause: &PauseStatus, address: Option<&str>) -> Problem {
+    let held = if pause.all { "all commands" } else { "all writes" };
+    let name = called(&[facts.node]);
+    let waiting = match pause.clients {
+        0 => String::new(),
+        clients => format!("; {} waiting", count(clients as usize, "client")),
+    };
+    let what = format!("{name} holds back {held} of its clients, as CLIENT PAUSE told it{waiting}");
+    let left = age(pause.until_ms.saturating_sub(facts.time_ms));
+    let at = address.and_then(|address| address.rsplit_once(':'));
+    let at = at.map_or(String::new(), |(host, port)| {
+        format!(" -h {} -p {port}", host.trim_matches(['[', ']']))
+    });
+    Problem::new(Down, &[facts.node], what, format!("it ends by itself in {left}, or at once with"))
+        .lasting(Some(facts.time_ms.saturating_sub(pause.since_ms)))
+        .run(format!("redis-cli{at} client unpause"))
+}
+
+fn of_disk(facts: &NodeStatus, found: &mut Vec<Problem>) {
+    let name = called(&[facts.node]);
+    let mut say = |health, what, advice: &str| {
+        found.push(Problem::new(health, &[facts.node], what, advice));
+    };
+    if facts.disk.full {
+        let what = format!("the disk of {name} is full: writes are refused, reads go on");
+        say(Down, what, "make room in its data directory; writes go on by themselves");
+    }
+    if facts.disk.throttled {
+        let what = format!("{name}: writes wait for the tables, the disk is too slow for them");
+        say(Degraded, what, "send fewer writes, or give it a faster disk");
+    }
+    if has_slow_disk(facts) {
+        let what = format!("{name}: a sync of the journal takes more than half a second");
+        say(Degraded, what, "look after its disk: whatever else writes to it, or the disk itself");
+    }
+}
+
+/// Returns whether the 99th percentile of a node's recent journal syncs is too slow.
+pub fn has_slow_disk(facts: &NodeStatus) -> bool {
+    let sync = facts.journal.recent_sync_latency.as_ref().and_then(|latency| latency.p99_us);
+    sync.is_some_and(|us| us > SYNC_US_MAX)
+}
+
+fn expiring(facts: &NodeStatus, certificate: &CertificateStatus) -> Problem {
+    let left_ms = certificate.valid_until_ms.saturating_sub(facts.time_ms);
+    let left = match left_ms / 86_400_000 {
+        0 if left_ms == 0 => "is not valid any more".to_owned(),
+        0 | 1 => "is valid for less than two days".to_owned(),
+        days => format!("is valid for {days} more days"),
+    };
+    let (name, shown_to) = (called(&[facts.node]), &certificate.shown_to);
+    let what = format!("{name}: the certificate that {shown_to} are shown {left}");
+    let advice = "put another one in the place of its file; nothing has to be restarted";
+    Problem::new(Degraded, &[facts.node], what, advice)
+}
+
+/// The replicas that are new, as their leaders or the cluster map say: by shard and node.
+fn being_made(survey: &Survey) -> BTreeSet<(ShardId, NodeId)> {
+    let mut new = BTreeSet::new();
+    for led in survey.shards() {
+        let learners = led.shard.lag.iter().filter(|lag| lag.learns);
+        new.extend(learners.map(|lag| (led.shard.shard, lag.node)));
+    }
+    for listed in survey.eventual_shards() {
+        new.extend(listed.nodes(EventualState::Joining).map(|node| (listed.shard, node)));
+    }
+    new
+}
+
+/// Replicas that do not serve. One that is new has lost nothing.
+fn of_replicas(facts: &NodeStatus, new: &BTreeSet<(ShardId, NodeId)>, found: &mut Vec<Problem>) {
+    let is_new = |shard: &ShardStatus| {
+        matches!(shard.state, ReplicaState::Lost | ReplicaState::Installing)
+            && new.contains(&(shard.shard, facts.node))
+    };
+    let mut states: BTreeMap<&str, usize> = BTreeMap::new();
+    let unwell = facts.shards.iter().filter(|shard| shard.state != ReplicaState::Serving);
+    let unwell = unwell.filter(|shard| !is_new(shard));
+    unwell.for_each(|shard| *states.entry(shard.state.name()).or_default() += 1);
+    for (state, number) in states {
+        let advice = if state == "damaged" {
+            "it waits for another node's copy; look after its disk"
+        } else {
+            "it gets what it lacks by itself; if it lasts, look at its log"
+        };
+        let what = format!("{}: {} {state}", called(&[facts.node]), count(number, "copy"));
+        found.push(Problem::new(Degraded, &[facts.node], what, advice));
+    }
+}

@@ -1,0 +1,245 @@
+//! Whom a survey did not reach, and what nobody serves for that reason.
+
+use super::Health::{Degraded, Down};
+use super::{Problem, called};
+use crate::connection::Silence;
+use crate::survey::{Asked, Led, Survey, numbers};
+use crate::terminal::count;
+use quorate_base::ids::NodeId;
+use quorate_base::text::shell_quote;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
+    let away = away(survey);
+    leaders(survey, &away, found);
+    let hidden = hidden(survey);
+    for asked in &survey.nodes {
+        if let Err(silence) = &asked.answer
+            && !(hidden.contains_key(&asked.node) && survey.is_linked(asked.node))
+        {
+            found.push(silent(survey, asked, silence));
+        }
+    }
+    found.extend(addresses(survey, &hidden));
+    links(survey, found);
+}
+
+/// Whether some shard has no leader that needs one.
+pub(super) fn lacks_leaders(survey: &Survey) -> bool {
+    unserved(survey, &away(survey)) > 0
+}
+
+/// The nodes that nobody reaches.
+fn away(survey: &Survey) -> Vec<NodeId> {
+    let is_away = |asked: &&Asked| {
+        matches!(&asked.answer, Err(silence) if !silence.refuses) && !survey.is_linked(asked.node)
+    };
+    survey.nodes.iter().filter(is_away).map(|asked| asked.node).collect()
+}
+
+/// How many strong shards have no leader, as far as those know who answer.
+fn unserved(survey: &Survey, away: &[NodeId]) -> usize {
+    let mut shards = survey.shards();
+    shards.retain(|led| !led.is_eventual());
+    let leaderless = shards.iter().filter(|led: &&Led<'_>| led.leader.is_none()).count();
+    let all = survey.map().map_or(0, |map| map.shards.saturating_sub(map.eventual.len()));
+    // Somebody who runs and was not asked may have those of which nobody here knows.
+    let runs_unasked = survey.nodes.iter().any(|asked| asked.answer.is_err()) && away.is_empty();
+    leaderless + if runs_unasked { 0 } else { all.saturating_sub(shards.len()) }
+}
+
+fn leaders(survey: &Survey, away: &[NodeId], found: &mut Vec<Problem>) {
+    if survey.answers().next().is_none() {
+        return;
+    }
+    let cut_off = survey.answers().filter(|facts| !facts.quorum).map(|facts| facts.node);
+    let cut_off: Vec<NodeId> = cut_off.collect();
+    let unserved = unserved(survey, away);
+    if unserved == 0 {
+        if !cut_off.is_empty() {
+            let what = format!("{} reaches no majority of the nodes", called(&cut_off));
+            let advice = if survey.eventual_shards().is_empty() {
+                "look at the links below; its clients get NOQUORUM until it does"
+            } else {
+                "look at the links below; until it does, its clients get NOQUORUM in strong spaces, \
+                 and eventual ones are served by the copies that it reaches"
+            };
+            found.push(Problem::new(Down, &cut_off, what, advice));
+        }
+        return;
+    }
+    let all = survey.shards().len().max(survey.map().map_or(0, |map| map.shards));
+    let what = format!("{unserved} of {} have no leader", count(all, "shard"));
+    let again = format!("start {} again, or mend the way there", called(away));
+    let may_recover = !survey.members().is_empty();
+    found.push(if !away.is_empty() && (away.len() > 1 || !cut_off.is_empty()) {
+        if may_recover {
+            let advice = format!("{again}; only if they are gone for good, go on without them");
+            Problem::new(Down, &[], what, advice).run("quorate recover")
+        } else {
+            Problem::new(Down, &[], what, again)
+        }
+    } else if !cut_off.is_empty() {
+        Problem::new(
+            Down,
+            &[],
+            what,
+            "the nodes run and do not reach each other: see the links below",
+        )
+    } else {
+        let last = if away.is_empty() { "look at the logs of the nodes" } else { &again };
+        let advice = format!("an election takes less than a second; if it lasts, {last}");
+        Problem::new(Down, &[], what, advice)
+    });
+}
+
+/// A node that was asked and said nothing of itself.
+fn silent(survey: &Survey, asked: &Asked, Silence { why, refuses }: &Silence) -> Problem {
+    let (node, own) = (asked.node, &[asked.node][..]);
+    let address = asked.address.as_deref().map_or(String::new(), |a| format!(" at {a}"));
+    if *refuses {
+        let name = if node == 0 { "a node".into() } else { called(own) };
+        let what = format!("{name} runs{address} and does not tell how it is: {why}");
+        let advice = if why.contains("max number of clients") {
+            "it serves as many clients as it can: let some use other nodes"
+        } else {
+            "ask as somebody whom it answers"
+        };
+        return Problem::new(Degraded, own, what, advice);
+    }
+    if survey.answers().next().is_none() {
+        let what = format!("no node answers{address}: {why}");
+        return Problem::new(
+            Down,
+            own,
+            what,
+            "name another node with --at, or start one with `quorate serve`",
+        );
+    }
+    let what = format!("{}{address} does not answer: {why}", called(own));
+    let problem = |advice: &str| {
+        Problem::new(Degraded, own, what.clone(), advice).lasting(survey.absence_ms(node))
+    };
+    if survey.is_linked(node) {
+        return problem(&match survey.by {
+            Some(by) if survey.link(by, node).is_some_and(|peer| peer.up) => {
+                "it hangs, or runs a release that has no page: upgrade it, or look at its log"
+                    .into()
+            }
+            Some(by) => format!(
+                "other nodes have links with it, so it runs: look at the network between it and {}",
+                called(&[by])
+            ),
+            None => {
+                "the other nodes have links with it, so it runs: look at the network between you \
+                     and that address"
+                    .into()
+            }
+        });
+    }
+    let is_majority_lost = survey.answers().any(|facts| !facts.quorum);
+    let Some(member) = survey.member(node) else {
+        return problem(if survey.members().is_empty() {
+            "start it again, or look at its log; if its data is lost, start it with --replace"
+        } else {
+            "start it again, or look at its log"
+        });
+    };
+    let remove = format!("quorate node remove {}", shell_quote(&member.name));
+    match survey.copies_on(node) {
+        // What changes the cluster needs a majority, too.
+        _ if is_majority_lost => problem("start it again, or look at its log"),
+        // No other node can copy what only this one has, so emptying it would never end.
+        _ if survey.eventual_copies_on(node) > 0 => problem(
+            "start it again, or look at its log; if it is gone for good, forget it, and with it the \
+             writes to eventual spaces that it had not passed on",
+        )
+        .run("quorate recover"),
+        Some(0) => problem("start it again, or forget it, as others have what it held").run(remove),
+        _ if member.draining => problem("what it held is copied to other nodes; then forget it")
+            .run(format!("quorate node drain {} --wait", shell_quote(&member.name)))
+            .run(remove),
+        _ if member.gateway => problem("start it again, or forget it").run(remove),
+        _ => problem(
+            "start it again, or look at its log; if it is gone for good, have what it held copied \
+             to other nodes, and forget it",
+        )
+        .run(format!("quorate node drain {} --wait", shell_quote(&member.name)))
+        .run(remove),
+    }
+}
+
+// --- addresses -----------------------------------------------------------------------------------
+
+/// Nodes that tell clients an address which leads to the client's own machine, though not all nodes
+/// are on one; with that address.
+fn hidden(survey: &Survey) -> BTreeMap<NodeId, String> {
+    let (mut hosts, mut told) = (BTreeSet::new(), BTreeMap::new());
+    for member in survey.members().iter().filter(|member| !member.gateway) {
+        hosts.insert(host(&member.address));
+        told.insert(member.node, member.client_address.clone());
+    }
+    for peer in survey.answers().flat_map(|facts| &facts.peers) {
+        hosts.extend(peer.address.as_deref().map(host));
+        if let Some(address) = &peer.client_address {
+            told.insert(peer.node, address.clone());
+        }
+    }
+    for facts in survey.answers().filter(|facts| facts.node != 0) {
+        told.insert(facts.node, facts.client_address.clone());
+    }
+    // Whoever is reached at such an address is on the same machine as those who reach it.
+    if hosts.len() < 2 || hosts.iter().any(|host| is_local(host)) {
+        return BTreeMap::new();
+    }
+    // Clients are not sent to a gateway, which leads nothing.
+    let is_gateway = |node: NodeId| survey.member(node).is_some_and(|member| member.gateway);
+    told.retain(|node, address| is_local(host(address)) && !is_gateway(*node));
+    told
+}
+
+fn addresses(survey: &Survey, hidden: &BTreeMap<NodeId, String>) -> Option<Problem> {
+    let nodes: Vec<NodeId> = hidden.keys().copied().collect();
+    let address = hidden.values().next()?;
+    let port = address.rsplit_once(':').map_or("6379", |(_, port)| port);
+    let what = format!(
+        "clients are told {address} for {}, which leads other machines to themselves",
+        called(&nodes)
+    );
+    let unasked = survey.nodes.iter().any(|a| a.answer.is_err() && hidden.contains_key(&a.node));
+    let effect = if unasked { ", and this command cannot ask them all" } else { "" };
+    let advice = format!(
+        "other nodes forward commands instead of redirecting clients{effect}: set a password, and \
+         start each with the setting `listen` at an address that clients reach"
+    );
+    let problem = Problem::new(Degraded, &nodes, what, advice);
+    Some(problem.run(format!("quorate serve --listen 0.0.0.0:{port}")))
+}
+
+fn host(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
+}
+
+fn is_local(host: &str) -> bool {
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+}
+
+// --- links ---------------------------------------------------------------------------------------
+
+fn links(survey: &Survey, found: &mut Vec<Problem>) {
+    let answered = numbers(survey);
+    let mut seen = BTreeSet::new();
+    for (&from, &to) in answered.iter().flat_map(|a| answered.iter().map(move |b| (a, b))) {
+        let Some(peer) = survey.link(from, to).filter(|peer| !peer.up) else { continue };
+        let pair = [from.min(to), from.max(to)];
+        if !seen.insert(pair) {
+            continue;
+        }
+        let other = survey.link(to, from).and_then(|peer| peer.reason.as_deref());
+        let why = peer.reason.as_deref().or(other).unwrap_or("they do not say why");
+        let what = format!("{} have no link: {why}", called(&pair));
+        let advice = "both answer, so look at the network between their peer addresses";
+        found.push(Problem::new(Degraded, &pair, what, advice).lasting(survey.absence_ms(to)));
+    }
+}

@@ -1,0 +1,149 @@
+//! Replicas: too few, too old, or where they should not be.
+
+use super::Health::Degraded;
+use super::{Problem, called};
+use crate::survey::{Led, Survey, numbers};
+use crate::terminal::count;
+use quorate_base::ids::NodeId;
+use quorate_base::text::shell_quote;
+use quorate_node::status::{StuckCause, StuckStatus};
+use std::collections::BTreeMap;
+
+/// A copy that lacks more entries than this of its shard is behind; each is all that one turn
+/// changed in it.
+const LAG_ENTRIES_MAX: u64 = 1_000;
+
+/// So many nodes decide on the cluster map, if there are as many.
+const MAP_VOTERS_MAX: usize = 5;
+
+pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
+    found.extend(stuck(survey, |_| true));
+    found.extend(few(survey));
+    found.extend(forgotten(survey));
+    found.extend(of_map(survey));
+    found.extend(behind(survey));
+}
+
+/// What keeps a node from being emptied until somebody does something about it, as the newest
+/// cluster map is.
+pub fn kept_from_leaving(survey: &Survey, node: NodeId) -> Option<Problem> {
+    if survey.placement()?.version < survey.map()?.version {
+        return None;
+    }
+    let keeps = |stuck: &StuckStatus| stuck.node == node && stuck.cause != StuckCause::Region;
+    stuck(survey, keeps).into_iter().next()
+}
+
+/// Copies that have to leave their node and that no other node can take.
+fn stuck(survey: &Survey, which: impl Fn(&StuckStatus) -> bool) -> Vec<Problem> {
+    let Some(placement) = survey.placement() else { return Vec::new() };
+    // As one, if the same helps all of them.
+    let mut alike: BTreeMap<_, Vec<&StuckStatus>> = BTreeMap::new();
+    for stuck in placement.stuck.iter().filter(|stuck| which(stuck)) {
+        let whose = match stuck.cause {
+            StuckCause::Region => (0, &*stuck.space),
+            _ => (stuck.node, ""),
+        };
+        alike.entry((whose, &stuck.regions, stuck.lacks_room)).or_default().push(stuck);
+    }
+    alike.into_values().filter_map(|alike| stuck_alike(survey, &alike)).collect()
+}
+
+fn stuck_alike(survey: &Survey, alike: &[&StuckStatus]) -> Option<Problem> {
+    let first = alike[0];
+    let mut nodes: Vec<NodeId> = alike.iter().map(|stuck| stuck.node).collect();
+    nodes.dedup();
+    let name = called(&nodes);
+    let copies = count(alike.iter().map(|stuck| stuck.copies).sum(), "copy");
+    let there = match &first.regions[..] {
+        [] => String::new(),
+        regions => format!(" in region {}", regions.join(" or ")),
+    };
+    let lacks = if first.lacks_room {
+        format!("no other node{there} has room on its disk for {copies}")
+    } else {
+        format!("{copies} can go to no other node{there}")
+    };
+    let region = first
+        .regions
+        .first()
+        .map_or(String::new(), |r| format!(" with --region {}", shell_quote(r)));
+    let room = if first.lacks_room { "make room there, or " } else { "" };
+    let join = format!("{room}let another node join{region}");
+    let problem = |what: String, advice: String| {
+        Problem::new(Degraded, &nodes, what, advice).run("quorate cluster token")
+    };
+    match first.cause {
+        StuckCause::Drain => {
+            let member = survey.member(first.node).filter(|member| member.draining)?;
+            let what = format!("{name} cannot be emptied: {lacks}");
+            let problem = problem(what, format!("{join}, or let this one hold data again"));
+            Some(problem.run(format!("quorate node undrain {}", shell_quote(&member.name))))
+        }
+        StuckCause::Gone => Some(problem(format!("{name} is gone, and {lacks}"), join)),
+        StuckCause::Region => {
+            let space = &first.space;
+            let what = format!("space {space} has data on {name}, where it may not be: {lacks}");
+            let problem = problem(what, format!("{join}, or let it be in any region"));
+            Some(problem.run(format!("quorate space alter {} --regions any", shell_quote(space))))
+        }
+        StuckCause::Unknown => None,
+    }
+}
+
+fn few(survey: &Survey) -> Option<Problem> {
+    let shards = survey.shards();
+    let is_few =
+        |led: &&Led<'_>| led.shard.voters_wanted.is_some_and(|wanted| led.shard.voters < wanted);
+    let few: Vec<_> = shards.iter().filter(is_few).collect();
+    let all = count(shards.len(), "shard");
+    let what = format!("{} of {all} have fewer copies than they should", few.len());
+    let advice = "copies are made by themselves; to see what comes next";
+    let explain = format!("quorate cluster explain {}", few.first()?.shard.shard);
+    Some(Problem::new(Degraded, &[], what, advice).run(explain))
+}
+
+fn forgotten(survey: &Survey) -> Option<Problem> {
+    let shards = survey.shards();
+    let is_member = |node: u64| survey.member(node).is_some();
+    let is_forgotten = |led: &&Led<'_>| led.shard.lag.iter().any(|lag| !is_member(lag.node));
+    let forgotten = shards.iter().filter(is_forgotten).count();
+    if forgotten == 0 || survey.members().is_empty() {
+        return None;
+    }
+    let all = count(shards.len(), "shard");
+    let what = format!("{forgotten} of {all} have copies on nodes that are gone for good");
+    let advice = "others are made by themselves once there are nodes for them: let more join";
+    Some(Problem::new(Degraded, &[], what, advice).run("quorate cluster token"))
+}
+
+fn of_map(survey: &Survey) -> Option<Problem> {
+    let holders = survey.members().iter().filter(|m| !m.gateway && !m.draining).count();
+    let wanted = holders.min(MAP_VOTERS_MAX);
+    let wanted = wanted - usize::from(wanted > 0 && wanted.is_multiple_of(2));
+    let maps = survey.answers().filter_map(|facts| facts.cluster.as_ref());
+    let known = maps.map(|map| map.voters).max().filter(|voters| *voters > 0);
+    let voters = known.filter(|voters| *voters < wanted)?;
+    let what = format!("the cluster map is kept by {}", count(voters, "node"));
+    Some(Problem::new(Degraded, &[], what, format!("it is copied by itself, to {wanted} nodes")))
+}
+
+fn behind(survey: &Survey) -> Vec<Problem> {
+    let answered = numbers(survey);
+    let mut behind: BTreeMap<NodeId, (usize, u64)> = BTreeMap::new();
+    for lag in survey.shards().iter().flat_map(|led| &led.shard.lag) {
+        if lag.entries > LAG_ENTRIES_MAX && answered.contains(&lag.node) {
+            let (shards, most) = behind.entry(lag.node).or_default();
+            *shards += 1;
+            *most = lag.entries.max(*most);
+        }
+    }
+    let problem = |(node, (shards, most)): (NodeId, (usize, u64))| {
+        let shards = count(shards, "shard");
+        let what = format!("node {node} is behind in {shards}, by up to {most} entries");
+        let advice =
+            "it catches up by itself; if the number grows, that node or its disk is too slow";
+        Problem::new(Degraded, &[node], what, advice)
+    };
+    behind.into_iter().map(problem).collect()
+}

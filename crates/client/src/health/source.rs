@@ -1,0 +1,34 @@
+//! Another server that the cluster follows (`REPLICAOF`), by a node that does so no more.
+
+use super::{Health, Problem};
+use crate::survey::Survey;
+use quorate_node::status::FollowingStatus;
+
+pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
+    let mut told = survey.answers().filter_map(|facts| facts.following.as_ref());
+    let Some(FollowingStatus { host, port, node, .. }) = told.next().filter(|f| f.node != 0) else {
+        return;
+    };
+    let own = survey.answers().find(|facts| facts.node == *node);
+    let why = match own {
+        Some(facts) if facts.following.as_ref().is_some_and(|following| following.ended) => {
+            "was started again"
+        }
+        None if !survey.is_linked(*node) => "is out of reach",
+        _ => return,
+    };
+    let what = format!(
+        "all writes are refused: the cluster followed {host}:{port} by node {node}, which {why}"
+    );
+    let asked = survey.nodes.iter().find(|asked| asked.facts().is_some());
+    let at = asked.and_then(|asked| asked.address.as_deref()?.rsplit_once(':'));
+    let at = at.map_or(String::new(), |(host, port)| {
+        format!(" -h {} -p {port}", host.trim_matches(['[', ']']))
+    });
+    let advice = "replace all keys by those of that server again, or let clients write from now on";
+    found.push(
+        Problem::new(Health::Down, &[*node], what, advice)
+            .run(format!("redis-cli{at} replicaof {host} {port} replace"))
+            .run(format!("redis-cli{at} replicaof no one")),
+    );
+}

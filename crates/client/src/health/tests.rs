@@ -1,0 +1,372 @@
+use super::*;
+use crate::survey::testing::{cluster, survey, with_eventual};
+use serde_json::{Value, json};
+
+fn said(survey: &Survey) -> (Health, Vec<String>) {
+    let problems = problems(survey);
+    (health(&problems), problems.into_iter().map(|problem| problem.what).collect())
+}
+
+/// Three nodes of a cluster that others can join.
+fn members() -> Vec<Value> {
+    let mut nodes = cluster();
+    let members = [(1, "a"), (2, "b"), (3, "c")].map(|(node, name)| {
+        let address = format!("host{node}:7379");
+        json!({"node": node, "name": name, "address": address})
+    });
+    for node in &mut nodes {
+        node["cluster"] = json!({"version": 1, "shards": 2, "voters": 3, "nodes": members});
+    }
+    nodes
+}
+
+/// The nodes do not answer, and nobody reaches them.
+fn lose(nodes: &mut [Value], lost: &[usize]) {
+    for node in nodes.iter_mut() {
+        for peer in node["peers"].as_array_mut().unwrap() {
+            if lost.contains(&(peer["node"].as_u64().unwrap() as usize)) {
+                *peer = json!({"node": peer["node"], "up": false, "since_ms": 95_000});
+            }
+        }
+    }
+    lost.iter().for_each(|node| nodes[node - 1] = json!("nothing listens there"));
+}
+
+fn commands(problems: &[Problem]) -> Vec<&str> {
+    problems.iter().flat_map(|problem| &problem.commands).map(String::as_str).collect()
+}
+
+#[test]
+fn a_cluster_in_order_is_healthy() {
+    assert_eq!(said(&survey(&cluster())), (Health::Healthy, vec![]));
+    assert_eq!(said(&survey(&members())), (Health::Healthy, vec![]));
+}
+
+#[test]
+fn a_node_that_does_not_answer_degrades() {
+    let mut nodes = cluster();
+    lose(&mut nodes, &[3]);
+    let problems = problems(&survey(&nodes));
+    let [problem] = &problems[..] else { panic!("{problems:?}") };
+    assert_eq!((problem.health, &problem.nodes[..]), (Health::Degraded, &[3][..]));
+    let title = "node 3 at host3:6379 does not answer: nothing listens there (for 5 s)";
+    assert_eq!(problem.title(), title);
+}
+
+#[test]
+fn a_shard_is_not_served_by_a_leader_that_is_gone() {
+    let mut nodes = cluster();
+    lose(&mut nodes, &[1]);
+    let (health, said) = said(&survey(&nodes));
+    assert_eq!((health, said[0].as_str()), (Health::Down, "1 of 2 shards have no leader"));
+    // One that only this machine cannot reach still leads.
+    for node in [1, 2] {
+        nodes[node]["peers"] = json!([{"node": 1, "up": true}]);
+    }
+    let seen = survey(&nodes);
+    let problems = problems(&seen);
+    assert_eq!(super::health(&problems), Health::Degraded);
+    assert!(problems[0].advice.contains("network between you"), "{problems:?}");
+}
+
+#[test]
+fn without_a_majority_nothing_is_advised_that_needs_one() {
+    let mut nodes = members();
+    lose(&mut nodes, &[1, 2]);
+    nodes[2]["quorum"] = json!(false);
+    let problems = problems(&survey(&nodes));
+    assert!(problems[0].advice.starts_with("start nodes 1 and 2 again"), "{problems:?}");
+    assert_eq!(commands(&problems), ["quorate recover"]);
+    // Where nodes are fixed there is nothing to recover.
+    let mut nodes = cluster();
+    lose(&mut nodes, &[1, 2]);
+    nodes[2]["quorum"] = json!(false);
+    let problems = super::problems(&survey(&nodes));
+    assert!(problems[0].advice.starts_with("start nodes 1 and 2 again"), "{problems:?}");
+    assert_eq!(commands(&problems), Vec::<&str>::new());
+}
+
+#[test]
+fn a_node_that_is_gone_is_emptied_and_then_forgotten() {
+    let mut nodes = members();
+    lose(&mut nodes, &[3]);
+    let next = |nodes: &[Value]| {
+        let problems = problems(&survey(nodes));
+        assert_eq!(problems.len(), 1, "{problems:?}");
+        commands(&problems).into_iter().map(str::to_owned).collect::<Vec<_>>()
+    };
+    let both = ["quorate node drain c --wait", "quorate node remove c"];
+    assert_eq!(next(&nodes), both);
+    nodes[0]["cluster"]["placement"] = json!({"copies": [{"node": 3, "copies": 2}]});
+    assert_eq!(next(&nodes), both);
+    nodes[0]["cluster"]["placement"] = json!({"copies": []});
+    assert_eq!(next(&nodes), both[1..]);
+}
+
+#[test]
+fn a_node_that_refuses_to_tell_is_not_down() {
+    let problems = problems(&survey(&[json!("it wants another user or password")]));
+    assert_eq!(health(&problems), Health::Degraded);
+    assert!(problems[0].what.contains("runs at host1:6379"), "{problems:?}");
+}
+
+#[test]
+fn a_copy_that_is_being_made_is_no_loss() {
+    let mut nodes = cluster();
+    nodes[2]["shards"][1]["state"] = json!("lost");
+    assert_eq!(said(&survey(&nodes)).1, ["node 3: 1 copy lost"]);
+    nodes[1]["shards"][1]["lag"] = json!([{"node": 3, "entries": 7, "learns": true}]);
+    assert_eq!(said(&survey(&nodes)), (Health::Healthy, vec![]));
+}
+
+#[test]
+fn the_leader_of_the_higher_term_is_believed() {
+    let mut nodes = cluster();
+    nodes[2]["shards"][0] = json!({"shard": 0, "role": "leader", "state": "serving", "term": 9});
+    assert_eq!(survey(&nodes).shards()[0].leader, Some(3));
+}
+
+#[test]
+fn a_candidate_that_is_cut_off_does_not_hide_the_leader() {
+    let mut nodes = cluster();
+    nodes[2]["shards"][0] = json!({"shard": 0, "role": "follower", "state": "serving", "term": 3});
+    assert_eq!(survey(&nodes).shards()[0].leader, Some(1));
+}
+
+#[test]
+fn a_pause_is_named_with_what_ends_it() {
+    let mut nodes = cluster();
+    nodes[1]["pause"] =
+        json!({"all": false, "since_ms": 40_000, "until_ms": 700_000, "clients": 2});
+    let problems = problems(&survey(&nodes));
+    let [pause] = &problems[..] else { panic!("{problems:?}") };
+    assert_eq!((pause.health, &pause.nodes[..]), (Health::Down, &[2][..]));
+    assert!(pause.what.contains("all writes") && pause.what.ends_with("2 clients waiting"));
+    assert_eq!(
+        (pause.for_ms, &*pause.advice),
+        (Some(60_000), "it ends by itself in 10 min, or at once with")
+    );
+    assert_eq!(pause.commands, ["redis-cli -h host2 -p 6379 client unpause"]);
+}
+
+#[test]
+fn copies_that_cannot_leave_are_named_with_what_helps() {
+    let mut nodes = members();
+    let stuck = |cause: &str, regions: &[&str], lacks_room: bool| {
+        json!({"node": 3, "space": "people", "regions": regions, "copies": 2, "cause": cause,
+               "lacks_room": lacks_room})
+    };
+    let mut told = |stuck: Value, draining: bool| {
+        for node in &mut nodes {
+            node["cluster"]["nodes"][2]["draining"] = json!(draining);
+        }
+        nodes[1]["cluster"]["placement"] = json!({"copies": [], "stuck": [stuck]});
+        let problems = problems(&survey(&nodes));
+        problems.into_iter().map(|problem| (problem.what.clone(), problem.whole_advice())).next()
+    };
+    let join = "let another node join, or let this one hold data again: quorate cluster token; \
+                quorate node undrain c";
+    let what = "node 3 cannot be emptied: 2 copies can go to no other node";
+    assert_eq!(told(stuck("drain", &[], false), true), Some((what.into(), join.into())));
+    // That was planned before it was taken back.
+    assert_eq!(told(stuck("drain", &[], false), false), None);
+    let (what, advice) = told(stuck("drain", &["eu"], true), true).unwrap();
+    assert!(what.ends_with("no other node in region eu has room on its disk for 2 copies"));
+    assert!(advice.starts_with("make room there, or let another node join with --region eu"));
+    let (what, advice) = told(stuck("region", &["eu"], false), false).unwrap();
+    assert!(what.starts_with("space people has data on node 3, where it may not be"), "{what}");
+    assert!(advice.ends_with("; quorate space alter people --regions any"), "{advice}");
+    assert_eq!(told(stuck("whim", &[], false), true), None, "a later release's");
+}
+
+#[test]
+fn addresses_that_lead_elsewhere_are_named_with_the_setting() {
+    let mut nodes = members();
+    for (at, node) in nodes.iter_mut().enumerate() {
+        node["client_address"] = json!("127.0.0.1:6379");
+        for peer in node["peers"].as_array_mut().unwrap() {
+            peer["client_address"] = json!("127.0.0.1:6379");
+            peer["address"] = json!(format!("host{}:7379", peer["node"]));
+        }
+        if at > 0 {
+            *node = json!("node 1 answers there");
+        }
+    }
+    let problems = problems(&survey(&nodes));
+    let [problem] = &problems[..] else { panic!("{problems:?}") };
+    assert_eq!((problem.health, &problem.nodes[..]), (Health::Degraded, &[1, 2, 3][..]));
+    assert!(problem.advice.contains("the setting `listen`"), "{problem:?}");
+    assert_eq!(problem.commands, ["quorate serve --listen 0.0.0.0:6379"]);
+    // On one machine that is as it should be.
+    let mut nodes = members();
+    for node in &mut nodes {
+        node["client_address"] = json!("127.0.0.1:6379");
+        for member in node["cluster"]["nodes"].as_array_mut().unwrap() {
+            member["address"] = json!("host1:7379");
+        }
+    }
+    assert_eq!(said(&survey(&nodes)), (Health::Healthy, vec![]));
+}
+
+#[test]
+fn programs_read_the_commands_in_the_advice_and_by_themselves() {
+    let problem =
+        Problem::new(Health::Down, &[0, 2], "it waits".into(), "go on with").run("do this");
+    let expected = json!({
+        "health": "down", "nodes": [2], "what": "it waits", "for_ms": null,
+        "do": "go on with: do this", "commands": ["do this"],
+    });
+    assert_eq!(serde_json::to_value(problem).unwrap(), expected);
+}
+
+#[test]
+fn each_trouble_is_named() {
+    for (node, pointer, value, health, words) in [
+        (0, "/quorum", json!(false), Health::Down, "node 1 reaches no majority"),
+        (1, "/disk/full", json!(true), Health::Down, "the disk of node 2 is full"),
+        (1, "/disk/throttled", json!(true), Health::Degraded, "node 2: writes wait"),
+        (2, "/turned_away", json!(true), Health::Degraded, "node 3 is turned away"),
+        (2, "/stopping", json!(true), Health::Degraded, "node 3 is about to stop"),
+        (
+            1,
+            "/certificates",
+            json!([{"shown_to": "clients", "valid_until_ms": 4 * 86_400_000, "runs_out": true}]),
+            Health::Degraded,
+            "node 2: the certificate that clients are shown is valid for 3 more days",
+        ),
+        (2, "/shards/1/state", json!("lost"), Health::Degraded, "node 3: 1 copy lost"),
+        (0, "/peers/0/up", json!(false), Health::Degraded, "nodes 1 and 2 have no link"),
+        (
+            0,
+            "/shards/0/lag",
+            json!([{"node": 3, "entries": 1_001}]),
+            Health::Degraded,
+            "node 3 is behind in 1 shard, by up to 1001 entries",
+        ),
+        (
+            0,
+            "/shards/0/voters_wanted",
+            json!(3),
+            Health::Degraded,
+            "1 of 2 shards have fewer copies",
+        ),
+        (
+            1,
+            "/journal/recent_sync_latency/p99_us",
+            json!(600_000),
+            Health::Degraded,
+            "node 2: a sync of the journal takes more",
+        ),
+    ] {
+        let mut nodes = cluster();
+        *nodes[node].pointer_mut(pointer).unwrap() = value;
+        let (seen, said) = said(&survey(&nodes));
+        assert_eq!((seen, said.len()), (health, 1), "{pointer}: {said:?}");
+        assert!(said[0].starts_with(words), "{pointer}: {said:?}");
+    }
+}
+
+#[test]
+fn a_cluster_that_nobody_feeds_refuses_writes() {
+    let mut nodes = members();
+    let following = json!({"host": "old", "port": 6379, "node": 3});
+    nodes.iter_mut().for_each(|node| node["following"] = following.clone());
+    assert_eq!(said(&survey(&nodes)).0, Health::Healthy);
+    nodes[2]["following"]["ended"] = json!(true);
+    let restarted = problems(&survey(&nodes));
+    lose(&mut nodes, &[3]);
+    let gone = problems(&survey(&nodes));
+    for (problems, why) in [(restarted, "was started again"), (gone, "is out of reach")] {
+        let problem = &problems[0];
+        assert_eq!(problem.health, Health::Down);
+        let what = "all writes are refused: the cluster followed old:6379 by node 3, which";
+        assert_eq!(problem.what, format!("{what} {why}"));
+        let begin = "redis-cli -h host1 -p 6379 replicaof";
+        let commands = ["old 6379 replace", "no one"].map(|end| format!("{begin} {end}"));
+        assert_eq!(problem.commands, commands);
+    }
+}
+
+#[test]
+fn eventual_shards_need_one_copy_and_no_leader() {
+    let mut nodes = with_eventual();
+    assert_eq!(said(&survey(&nodes)), (Health::Healthy, vec![]));
+    lose(&mut nodes, &[1, 2]);
+    nodes[2]["quorum"] = json!(false);
+    let (_, whats) = said(&survey(&nodes));
+    assert_eq!((&*whats[0], whats.len()), ("2 of 3 shards have no leader", 3), "{whats:?}");
+}
+
+#[test]
+fn an_eventual_shard_whose_copies_are_away_is_down() {
+    let mut nodes = with_eventual();
+    for node in &mut nodes {
+        node["cluster"]["eventual"][0]["copies"] = json!([{"node": 3, "state": "serving"}]);
+        node["shards"].as_array_mut().unwrap().pop();
+    }
+    lose(&mut nodes, &[3]);
+    let problems = problems(&survey(&nodes));
+    let [shard, node] = &problems[..] else { panic!("{problems:?}") };
+    assert_eq!(shard.what, "1 of 1 eventual shard have no copy that serves");
+    assert!(shard.health == Health::Down && shard.advice.starts_with("start node 3 again"));
+    assert_eq!(node.commands, ["quorate recover"], "nobody could empty it");
+}
+
+#[test]
+fn what_waits_for_a_copy_is_counted_once() {
+    let mut nodes = with_eventual();
+    let mut lack = |ms: u64| {
+        for (node, changes) in nodes.iter_mut().zip([70, 50]) {
+            node["shards"][2]["copy"]["backlog_bytes"] = json!(4_096);
+            node["shards"][2]["copy"]["others"][1] = json!({
+                "node": 3, "state": "serving", "lag_changes": changes, "lag_bytes": 2_048, "lag_ms": ms,
+            });
+        }
+        problems(&survey(&nodes))
+    };
+    assert_eq!(lack(LAG_MS_MAX), []);
+    let problems = lack(45_000);
+    let [problem] = &problems[..] else { panic!("{problems:?}") };
+    assert_eq!(problem.title(), "node 3 lacks 70 changes (2.0 KiB) of 1 eventual shard (for 45 s)");
+    assert!(problem.advice.ends_with("more than 1.0 MiB, and the fullest keeps 4.0 KiB"));
+}
+
+#[test]
+fn each_trouble_of_a_copy_is_named() {
+    for (pointer, value, health, words) in [
+        (
+            "/shards/2/copy/backlog_bytes",
+            json!(3 << 20),
+            Health::Down,
+            "node 3 refuses writes to 1",
+        ),
+        (
+            "/shards/2/copy/others",
+            json!([{"node": 1, "state": "serving", "clock_ahead_ms": 600_000}]),
+            Health::Degraded,
+            "the clock of node 1 is 10 min ahead of node 3",
+        ),
+        (
+            "/cluster/eventual/0/copies/1/state",
+            json!("retired"),
+            Health::Degraded,
+            "node 2 has 1 retired copy",
+        ),
+        ("/shards/2/state", json!("damaged"), Health::Degraded, "node 3: 1 copy damaged"),
+    ] {
+        let mut nodes = with_eventual();
+        nodes[2]["shards"][2]["copy"]["backlog_bytes"] = json!(0);
+        *nodes[2].pointer_mut(pointer).unwrap() = value;
+        let (seen, said) = said(&survey(&nodes));
+        assert_eq!((seen, said.len()), (health, 1), "{pointer}: {said:?}");
+        assert!(said[0].starts_with(words), "{pointer}: {said:?}");
+    }
+}
+
+#[test]
+fn a_copy_that_joins_has_lost_nothing() {
+    let mut nodes = with_eventual();
+    nodes[2]["shards"][2]["state"] = json!("lost");
+    nodes[2]["cluster"]["eventual"][0]["copies"][2]["state"] = json!("joining");
+    assert_eq!(said(&survey(&nodes)), (Health::Healthy, vec![]));
+}

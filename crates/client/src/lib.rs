@@ -1,0 +1,34 @@
+//! Client-side code that the subcommands, the dashboard and the server share.
+//!
+//! ```text
+//! args.rs          shared options, such as --at, and value parsers
+//! address.rs       the grammar of addresses
+//! environment.rs   environment variables and paths
+//! dial.rs          opens TCP connections
+//! certificates.rs  PEM files and the TLS provider
+//! connection.rs    sends commands to a node
+//! host.rs          reaches a node from its own process
+//! rdb.rs           turns RDB values into RESTORE commands
+//! survey.rs        collects the status of all nodes
+//! health.rs        derives problems and advice from a survey
+//! terminal.rs      tables, colours and number formats
+//! print.rs         print macros that do not panic
+//! os.rs            random numbers and signals
+//! ```
+
+// First, so that its macros apply to the other modules.
+#[macro_use]
+mod print;
+
+pub mod address;
+pub mod args;
+pub mod certificates;
+pub mod connection;
+pub mod dial;
+pub mod environment;
+pub mod health;
+pub mod host;
+pub mod os;
+pub mod rdb;
+pub mod survey;
+pub mod terminal;

@@ -1,0 +1,30 @@
+//! Random numbers and stop signals from the operating system.
+
+use std::fs::File;
+use std::io::Read as _;
+
+/// 64 bits from the operating system.
+pub fn random() -> std::io::Result<u64> {
+    let mut bytes = [0; 8];
+    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    Ok(u64::from_le_bytes(bytes))
+}
+
+/// Waits for a request to stop; returns its name. A terminal that is closed is one, if it counts: it may
+/// say so more than once, and service managers say it right behind SIGTERM, so it never hurries a stop.
+pub async fn signal(hangup_counts: bool) -> std::io::Result<&'static str> {
+    use tokio::signal::unix::{SignalKind, signal};
+    let (mut int, mut term) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut hangup = hangup_counts.then(|| signal(SignalKind::hangup())).transpose()?;
+    let hung_up = async {
+        match &mut hangup {
+            Some(hangup) => hangup.recv().await,
+            None => std::future::pending().await,
+        }
+    };
+    Ok(tokio::select! {
+        _ = int.recv() => "SIGINT",
+        _ = term.recv() => "SIGTERM",
+        _ = hung_up => "SIGHUP",
+    })
+}

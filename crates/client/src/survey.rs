@@ -1,0 +1,350 @@
+//! All nodes asked, and what they say together.
+
+pub mod eventual;
+pub mod testing;
+
+use crate::args::At;
+use crate::connection::{self, Silence};
+use crate::survey::eventual::Told;
+use quorate_base::{ShardId, SpaceId};
+use quorate_node::cluster::replica_sets::EventualState;
+use quorate_node::status::{
+    ClusterStatus, MemberStatus, NodeStatus, PeerStatus, PlacementStatus, ReplicaState, Role,
+    ShardStatus,
+};
+use serde::Deserialize as _;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Rounds of asking nodes that others named.
+const ROUNDS_MAX: usize = 3;
+
+/// A node that was asked, or should have been.
+#[derive(Clone, Debug)]
+pub struct Asked {
+    /// Its number; 0 for one that stands alone, or whose number nobody knows.
+    pub node: u64,
+    /// `HOST:PORT` where it was asked, if anybody knows.
+    pub address: Option<String>,
+    /// What it answered, or why it did not.
+    pub answer: Result<Answer, Silence>,
+}
+
+/// What a node answered.
+#[derive(Clone, Debug)]
+pub struct Answer {
+    /// The parsed status.
+    pub facts: NodeStatus,
+    /// The same with everything it said, if it was asked by a client.
+    pub raw: Value,
+}
+
+/// The nodes, ascending.
+#[derive(Clone, Debug)]
+pub struct Survey {
+    /// Every known node, including those that did not answer.
+    pub nodes: Vec<Asked>,
+    /// The node that asked the others over its links; none if a client asked them.
+    pub(crate) by: Option<u64>,
+}
+
+impl Asked {
+    /// Returns the node's status, if it answered.
+    pub fn facts(&self) -> Option<&NodeStatus> {
+        self.answer.as_ref().ok().map(|answer| &answer.facts)
+    }
+}
+
+impl Survey {
+    /// Asks the first of the nodes `at` that answers, and all nodes that it and those name.
+    pub fn take(at: &At) -> Self {
+        let first = at.nodes.iter().map(|address| ask(at, 0, Some(address.clone())));
+        let mut failed = Vec::new();
+        let Some(first) = first.inspect(|asked| failed.push(asked.clone())).find(has_answered)
+        else {
+            return Self { nodes: failed, by: None };
+        };
+        let host = first.address.as_deref().and_then(|a| a.rsplit_once(':')).map(|(host, _)| host);
+        let host = host.unwrap_or("").to_owned();
+        let mut nodes = BTreeMap::from([(first.node, first)]);
+        for _ in 0..ROUNDS_MAX {
+            let wanted = wanted(&nodes, &host);
+            if wanted.is_empty() {
+                break;
+            }
+            let asked: Vec<Asked> = std::thread::scope(|scope| {
+                let ask = |(node, address)| scope.spawn(move || ask(at, node, address));
+                let threads: Vec<_> = wanted.into_iter().map(ask).collect();
+                let join = |thread: std::thread::ScopedJoinHandle<'_, Asked>| {
+                    thread.join().expect("asking does not panic")
+                };
+                threads.into_iter().map(join).collect()
+            });
+            nodes.extend(asked.into_iter().map(|asked| (asked.node, asked)));
+        }
+        Self { nodes: nodes.into_values().collect(), by: None }
+    }
+
+    /// What a node knows, to which some `others` have told how they are.
+    pub fn by_node(own: NodeStatus, others: impl Iterator<Item = NodeStatus>) -> Self {
+        let silent = |peer: &PeerStatus| {
+            let why = match &peer.reason {
+                _ if peer.up => "it has a link, and tells nothing over it",
+                Some(reason) => reason,
+                None => "there is no link with it",
+            };
+            (peer.node, Asked { node: peer.node, address: None, answer: Err(silence(why.into())) })
+        };
+        let mut nodes: BTreeMap<_, _> = own.peers.iter().map(silent).collect();
+        let by = Some(own.node);
+        for facts in others.chain([own]) {
+            let (node, address) = (facts.node, Some(facts.client_address.clone()));
+            let answer = Ok(Answer { facts, raw: Value::Null });
+            nodes.insert(node, Asked { node, address, answer });
+        }
+        Self { nodes: nodes.into_values().collect(), by }
+    }
+
+    /// The nodes that answered.
+    pub fn answers(&self) -> impl Iterator<Item = &NodeStatus> {
+        self.nodes.iter().filter_map(Asked::facts)
+    }
+
+    /// Whether these are nodes of a cluster.
+    pub fn is_cluster(&self) -> bool {
+        self.answers().any(|facts| facts.node != 0)
+    }
+
+    /// The newest cluster map that a node told; none where the nodes are fixed.
+    pub fn map(&self) -> Option<&ClusterStatus> {
+        let maps = self.answers().filter_map(|facts| facts.cluster.as_ref());
+        maps.max_by_key(|map| map.version)
+    }
+
+    /// The nodes as the newest cluster map has them; none where they are fixed.
+    pub fn members(&self) -> &[MemberStatus] {
+        self.map().map_or(&[], |map| &map.nodes)
+    }
+
+    /// A node as the cluster map has it.
+    pub fn member(&self, node: u64) -> Option<&MemberStatus> {
+        self.members().iter().find(|member| member.node == node)
+    }
+
+    /// What a space is called.
+    pub fn space_name(&self, id: SpaceId) -> &str {
+        let space = self.answers().next().and_then(|facts| facts.space(id));
+        space.map_or("?", |space| &space.name)
+    }
+
+    /// What a node says of the link to another one.
+    pub fn link(&self, from: u64, to: u64) -> Option<&PeerStatus> {
+        let facts = self.answers().find(|facts| facts.node == from)?;
+        facts.peers.iter().find(|peer| peer.node == to)
+    }
+
+    /// Whether a node that answered has a link with this one: then it runs.
+    pub fn is_linked(&self, node: u64) -> bool {
+        self.nodes.iter().any(|other| self.link(other.node, node).is_some_and(|peer| peer.up))
+    }
+
+    /// For how long those who answered have had no link with a node, as the first of them says.
+    pub(crate) fn absence_ms(&self, node: u64) -> Option<u64> {
+        self.answers().find_map(|facts| {
+            let peer = facts.peers.iter().find(|peer| peer.node == node && !peer.up)?;
+            Some(facts.time_ms.saturating_sub(peer.since_ms))
+        })
+    }
+
+    /// Where replicas are, if the node that decides on that answered and knows.
+    pub(crate) fn placement(&self) -> Option<&PlacementStatus> {
+        self.answers().find_map(|facts| facts.cluster.as_ref()?.placement.as_ref())
+    }
+
+    /// How many replicas a node has, if that is known.
+    pub fn copies_on(&self, node: u64) -> Option<usize> {
+        let copies = &self.placement()?.copies;
+        let of_node = copies.iter().find(|copies| copies.node == node);
+        Some(of_node.map_or(0, |copies| copies.copies))
+    }
+
+    /// Every shard as who leads it tells it, ascending, or as somebody else does if nobody that
+    /// answered leads it. An eventual one is told by a copy that serves, if there is one.
+    pub fn shards(&self) -> Vec<Led<'_>> {
+        let mut shards: BTreeMap<ShardId, Led<'_>> = BTreeMap::new();
+        for facts in self.answers() {
+            for shard in &facts.shards {
+                let seen = Led { node: facts.node, shard, leader: None };
+                let best = shards.entry(shard.shard).or_insert(seen);
+                if authority(shard) > authority(best.shard) {
+                    *best = seen;
+                }
+            }
+        }
+        for led in shards.values_mut() {
+            led.leader = self.leader_of(led);
+        }
+        shards.into_values().collect()
+    }
+
+    /// The leader of a shard, if it answered, or if whoever names it has a link to it.
+    fn leader_of(&self, led: &Led<'_>) -> Option<u64> {
+        if is_led(led.shard) {
+            return Some(led.node);
+        }
+        let leader = led.shard.leader?;
+        self.link(led.node, leader).is_some_and(|peer| peer.up).then_some(leader)
+    }
+}
+
+/// A shard, and the node that tells it.
+#[derive(Clone, Copy, Debug)]
+pub struct Led<'a> {
+    /// The node whose report is used.
+    pub node: u64,
+    /// The shard as that node reports it.
+    pub shard: &'a ShardStatus,
+    /// Who serves it; 0 in a node that stands alone. An eventual shard of a cluster has none.
+    pub leader: Option<u64>,
+}
+
+impl Led<'_> {
+    /// Whether its copies serve by themselves.
+    pub fn is_eventual(&self) -> bool {
+        self.shard.role == Role::Copy
+    }
+
+    /// Whether it has a leader, or is eventual and has a copy that serves.
+    pub fn is_served(&self, survey: &Survey) -> bool {
+        let listed = survey.eventual_shard(self.shard.shard);
+        self.leader.is_some() || listed.is_some_and(|listed| survey.has_serving_copy(listed))
+    }
+
+    /// How many entries the copy that is farthest behind lacks; in an eventual shard, how many changes.
+    pub fn lag(&self, survey: &Survey) -> u64 {
+        if !self.is_eventual() {
+            return self.shard.lag.iter().map(|lag| lag.entries).max().unwrap_or(0);
+        }
+        let copies = survey.copies().filter(|told| told.shard.shard == self.shard.shard);
+        copies.flat_map(Told::others).map(|other| other.lag_changes).max().unwrap_or(0)
+    }
+}
+
+/// Of those who tell of a shard, the one with the greatest is believed.
+fn authority(shard: &ShardStatus) -> (bool, u64, bool) {
+    match &shard.copy {
+        Some(copy) => {
+            (copy.state == EventualState::Serving.name(), 0, shard.state == ReplicaState::Serving)
+        }
+        // A leader that was deposed may not know yet; the higher term does. But a candidate that was
+        // cut off stays in a higher term, and has deposed nobody.
+        None => (is_led(shard) || shard.leader.is_some(), shard.term, is_led(shard)),
+    }
+}
+
+fn is_led(shard: &ShardStatus) -> bool {
+    !matches!(shard.role, Role::Follower | Role::Copy)
+}
+
+fn has_answered(asked: &Asked) -> bool {
+    asked.answer.is_ok()
+}
+
+/// The nodes that somebody named and nobody asked at the address that is known now.
+fn wanted(nodes: &BTreeMap<u64, Asked>, host: &str) -> BTreeMap<u64, Option<String>> {
+    let mut wanted: BTreeMap<u64, Option<String>> = BTreeMap::new();
+    for facts in nodes.values().filter_map(Asked::facts) {
+        for peer in &facts.peers {
+            let address = peer.client_address.clone();
+            let known = wanted.entry(peer.node).or_default();
+            *known = known.take().or(address);
+        }
+    }
+    let news = |node: &u64, address: &Option<String>| match nodes.get(node) {
+        None => true,
+        Some(asked) => asked.address.is_none() && address.is_some(),
+    };
+    wanted.retain(|node, address| news(node, address));
+    for address in wanted.values_mut().flatten() {
+        // As the node told it; from another machine it is where the first one is.
+        if let Some(port) = address.strip_prefix("0.0.0.0:").or(address.strip_prefix("[::]:")) {
+            *address = format!("{host}:{port}");
+        }
+    }
+    wanted
+}
+
+fn ask(at: &At, node: u64, address: Option<String>) -> Asked {
+    let answer = match &address {
+        None => Err(silence("no node that answers knows where its clients connect".into())),
+        Some(address) => connection::ask(at, address).and_then(|raw| {
+            let facts = NodeStatus::deserialize(&raw)
+                .map_err(|error| silence(format!("invalid answer: {error}")))?;
+            Ok(Answer { facts, raw })
+        }),
+    };
+    let told = answer.as_ref().map_or(node, |answer| answer.facts.node);
+    // Whoever answers under another number than it was named by is not who was meant.
+    if node != 0 && told != node {
+        let answer = Err(silence(format!("node {told} answers there")));
+        return Asked { node, address, answer };
+    }
+    Asked { node: told, address, answer }
+}
+
+fn silence(why: String) -> Silence {
+    Silence { why, refuses: false }
+}
+
+/// The nodes that answered, by number.
+pub fn numbers(survey: &Survey) -> BTreeSet<u64> {
+    survey.answers().map(|facts| facts.node).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::testing::{cluster, survey};
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn other_releases_are_understood() {
+        let newer = json!({
+            "node": 7, "mood": "good", "reads": "quantum", "spaces": [{"name": "default"}],
+            "shards": [{"shard": 3, "space": 0, "role": "witness", "state": "resting", "rank": [1]}],
+        });
+        let status = NodeStatus::deserialize(&newer).unwrap();
+        let shard = &status.shards[0];
+        assert_eq!((shard.role, shard.state), (Role::Unknown, ReplicaState::Unknown));
+        assert_eq!((status.node, &*status.space(shard.space).unwrap().name), (7, "default"));
+        // What is written is read again.
+        let written = serde_json::to_value(&status).unwrap();
+        assert_eq!(NodeStatus::deserialize(&written).unwrap(), status);
+    }
+
+    #[test]
+    fn nodes_are_asked_once_and_where_they_are() {
+        let mut answers = cluster();
+        answers[0]["peers"] = json!([
+            {"node": 2, "client_address": "0.0.0.0:7002"}, {"node": 3},
+            {"node": 4, "client_address": "d:1"}
+        ]);
+        let seen = survey(&answers[..1]);
+        let mut nodes: BTreeMap<u64, Asked> =
+            seen.nodes.into_iter().map(|asked| (asked.node, asked)).collect();
+        let address = |text: &str| Some(text.to_owned());
+        let expected = [(2, address("h:7002")), (3, None), (4, address("d:1"))];
+        assert_eq!(wanted(&nodes, "h"), expected.clone().into());
+        // A node that nobody could name is asked as soon as somebody can.
+        for (node, address) in expected {
+            let answer = Err(silence("no".into()));
+            nodes.insert(node, Asked { node, address, answer });
+        }
+        assert_eq!(wanted(&nodes, "h"), BTreeMap::new());
+        let mut second = answers[1].clone();
+        second["peers"] = json!([{"node": 3, "client_address": "c:1"}]);
+        let facts = NodeStatus::deserialize(&second).unwrap();
+        nodes.get_mut(&2).unwrap().answer = Ok(Answer { facts, raw: second });
+        assert_eq!(wanted(&nodes, "h"), [(3, address("c:1"))].into());
+    }
+}

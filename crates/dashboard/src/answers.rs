@@ -1,0 +1,308 @@
+//! The headline and its three answers: are clients served, is data safe, must somebody act.
+//!
+//! What is wrong was judged by `client/src/health.rs`. Here it is only put in fewer words, and by place.
+
+use crate::layout::{Column, Grouping};
+use crate::scene::Scene;
+use crate::spaces::{Failure, Shard, Space};
+use crate::{Level, NAMED, named, separators};
+use quorate_base::Millis;
+use quorate_base::ids::NodeId;
+use quorate_client::health::{Health, Problem};
+use quorate_client::terminal::{age, count};
+use quorate_node::status::ReplicaState;
+use serde::Serialize;
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Verdict {
+    level: Level,
+    headline: String,
+    since_ms: Option<Millis>,
+    /// The headline tells how it is "for" some time, not what happened some time "ago".
+    lasts: bool,
+    clients: Text,
+    data: Text,
+    /// `Now`, `Soon` or `In the morning`.
+    urgency: Option<&'static str>,
+    advice: String,
+    commands: Vec<String>,
+}
+
+/// A problem of `quorate status`.
+#[derive(Debug, Serialize)]
+pub(crate) struct Trouble {
+    level: Level,
+    what: String,
+    since_ms: Option<Millis>,
+    advice: String,
+    commands: Vec<String>,
+}
+
+/// The headline, and what to do about it.
+#[derive(Default)]
+struct News {
+    headline: String,
+    since_ms: Option<Millis>,
+    lasts: bool,
+    advice: String,
+    commands: Vec<String>,
+}
+
+/// Sentences in which names stand out.
+#[derive(Debug, Default, Serialize)]
+struct Text(Vec<Span>);
+
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+enum Span {
+    Plain(String),
+    Name { b: String },
+}
+
+/// What may still fail without stopping any writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Margin {
+    Nothing,
+    Node,
+    Place(Grouping),
+}
+
+pub(crate) fn troubles(scene: &Scene) -> Vec<Trouble> {
+    scene.problems.iter().map(|problem| trouble(scene, problem)).collect()
+}
+
+pub(crate) fn verdict(
+    scene: &Scene,
+    grouping: Grouping,
+    columns: &[Column],
+    spaces: &[Space],
+) -> Verdict {
+    let margin = margin(grouping, columns, spaces);
+    let news = news(scene, grouping, columns);
+    let cells = spaces.iter().flat_map(|space| &space.cells);
+    let is_refusing = cells.map(|cell| cell.level).any(|level| level == Level::Bad);
+    let level = match scene.problems.first() {
+        None => Level::Well,
+        Some(_) if is_refusing => Level::Bad,
+        Some(worst) => level(worst),
+    };
+    Verdict {
+        level,
+        headline: news.headline,
+        since_ms: news.since_ms,
+        lasts: news.lasts,
+        clients: clients(scene, columns, spaces),
+        data: data(scene, spaces, margin),
+        urgency: match level {
+            Level::Bad => Some("Now"),
+            Level::Warn if margin == Margin::Nothing => Some("Soon"),
+            Level::Warn => Some("In the morning"),
+            Level::Well | Level::Quiet => None,
+        },
+        advice: news.advice,
+        commands: news.commands,
+    }
+}
+
+fn trouble(scene: &Scene, problem: &Problem) -> Trouble {
+    let node = problem.nodes.first().copied().or((scene.from == 0).then_some(0));
+    let for_ms = problem.for_ms.or_else(|| scene.reports.get(&node?)?.troubled_ms);
+    let end = if problem.commands.is_empty() { '.' } else { ':' };
+    Trouble {
+        level: level(problem),
+        what: scene.with_names(&sentence(&problem.what)),
+        since_ms: for_ms.map(|ms| scene.now_ms.saturating_sub(ms)),
+        advice: format!("{}{end}", scene.with_names(&sentence(&problem.advice))),
+        commands: problem.commands.clone(),
+    }
+}
+
+fn level(problem: &Problem) -> Level {
+    if problem.health == Health::Down { Level::Bad } else { Level::Warn }
+}
+
+/// With a capital, unless it begins with a node, whose name will stand there as it is.
+fn sentence(text: &str) -> String {
+    let mut chars = text.chars();
+    match chars.next().filter(|_| !text.starts_with("node")) {
+        Some(first) => first.to_uppercase().chain(chars).collect(),
+        None => text.to_owned(),
+    }
+}
+
+/// The worst problem in a few words. Nodes that fell silent are the reason for most that follows.
+fn news(scene: &Scene, grouping: Grouping, columns: &[Column]) -> News {
+    let Some(worst) = scene.problems.first() else {
+        let (headline, advice) = ("All is well".into(), "Nothing to do.".into());
+        return News { headline, advice, ..News::default() };
+    };
+    let news = in_short(scene, worst);
+    let nodes = scene.survey.nodes.iter().map(|asked| asked.node);
+    let away: Vec<NodeId> = nodes.filter(|node| !scene.runs(*node)).collect();
+    let names = named(away.iter().map(|node| scene.name(*node)).collect(), "node");
+    let since_ms = away.iter().filter_map(|node| scene.unlinked_since(*node)).max();
+    let happened = |headline, advice| News { headline, since_ms, advice, ..News::default() };
+    let places: Vec<_> = columns.iter().filter(|column| column.is_away()).collect();
+    let is_whole_places = places.iter().map(|it| it.nodes.len()).sum::<usize>() == away.len()
+        && (grouping == Grouping::Region || away.len() > places.len());
+    let is_about_others = worst.nodes.iter().any(|node| !away.contains(node));
+    if away.is_empty() {
+        news
+    } else if scene.status(scene.from).is_some_and(|own| !own.quorum) {
+        // A cut looks the same from here, and the others may be well: no advice that gives them up.
+        happened(
+            format!("{} lost the majority", scene.name(scene.from)),
+            format!(
+                "Start {names} again, or mend the network. The page of another node may show more."
+            ),
+        )
+    } else if is_about_others && worst.health == Health::Down {
+        news
+    } else if is_whole_places {
+        let noun = if grouping == Grouping::Region { "region" } else { "zone" };
+        let places = named(places.iter().map(|place| place.name.clone()).collect(), noun);
+        happened(
+            format!("{places} stopped answering"),
+            format!("Mend the network to {places}, or start the nodes there again."),
+        )
+    } else if away.len() > 1 || is_about_others {
+        let advice = format!("Start {names} again, or look at the logs there.");
+        happened(format!("{names} stopped answering"), advice)
+    } else {
+        News { headline: format!("{names} stopped answering"), since_ms, lasts: false, ..news }
+    }
+}
+
+/// A problem without its details, which the list of problems has.
+fn in_short(scene: &Scene, problem: &Problem) -> News {
+    let mut short = problem.clone();
+    // Unless only a node stands before them: "node 2: 3 copies lost".
+    if let Some((gist, _)) = problem.what.split_once(": ").filter(|it| it.0.split(' ').count() > 2)
+    {
+        short.what = gist.into();
+    }
+    // What gives data up is not the first thing to offer somebody who was just woken.
+    if problem.commands.iter().any(|command| command.starts_with("quorate recover")) {
+        short.advice.truncate(problem.advice.find(';').unwrap_or(problem.advice.len()));
+        short.commands.clear();
+    }
+    short.commands.truncate(1);
+    let Trouble { what, since_ms, advice, commands, .. } = trouble(scene, &short);
+    News { headline: what, since_ms, lasts: true, advice, commands }
+}
+
+fn clients(scene: &Scene, columns: &[Column], spaces: &[Space]) -> Text {
+    let failures = |at: usize| spaces.iter().filter_map(move |space| space.cells[at].failure);
+    let Some(worst) = (0..columns.len()).flat_map(failures).max() else {
+        return all_served(scene, spaces);
+    };
+    let what = match worst {
+        Failure::Writes => "Writes refused",
+        Failure::Paused => "Paused",
+        Failure::All => "Refused",
+    };
+    let (hurt, well): (Vec<_>, Vec<_>) =
+        columns.iter().enumerate().partition(|(at, _)| failures(*at).next().is_some());
+    let fails = |space: &&Space| space.cells.iter().any(|cell| cell.failure.is_some());
+    let (failing, served): (Vec<_>, Vec<_>) = spaces.iter().partition(fails);
+    let names = |spaces: Vec<&Space>| spaces.iter().map(|it| it.name.clone()).collect();
+    if well.iter().any(|(_, column)| !column.is_away()) {
+        let places = named(hurt.iter().map(|(_, column)| column.name.clone()).collect(), "place");
+        let text = Text::default().say(format!("{what} in {places}: ")).names(names(failing));
+        let elsewhere = if scene.is_electing {
+            ". Elsewhere some wait for a leader."
+        } else {
+            ". Served everywhere else."
+        };
+        return text.say(elsewhere);
+    }
+    let here = if well.is_empty() { "" } else { " here" };
+    let text = Text::default().say(format!("{what}{here}: ")).names(names(failing)).say(".");
+    if served.is_empty() { text } else { text.say(" Served: ").names(names(served)).say(".") }
+}
+
+/// What there is to say when some node of every place serves all spaces.
+fn all_served(scene: &Scene, spaces: &[Space]) -> Text {
+    let cells = spaces.iter().flat_map(|space| &space.cells);
+    let refused: f64 = cells.map(|cell| cell.refused_per_second).sum();
+    let is_down = scene.problems.iter().any(|problem| problem.health == Health::Down);
+    Text::default().say(if scene.is_electing {
+        "Some wait a moment, while leaders are elected.".into()
+    } else if refused >= 1.0 {
+        format!("Some are refused: {} a second.", count(refused.round() as usize, "request"))
+    } else if is_down {
+        "Some are not served.".into()
+    } else if scene.all_run() {
+        "All are served.".into()
+    } else {
+        "All are served by the nodes that answer.".to_owned()
+    })
+}
+
+fn data(scene: &Scene, spaces: &[Space], margin: Margin) -> Text {
+    let names = |which: fn(&Space) -> bool| -> Vec<String> {
+        spaces.iter().filter(|space| which(space)).map(|space| space.name.clone()).collect()
+    };
+    let shards = || scene.survey.answers().flat_map(|status| &status.shards);
+    let is_whole = |id| shards().any(|it| it.shard == id && it.state != ReplicaState::Damaged);
+    let mut damaged = shards().filter(|shard| shard.state == ReplicaState::Damaged);
+    let out_of_reach = names(|space| space.level == Level::Bad);
+    let apart = names(|space| space.is_eventual && space.level == Level::Warn);
+    let text = Text::default();
+    let text = if damaged.any(|shard| !is_whole(shard.shard)) {
+        text.say("Some is damaged, and no other copy is in reach.")
+    } else if !out_of_reach.is_empty() && !scene.all_run() {
+        let text = text.say("Safe if the silent nodes keep their disks: the newest writes to ");
+        text.names(out_of_reach).say(" may be only there.")
+    } else if !apart.is_empty() && !scene.all_run() {
+        let text =
+            text.say(if apart.len() < spaces.len() { "Strong spaces lost nothing. " } else { "" });
+        text.names(apart).say(" will merge when all copies are back.")
+    } else {
+        text.say("Nothing is lost. ").say(match margin {
+            Margin::Place(Grouping::Region) => "Any one region may fail.",
+            Margin::Place(Grouping::Zone) => "Any one zone may fail.",
+            Margin::Place(Grouping::Node) | Margin::Node => "Any one node may fail.",
+            Margin::Nothing if scene.survey.nodes.len() == 1 => "This node has the only copy.",
+            Margin::Nothing => "The next failure may stop some writes.",
+        })
+    };
+    match scene.survey.answers().map(|status| status.backup.until_ms).max() {
+        Some(until_ms @ 1..) => {
+            text.say(format!(" The backup is {} old.", age(scene.now_ms.saturating_sub(until_ms))))
+        }
+        _ => text,
+    }
+}
+
+fn margin(grouping: Grouping, columns: &[Column], spaces: &[Space]) -> Margin {
+    let all = |holds: &dyn Fn(&Shard) -> bool| spaces.iter().flat_map(|it| &it.shards).all(holds);
+    let outlives = |column: &Column| {
+        let is_elsewhere = |node: &&NodeId| column.ids().all(|own| own != **node);
+        all(&|shard| shard.nodes.iter().filter(is_elsewhere).count() >= shard.needed)
+    };
+    if !all(&|shard| shard.nodes.len() > shard.needed) {
+        Margin::Nothing
+    } else if columns.iter().all(outlives) {
+        Margin::Place(grouping)
+    } else {
+        Margin::Node
+    }
+}
+
+impl Text {
+    fn say(mut self, text: impl Into<String>) -> Self {
+        self.0.push(Span::Plain(text.into()));
+        self
+    }
+
+    fn names(mut self, names: Vec<String>) -> Self {
+        if names.len() > NAMED {
+            return self.say(count(names.len(), "space"));
+        }
+        for (before, b) in separators(names.len()).zip(names) {
+            self.0.extend([Span::Plain(before.into()), Span::Name { b }]);
+        }
+        self
+    }
+}

@@ -1,0 +1,191 @@
+//! What happened at a node, from one of its statuses to the next.
+
+use crate::scene::name;
+use crate::{Level, named};
+use quorate_base::Millis;
+use quorate_base::ids::NodeId;
+use quorate_client::health::has_slow_disk;
+use quorate_client::terminal::count;
+use quorate_node::status::{ClusterStatus, NodeStatus, ReplicaState, Role, ShardStatus};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A node that has run for less may not have met the others yet.
+const STARTING_MS: Millis = 3_000;
+
+/// Something that happened.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Event {
+    pub(crate) uptime_ms: Millis,
+    pub(crate) level: Level,
+    /// Continues a sentence that begins with the names of one or more nodes: "lost the majority".
+    pub(crate) text: String,
+    /// How many shards follow the text, if any: those of several nodes are added.
+    pub(crate) shards: usize,
+    /// It is a whole sentence instead, about the cluster; every node notes the same.
+    pub(crate) of_cluster: bool,
+}
+
+/// A state whose beginning and end are told.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Trouble {
+    Minority,
+    DiskFull,
+    DiskSlow,
+    Throttled,
+    Paused,
+    Damaged,
+}
+
+/// What is wrong at a node, so that its end can be told.
+#[derive(Default)]
+pub(crate) struct Changes {
+    unlinked: BTreeSet<NodeId>,
+    /// Since when.
+    troubles: BTreeMap<Trouble, Millis>,
+}
+
+impl Changes {
+    /// What happened since the `old` status, or since the start.
+    pub(crate) fn between(&mut self, old: Option<&NodeStatus>, new: &NodeStatus) -> Vec<Event> {
+        let mut events = self.of_links(new);
+        let now = troubles(new);
+        let ended = self.troubles.extract_if(.., |trouble, _| !now.contains(trouble));
+        events.extend(ended.map(|(trouble, _)| event(Level::Well, trouble.end())));
+        for trouble in now {
+            self.troubles.entry(trouble).or_insert_with(|| {
+                events.push(trouble.beginning());
+                new.uptime_ms
+            });
+        }
+        if let Some(old) = old {
+            events.extend(leads(old, new));
+            let routine = |text| Event { of_cluster: true, ..event(Level::Quiet, text) };
+            events.extend(of_cluster(old, new).into_iter().map(routine));
+        } else {
+            events.push(event(Level::Quiet, format!("started, with release {}", new.version)));
+        }
+        events.into_iter().map(|event| Event { uptime_ms: new.uptime_ms, ..event }).collect()
+    }
+
+    /// When the newest trouble began that is not one of links.
+    pub(crate) fn troubled_since(&self) -> Option<Millis> {
+        self.troubles.range(Trouble::DiskFull..).map(|(_, since)| *since).max()
+    }
+
+    fn of_links(&mut self, status: &NodeStatus) -> Vec<Event> {
+        let before = std::mem::take(&mut self.unlinked);
+        let (mut lost, mut back) = (Vec::new(), Vec::new());
+        // A node that has never told its version was never linked: nothing was lost.
+        for peer in status.peers.iter().filter(|peer| peer.version.is_some()) {
+            match (before.contains(&peer.node), peer.up) {
+                (false, false) => lost.push(name(status.cluster.as_ref(), peer.node)),
+                (true, true) => back.push(name(status.cluster.as_ref(), peer.node)),
+                _ => {}
+            }
+            self.unlinked.extend((!peer.up).then_some(peer.node));
+        }
+        let all = |names: Vec<String>| (!names.is_empty()).then(|| named(names, "node"));
+        let lost = all(lost).map(|nodes| event(Level::Warn, format!("lost touch with {nodes}")));
+        let back = all(back).map(|nodes| event(Level::Well, format!("reached {nodes} again")));
+        lost.into_iter().chain(back).collect()
+    }
+}
+
+fn event(level: Level, text: impl Into<String>) -> Event {
+    Event { level, text: text.into(), ..Event::default() }
+}
+
+fn troubles(status: &NodeStatus) -> Vec<Trouble> {
+    let is_damaged = |shard: &ShardStatus| shard.state == ReplicaState::Damaged;
+    let all = [
+        (Trouble::Minority, !status.quorum && status.uptime_ms > STARTING_MS),
+        (Trouble::DiskFull, status.disk.full),
+        (Trouble::DiskSlow, has_slow_disk(status)),
+        (Trouble::Throttled, status.disk.throttled),
+        (Trouble::Paused, status.pause.is_some()),
+        (Trouble::Damaged, status.shards.iter().any(is_damaged)),
+    ];
+    all.into_iter().filter_map(|(trouble, has_it)| has_it.then_some(trouble)).collect()
+}
+
+impl Trouble {
+    fn beginning(self) -> Event {
+        match self {
+            Self::Minority => event(Level::Bad, "lost the majority"),
+            Self::DiskFull => event(Level::Bad, "ran out of disk space"),
+            Self::DiskSlow => event(Level::Warn, "began to wait for a slow disk"),
+            Self::Throttled => event(Level::Warn, "began to hold writes back for the disk"),
+            Self::Paused => event(Level::Bad, "paused clients, as CLIENT PAUSE asked"),
+            Self::Damaged => event(Level::Warn, "found damaged data"),
+        }
+    }
+
+    fn end(self) -> &'static str {
+        match self {
+            Self::Minority => "reached a majority again",
+            Self::DiskFull => "had disk space again",
+            Self::DiskSlow => "had a fast disk again",
+            Self::Throttled => "stopped holding writes back",
+            Self::Paused => "let clients go on",
+            Self::Damaged => "replaced the damaged data",
+        }
+    }
+}
+
+/// The shards that the node leads now and followed before. It is news if their leader was lost.
+fn leads(old: &NodeStatus, new: &NodeStatus) -> Option<Event> {
+    let before = |shard: &ShardStatus| {
+        let at = old.shards.binary_search_by_key(&shard.shard, |old| old.shard).ok()?;
+        Some(&old.shards[at]).filter(|old| old.role == Role::Follower)
+    };
+    let led = new.shards.iter().filter(|shard| shard.role == Role::Leader);
+    let taken: Vec<_> = led.filter_map(before).collect();
+    let is_linked = |node| new.peers.iter().any(|peer| peer.node == node && peer.up);
+    let is_planned = taken.iter().all(|shard| shard.leader.is_some_and(is_linked));
+    let level = if is_planned { Level::Quiet } else { Level::Well };
+    (!taken.is_empty()).then(|| Event { shards: taken.len(), ..event(level, "took over") })
+}
+
+fn of_cluster(old: &NodeStatus, new: &NodeStatus) -> Vec<String> {
+    let mut told = Vec::new();
+    if new.backup.verified_ms > old.backup.verified_ms && old.backup.until_ms > 0 {
+        told.push("A backup was verified".into());
+    }
+    let (Some(old_map), Some(new_map)) = (&old.cluster, &new.cluster) else { return told };
+    if old_map.version == new_map.version {
+        return told;
+    }
+    told.extend(of_members(old_map, new_map));
+    let lacks = |status: &NodeStatus, name: &str| status.spaces.iter().all(|it| it.name != name);
+    for space in &new.spaces {
+        match old.spaces.iter().find(|old| old.name == space.name) {
+            None => told.push(format!("The space {} was created", space.name)),
+            Some(old) if old.shards != space.shards => {
+                let shards = count(space.shards as usize, "shard");
+                told.push(format!("{} has {shards} instead of {}", space.name, old.shards));
+            }
+            Some(_) => {}
+        }
+    }
+    let gone = old.spaces.iter().filter(|space| lacks(new, &space.name));
+    told.extend(gone.map(|space| format!("The space {} was removed", space.name)));
+    told
+}
+
+fn of_members(old: &ClusterStatus, new: &ClusterStatus) -> Vec<String> {
+    let mut told = Vec::new();
+    for member in &new.nodes {
+        let what = match old.nodes.iter().find(|old| old.node == member.node) {
+            None => "joined",
+            Some(old) if member.draining && !old.draining => "is being emptied",
+            Some(old) if old.draining && !member.draining => "may hold data again",
+            Some(_) => continue,
+        };
+        told.push(format!("{} {what}", member.name));
+    }
+    let gone = old.nodes.iter().filter(|old| new.nodes.iter().all(|new| new.node != old.node));
+    told.extend(gone.map(|member| format!("{} was removed", member.name)));
+    told
+}

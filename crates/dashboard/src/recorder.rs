@@ -1,0 +1,181 @@
+//! The last minutes of one node, kept by that node whether or not somebody looks.
+//!
+//! Times are the node's uptime, which no change of its clock disturbs.
+
+use crate::changes::{Changes, Event};
+use quorate_base::{Millis, SpaceId};
+use quorate_node::status::{NodeStatus, TrafficStatus};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, VecDeque};
+
+/// Samples that are kept of a node, one a second.
+/// At the bound: the oldest goes.
+pub(crate) const SAMPLES_MAX: usize = 600;
+
+/// Events that are kept of a node.
+/// At the bound: the oldest goes.
+pub(crate) const EVENTS_MAX: usize = 100;
+
+/// Over so many samples rates are taken.
+const RATE_SAMPLES: usize = 3;
+
+/// Makes samples and events of a node's successive statuses.
+#[derive(Default)]
+pub struct Recorder {
+    last: Option<NodeStatus>,
+    changes: Changes,
+    samples: VecDeque<Sample>,
+    events: VecDeque<Event>,
+    /// The counters of the spaces at the last samples.
+    traffic: VecDeque<(Millis, BTreeMap<SpaceId, TrafficStatus>)>,
+}
+
+/// What a node's clients got in the second before `uptime_ms`.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Sample {
+    pub(crate) uptime_ms: Millis,
+    pub(crate) answered: u64,
+    pub(crate) refused: u64,
+    pub(crate) p50_us: Option<u64>,
+    pub(crate) p99_us: Option<u64>,
+}
+
+/// What a node's clients got of a space in the last seconds.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Recent {
+    pub(crate) span_ms: Millis,
+    pub(crate) traffic: TrafficStatus,
+}
+
+/// How far somebody has a node's record.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Cursor {
+    /// Of which process: its id, and when it started.
+    pub(crate) run: (String, Millis),
+    pub(crate) uptime_ms: Option<Millis>,
+}
+
+/// What a node tells the one whose page is looked at. Like a status it goes between releases:
+/// fields are only added.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    /// The node's latest status.
+    pub status: NodeStatus,
+    /// How far the record goes.
+    pub(crate) cursor: Cursor,
+    /// What the one who asked did not have of it.
+    pub(crate) samples: Vec<Sample>,
+    pub(crate) events: Vec<Event>,
+    /// Of the last seconds: all commands, and those of each space.
+    pub(crate) requests_per_second: f64,
+    pub(crate) spaces: BTreeMap<SpaceId, Recent>,
+    /// For how long its disk or its replicas have been in trouble.
+    pub(crate) troubled_ms: Option<Millis>,
+}
+
+impl Recorder {
+    /// Takes the node's status; to be called once a second.
+    pub fn note(&mut self, status: &NodeStatus) {
+        if self.last.as_ref().is_some_and(|last| last.uptime_ms >= status.uptime_ms) {
+            return;
+        }
+        for event in self.changes.between(self.last.as_ref(), status) {
+            push(&mut self.events, event, EVENTS_MAX);
+        }
+        if let Some(last) = &self.last {
+            push(&mut self.samples, sample(last, status), SAMPLES_MAX);
+        }
+        push(&mut self.traffic, (status.uptime_ms, traffic(status)), RATE_SAMPLES + 1);
+        self.last = Some(status.clone());
+    }
+
+    /// The report of the node, whose status this is now, for somebody who has its record so far.
+    pub fn report(&self, status: NodeStatus, known: &Cursor) -> Report {
+        let run = (status.run_id.clone(), status.started_ms);
+        let known = known.uptime_ms.filter(|_| known.run == run);
+        let is_new = |uptime_ms: Millis| Some(uptime_ms) > known;
+        Report {
+            cursor: Cursor { run, uptime_ms: self.last.as_ref().map(|last| last.uptime_ms) },
+            samples: self.samples.iter().filter(|it| is_new(it.uptime_ms)).copied().collect(),
+            events: self.events.iter().filter(|it| is_new(it.uptime_ms)).cloned().collect(),
+            requests_per_second: self.rate(),
+            spaces: self.recent(),
+            troubled_ms: self
+                .changes
+                .troubled_since()
+                .map(|at| status.uptime_ms.saturating_sub(at)),
+            status,
+        }
+    }
+
+    fn rate(&self) -> f64 {
+        let last = self.samples.iter().rev().take(RATE_SAMPLES);
+        let seconds = last.len().max(1) as f64;
+        last.map(|sample| sample.answered + sample.refused).sum::<u64>() as f64 / seconds
+    }
+
+    fn recent(&self) -> BTreeMap<SpaceId, Recent> {
+        let (Some((from_ms, old)), Some((to_ms, new))) =
+            (self.traffic.front(), self.traffic.back())
+        else {
+            return BTreeMap::new();
+        };
+        let since = |(space, new): (&SpaceId, &TrafficStatus)| {
+            let old = old.get(space).unwrap_or(new);
+            let traffic = TrafficStatus {
+                answered: new.answered.saturating_sub(old.answered),
+                refused: new.refused.saturating_sub(old.refused),
+                writes: new.writes.saturating_sub(old.writes),
+                write_us: new.write_us.saturating_sub(old.write_us),
+            };
+            (*space, Recent { span_ms: to_ms - from_ms, traffic })
+        };
+        new.iter().map(since).collect()
+    }
+}
+
+/// Appends, and lets the oldest go beyond `max`.
+pub(crate) fn push<T>(queue: &mut VecDeque<T>, item: T, max: usize) {
+    if queue.len() >= max {
+        queue.pop_front();
+    }
+    queue.push_back(item);
+}
+
+fn sample(old: &NodeStatus, new: &NodeStatus) -> Sample {
+    let span_ms = new.uptime_ms - old.uptime_ms;
+    let rate = |count: u64| (count * 1_000 + span_ms / 2) / span_ms;
+    let refusals = |status: &NodeStatus| -> u64 {
+        status.spaces.iter().map(|space| space.traffic.refused).sum()
+    };
+    let refused = if new.node == 0 && new.disk.full {
+        // It has no gateways that would count them.
+        new.load.errors.saturating_sub(old.load.errors)
+    } else {
+        refusals(new).saturating_sub(refusals(old))
+    };
+    let commands = new.load.commands.saturating_sub(old.load.commands);
+    let latency = new.load.latency.histogram.checked_since(&old.load.latency.histogram);
+    let quantile = |per_mille| latency.as_ref()?.quantile(per_mille);
+    Sample {
+        uptime_ms: new.uptime_ms,
+        answered: rate(commands.saturating_sub(refused)),
+        refused: rate(refused),
+        p50_us: quantile(500),
+        p99_us: quantile(990),
+    }
+}
+
+/// The counters of each space. A node that stands alone has only those of its shards.
+fn traffic(status: &NodeStatus) -> BTreeMap<SpaceId, TrafficStatus> {
+    let spaces = status.spaces.iter().filter_map(|space| Some((space.id?, space.traffic)));
+    let mut spaces: BTreeMap<_, _> = spaces.collect();
+    for shard in status.shards.iter().filter(|_| status.node == 0) {
+        spaces.entry(shard.space).or_default().answered += shard.commands;
+    }
+    spaces
+}

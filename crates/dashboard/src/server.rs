@@ -1,0 +1,198 @@
+//! HTTP connections. Each has a time to send its request and a time to be done, and there are only
+//! so many.
+//!
+//! TLS and plain text share the port, as they do for clients: a handshake begins with a byte that
+//! begins no request.
+
+use axum::Router;
+use axum::http::header::{CONNECTION, HeaderValue};
+use hyper::service::{Service as _, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use rustls::ServerConfig;
+use std::net::{IpAddr, TcpListener};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_rustls::TlsAcceptor;
+
+/// Connections at a time.
+/// At the bound: the one that has been idle longest is closed for a new one.
+const CONNECTIONS_MAX: usize = 128;
+
+/// With more connections than this, none is kept open after its reply.
+const CROWDED: usize = 16;
+
+/// How long a connection has to send a request before it may be closed for a new one.
+const GRACE: Duration = Duration::from_millis(100);
+
+/// How long a connection may be idle, or take to send the head of a request. Who looks regularly does so
+/// every 5, 10 or 15 seconds: none of that meets the moment in which the connection is closed.
+/// At the bound: it is closed.
+const IDLE_PATIENCE: Duration = Duration::from_secs(12);
+
+/// How long a request may take, however slowly its client reads.
+/// At the bound: it is closed.
+const REQUEST_PATIENCE: Duration = Duration::from_secs(30);
+
+/// The most bytes of a request's head.
+const HEAD_BYTES_MAX: usize = 16 << 10;
+
+/// How long accepting pauses after it failed.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+
+/// The first byte of a handshake (RFC 8446, 5.1).
+const HANDSHAKE: u8 = 22;
+
+/// Gives the certificate as it is now: it may be renewed.
+pub type Tls = Arc<dyn Fn() -> Arc<ServerConfig> + Send + Sync>;
+
+/// Who makes a request; each has it as an extension.
+#[derive(Clone, Copy, Debug)]
+pub struct Caller {
+    /// The remote address.
+    pub address: IpAddr,
+    /// Whether the connection uses TLS.
+    pub has_tls: bool,
+}
+
+/// Answers requests; never ends.
+pub async fn serve(listener: TcpListener, router: Router, tls: Option<Tls>) {
+    let listener =
+        listener.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(listener));
+    let listener = listener.expect("a listening socket can be polled");
+    let server =
+        Arc::new(Server { router, tls, places: Arc::new(Semaphore::new(CONNECTIONS_MAX)) });
+    let mut open: Vec<(AbortHandle, Arc<Activity>)> = Vec::new();
+    loop {
+        match listener.accept().await {
+            Ok((stream, from)) => {
+                let place = take_place(&server.places, &mut open).await;
+                let (server, activity) = (Arc::clone(&server), Arc::new(Activity::new()));
+                let own = Arc::clone(&activity);
+                let task = tokio::spawn(async move {
+                    server.greet(stream, from.ip(), &own).await;
+                    drop(place);
+                });
+                open.push((task.abort_handle(), activity));
+            }
+            Err(error) => {
+                tracing::warn!(%error, "an HTTP connection could not be accepted");
+                sleep(ACCEPT_RETRY).await;
+            }
+        }
+    }
+}
+
+/// Waits for a free place, and closes idle connections for it, so that they do not keep health checks out.
+async fn take_place(
+    places: &Arc<Semaphore>,
+    open: &mut Vec<(AbortHandle, Arc<Activity>)>,
+) -> OwnedSemaphorePermit {
+    loop {
+        open.retain(|(task, _)| !task.is_finished());
+        if places.available_permits() == 0 {
+            let idle = open.iter().filter(|(_, activity)| activity.is_idle());
+            if let Some((task, _)) = idle.min_by_key(|(_, activity)| *activity.begun()) {
+                task.abort();
+            }
+        }
+        if let Ok(place) = timeout(GRACE, Arc::clone(places).acquire_owned()).await {
+            return place.expect("the semaphore is never closed");
+        }
+    }
+}
+
+/// What a connection is doing.
+struct Activity {
+    /// When it was accepted, or its last request began.
+    begun: Mutex<Instant>,
+    is_answering: AtomicBool,
+}
+
+impl Activity {
+    fn new() -> Self {
+        Self { begun: Mutex::new(Instant::now()), is_answering: AtomicBool::new(false) }
+    }
+
+    fn begun(&self) -> MutexGuard<'_, Instant> {
+        self.begun.lock().expect("no holder of this lock panics")
+    }
+
+    fn is_idle(&self) -> bool {
+        !self.is_answering.load(Ordering::Relaxed) && self.begun().elapsed() >= GRACE
+    }
+}
+
+struct Server {
+    router: Router,
+    tls: Option<Tls>,
+    places: Arc<Semaphore>,
+}
+
+impl Server {
+    /// Whoever sends nonsense, or is too slow, is its own trouble.
+    async fn greet(&self, stream: TcpStream, address: IpAddr, activity: &Activity) -> Option<()> {
+        // A socket without it still works, only slower.
+        let _ = stream.set_nodelay(true);
+        if let Some(tls) = &self.tls {
+            let mut first = [0];
+            timeout(IDLE_PATIENCE, stream.peek(&mut first)).await.ok()?.ok()?;
+            if first == [HANDSHAKE] {
+                let handshake = TlsAcceptor::from(tls()).accept(stream);
+                let stream = timeout(IDLE_PATIENCE, handshake).await.ok()?.ok()?;
+                return self.converse(stream, Caller { address, has_tls: true }, activity).await;
+            }
+        }
+        self.converse(stream, Caller { address, has_tls: false }, activity).await
+    }
+
+    async fn converse(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin,
+        caller: Caller,
+        activity: &Activity,
+    ) -> Option<()> {
+        let router = TowerToHyperService::new(self.router.clone());
+        let service = service_fn(|mut request: hyper::Request<_>| {
+            *activity.begun() = Instant::now();
+            activity.is_answering.store(true, Ordering::Relaxed);
+            request.extensions_mut().insert(caller);
+            let is_crowded = self.places.available_permits() < CONNECTIONS_MAX - CROWDED;
+            let response = router.call(request);
+            async move {
+                let response = response.await;
+                activity.is_answering.store(false, Ordering::Relaxed);
+                response.map(|mut response| {
+                    if is_crowded {
+                        response
+                            .headers_mut()
+                            .insert(CONNECTION, HeaderValue::from_static("close"));
+                    }
+                    response
+                })
+            }
+        });
+        let connection = hyper::server::conn::http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(IDLE_PATIENCE)
+            .max_buf_size(HEAD_BYTES_MAX)
+            .serve_connection(TokioIo::new(stream), service);
+        // A request that is done is followed by another, or its connection ends for want of one.
+        let deadline = || *activity.begun() + REQUEST_PATIENCE;
+        let takes_too_long = async {
+            while Instant::now() < deadline() {
+                sleep_until(deadline()).await;
+            }
+        };
+        tokio::select! {
+            ended = connection => ended.ok(),
+            () = takes_too_long => None,
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! What each space promises, whether that holds, and where it is served.
+
+use crate::Level;
+use crate::layout::{Column, Grouping};
+use crate::scene::Scene;
+use quorate_base::ids::NodeId;
+use quorate_base::{ShardId, SpaceId};
+use quorate_client::survey::Led;
+use quorate_node::status::{NodeStatus, ReplicaState, SpaceStatus, TrafficStatus};
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Space {
+    pub(crate) name: String,
+    /// `strong` or `eventual`.
+    kind: String,
+    #[serde(skip)]
+    pub(crate) is_eventual: bool,
+    promise: &'static str,
+    /// Whether that holds.
+    pub(crate) level: Level,
+    state: String,
+    /// Of its weakest shard: the copies that are known to run, and how many there should be.
+    copies: usize,
+    copies_wanted: usize,
+    /// One for each column.
+    pub(crate) cells: Vec<Cell>,
+    /// How many shards it has, and those of which some node told, by their slots.
+    shard_count: usize,
+    pub(crate) shards: Vec<Shard>,
+}
+
+/// What clients get of a space at the nodes of a column.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Cell {
+    pub(crate) level: Level,
+    #[serde(skip)]
+    pub(crate) failure: Option<Failure>,
+    /// What is wrong, and why.
+    word: Option<String>,
+    note: Option<&'static str>,
+    /// How long a write takes on average; in a node that stands alone, the median request.
+    write_us: Option<u64>,
+    requests_per_second: f64,
+    pub(crate) refused_per_second: f64,
+}
+
+/// What clients are known not to get.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Failure {
+    Writes,
+    Paused,
+    All,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Shard {
+    shard: ShardId,
+    first_slot: u16,
+    last_slot: u16,
+    /// The name of its leader.
+    leader: Option<String>,
+    pub(crate) is_served: bool,
+    #[serde(skip)]
+    leader_node: Option<NodeId>,
+    /// The nodes that have a copy which counts, and are known to run.
+    pub(crate) nodes: Vec<NodeId>,
+    /// How many of them it takes to serve it.
+    pub(crate) needed: usize,
+    copies_wanted: usize,
+}
+
+/// The spaces by their ids, as any node that answered has them.
+pub(crate) fn spaces(scene: &Scene, grouping: Grouping, columns: &[Column]) -> Vec<Space> {
+    let told = scene.survey.answers().flat_map(|status| &status.spaces);
+    let told: BTreeMap<_, _> = told.filter_map(|space| Some((space.id?, space))).collect();
+    let led = scene.survey.shards();
+    let space = |(id, status): (SpaceId, &SpaceStatus)| {
+        let own = led.iter().filter(|led| led.shard.space == id);
+        let mut shards: Vec<_> = own.map(|led| shard(scene, led)).collect();
+        shards.sort_by_key(|shard| shard.first_slot);
+        let mut space = space(scene, status, shards);
+        space.cells =
+            columns.iter().map(|column| cell(scene, grouping, column, id, &space)).collect();
+        space
+    };
+    told.into_iter().map(space).collect()
+}
+
+fn shard(scene: &Scene, led: &Led<'_>) -> Shard {
+    let told = led.shard;
+    let listed = scene.survey.eventual_shard(told.shard);
+    let voters: Vec<NodeId> = match listed {
+        Some(listed) => listed.servers().collect(),
+        None if told.voter_nodes.is_empty() => vec![led.node],
+        None => told.voter_nodes.clone(),
+    };
+    let needed = if led.is_eventual() { 1 } else { voters.len() / 2 + 1 };
+    let copies_wanted = told.voters_wanted.unwrap_or(0).max(voters.len());
+    // A leader that is cut off may not know yet.
+    let reached =
+        |leader| voters.iter().filter(|it| scene.are_linked(leader, **it) != Some(false)).count();
+    let leader = led.leader.filter(|leader| reached(*leader) >= needed);
+    let has_copy = |node: &NodeId| match scene.status(*node) {
+        Some(status) => status.shards.iter().all(|own| {
+            own.shard != told.shard
+                || !matches!(own.state, ReplicaState::Damaged | ReplicaState::Lost)
+        }),
+        None => scene.runs(*node),
+    };
+    let nodes: Vec<_> = voters.iter().copied().filter(has_copy).collect();
+    Shard {
+        shard: told.shard,
+        first_slot: told.first_slot,
+        last_slot: told.last_slot,
+        leader: leader.map(|leader| scene.name(leader)),
+        is_served: !nodes.is_empty() && (led.is_eventual() || leader.is_some()),
+        leader_node: leader,
+        nodes,
+        needed,
+        copies_wanted,
+    }
+}
+
+fn space(scene: &Scene, status: &SpaceStatus, shards: Vec<Shard>) -> Space {
+    let is_eventual = status.is_eventual();
+    // While all nodes answer, a shard of which none tells is one that is just being made.
+    let is_complete = scene.survey.nodes.iter().all(|asked| asked.answer.is_ok());
+    let shard_count =
+        if is_complete { shards.len() } else { shards.len().max(status.shards as usize) };
+    let served = shards.iter().filter(|shard| shard.is_served).count();
+    let weakest = shards.iter().max_by_key(|it| it.copies_wanted.saturating_sub(it.nodes.len()));
+    let (copies, copies_wanted) = weakest.map_or((0, 0), |it| (it.nodes.len(), it.copies_wanted));
+    let (level, state) = match copies_wanted.saturating_sub(copies) {
+        _ if served < shard_count && scene.is_electing => (Level::Warn, "elects leaders".into()),
+        _ if served == 0 && shard_count > 0 => (Level::Bad, lacks(is_eventual).into()),
+        _ if served < shard_count => {
+            (Level::Bad, format!("{served} of {shard_count} shards served"))
+        }
+        0 => (Level::Well, "holds".into()),
+        _ if is_eventual && !scene.all_run() => (Level::Warn, "apart, will merge".into()),
+        1 => (Level::Warn, "holds, a copy short".into()),
+        short => (Level::Warn, format!("holds, {short} copies short")),
+    };
+    let promise = match (is_eventual, copies_wanted > 1, status.durability == "relaxed") {
+        (true, ..) => "Any copy answers; they merge.",
+        (false, true, _) => "Most copies have each write.",
+        (false, false, false) => "On disk before each reply.",
+        (false, false, true) => "On disk within a second.",
+    };
+    Space {
+        name: status.name.clone(),
+        kind: status.consistency.clone(),
+        is_eventual,
+        promise,
+        level,
+        state,
+        copies,
+        copies_wanted,
+        cells: Vec::new(),
+        shard_count,
+        shards,
+    }
+}
+
+fn lacks(is_eventual: bool) -> &'static str {
+    if is_eventual { "no copy in reach" } else { "no majority" }
+}
+
+fn cell(scene: &Scene, grouping: Grouping, column: &Column, id: SpaceId, space: &Space) -> Cell {
+    let seen: Vec<_> = column.ids().filter_map(|node| scene.status(node)).collect();
+    let cell = load(scene, &seen, id);
+    let all = space.shard_count;
+    let (failure, word, note) = match seen.iter().map(|it| served_at(scene, it, space)).max() {
+        None => unseen(scene, grouping, column, space),
+        _ if seen.iter().all(|it| it.pause.is_some()) => {
+            (Some(Failure::Paused), "paused", "on request")
+        }
+        _ if seen.iter().all(|it| it.disk.full) => {
+            (Some(Failure::Writes), "reads only", "disk full")
+        }
+        Some(served) if served >= all => return cell,
+        _ if scene.is_electing || scene.problems.is_empty() => (None, "waits", "for a leader"),
+        Some(0) => (Some(Failure::All), "refuses", lacks(space.is_eventual)),
+        Some(served) => (Some(Failure::All), &*format!("{served} of {all}"), "shards served"),
+    };
+    let level = if failure.is_some() { Level::Bad } else { Level::Warn };
+    Cell { level, failure, word: Some(word.into()), note: Some(note), ..cell }
+}
+
+/// How many shards of a space the clients of a node reach.
+fn served_at(scene: &Scene, status: &NodeStatus, space: &Space) -> usize {
+    let reaches = |node: &NodeId| scene.are_linked(status.node, *node) == Some(true);
+    let is_in_reach = |shard: &&Shard| match &shard.leader_node {
+        Some(leader) => reaches(leader),
+        None => shard.nodes.iter().any(reaches),
+    };
+    space.shards.iter().filter(|shard| shard.is_served).filter(is_in_reach).count()
+}
+
+/// What can be said of a column none of whose nodes has answered. Only who has all leaders on its
+/// side knows that a strong space is not served on the other.
+fn unseen(
+    scene: &Scene,
+    grouping: Grouping,
+    column: &Column,
+    space: &Space,
+) -> (Option<Failure>, &'static str, &'static str) {
+    let has_majority = scene.status(scene.from).is_some_and(|own| own.quorum);
+    if !column.is_away() || !has_majority {
+        (None, "not seen", "from here")
+    } else if grouping != Grouping::Region {
+        (None, "away", "clients go elsewhere")
+    } else if space.is_eventual {
+        (None, "apart", "merges later")
+    } else if space.level == Level::Bad {
+        (None, "not seen", "from here")
+    } else {
+        (Some(Failure::All), "refuses", "no majority")
+    }
+}
+
+fn load(scene: &Scene, nodes: &[&NodeStatus], space: SpaceId) -> Cell {
+    let (mut cell, mut all) = (Cell::default(), TrafficStatus::default());
+    for recent in
+        nodes.iter().filter_map(|status| scene.reports.get(&status.node)?.spaces.get(&space))
+    {
+        let seconds = recent.span_ms.max(1) as f64 / 1_000.0;
+        cell.requests_per_second += recent.traffic.answered as f64 / seconds;
+        cell.refused_per_second += recent.traffic.refused as f64 / seconds;
+        all += recent.traffic;
+    }
+    cell.write_us = match nodes {
+        [alone] if alone.node == 0 => alone.load.recent_latency.p50_us.filter(|_| all.answered > 0),
+        _ => all.write_us.checked_div(all.writes),
+    };
+    cell
+}

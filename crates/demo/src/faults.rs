@@ -1,0 +1,170 @@
+//! What a visitor can do to the cluster. An action says how things are to be, so that one which
+//! comes twice, or from two browsers, does no more than once.
+
+use crate::cluster::{LINKS, NODES, REGIONS, SYNC_US, is_cut, nodes_in};
+use quorate_sim::MILLISECOND;
+use quorate_sim::manual::ManualCluster;
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// So slow that a node notices it, and hands over what it leads.
+const DISK_FACTOR: u64 = 500;
+pub(crate) const SLOW_SYNC_MS: u64 = SYNC_US * DISK_FACTOR / MILLISECOND;
+
+/// So far that the other nodes raise an alarm.
+pub(crate) const SKEW_S: i64 = 30;
+
+/// As JSON: `{"do": "kill", "node": "fra-1"}`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "do", rename_all = "kebab-case", deny_unknown_fields)]
+pub(crate) enum Action {
+    Cut { link: [Region; 2] },
+    Mend { link: [Region; 2] },
+    CutOff { region: Region },
+    Reconnect { region: Region },
+    Kill { node: Node },
+    Start { node: Node },
+    Freeze { node: Node },
+    Thaw { node: Node },
+    SlowDisk { node: Node },
+    MendDisk { node: Node },
+    SkewClock { node: Node },
+    MendClock { node: Node },
+    Heal,
+}
+
+/// A place in [`REGIONS`]; in JSON, its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Region(pub(crate) usize);
+
+/// A place in [`NODES`]; in JSON, its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Node(pub(crate) usize);
+
+impl Action {
+    /// Carries it out; false if things were that way already.
+    pub(crate) fn apply(self, stage: &mut ManualCluster) -> bool {
+        let state = |stage: &ManualCluster| {
+            let nodes: Vec<_> = (0..NODES.len()).map(|node| stage.condition(node)).collect();
+            (nodes, LINKS.map(|(a, b, _)| is_cut(stage, a, b)))
+        };
+        let before = state(stage);
+        let links_of = |Region(a)| (0..REGIONS.len()).map(move |b| [Region(a), Region(b)]);
+        match self {
+            Self::Cut { link } => each_pair(stage, link, ManualCluster::cut),
+            Self::Mend { link } => each_pair(stage, link, ManualCluster::heal),
+            Self::CutOff { region } => {
+                links_of(region).for_each(|link| each_pair(stage, link, ManualCluster::cut));
+            }
+            Self::Reconnect { region } => {
+                links_of(region).for_each(|link| each_pair(stage, link, ManualCluster::heal));
+            }
+            Self::Kill { node } => stage.kill(node.0),
+            Self::Start { node } => stage.start(node.0),
+            Self::Freeze { node } => stage.freeze(node.0),
+            Self::Thaw { node } => stage.thaw(node.0),
+            Self::SlowDisk { node } => stage.slow_disk(node.0, DISK_FACTOR),
+            Self::MendDisk { node } => stage.slow_disk(node.0, 1),
+            Self::SkewClock { node } => stage.skew_clock(node.0, SKEW_S * 1_000_000),
+            Self::MendClock { node } => stage.skew_clock(node.0, 0),
+            Self::Heal => {
+                stage.heal_links();
+                for node in 0..NODES.len() {
+                    stage.slow_disk(node, 1);
+                    stage.skew_clock(node, 0);
+                    stage.thaw(node);
+                    stage.start(node);
+                }
+            }
+        }
+        state(stage) != before
+    }
+
+    /// The faults that there are now, as the actions that bring them about; the gravest first.
+    pub(crate) fn in_effect(stage: &ManualCluster) -> Vec<Self> {
+        let regions = (0..REGIONS.len()).filter(|it| crate::cluster::is_cut_off(stage, *it));
+        let mut all: Vec<_> = regions.map(|it| Self::CutOff { region: Region(it) }).collect();
+        let nodes = || (0..NODES.len()).map(|node| (Node(node), stage.condition(node)));
+        all.extend(nodes().filter(|(_, it)| !it.runs).map(|(node, _)| Self::Kill { node }));
+        all.extend(nodes().filter(|(_, it)| it.frozen).map(|(node, _)| Self::Freeze { node }));
+        let cut = LINKS.into_iter().filter(|(a, b, _)| is_cut(stage, *a, *b));
+        all.extend(cut.map(|(a, b, _)| Self::Cut { link: [Region(a), Region(b)] }));
+        let slow = nodes().filter(|(_, it)| it.disk_factor > 1);
+        all.extend(slow.map(|(node, _)| Self::SlowDisk { node }));
+        let skewed = nodes().filter(|(_, it)| it.clock_offset_us != 0);
+        all.extend(skewed.map(|(node, _)| Self::SkewClock { node }));
+        all
+    }
+
+    /// That it was done, in words.
+    pub(crate) fn told(self) -> String {
+        match self {
+            Self::Cut { link: [a, b] } => format!("The link {} – {} was cut", a.name(), b.name()),
+            Self::Mend { link: [a, b] } => format!("The link {} – {} is back", a.name(), b.name()),
+            Self::CutOff { region } => format!("{} was cut off", region.name()),
+            Self::Reconnect { region } => format!("{} is linked again", region.name()),
+            Self::Kill { node } => format!("{} was killed", node.name()),
+            Self::Start { node } => format!("{} started, with the data on its disk", node.name()),
+            Self::Freeze { node } => format!("{} froze", node.name()),
+            Self::Thaw { node } => format!("{} goes on", node.name()),
+            Self::SlowDisk { node } => format!("The disk of {} became slow", node.name()),
+            Self::MendDisk { node } => format!("The disk of {} is fast again", node.name()),
+            Self::SkewClock { node } => format!("The clock of {} jumped ahead", node.name()),
+            Self::MendClock { node } => format!("The clock of {} is right again", node.name()),
+            Self::Heal => "Everything was healed".into(),
+        }
+    }
+}
+
+/// Does something to each link between the nodes of two regions.
+fn each_pair(
+    stage: &mut ManualCluster,
+    [a, b]: [Region; 2],
+    act: fn(&mut ManualCluster, usize, usize),
+) {
+    for from in nodes_in(a.0).filter(|_| a != b) {
+        nodes_in(b.0).for_each(|to| act(stage, from, to));
+    }
+}
+
+impl Region {
+    pub(crate) fn name(self) -> &'static str {
+        REGIONS[self.0]
+    }
+}
+
+impl Node {
+    pub(crate) fn name(self) -> &'static str {
+        NODES[self.0].0
+    }
+}
+
+impl Serialize for Region {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.name())
+    }
+}
+
+impl Serialize for Node {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.name())
+    }
+}
+
+impl<'de> Deserialize<'de> for Region {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        one_of(deserializer, &REGIONS).map(Self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Node {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        one_of(deserializer, &NODES.map(|(name, _)| name)).map(Self)
+    }
+}
+
+fn one_of<'de, D: Deserializer<'de>>(deserializer: D, names: &[&str]) -> Result<usize, D::Error> {
+    let name = String::deserialize(deserializer)?;
+    let place = names.iter().position(|known| *known == name);
+    place.ok_or_else(|| D::Error::custom(format!("{name:?} is none of {}", names.join(", "))))
+}

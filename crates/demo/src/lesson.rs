@@ -1,0 +1,274 @@
+//! What the page says of it all: what has happened, how each space fares, and what to try next.
+//!
+//! What is said of a space follows from what its clients have just seen, not from the fault.
+
+use crate::cluster::{
+    self, EVENTUAL, MAJORITY, NODES, REGIONS, STRONG, is_active, is_cut_off, is_split, sides,
+};
+use crate::faults::{Action, Node, Region};
+use crate::show::Show;
+use crate::view::{Cause, Service};
+use quorate_dashboard::{Level, list};
+use quorate_sim::{MILLISECOND, Micros, SECOND};
+use serde::Serialize;
+use std::mem::discriminant;
+
+/// For so long a merge is news.
+const MERGE_NEWS_US: Micros = 20 * SECOND;
+
+const FAR: Region = Region(cluster::FAR);
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Lesson {
+    verdict: Verdict,
+    tools: Vec<Tool>,
+}
+
+#[derive(Debug, Serialize)]
+struct Verdict {
+    level: Level,
+    headline: String,
+    since_ms: Option<u64>,
+    /// Strong, eventual, next.
+    answers: [String; 3],
+}
+
+/// A button above the regions.
+#[derive(Debug, Serialize)]
+struct Tool {
+    label: String,
+    /// `None` if there is nothing that it could act on.
+    action: Option<Action>,
+    is_next: bool,
+}
+
+/// The tools, in their order on the page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Cut,
+    Kill,
+    Freeze,
+    SlowDisk,
+    SkewClock,
+    Heal,
+}
+
+const STEPS: [Step; 6] =
+    [Step::Cut, Step::Kill, Step::Freeze, Step::SlowDisk, Step::SkewClock, Step::Heal];
+
+impl Lesson {
+    pub(crate) fn of(show: &Show) -> Self {
+        let (level, headline, since) = headline(show);
+        let since_ms = since.map(|at| show.time_ms() - (show.stage.now() - at) / MILLISECOND);
+        let (next, advice) = next(show);
+        let tool = |step: Step| Tool {
+            label: step.label(show),
+            action: step.action(show),
+            is_next: step == next,
+        };
+        let answers = [strong(show), eventual(show), advice];
+        Self {
+            verdict: Verdict { level, headline, since_ms, answers },
+            tools: STEPS.map(tool).into(),
+        }
+    }
+}
+
+impl Step {
+    fn label(self, show: &Show) -> String {
+        match self {
+            Self::Cut if is_cut_off(&show.stage, FAR.0) => format!("Reconnect {}", FAR.name()),
+            Self::Cut => format!("Cut off {}", FAR.name()),
+            Self::Kill => "Kill the leader".into(),
+            Self::Freeze => "Freeze a node".into(),
+            Self::SlowDisk => "Slow a disk".into(),
+            Self::SkewClock => "Skew a clock".into(),
+            Self::Heal => "Heal everything".into(),
+        }
+    }
+
+    /// Where it has a choice, a fault hits the leader: there is most to see then.
+    fn action(self, show: &Show) -> Option<Action> {
+        let nodes = show.leader.into_iter().chain(0..NODES.len());
+        let active = nodes.filter(|node| is_active(&show.stage, *node)).map(Node);
+        let first = |fault: fn(Node) -> Action| active.clone().map(fault).find(|it| !show.has(*it));
+        match self {
+            Self::Cut if is_cut_off(&show.stage, FAR.0) => Some(Action::Reconnect { region: FAR }),
+            Self::Cut => Some(Action::CutOff { region: FAR }),
+            Self::Kill => show.leader.map(|leader| Action::Kill { node: Node(leader) }),
+            Self::Freeze => first(|node| Action::Freeze { node }),
+            Self::SlowDisk => first(|node| Action::SlowDisk { node }),
+            Self::SkewClock => first(|node| Action::SkewClock { node }),
+            Self::Heal => (!show.faults.is_empty()).then_some(Action::Heal),
+        }
+    }
+}
+
+/// With when that happened.
+fn headline(show: &Show) -> (Level, String, Option<Micros>) {
+    if show.loads.iter().any(|load| load.ledger.lost() + load.ledger.surplus() > 0) {
+        return (Level::Bad, "A promise was broken. Please report this bug.".into(), None);
+    }
+    let Some(&(gravest, _)) = show.faults.first() else {
+        let has_met = show.is_apart() || fresh_merge(show).is_some();
+        let text =
+            if has_met { "Together again" } else { "Five nodes, two promises. Break something." };
+        return (Level::Well, text.into(), None);
+    };
+    let alike = || show.faults.iter().filter(|it| discriminant(&it.0) == discriminant(&gravest));
+    if !has_majority(show) {
+        let latest = show.faults.iter().map(|(_, since)| *since).max();
+        return (Level::Bad, "The majority was lost".into(), latest);
+    }
+    let name = |(fault, _): &(Action, Micros)| match fault {
+        Action::Kill { node } | Action::Freeze { node } => Some(node.name()),
+        _ => None,
+    };
+    let names: Vec<_> = alike().filter_map(name).collect();
+    let (latest, since) = *alike().max_by_key(|(_, since)| *since).expect("the gravest is one");
+    let text = match gravest {
+        Action::Kill { .. } if names.len() > 1 => format!("{} were killed", list(&names)),
+        Action::Freeze { .. } => format!("{} froze", list(&names)),
+        _ => latest.told(),
+    };
+    let is_bad = is_split(&show.stage) || waits_for_slow_vote(show);
+    (if is_bad { Level::Bad } else { Level::Warn }, text, Some(since))
+}
+
+fn strong(show: &Show) -> String {
+    let regions = |is_so: fn(&Service) -> bool| regions_where(show, STRONG, is_so);
+    let refused = regions(|it| matches!(it, Service::Refused { error } if error == "NOQUORUM"));
+    let waits = regions(|it| matches!(it, Service::Waits { on: Cause::Leader }));
+    let nodes = NODES.len();
+    match show.leader.map(|leader| NODES[leader].0) {
+        _ if !has_majority(show) && refused.is_empty() => {
+            format!("No side has {MAJORITY} of {nodes} nodes. Writes wait, and will be refused.")
+        }
+        _ if !has_majority(show) => {
+            format!("Refuses everywhere: no side has {MAJORITY} of {nodes} nodes.")
+        }
+        None if waits_for_slow_vote(show) => {
+            "No leader yet: the election needs a slow disk, and allows it more time in each round."
+                .into()
+        }
+        None => "Writes wait a moment while a new leader is chosen.".into(),
+        Some(name) if !refused.is_empty() && !is_split(&show.stage) => {
+            format!("Refuses in {}, which does not reach the leader, {name}.", list(&refused))
+        }
+        _ if !refused.is_empty() => format!(
+            "Refuses in {}: no majority there. It would rather say no than be wrong.",
+            list(&refused)
+        ),
+        _ if !waits.is_empty() => format!("Writes in {} wait for a leader.", list(&waits)),
+        Some(name) => match (unserved(show, STRONG), show.faults.first()) {
+            (Some(text), _) => text,
+            (None, None) => format!(
+                "Answers everywhere. Each write waits for {MAJORITY} of {nodes} nodes, so distance costs time."
+            ),
+            (None, Some((Action::SkewClock { .. }, _))) => {
+                "Answers everywhere. The log orders its writes, not the clock.".into()
+            }
+            (None, Some(_)) => format!("Answers everywhere. {name} leads."),
+        },
+    }
+}
+
+fn eventual(show: &Show) -> String {
+    let is_slow = |it: &Service| match it {
+        Service::Answered { us } => *us > 100 * MILLISECOND,
+        _ => *it == Service::Waits { on: Cause::SlowDisk },
+    };
+    let slow = regions_where(show, EVENTUAL, is_slow);
+    if is_split(&show.stage) {
+        "Each side goes on by itself. The values drift apart, and merge later.".into()
+    } else if !slow.is_empty() {
+        format!("Slow in {}: a write waits for the disk of its own node.", list(&slow))
+    } else if let Some(text) = unserved(show, EVENTUAL) {
+        text
+    } else if show.is_apart() {
+        "Answers everywhere. Writes made apart are not at every node yet.".into()
+    } else if let Some(writes) = fresh_merge(show).filter(|_| show.faults.is_empty()) {
+        format!("Merged {writes} writes made apart. Every node has them all.")
+    } else if show.faults.iter().any(|(fault, _)| matches!(fault, Action::Cut { .. })) {
+        "Answers everywhere at once. Changes go round the cut.".into()
+    } else {
+        "Answers everywhere at once. The copies follow.".into()
+    }
+}
+
+/// Where a space does not answer, if there is such a region.
+fn unserved(show: &Show, space: usize) -> Option<String> {
+    let silent = regions_where(show, space, |it| !matches!(it, Service::Answered { .. }));
+    let empty = regions_where(show, space, |it| *it == Service::NoNode);
+    match silent.len() {
+        0 => None,
+        all if all == empty.len() && all < REGIONS.len() => {
+            Some(format!("Answers wherever a node runs. None does in {}.", list(&empty)))
+        }
+        all if all == REGIONS.len() => Some("No write is answered at the moment.".into()),
+        _ => Some(format!("Answers, but not in {} at the moment.", list(&silent))),
+    }
+}
+
+/// The tool to use next, and why.
+fn next(show: &Show) -> (Step, String) {
+    let Some((gravest, _)) = show.faults.first() else {
+        let is_new = |step: &Step| {
+            step.action(show).is_some_and(|it| !show.tried.contains(&discriminant(&it)))
+        };
+        let step = STEPS.into_iter().find(is_new);
+        let advice = match step {
+            Some(Step::Cut) => "Cut off Tokyo, or click any node or link.",
+            Some(Step::Kill) => "Kill the leader, and see how long writes wait.",
+            Some(Step::Freeze) => "Freeze a node: it keeps its connections and says nothing.",
+            Some(Step::SlowDisk) => "Slow the leader's disk, and see who suffers for how long.",
+            Some(Step::SkewClock) => "Skew a clock, and see whether it matters.",
+            Some(Step::Heal) | None => "Try several at once: cut off Tokyo, then kill nodes.",
+        };
+        return (step.unwrap_or(Step::Cut), advice.into());
+    };
+    let nodes = NODES.len();
+    let advice = match gravest {
+        _ if !has_majority(show) || waits_for_slow_vote(show) => {
+            "Heal everything, and see that nothing was lost."
+        }
+        Action::CutOff { .. } => "Heal the cut, and watch them merge.",
+        Action::Kill { .. } => {
+            let advice = format!("Kill the next leader too. It takes {MAJORITY} of {nodes} nodes.");
+            return (Step::Kill, advice);
+        }
+        Action::Freeze { .. } => "Heal it: it wakes up, and learns what it has missed.",
+        Action::Cut { .. } => "Heal it, or cut another link to leave a region alone.",
+        Action::SlowDisk { .. } => "A slow leader hands over. Heal it when you have seen that.",
+        _ => "The Cluster tab has noticed. Look there, then heal it.",
+    };
+    (Step::Heal, advice.into())
+}
+
+fn regions_where(show: &Show, space: usize, is_so: fn(&Service) -> bool) -> Vec<&'static str> {
+    let regions = (0..REGIONS.len()).filter(|region| is_so(&Service::of(show, space, *region)));
+    regions.map(|region| REGIONS[region]).collect()
+}
+
+/// Whether enough nodes for a majority are at work on one side.
+fn has_majority(show: &Show) -> bool {
+    has_majority_of(show, |_| true)
+}
+
+/// Whether there is no leader, and no majority without a node whose disk is slow.
+fn waits_for_slow_vote(show: &Show) -> bool {
+    let is_fast = |node| !show.has(Action::SlowDisk { node: Node(node) });
+    show.leader.is_none() && !has_majority_of(show, is_fast)
+}
+
+fn has_majority_of(show: &Show, counts: impl Fn(usize) -> bool) -> bool {
+    let sides = sides(&show.stage);
+    let nodes = || (0..NODES.len()).filter(|node| is_active(&show.stage, *node) && counts(*node));
+    sides.iter().any(|side| nodes().filter(|it| sides[NODES[*it].1] == *side).count() >= MAJORITY)
+}
+
+/// The writes of a merge that has just ended.
+fn fresh_merge(show: &Show) -> Option<u64> {
+    let (at, writes) = show.merges.last?;
+    (show.stage.now() < at + MERGE_NEWS_US).then_some(writes)
+}

@@ -1,0 +1,178 @@
+//! `quorate demo`: five nodes in three regions on the simulator's stage, in real time, to be broken
+//! from a browser and used with any Redis client.
+//!
+//! ```text
+//! main thread: sockets                    stage thread
+//! web.rs    the page and its API ─┐       pace.rs     keeps simulated time with the real one
+//! ports.rs  Redis clients ────────┴─────▶ show.rs     all that goes on, without a clock:
+//!                               Request     cluster.rs  nodes, regions, spaces
+//!                                           faults.rs   what a visitor can do to them
+//!                                           load.rs     the clients that write and read
+//!                                           ledger.rs   what they were promised, and what is there
+//!                                         view.rs     what the page shows of it
+//!                                         lesson.rs   what it means, and what to try next
+//!                                         watch.rs    the page that each node would serve
+//! ```
+//!
+//! The nodes are the production code; their network, disks and clocks are simulated. So nothing is
+//! written to a file, and there is nothing to clean up.
+
+// Replaces the standard print macros with ones that do not panic.
+#[macro_use]
+extern crate quorate_client;
+
+mod cluster;
+mod faults;
+mod ledger;
+mod lesson;
+mod load;
+mod pace;
+mod ports;
+mod show;
+#[cfg(test)]
+mod tests;
+mod view;
+mod watch;
+mod web;
+
+use cluster::{NODES, Ports, REGIONS, SPACES};
+use ports::Target;
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, TcpListener};
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode, Stdio};
+use tokio::signal::unix::{SignalKind, signal};
+
+const HTTP_PORT: u16 = 7080;
+const FIRST_PORT: u16 = 7001;
+
+/// How many ports after a taken one are tried, where the user has not named it.
+/// At the bound: the system chooses one.
+const PORTS_TRIED_MAX: u16 = 50;
+
+/// The options of `quorate demo`.
+#[derive(Debug, clap::Args)]
+pub struct DemoArgs {
+    /// The port of the page, on 127.0.0.1; 0 for any [default: 7080, or the next that is free]
+    #[arg(long, value_name = "PORT")]
+    http_port: Option<u16>,
+    /// The first of three ports for Redis clients, one for each region; 0 for any [default: 7001, or
+    /// the next that are free]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(..=65533))]
+    port: Option<u16>,
+    /// Do not open the page in a browser
+    #[arg(long)]
+    no_browser: bool,
+}
+
+/// Runs until Ctrl-C.
+pub fn demo(args: &DemoArgs) -> ExitCode {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| format!("the demo cannot start: {error}"));
+    match runtime.and_then(|runtime| runtime.block_on(until_interrupted(args))) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("quorate: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn until_interrupted(args: &DemoArgs) -> Result<(), String> {
+    let catch = |kind| signal(kind).map_err(|error| format!("signals cannot be caught: {error}"));
+    let (mut interrupt, mut terminate) =
+        (catch(SignalKind::interrupt())?, catch(SignalKind::terminate())?);
+    tokio::select! {
+        failed = run(args) => failed,
+        _ = interrupt.recv() => Ok(()),
+        _ = terminate.recv() => Ok(()),
+    }
+}
+
+/// Returns only if something fails.
+async fn run(args: &DemoArgs) -> Result<(), String> {
+    let (http, http_port) = listen(args.http_port, HTTP_PORT, "--http-port")?;
+    let (mut listeners, mut ports) = (Vec::new(), Ports::default());
+    for (region, nth) in (0..REGIONS.len()).zip(0..) {
+        let named = args.port.map(|first| if first == 0 { 0 } else { first + nth });
+        let (listener, port) = listen(named, FIRST_PORT + nth, "--port")?;
+        ports.regions[region] = port;
+        listeners.push((listener, Target::Region(region)));
+    }
+    for node in 0..NODES.len() {
+        let (listener, port) = bind(0).map_err(|error| cannot_listen(&error))?;
+        ports.nodes[node] = port;
+        listeners.push((listener, Target::Node(node)));
+    }
+
+    println!("Starting five nodes in three regions…");
+    let (stage, ended) = pace::start(ports).await?;
+    for (listener, target) in listeners {
+        tokio::spawn(ports::accept(listener, target, stage.clone()));
+    }
+    let url = format!("http://127.0.0.1:{http_port}/");
+    print!("{}", banner(&url, ports));
+    if !args.no_browser {
+        open_browser(&url);
+    }
+    tokio::select! {
+        () = web::serve(http, stage) => Ok(()),
+        why = ended => Err(why),
+    }
+}
+
+/// Listens on the port that the user has named, or else on the first free one from `usual` on.
+fn listen(named: Option<u16>, usual: u16, flag: &str) -> Result<(TcpListener, u16), String> {
+    let Some(port) = named else {
+        let near = (usual..usual + PORTS_TRIED_MAX).find_map(|port| bind(port).ok());
+        let found = near.map_or_else(|| bind(0), Ok);
+        return found.map_err(|error| cannot_listen(&error));
+    };
+    bind(port).map_err(|error| match error.kind() {
+        ErrorKind::AddrInUse => {
+            format!("port {port} is in use; without {flag} the demo takes one that is free")
+        }
+        _ => format!("cannot listen on 127.0.0.1:{port} ({flag}): {error}"),
+    })
+}
+
+fn bind(port: u16) -> io::Result<(TcpListener, u16)> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
+    listener.set_nonblocking(true)?;
+    let port = listener.local_addr()?.port();
+    Ok((listener, port))
+}
+
+fn cannot_listen(error: &io::Error) -> String {
+    format!("cannot listen on 127.0.0.1: {error}")
+}
+
+fn banner(url: &str, ports: Ports) -> String {
+    let mut text = format!("\n  Open {url} and break something.\n\n");
+    for (region, port) in REGIONS.iter().zip(ports.regions) {
+        text += &format!("  {region:<10} redis-cli -p {port}\n");
+    }
+    let [strong, eventual] = SPACES.map(|space| space.prefix);
+    text + &format!(
+        "\n  Keys that begin with {strong} are strong, those with {eventual} eventual.\n  \
+         Everything is in memory. Ctrl-C ends it.\n"
+    )
+}
+
+/// Opens the page if there is a desktop. If that fails, the banner has said where it is.
+fn open_browser(url: &str) {
+    let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    let opener = if cfg!(target_os = "macos") {
+        "open"
+    } else if is_set("DISPLAY") || is_set("WAYLAND_DISPLAY") {
+        "xdg-open"
+    } else {
+        return;
+    };
+    let mut command = Command::new(opener);
+    command.arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    // In a group of its own, so that Ctrl-C does not end the browser too.
+    if let Ok(mut child) = command.process_group(0).spawn() {
+        std::thread::spawn(move || child.wait());
+    }
+}

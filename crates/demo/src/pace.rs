@@ -1,0 +1,175 @@
+//! The stage's thread: it keeps simulated time with the real one, and serves the other thread.
+
+use crate::cluster::Ports;
+use crate::faults::{Action, Node};
+use crate::ports::{Socket, Visitors};
+use crate::show::Show;
+use crate::view::View;
+use crate::watch::Watch;
+use quorate_sim::{MILLISECOND, Micros, SECOND};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::time::{Duration, Instant, SystemTime};
+use tokio::sync::oneshot;
+
+/// Requests that wait for the stage.
+/// At the bound: a browser is told to try again, and a new client is turned away.
+const REQUESTS_MAX: usize = 1_024;
+
+/// Simulated time that passes before requests are looked at again.
+const SLICE_US: Micros = 20 * MILLISECOND;
+
+/// How far simulated time may fall behind.
+/// At the bound: the rest is not made up for, and the page says how slow the demo runs.
+const BEHIND_US_MAX: Micros = 500 * MILLISECOND;
+
+/// Wall clocks that are so far behind, as after the machine has slept, are set forward.
+const CLOCKS_BEHIND_US: Micros = 10 * SECOND;
+
+/// Over how long the speed is measured.
+const SPEED_WINDOW: Duration = Duration::from_secs(3);
+
+/// The longest sleep, and that while a visitor is connected, whose replies should be on time.
+const NAP: Duration = Duration::from_millis(20);
+const SHORT_NAP: Duration = Duration::from_millis(1);
+
+/// Scripts nest deeply, and all nodes run on this one thread.
+const STACK_BYTES: usize = 16 << 20;
+
+/// What the sockets' thread wants.
+pub(crate) enum Request {
+    View(oneshot::Sender<View>),
+    /// The cluster as a node sees it; `None` if that does not answer.
+    Cluster(Node, oneshot::Sender<Option<quorate_dashboard::View>>),
+    Act(Action, oneshot::Sender<()>),
+    /// A client has connected to a port.
+    Visit(Socket),
+    /// One has sent something.
+    Wake,
+}
+
+/// The way to the stage's thread.
+#[derive(Clone)]
+pub(crate) struct Handle(SyncSender<Request>);
+
+impl Handle {
+    /// False if the stage is too busy.
+    pub(crate) fn tell(&self, request: Request) -> bool {
+        self.0.try_send(request).is_ok()
+    }
+
+    /// `None` if the stage is too busy.
+    pub(crate) async fn ask<T>(
+        &self,
+        request: impl FnOnce(oneshot::Sender<T>) -> Request,
+    ) -> Option<T> {
+        let (sender, answer) = oneshot::channel();
+        self.tell(request(sender));
+        answer.await.ok()
+    }
+}
+
+/// Starts the thread, and waits until the cluster serves. The future says why it has ended.
+pub(crate) async fn start(ports: Ports) -> Result<(Handle, impl Future<Output = String>), String> {
+    let (handle, requests) = sync_channel(REQUESTS_MAX);
+    let (tell_end, end) = oneshot::channel();
+    let thread = std::thread::Builder::new().name("stage".into()).stack_size(STACK_BYTES);
+    let spawned = thread.spawn(move || {
+        let failure = Show::new(ports, wall_us()).map(|show| run(show, &requests));
+        tell_end.send(failure.unwrap_or_else(|why| why))
+    });
+    spawned.map_err(|error| format!("the demo cannot start a thread: {error}"))?;
+    let ended = async {
+        let why = end.await.unwrap_or_else(|_| "an assertion failed".into());
+        format!("the demo has met a bug, please report it: {why}")
+    };
+    let handle = Handle(handle);
+    match handle.ask(Request::View).await {
+        Some(_) => Ok((handle, ended)),
+        None => Err(ended.await),
+    }
+}
+
+/// Returns only if a node does what must not be.
+fn run(mut show: Show, requests: &Receiver<Request>) -> String {
+    let (mut visitors, mut watch) = (Visitors::default(), Watch::default());
+    let mut pace = Pace::new(Instant::now(), show.stage.now());
+    loop {
+        let due = pace.due(Instant::now(), show.stage.now());
+        show.run_until(due.min(show.stage.now() + SLICE_US));
+        if let Some(failure) = show.stage.failure() {
+            return failure.into();
+        } else if wall_us() > show.stage.time_us() + CLOCKS_BEHIND_US {
+            show.stage.set_time(wall_us());
+        }
+        watch.record(&show.stage);
+        visitors.pump(&mut show);
+
+        let nap = if visitors.is_empty() { NAP } else { SHORT_NAP };
+        let nap = if show.stage.now() < due { Duration::ZERO } else { nap };
+        let first = requests.recv_timeout(nap).ok();
+        for request in first.into_iter().chain(requests.try_iter().take(REQUESTS_MAX)) {
+            // Whoever has asked may have gone.
+            match request {
+                Request::View(to) => drop(to.send(View::of(&show, pace.slow_percent))),
+                Request::Cluster(from, to) => drop(to.send(watch.view(&show.stage, from))),
+                Request::Act(action, to) => {
+                    show.act(action);
+                    let _ = to.send(());
+                }
+                Request::Visit(socket) => visitors.admit(&mut show.stage, socket),
+                Request::Wake => {}
+            }
+        }
+    }
+}
+
+/// Which simulated time is due at a real one.
+struct Pace {
+    /// Two that belong together.
+    origin: (Instant, Micros),
+    /// Both when the current window began.
+    window: (Instant, Micros),
+    /// How much of the real speed the last window reached, if that was much less.
+    slow_percent: Option<u64>,
+}
+
+impl Pace {
+    fn new(real: Instant, simulated: Micros) -> Self {
+        Self { origin: (real, simulated), window: (real, simulated), slow_percent: None }
+    }
+
+    fn due(&mut self, real: Instant, simulated: Micros) -> Micros {
+        let passed = real - self.window.0;
+        if passed >= SPEED_WINDOW {
+            let percent = 100 * (simulated - self.window.1) / passed.as_micros() as u64;
+            self.slow_percent = (percent < 80).then_some(percent);
+            self.window = (real, simulated);
+        }
+        let due = self.origin.1 + (real - self.origin.0).as_micros() as u64;
+        if due > simulated + BEHIND_US_MAX {
+            self.origin = (real, simulated + BEHIND_US_MAX);
+        }
+        due.min(simulated + BEHIND_US_MAX)
+    }
+}
+
+fn wall_us() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros() as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stage_that_falls_behind_says_so_and_does_not_race() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut pace = Pace::new(start, 0);
+        assert_eq!((pace.due(at(4), 4 * SECOND), pace.slow_percent), (4 * SECOND, None));
+        assert_eq!(pace.due(at(8), 5 * SECOND), 5 * SECOND + BEHIND_US_MAX);
+        assert_eq!(pace.slow_percent, Some(25));
+        assert_eq!(pace.due(at(12), 9 * SECOND + 100_000), 9 * SECOND + BEHIND_US_MAX);
+        assert_eq!(pace.slow_percent, None);
+    }
+}

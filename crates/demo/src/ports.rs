@@ -1,0 +1,197 @@
+//! A real port for each region and each node, whose clients become clients of a node on the stage.
+//!
+//! Bytes are passed on as they are, so whatever a node can do works, blocking commands too. A task
+//! on the sockets' thread holds the stream, and [`Visitors`] on the stage's thread the connection.
+
+use crate::cluster::{NODES, REGIONS, entrance};
+use crate::pace::{Handle, Request};
+use crate::show::Show;
+use quorate_sim::manual::{Conn, ManualCluster};
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::sync::mpsc::error::TryRecvError;
+use tokio::sync::mpsc::{Receiver, Sender, channel};
+
+/// Clients of one port.
+/// At the bound: the next one gets an error, and is closed.
+const CLIENTS_MAX: usize = 128;
+
+/// Replies that a client has not read, in bytes.
+/// At the bound: it is closed.
+const UNSENT_BYTES_MAX: usize = 64 << 20;
+
+/// Pieces of a stream on their way between the two threads, each way.
+/// At the bound: the sender waits.
+const PIECES_MAX: usize = 2;
+
+const READ_BYTES: usize = 16 << 10;
+
+/// How long accepting pauses after it failed.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+
+/// Bytes with one of these words may change or delete a ledger.
+const MEDDLING: [&[u8]; 4] = [b"flush", b"swapdb", b"drop", b"ledger"];
+
+/// Where a port leads.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Target {
+    Region(usize),
+    Node(usize),
+}
+
+/// The stage's end of a client's stream.
+pub(crate) struct Socket {
+    target: Target,
+    input: Receiver<Vec<u8>>,
+    output: Sender<Vec<u8>>,
+}
+
+/// Serves a port until the process ends.
+pub(crate) async fn accept(listener: std::net::TcpListener, target: Target, stage: Handle) {
+    let listener = TcpListener::from_std(listener).expect("a listening socket can be polled");
+    let places = Arc::new(Semaphore::new(CLIENTS_MAX));
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            tokio::time::sleep(ACCEPT_RETRY).await;
+            continue;
+        };
+        let (place, stage) = (Arc::clone(&places).try_acquire_owned(), stage.clone());
+        // A stream that fails is its client's trouble.
+        tokio::spawn(async move {
+            match place {
+                Ok(_place) => serve(&stream, target, &stage).await,
+                Err(_) => write(&stream, b"-ERR max number of clients reached\r\n").await,
+            }
+        });
+    }
+}
+
+async fn serve(stream: &TcpStream, target: Target, stage: &Handle) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let ((to_stage, input), (output, mut from_stage)) = (channel(PIECES_MAX), channel(PIECES_MAX));
+    stage.tell(Request::Visit(Socket { target, input, output }));
+    let requests = async {
+        while let Some(bytes) = read(stream).await? {
+            // Once the stage has hung up, what is left of its replies is still to be written.
+            let _ = to_stage.send(bytes).await;
+            stage.tell(Request::Wake);
+        }
+        drop(to_stage);
+        std::future::pending().await
+    };
+    let replies = async {
+        while let Some(bytes) = from_stage.recv().await {
+            write(stream, &bytes).await?;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        failed = requests => failed,
+        ended = replies => ended,
+    }
+}
+
+/// `None` at the end of the stream.
+async fn read(stream: &TcpStream) -> io::Result<Option<Vec<u8>>> {
+    let mut buffer = [0; READ_BYTES];
+    loop {
+        stream.readable().await?;
+        match stream.try_read(&mut buffer) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            read => return read.map(|count| (count > 0).then(|| buffer[..count].to_vec())),
+        }
+    }
+}
+
+async fn write(stream: &TcpStream, mut bytes: &[u8]) -> io::Result<()> {
+    while !bytes.is_empty() {
+        stream.writable().await?;
+        match stream.try_write(bytes) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            written => bytes = &bytes[written?..],
+        }
+    }
+    Ok(())
+}
+
+/// The clients of all ports, on the stage's side.
+#[derive(Default)]
+pub(crate) struct Visitors(Vec<Visitor>);
+
+struct Visitor {
+    socket: Socket,
+    conn: Conn,
+    has_ended: bool,
+    unsent: Vec<u8>,
+}
+
+impl Visitors {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Connects a client to its node, or tells it that there is none.
+    pub(crate) fn admit(&mut self, stage: &mut ManualCluster, socket: Socket) {
+        let (node, missing) = match socket.target {
+            Target::Region(at) => (entrance(stage, at), format!("No node runs in {}", REGIONS[at])),
+            Target::Node(at) => (Some(at), format!("{} does not run", NODES[at].0)),
+        };
+        let Some(node) = node.filter(|node| stage.condition(*node).runs) else {
+            let error = format!("-ERR {missing}; see the demo's page\r\n");
+            return drop(socket.output.try_send(error.into_bytes()));
+        };
+        let conn = stage.connect(node, node);
+        self.0.push(Visitor { socket, conn, has_ended: false, unsent: Vec::new() });
+    }
+
+    /// Passes bytes on, both ways, and forgets the clients that are gone.
+    pub(crate) fn pump(&mut self, show: &mut Show) {
+        self.0.retain_mut(|visitor| {
+            visitor.pass_requests(show);
+            let stays = visitor.pass_replies(&mut show.stage);
+            if !stays {
+                show.stage.close(visitor.conn);
+            }
+            stays
+        });
+    }
+}
+
+impl Visitor {
+    fn pass_requests(&mut self, show: &mut Show) {
+        while !self.has_ended && show.stage.wants_input(self.conn) {
+            match self.socket.input.try_recv() {
+                Ok(bytes) => {
+                    show.visitor_meddles = show.visitor_meddles || may_meddle(&bytes);
+                    show.stage.send_bytes(self.conn, bytes);
+                }
+                Err(TryRecvError::Empty) => break,
+                Err(TryRecvError::Disconnected) => {
+                    self.has_ended = true;
+                    show.stage.end_input(self.conn);
+                }
+            }
+        }
+    }
+
+    /// Whether the connection goes on.
+    fn pass_replies(&mut self, stage: &mut ManualCluster) -> bool {
+        let is_behind = self.unsent.len() > UNSENT_BYTES_MAX;
+        self.unsent.append(&mut stage.receive_bytes(self.conn));
+        if !self.unsent.is_empty()
+            && let Ok(place) = self.socket.output.try_reserve()
+        {
+            place.send(std::mem::take(&mut self.unsent));
+        }
+        let has_more = stage.is_open(self.conn) || !self.unsent.is_empty();
+        has_more && !is_behind && !self.socket.output.is_closed()
+    }
+}
+
+fn may_meddle(bytes: &[u8]) -> bool {
+    let has = |word: &&[u8]| bytes.windows(word.len()).any(|it| it.eq_ignore_ascii_case(word));
+    MEDDLING.iter().any(has)
+}

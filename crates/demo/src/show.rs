@@ -1,0 +1,211 @@
+//! All that goes on in the demo: the stage, the load on it, and what is worth telling. It reads no
+//! clock, so a test can let an hour pass.
+
+use crate::cluster::{self, EVENTUAL, NODES, Ports, SPACES, STRONG, is_active, is_split};
+use crate::faults::Action;
+use crate::load::{Load, READ_AT_US, ROUND_US};
+use quorate_dashboard::Level;
+use quorate_sim::manual::ManualCluster;
+use quorate_sim::{MILLISECOND, Micros};
+use serde::Serialize;
+use std::collections::VecDeque;
+use std::mem::{Discriminant, discriminant};
+
+/// How often the demo's clients look for replies. Their latencies are exact all the same.
+const TICK_US: Micros = 50 * MILLISECOND;
+
+/// Events that the page lists.
+/// At the bound: the oldest is forgotten.
+const EVENTS_MAX: usize = 30;
+
+/// See the module.
+pub(crate) struct Show {
+    pub(crate) stage: ManualCluster,
+    /// By space.
+    pub(crate) loads: [Load; SPACES.len()],
+    tick_at: Micros,
+    /// What is wrong and since when, the gravest first.
+    pub(crate) faults: Vec<(Action, Micros)>,
+    /// The kinds of faults that there have been.
+    pub(crate) tried: Vec<Discriminant<Action>>,
+    pub(crate) ports: Ports,
+    /// Who leads the strong space, with a majority behind it.
+    pub(crate) leader: Option<usize>,
+    /// By node: whom it takes for that leader, if it can hear that one.
+    pub(crate) follows: [Option<usize>; NODES.len()],
+    last_leader: Option<usize>,
+    pub(crate) merges: Merges,
+    /// A visitor has sent something that may change or delete a ledger.
+    pub(crate) visitor_meddles: bool,
+    /// The newest first.
+    pub(crate) events: VecDeque<Event>,
+}
+
+/// What the sides of the eventual space wrote without each other.
+#[derive(Debug, Default)]
+pub(crate) struct Merges {
+    /// Writes that were made apart and have since been read at every node.
+    pub(crate) all: u64,
+    /// Those of them that no event has told of.
+    untold: u64,
+    /// When the last merge was complete, and of how many writes.
+    pub(crate) last: Option<(Micros, u64)>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct Event {
+    time_ms: u64,
+    level: Level,
+    text: String,
+}
+
+impl Show {
+    /// The cluster after its first rounds of load; its clocks then show about `time_us`.
+    pub(crate) fn new(ports: Ports, time_us: u64) -> Result<Self, String> {
+        let stage = cluster::make(ports, time_us.saturating_sub(2 * ROUND_US))?;
+        let mut show = Self {
+            loads: SPACES.map(Load::new),
+            tick_at: stage.now().next_multiple_of(TICK_US),
+            faults: Vec::new(),
+            tried: Vec::new(),
+            ports,
+            leader: None,
+            follows: Default::default(),
+            last_leader: None,
+            merges: Merges::default(),
+            visitor_meddles: false,
+            events: VecDeque::new(),
+            stage,
+        };
+        show.tell(Level::Quiet, "Five nodes have formed a cluster".into());
+        show.run_until(show.stage.now() + 2 * ROUND_US);
+        Ok(show)
+    }
+
+    pub(crate) fn run_until(&mut self, end: Micros) {
+        while self.tick_at <= end {
+            self.stage.run_until(self.tick_at);
+            self.tick();
+            self.tick_at += TICK_US;
+        }
+        self.stage.run_until(end);
+    }
+
+    pub(crate) fn act(&mut self, action: Action) {
+        if !action.apply(&mut self.stage) {
+            return;
+        }
+        self.note_faults();
+        let level = match action {
+            Action::CutOff { .. } => Level::Bad,
+            Action::Cut { .. } => Level::Warn,
+            _ if self.has(action) => Level::Warn,
+            _ => Level::Well,
+        };
+        if level != Level::Well {
+            self.merges.last = None;
+        }
+        self.tell(level, action.told());
+        self.note_leader();
+    }
+
+    /// Whether this fault is in effect.
+    pub(crate) fn has(&self, fault: Action) -> bool {
+        self.faults.iter().any(|(it, _)| *it == fault)
+    }
+
+    /// Whether the copies of the eventual space are apart, or have not yet caught up since.
+    pub(crate) fn is_apart(&self) -> bool {
+        is_split(&self.stage) || self.loads[EVENTUAL].ledger.apart() > 0
+    }
+
+    pub(crate) fn time_ms(&self) -> u64 {
+        self.stage.time_us() / MILLISECOND
+    }
+
+    fn tick(&mut self) {
+        self.note_faults();
+        for load in &mut self.loads {
+            load.collect(&mut self.stage);
+            match self.tick_at % ROUND_US {
+                0 => load.write(&mut self.stage),
+                READ_AT_US => load.read(&mut self.stage),
+                _ => {}
+            }
+            load.ledger.on_time(self.tick_at, self.faults.is_empty());
+        }
+        (0..SPACES.len()).for_each(|space| self.excuse_visitor(space));
+        self.note_merges();
+        self.note_leader();
+    }
+
+    /// Also a node that a visitor has shut down is a fault.
+    fn note_faults(&mut self) {
+        let now = self.stage.now();
+        let since = |fault| self.faults.iter().find(|(it, _)| *it == fault).map_or(now, |it| it.1);
+        let faults = Action::in_effect(&self.stage).into_iter();
+        self.faults = faults.map(|fault| (fault, since(fault))).collect();
+        for (fault, _) in &self.faults {
+            if !self.tried.contains(&discriminant(fault)) {
+                self.tried.push(discriminant(fault));
+            }
+        }
+    }
+
+    /// What a visitor has deleted is not lost.
+    fn excuse_visitor(&mut self, space: usize) {
+        let load = &mut self.loads[space];
+        if self.visitor_meddles && load.ledger.lost() + load.ledger.surplus() > 0 {
+            let key = load.ledger_key();
+            load.begin_ledger();
+            let text = format!("A client has changed or deleted {key}: the check begins anew");
+            self.tell(Level::Quiet, text);
+        }
+    }
+
+    fn note_merges(&mut self) {
+        if is_split(&self.stage) {
+            return;
+        }
+        let active: Vec<_> = (0..NODES.len()).filter(|it| is_active(&self.stage, *it)).collect();
+        let load = &mut self.loads[EVENTUAL];
+        let merged = load.ledger.take_merged(&active);
+        self.merges.all += merged;
+        self.merges.untold += merged;
+        if load.ledger.apart() == 0
+            && let writes @ 1.. = std::mem::take(&mut self.merges.untold)
+        {
+            self.merges.last = Some((self.stage.now(), writes));
+            let name = SPACES[EVENTUAL].name;
+            self.tell(
+                Level::Well,
+                format!("{name}: all nodes have the {writes} writes made apart"),
+            );
+        }
+    }
+
+    fn note_leader(&mut self) {
+        let (stage, shard) = (&self.stage, cluster::strong_shard(&self.stage));
+        self.follows = std::array::from_fn(|node| {
+            let replica = stage.replicas(node).into_iter().find(|it| it.shard == shard)?;
+            let leader = replica.leader? as usize - 1;
+            let both_work = is_active(stage, node) && is_active(stage, leader);
+            (both_work && !stage.is_cut(leader, node)).then_some(leader)
+        });
+        let followers = |node| self.follows.iter().filter(|it| **it == Some(node)).count();
+        self.leader = (0..NODES.len()).find(|node| followers(*node) >= cluster::MAJORITY);
+        if let Some(leader) = self.leader.filter(|_| self.leader != self.last_leader) {
+            let (space, name) = (SPACES[STRONG].name, NODES[leader].0);
+            let text = match self.last_leader.replace(leader) {
+                Some(old) => format!("{space}: {name} leads in place of {}", NODES[old].0),
+                None => format!("{space}: {name} leads"),
+            };
+            self.tell(Level::Quiet, text);
+        }
+    }
+
+    fn tell(&mut self, level: Level, text: String) {
+        self.events.truncate(EVENTS_MAX - 1);
+        self.events.push_front(Event { time_ms: self.time_ms(), level, text });
+    }
+}

@@ -1,0 +1,98 @@
+//! The show in simulated time, as fast as it goes.
+
+use crate::cluster::{EVENTUAL, NODES, Ports, REGIONS};
+use crate::faults::{Action, Node, Region};
+use crate::load::ROUND_US;
+use crate::show::Show;
+use crate::view::View;
+use quorate_base::Prng;
+use quorate_sim::{MILLISECOND, Micros, SECOND};
+use serde_json::Value;
+
+fn show() -> Show {
+    Show::new(Ports::default(), 1_800_000_000 * SECOND).unwrap()
+}
+
+fn after(show: &mut Show, us: Micros) -> Value {
+    show.run_until(show.stage.now() + us);
+    assert_eq!(show.stage.failure(), None);
+    serde_json::to_value(View::of(show, None)).unwrap()
+}
+
+/// `QUORATE_DEMO_MINUTES=60` for more.
+#[test]
+#[ignore = "long"]
+fn random_faults_lose_nothing() {
+    let minutes = std::env::var("QUORATE_DEMO_MINUTES").map_or(1, |it| it.parse().unwrap());
+    let (mut show, mut prng) = (show(), Prng::new(minutes));
+    let end = show.stage.now() + minutes * 60 * SECOND;
+    while show.stage.now() < end {
+        let action = draw(&mut prng);
+        show.act(action);
+        let view = after(&mut show, prng.below(3_000) * MILLISECOND);
+        let counts = &view["counts"];
+        assert!(counts["lost"] == 0 && counts["surplus"] == 0, "{:#?} {counts}", show.events);
+    }
+    show.act(Action::Heal);
+    // Long enough for all copies to owe everything.
+    let view = after(&mut show, 35 * SECOND);
+    let counts = &view["counts"];
+    println!("{counts}");
+    assert!(counts["lost"] == 0 && counts["surplus"] == 0 && counts["apart"] == 0, "{counts}");
+    assert!(counts["refused"] != 0 && counts["merged"] != 0, "{counts}");
+    for load in &show.loads {
+        assert!(load.samples.iter().all(|it| it.is_some() && *it == load.samples[0]));
+    }
+}
+
+#[test]
+fn the_parts_of_the_counter_add_up_to_all_writes() {
+    let mut show = show();
+    // Writes are on their way then.
+    let round = show.stage.now().next_multiple_of(ROUND_US);
+    show.run_until(round + 60 * MILLISECOND);
+    show.act(Action::CutOff { region: Region(2) });
+    let view = after(&mut show, 5 * ROUND_US + 350 * MILLISECOND);
+    let parts = |region: usize| {
+        let parts = &view["spaces"][EVENTUAL]["clients"][region]["values"]["parts"];
+        (parts[0].as_u64().unwrap(), parts[1].as_u64().unwrap())
+    };
+    let ((common, near), (also_common, far)) = (parts(0), parts(2));
+    assert_eq!(common, also_common);
+    assert_eq!(common + near + far, show.loads[EVENTUAL].counts.acknowledged);
+}
+
+#[test]
+fn writes_that_vanish_are_counted_as_lost() {
+    let mut show = show();
+    after(&mut show, 2 * SECOND);
+    // Not through a port, so nobody is to blame.
+    let ledger = show.loads[EVENTUAL].ledger_key();
+    show.stage.ask(0, &["HINCRBY", &ledger, NODES[0].0, "-3"]);
+    let view = after(&mut show, 2 * SECOND);
+    assert_eq!(view["counts"]["lost"], 3);
+    assert_eq!(view["verdict"]["level"], "bad");
+}
+
+fn draw(prng: &mut Prng) -> Action {
+    let node = Node(prng.below(NODES.len() as u64) as usize);
+    let at = prng.below(REGIONS.len() as u64) as usize;
+    let (region, link) = (Region(at), [Region(at), Region((at + 1) % REGIONS.len())]);
+    let all = [
+        Action::Cut { link },
+        Action::Mend { link },
+        Action::CutOff { region },
+        Action::Reconnect { region },
+        Action::Kill { node },
+        Action::Start { node },
+        Action::Freeze { node },
+        Action::Thaw { node },
+        Action::SlowDisk { node },
+        Action::MendDisk { node },
+        Action::SkewClock { node },
+        Action::MendClock { node },
+        Action::Heal,
+        Action::Heal,
+    ];
+    all[prng.below(all.len() as u64) as usize]
+}

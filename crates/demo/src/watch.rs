@@ -1,0 +1,54 @@
+//! The cluster's own page for the nodes on the stage: each sees only what it would in production.
+
+use crate::cluster::{NODES, is_active};
+use crate::faults::Node;
+use quorate_dashboard::{Observer, Recorder, View};
+use quorate_sim::manual::ManualCluster;
+use quorate_sim::{Micros, SECOND};
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct Watch {
+    /// By node.
+    recorders: [Recorder; NODES.len()],
+    observers: [Observer; NODES.len()],
+    next_at: Micros,
+}
+
+impl Watch {
+    /// Once a second each node notes how it is.
+    pub(crate) fn record(&mut self, stage: &ManualCluster) {
+        for node in (0..NODES.len()).filter(|node| !stage.condition(*node).runs) {
+            self.forget(node);
+        }
+        if stage.now() < self.next_at {
+            return;
+        }
+        self.next_at = (stage.now() + 1).next_multiple_of(SECOND);
+        for node in (0..NODES.len()).filter(|node| is_active(stage, *node)) {
+            if let Some(status) = stage.status(node) {
+                self.recorders[node].note(&status);
+            }
+        }
+    }
+
+    /// What a node's page shows; `None` if it would not answer.
+    pub(crate) fn view(&mut self, stage: &ManualCluster, Node(from): Node) -> Option<View> {
+        let observer = &mut self.observers[from];
+        let report = |node: usize| {
+            let status = stage.status(node).filter(|_| is_active(stage, node))?;
+            let known = observer.cursor(status.node);
+            Some(self.recorders[node].report(status, &known))
+        };
+        let own = stage.status(from)?;
+        let linked = own.peers.iter().filter(|peer| peer.up).map(|peer| peer.node as usize - 1);
+        let others = linked.filter(|node| !stage.is_cut(from, *node)).filter_map(report).collect();
+        let report = report(from)?;
+        Some(observer.view(own.time_ms, report, others))
+    }
+
+    /// What a node has recorded ends with its process.
+    fn forget(&mut self, node: usize) {
+        (self.recorders[node], self.observers[node]) = Default::default();
+    }
+}

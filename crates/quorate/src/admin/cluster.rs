@@ -1,0 +1,131 @@
+//! `quorate cluster` and `quorate node`: what changes a cluster, asked of one of its nodes.
+//!
+//! They say in RESP what any client could say, and explain the answer.
+
+use crate::admin::{end, node_list, status, wait_until_empty};
+use crate::cli::{ClusterArgs, ClusterSetting, ClusterVerb, NodeArgs, NodeVerb, StatusArgs};
+use quorate_base::text::shell_quote;
+use quorate_client::args::At;
+use quorate_client::connection::ask_any;
+use serde_json::Value;
+use std::net::SocketAddr;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+/// How long a change of the cluster may take: a leader may have to be elected for it, and a node
+/// that becomes the first of a cluster writes its tables before.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The answer for a moment after `quorate cluster init`, and how soon to ask again.
+const BEING_FOUNDED: &str = "TRYAGAIN the cluster is being founded";
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Asks the first of the nodes that answers. Waits for a cluster that is being founded, so that a
+/// script can go on right after `quorate cluster init`.
+fn ask(at: &At, args: &[&str]) -> Result<Value, String> {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        match ask_any(at, args, PATIENCE) {
+            Err(why) if why.starts_with(BEING_FOUNDED) && Instant::now() < deadline => {
+                std::thread::sleep(RETRY_PAUSE);
+            }
+            answer => return answer,
+        }
+    }
+}
+
+/// `quorate cluster`.
+pub(crate) fn cluster(args: &ClusterArgs) -> ExitCode {
+    let at = &args.at;
+    end(match &args.verb {
+        ClusterVerb::Status => {
+            return status(&StatusArgs { at: at.clone(), shards: false, json: false });
+        }
+        ClusterVerb::Token { expires } => token(at, *expires),
+        ClusterVerb::Init { name: None } => ask(at, &["QUORATE", "CLUSTER", "INIT"]).map(founded),
+        ClusterVerb::Init { name: Some(name) } => {
+            ask(at, &["QUORATE", "CLUSTER", "INIT", "NAME", name]).map(founded)
+        }
+        ClusterVerb::RotateCa(args) => crate::admin::rotate_ca::rotate(at, args),
+        ClusterVerb::Explain { shard } => {
+            ask(at, &["QUORATE", "CLUSTER", "EXPLAIN", &shard.to_string()]).map(text)
+        }
+        ClusterVerb::Set { setting, value } => {
+            let setting = match setting {
+                ClusterSetting::RepairAfter => "repair-after",
+                ClusterSetting::ShardSize => "shard-size",
+                ClusterSetting::ShardLoad => "shard-load",
+            };
+            ask(at, &["QUORATE", "CLUSTER", "SET", setting, value])
+                .map(|_| format!("{setting} is {value}"))
+        }
+    })
+}
+
+/// `quorate node`.
+pub(crate) fn node(args: &NodeArgs) -> ExitCode {
+    let change = |verb, node: &str, done: String| {
+        ask(&args.at, &["QUORATE", "NODE", verb, node]).map(|_| done)
+    };
+    end(match &args.verb {
+        NodeVerb::List => node_list(&args.at),
+        NodeVerb::Drain { node, wait } => {
+            let done = format!(
+                "what node '{node}' holds moves to the others; to see what is left: quorate node \
+                 drain {} --wait{}",
+                shell_quote(node),
+                args.at.flags()
+            );
+            let drained = change("DRAIN", node, done);
+            if *wait { drained.and_then(|_| wait_until_empty(&args.at, node)) } else { drained }
+        }
+        NodeVerb::Undrain { node } => {
+            change("UNDRAIN", node, format!("node '{node}' holds data again"))
+        }
+        NodeVerb::Remove { node } => {
+            change("REMOVE", node, format!("node '{node}' is no part of the cluster any more"))
+        }
+    })
+}
+
+fn founded(_: Value) -> String {
+    "this node is the first of a cluster; `quorate cluster token` lets others join".into()
+}
+
+fn text(value: Value) -> String {
+    match value {
+        Value::String(text) => text.trim_end().to_owned(),
+        other => other.to_string(),
+    }
+}
+
+fn token(at: &At, expires: u64) -> Result<String, String> {
+    let reply = ask(at, &["QUORATE", "CLUSTER", "TOKEN", "EXPIRES", &expires.to_string()])?;
+    let part = |at: usize| reply.get(at).and_then(Value::as_str);
+    let (Some(address), Some(token)) = (part(0), part(1)) else {
+        return Err("invalid answer from the node".into());
+    };
+    let time = time(expires);
+    let whom = if address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback()) {
+        format!(
+            "Only nodes on this machine reach this one (see --advertise and --peer-listen of \
+             `quorate serve --help`). They may join within {time}:"
+        )
+    } else {
+        format!("On each machine that is to join, within {time}:")
+    };
+    let (address, token) = (shell_quote(address), shell_quote(token));
+    Ok(format!("{whom}\n\n  quorate serve --join {address} --token {token}"))
+}
+
+/// Some seconds as people say it.
+fn time(seconds: u64) -> String {
+    let units = [(86_400, "day"), (3_600, "hour"), (60, "minute"), (1, "second")];
+    let unit =
+        units.iter().find(|(length, _)| seconds >= *length && seconds.is_multiple_of(*length));
+    match unit {
+        Some((length, name)) if seconds / length == 1 => format!("1 {name}"),
+        Some((length, name)) => format!("{} {name}s", seconds / length),
+        None => format!("{seconds} seconds"),
+    }
+}

@@ -1,0 +1,106 @@
+//! `quorate node drain --wait`: how much a node still holds, until that is nothing.
+
+use quorate_base::text::{printable_lines, shell_quote};
+use quorate_client::args::At;
+use quorate_client::connection::ask_any;
+use quorate_client::health::kept_from_leaving;
+use quorate_client::survey::{Survey, numbers};
+use quorate_client::terminal::count;
+use std::time::Duration;
+
+/// How often somebody who waits is told how far it is.
+const LOOK_AGAIN: Duration = Duration::from_secs(1);
+
+/// After so many looks without a change it is asked why.
+const LOOKS_IN_VAIN: u32 = 10;
+
+/// How long the leader of the cluster map may take to say why.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Says how many copies a node has left, running or not, until it has none; or why it keeps them.
+pub(crate) fn wait_until_empty(at: &At, node: &str) -> Result<String, String> {
+    let (mut before, mut in_vain) = (None, 0);
+    loop {
+        let survey = Survey::take(at);
+        let is_meant = |id: u64, name: &str| name == node || id.to_string() == node;
+        let member = survey.members().iter().find(|member| is_meant(member.node, &member.name));
+        let id = match (member, survey.nodes.first().map(|asked| &asked.answer)) {
+            (Some(member), _) => member.node,
+            (None, Some(Err(why))) => return Err(format!("no node answers: {why}")),
+            (None, _) => return Err(format!("no node '{node}'")),
+        };
+        if let Some(mut problem) = kept_from_leaving(&survey, id) {
+            problem.ask_as(at);
+            let commands = problem.commands.join("\n  ");
+            return Err(format!("{}; {}:\n  {commands}", problem.what, problem.advice));
+        }
+        // Who decides on that may have changed; older releases never tell.
+        let left = survey.copies_on(id);
+        let left =
+            if in_vain < LOOKS_IN_VAIN { left } else { left.or_else(|| seen_on(&survey, id)) };
+        let eventual = survey.eventual_copies_on(id);
+        let left = left.map(|left| left.max(eventual));
+        let is_away = !numbers(&survey).contains(&id) && !survey.is_linked(id);
+        match left {
+            Some(left @ 1..) if left == eventual && is_away => {
+                return Err(format!(
+                    "node '{node}' does not answer, and has {} of eventual shards left, which may have \
+                     writes that no other node has; start it again, or give these writes up and forget \
+                     it:\n  quorate recover{}",
+                    count(left, "copy"),
+                    at.flags()
+                ));
+            }
+            Some(0) => {
+                return Ok(format!(
+                    "node '{node}' holds nothing any more; to forget it: quorate node remove {}{}",
+                    shell_quote(node),
+                    at.flags()
+                ));
+            }
+            Some(left) if before != Some(left) => {
+                println!("{} left", count(left, "copy"));
+                (before, in_vain) = (Some(left), 0);
+            }
+            _ => {}
+        }
+        in_vain += 1;
+        if in_vain == LOOKS_IN_VAIN
+            && let Some(why) = explain(at, &survey, id)
+        {
+            println!("{}", printable_lines(&why));
+        }
+        std::thread::sleep(LOOK_AGAIN);
+    }
+}
+
+/// The shards of which a node has a copy, as their leaders or the cluster map say.
+fn on<'a>(survey: &'a Survey, node: u64) -> impl Iterator<Item = u32> + 'a {
+    let shards = survey.shards().into_iter();
+    let has_copy = move |led: &quorate_client::survey::Led<'_>| {
+        let listed = survey.eventual_shard(led.shard.shard);
+        listed.is_some_and(|listed| listed.is_on(node))
+            || led.leader == Some(node)
+            || led.shard.lag.iter().any(|lag| lag.node == node)
+    };
+    shards.filter(has_copy).map(|led| led.shard.shard)
+}
+
+/// How many these are, if all leaders are known.
+fn seen_on(survey: &Survey, node: u64) -> Option<usize> {
+    let all = survey.map()?.shards;
+    let led = survey.shards().iter().filter(|led| led.is_served(survey)).count();
+    (led >= all).then(|| on(survey, node).count())
+}
+
+/// What comes next for one of them.
+fn explain(at: &At, survey: &Survey, node: u64) -> Option<String> {
+    let shard = on(survey, node).next()?.to_string();
+    let why = ask_any(at, &["QUORATE", "CLUSTER", "EXPLAIN", &shard], PATIENCE);
+    Some(
+        why.map_or_else(
+            |error| error,
+            |why| why.as_str().unwrap_or_default().trim_end().to_owned(),
+        ),
+    )
+}

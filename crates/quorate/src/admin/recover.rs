@@ -1,0 +1,504 @@
+//! `quorate recover`: a cluster goes on without nodes that are gone for good.
+//!
+//! It asks every node that answers what it holds of each shard, says what will be lost, and only
+//! then does it. What the steps are and why they are safe is in the node
+//! (`crates/node/src/membership/recovery.rs`).
+
+use super::end;
+use crate::cli::RecoverArgs;
+use quorate_base::text::{printable, shell_quote};
+use quorate_client::args::At;
+use quorate_client::connection::command;
+use quorate_client::survey::{Survey, numbers};
+use quorate_client::terminal::count;
+use quorate_node::cluster::replica_sets::EventualState;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{IsTerminal as _, Write as _};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+/// How long a node may take to answer.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// How long the cluster map may take to have a leader again.
+const ELECTION: Duration = Duration::from_secs(30);
+
+/// How often somebody who must wait asks again.
+const AGAIN: Duration = Duration::from_millis(200);
+
+/// What the user types to go on.
+const CONSENT: &str = "lose it";
+
+/// A node that is there.
+#[derive(Debug, PartialEq, Eq)]
+struct Left {
+    name: String,
+    address: String,
+    /// It holds no data, and cannot begin a shard.
+    gateway: bool,
+    /// The version of the cluster map that it knows.
+    map: u64,
+}
+
+/// A shard that has no majority, and who has the newest of what is left.
+#[derive(Debug, PartialEq, Eq)]
+struct Stuck {
+    shard: u64,
+    meta: bool,
+    /// The place in the list of nodes; `None` if no copy is left.
+    from: Option<usize>,
+    /// The node at which it would go on, or begin anew, is outside its regions.
+    is_outside: bool,
+    /// The node that begins it anew if no copy is left; `None` if no node holds data.
+    founder: Option<usize>,
+    /// An earlier recovery has left it down, and forgotten its nodes.
+    was_left_down: bool,
+}
+
+/// The eventual shards with copies on nodes that are gone. They need no recovery, but may lose writes.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Bereft {
+    /// How many go on with other copies.
+    go_on: usize,
+    /// Those that have no other copy with data.
+    empty: Vec<u64>,
+}
+
+/// What a node says of a shard.
+#[derive(Clone, Copy, Debug, Default)]
+struct Copy {
+    meta: bool,
+    holds: bool,
+    quorum: bool,
+    /// A whole copy, then the term of its last entry, then its length.
+    worth: (bool, u64, u64),
+    /// The shard exists and is restricted to some regions.
+    is_restricted: bool,
+    /// This node is in none of them.
+    is_outside: bool,
+    /// At least half of the shard's members were forgotten.
+    has_lost_members: bool,
+}
+
+/// Recovers, or says why there is nothing to recover.
+pub(crate) fn recover(args: &RecoverArgs) -> ExitCode {
+    end(run(args))
+}
+
+fn run(args: &RecoverArgs) -> Result<String, String> {
+    let at = &args.at;
+    let survey = Survey::take(at);
+    let name = |node: u64| survey.member(node).map_or_else(|| node.to_string(), |m| m.name.clone());
+    let (mut left, mut gone) = (Vec::new(), Vec::new());
+    for asked in &survey.nodes {
+        match (&asked.answer, &asked.address) {
+            (Ok(answer), Some(address)) => {
+                let map = answer.facts.cluster.as_ref().map_or(0, |cluster| cluster.version);
+                let gateway = survey.member(asked.node).is_some_and(|member| member.gateway);
+                left.push(Left { name: name(asked.node), address: address.clone(), gateway, map });
+            }
+            // It is not gone, and may have the newest copies.
+            (Err(silence), _)
+                if asked.node != 0 && (silence.refuses || survey.is_linked(asked.node)) =>
+            {
+                return Err(format!(
+                    "{} runs, and must answer before anything is given up: {silence}",
+                    name(asked.node)
+                ));
+            }
+            (Err(silence), _) if asked.node != 0 => {
+                gone.push((name(asked.node), silence.why.clone()));
+            }
+            (Err(why), address) => {
+                let address = address.as_deref().unwrap_or("?");
+                return Err(format!(
+                    "no answer from {address}: {why}; name a node that runs, --at"
+                ));
+            }
+            _ => {}
+        }
+    }
+    if survey.members().is_empty() {
+        return Err("this is no cluster that nodes join and leave; nothing was changed".into());
+    }
+    let mut copies = Vec::new();
+    for node in &left {
+        let lines = command(at, &node.address, &["QUORATE", "RECOVER", "LIST"], PATIENCE)??;
+        copies.push(read_copies(&lines, |node| survey.member(node).is_some())?);
+    }
+    let mut stuck = find_stuck(&left, &copies);
+    // While all nodes answer, a shard without a majority is only waiting for a link or an election.
+    stuck.retain(|stuck| !gone.is_empty() || stuck.was_left_down);
+    let (down, stuck): (Vec<_>, Vec<_>) =
+        stuck.into_iter().partition(|stuck| stuck.is_outside && !args.force);
+    let mut still_down: Vec<String> = staying_down(&down).into_iter().collect();
+    still_down.extend(eventual_spaces_down(at, &survey, &left)?);
+    let still_down = (!still_down.is_empty()).then(|| still_down.join(". "));
+    if gone.is_empty() && stuck.is_empty() {
+        let nothing = "All nodes answer: there is nothing to recover.";
+        return still_down.map_or(Ok(nothing.into()), Err);
+    }
+    let bereft = if gone.is_empty() { Bereft::default() } else { find_bereft(&survey) };
+    print!("{}", forecast(&left, &gone, (&stuck, &down), &bereft));
+    if !args.yes && !consents() {
+        return Err("nothing was changed".into());
+    }
+    carry_out(at, &left, &gone, &stuck)?;
+    let done = match stuck.len() {
+        0 => format!("{} forgotten", count(gone.len(), "node")),
+        shards => format!("{} without a majority, and now served again", count(shards, "shard")),
+    };
+    match still_down {
+        Some(rest) => Err(format!("{done}. {rest}")),
+        None => Ok(format!(
+            "{done}. Further copies are made by themselves, if there are nodes for them: quorate status"
+        )),
+    }
+}
+
+/// What to do about shards that cannot go on inside their regions, if there are any.
+fn staying_down(down: &[Stuck]) -> Option<String> {
+    (!down.is_empty()).then(|| {
+        format!(
+            "Left down, because they could only go on outside the regions of their space: {}. For \
+             those without a copy, let a node join there and run this again; --force starts them outside",
+            shard_list(down.iter())
+        )
+    })
+}
+
+/// What to do about each eventual space that has lost a shard and has no node left in its regions.
+fn eventual_spaces_down(at: &At, survey: &Survey, left: &[Left]) -> Result<Vec<String>, String> {
+    let empty = find_bereft(survey).empty;
+    let lost = survey.eventual_shards().iter().filter(|it| empty.contains(&it.shard.into()));
+    let lost: BTreeSet<_> = lost.map(|it| Some(it.space)).collect();
+    let spaces = survey.answers().flat_map(|facts| &facts.spaces);
+    let names: BTreeSet<_> = spaces.filter(|it| lost.contains(&it.id)).map(|it| &it.name).collect();
+    let hosts = numbers(survey).into_iter().filter_map(|node| survey.member(node));
+    let hosts: Vec<_> = hosts.filter(|member| !member.gateway).collect();
+    let mut advice = Vec::new();
+    for name in names {
+        let space = command(at, &left[0].address, &["QUORATE", "SPACE", "SHOW", name], PATIENCE)??;
+        let regions = space["regions"].as_str().unwrap_or_default();
+        let has_host = |region: &str| hosts.iter().any(|member| member.region == region);
+        if !regions.is_empty() && !regions.split(',').any(has_host) {
+            advice.push(format!(
+                "Left down, because no node is left in its regions ({}): the eventual space '{}'. It \
+                 restarts when a node joins there, or outside after: quorate space alter {} --regions any{}",
+                printable(regions),
+                printable(name),
+                shell_quote(name),
+                at.flags()
+            ));
+        }
+    }
+    Ok(advice)
+}
+
+fn shard_list<'a>(shards: impl Iterator<Item = &'a Stuck>) -> String {
+    let shards: Vec<String> = shards.map(|stuck| stuck.shard.to_string()).collect();
+    format!("{} {}", if shards.len() == 1 { "shard" } else { "shards" }, shards.join(", "))
+}
+
+/// Reads the lines of `QUORATE RECOVER LIST`. Earlier releases say nothing of regions.
+fn read_copies(
+    lines: &Value,
+    is_member: impl Fn(u64) -> bool,
+) -> Result<BTreeMap<u64, Copy>, String> {
+    let read = |line: &Value| -> Option<(u64, Copy)> {
+        let fields: BTreeMap<&str, &str> =
+            line.as_str()?.split(' ').filter_map(|field| field.split_once('=')).collect();
+        let number = |name: &str| fields.get(name)?.parse::<u64>().ok();
+        let is = |name: &str| Some(number(name)? == 1);
+        let members = fields.get("members")?.split(',').filter_map(|node| node.parse().ok());
+        let (known, forgotten): (Vec<u64>, Vec<u64>) = members.partition(|node| is_member(*node));
+        let copy = Copy {
+            meta: is("meta")?,
+            holds: is("holds")?,
+            quorum: is("quorum")?,
+            worth: (is("whole")?, number("term")?, number("last")?),
+            is_restricted: is("restricted") == Some(true) && is("founded") == Some(true),
+            is_outside: is("allowed") == Some(false),
+            has_lost_members: !forgotten.is_empty() && forgotten.len() >= known.len(),
+        };
+        Some((number("shard")?, copy))
+    };
+    let lines = lines.as_array().map_or(&[][..], Vec::as_slice);
+    lines.iter().map(|line| read(line).ok_or_else(|| format!("invalid answer: {line}"))).collect()
+}
+
+/// The shards without a majority, the cluster map first. `copies` is what each node of `left` says.
+fn find_stuck(left: &[Left], copies: &[BTreeMap<u64, Copy>]) -> Vec<Stuck> {
+    let mut shards: BTreeMap<u64, Vec<(usize, Copy)>> = BTreeMap::new();
+    for (at, copies) in copies.iter().enumerate() {
+        for (shard, copy) in copies {
+            shards.entry(*shard).or_default().push((at, *copy));
+        }
+    }
+    shards.retain(|_, said| !said.iter().any(|(_, copy)| copy.holds && copy.quorum));
+    let stuck = shards.into_iter().map(|(shard, said)| {
+        // An older copy inside the regions is not chosen: that would lose writes which still exist.
+        let holders = said.iter().rev().filter(|(_, copy)| copy.holds);
+        let best = holders.max_by_key(|(_, copy)| (copy.worth, !copy.is_outside));
+        let with_data = said.iter().filter(|(at, _)| !left[*at].gateway);
+        let founder = with_data.max_by_key(|(at, copy)| (!copy.is_outside, left[*at].map));
+        Stuck {
+            shard,
+            meta: said.iter().any(|(_, copy)| copy.meta),
+            from: best.map(|(at, _)| *at),
+            is_outside: best.or(founder).is_some_and(|(_, copy)| copy.is_outside),
+            founder: founder.map(|(at, _)| *at),
+            was_left_down: said.iter().all(|(_, copy)| copy.is_restricted)
+                && best.is_none_or(|(_, copy)| copy.has_lost_members),
+        }
+    });
+    let mut stuck: Vec<Stuck> = stuck.collect();
+    stuck.sort_by_key(|stuck| !stuck.meta);
+    stuck
+}
+
+fn find_bereft(survey: &Survey) -> Bereft {
+    let (left, mut bereft) = (numbers(survey), Bereft::default());
+    for listed in survey.eventual_shards() {
+        // A retired copy serves again if it is the last one.
+        let with_data = listed.servers().chain(listed.nodes(EventualState::Retired));
+        let (stay, go): (Vec<_>, Vec<_>) = with_data.partition(|node| left.contains(node));
+        if stay.is_empty() {
+            bereft.empty.push(listed.shard.into());
+        } else if !go.is_empty() {
+            bereft.go_on += 1;
+        }
+    }
+    bereft
+}
+
+/// What will happen, and what it costs.
+fn forecast(
+    left: &[Left],
+    gone: &[(String, String)],
+    (stuck, down): (&[Stuck], &[Stuck]),
+    bereft: &Bereft,
+) -> String {
+    let mut text = String::new();
+    if !gone.is_empty() {
+        text += "These nodes do not answer, and will be forgotten for ever:\n";
+        for (name, why) in gone {
+            text += &format!("  {}: {}\n", printable(name), printable(why));
+        }
+        text += "If one of them, or its disk, can be brought back, do that instead: it costs nothing.\n\n";
+    }
+    let without_majority = stuck.len() + down.len();
+    if without_majority > 0 {
+        text +=
+            &format!("{} without a majority of their copies:\n", count(without_majority, "shard"));
+    } else if *bereft == Bereft::default() {
+        return text + "All shards have a majority of their copies: no data will be lost.\n";
+    } else {
+        text += "All strong shards have a majority of their copies, and lose nothing.\n";
+    }
+    if !down.is_empty() {
+        let shards = shard_list(down.iter());
+        text += &format!("  left down rather than started outside their regions: {shards}\n");
+    }
+    if stuck.iter().any(|stuck| stuck.is_outside) {
+        let shards = shard_list(stuck.iter().filter(|stuck| stuck.is_outside));
+        text += &format!("  started OUTSIDE their regions, because of --force: {shards}\n");
+    }
+    for (at, node) in left.iter().enumerate() {
+        let own: Vec<&Stuck> = stuck.iter().filter(|stuck| stuck.from == Some(at)).collect();
+        if !own.is_empty() {
+            let map =
+                if own.iter().any(|stuck| stuck.meta) { ", the cluster map's too" } else { "" };
+            text +=
+                &format!("  {} go on with what {} has{map}\n", own.len(), printable(&node.name));
+        }
+    }
+    let (maps, empty): (Vec<&Stuck>, Vec<&Stuck>) =
+        stuck.iter().chain(down).filter(|stuck| stuck.from.is_none()).partition(|stuck| stuck.meta);
+    if !maps.is_empty() {
+        text += "  the cluster map's begins anew, with the map that these nodes know\n";
+    }
+    let empty = empty.into_iter().map(|stuck| &stuck.shard).chain(&bereft.empty);
+    let empty: Vec<String> = empty.map(u64::to_string).collect();
+    text += "\nWhat will be lost:\n";
+    if without_majority > 0 {
+        text += "  acknowledged writes of the last moments that only nodes which are gone had\n";
+    }
+    if bereft.go_on > 0 {
+        text += &format!(
+            "  in {}, the writes that these nodes had not passed on: all that they took while cut off\n",
+            count(bereft.go_on, "eventual shard")
+        );
+    }
+    if !empty.is_empty() {
+        text += &format!(
+            "  EVERYTHING in {} of which no copy is left: {}\n",
+            count(empty.len(), "shard"),
+            empty.join(", ")
+        );
+    }
+    text + "The nodes that are gone must never be started again with their old data.\n"
+}
+
+fn consents() -> bool {
+    if !std::io::stdin().is_terminal() {
+        println!("\nTo do this, run it again with --yes.");
+        return false;
+    }
+    print!("\nType '{CONSENT}' to go on: ");
+    let _ = std::io::stdout().flush();
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line).is_ok() && line.trim() == CONSENT
+}
+
+fn carry_out(
+    at: &At,
+    left: &[Left],
+    gone: &[(String, String)],
+    stuck: &[Stuck],
+) -> Result<(), String> {
+    let say = |node: &Left, args: &[&str]| -> Result<(), String> {
+        let reply = command(at, &node.address, args, PATIENCE)?;
+        reply.map(drop).map_err(|error| format!("{} refuses: {error}", node.name))
+    };
+    // Until those who are left have seen that the others are gone, and have elected one of them.
+    let insist = |node: &Left, args: &[&str], passing: &str| -> Result<(), String> {
+        let deadline = Instant::now() + ELECTION;
+        loop {
+            match say(node, args) {
+                Err(why) if why.contains(passing) && Instant::now() < deadline => {
+                    std::thread::sleep(AGAIN);
+                }
+                done => return done,
+            }
+        }
+    };
+    let restart = |node: &Left, stuck: &Stuck, passing: &str| {
+        let shard = stuck.shard.to_string();
+        let mut words = vec!["QUORATE", "RECOVER", &shard];
+        words.extend(stuck.from.is_none().then_some("ANEW"));
+        words.extend(stuck.is_outside.then_some("FORCE"));
+        insist(node, &words, passing)
+    };
+    // One that cannot go on does not keep the others from it, but no node is forgotten before all do.
+    let mut failed = Vec::new();
+    for stuck in stuck {
+        if let Some(from) = stuck.from {
+            match restart(&left[from], stuck, "try again") {
+                Err(why) if stuck.meta => return Err(why),
+                Err(why) => failed.push(format!("shard {}: {why}", stuck.shard)),
+                Ok(()) => {}
+            }
+        }
+    }
+    if !failed.is_empty() {
+        failed.push("no node was forgotten: run it again".into());
+        return Err(failed.join("\n"));
+    }
+    let anew = |stuck: &&Stuck| stuck.from.is_none();
+    let with_data = left.iter().filter(|node| !node.gateway);
+    let first = with_data.max_by_key(|node| node.map).ok_or("no node with data is left")?;
+    // Only the cluster map's shard can begin before those that had it are forgotten: that takes it.
+    for stuck in stuck.iter().filter(anew).filter(|stuck| stuck.meta) {
+        restart(first, stuck, "may have a copy")?;
+    }
+    for (name, _) in gone {
+        insist(first, &["QUORATE", "NODE", "FORGET", name], "NOQUORUM")?;
+    }
+    for stuck in stuck.iter().filter(anew).filter(|stuck| !stuck.meta) {
+        // Each node hears of the new map by itself, and then lets go of those that are gone.
+        restart(stuck.founder.map_or(first, |at| &left[at]), stuck, "forget it first")?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_client::survey::testing::{survey, with_eventual};
+    use serde_json::json;
+
+    fn copies(lines: &[&str]) -> BTreeMap<u64, Copy> {
+        read_copies(&json!(lines), |node| node != 9).unwrap()
+    }
+
+    fn two_nodes() -> [Left; 2] {
+        ["a", "b"].map(|name| Left {
+            name: name.into(),
+            address: String::new(),
+            gateway: false,
+            map: 1,
+        })
+    }
+
+    #[test]
+    fn a_shard_goes_on_inside_its_regions_if_that_loses_nothing() {
+        let said = |allowed: u8, (holds, last, members): (u8, u64, &str)| {
+            copies(&[&format!(
+                "shard=0 meta=0 holds={holds} whole={holds} quorum=0 term=1 last={last} \
+                 members={members} restricted=1 allowed={allowed} founded=1"
+            )])
+        };
+        let (none, old, new, cut_off) = ((0, 0, ""), (1, 5, "1,9"), (1, 6, "1,9"), (1, 6, "1,2,9"));
+        for (a, b, expected) in [
+            (said(1, none), said(0, none), (None, false, true)),
+            (said(0, none), said(0, none), (None, true, true)),
+            (said(0, old), said(1, old), (Some(1), false, true)),
+            (said(0, new), said(1, old), (Some(0), true, true)),
+            (said(1, cut_off), said(1, cut_off), (Some(0), false, false)),
+        ] {
+            let founder = usize::from(a[&0].is_outside || !b[&0].is_outside);
+            let stuck = find_stuck(&two_nodes(), &[a, b]).remove(0);
+            assert_eq!((stuck.from, stuck.is_outside, stuck.was_left_down), expected);
+            assert_eq!(stuck.founder, Some(founder));
+        }
+        let down = find_stuck(&two_nodes(), &[said(0, none)]);
+        let text = forecast(&two_nodes(), &[], (&[], &down), &Bereft::default());
+        assert!(text.contains("outside their regions: shard 0") && text.contains("EVERYTHING"));
+    }
+
+    #[test]
+    fn the_newest_whole_copy_is_chosen_and_the_map_comes_first() {
+        let a = copies(&[
+            "shard=0 meta=0 holds=1 whole=1 quorum=0 term=3 last=10 members=1,2,3",
+            "shard=1 meta=0 holds=1 whole=1 quorum=1 term=3 last=10 members=1,4",
+            "shard=2 meta=0 holds=0 whole=0 quorum=0 term=0 last=0 members=2,3",
+            "shard=3 meta=1 holds=1 whole=1 quorum=0 term=2 last=90 members=1,2,3,4,5",
+        ]);
+        let b = copies(&[
+            "shard=0 meta=0 holds=1 whole=0 quorum=0 term=4 last=10 members=1,2,3",
+            "shard=1 meta=0 holds=1 whole=1 quorum=1 term=3 last=11 members=1,4",
+            "shard=2 meta=0 holds=0 whole=0 quorum=0 term=0 last=0 members=2,3",
+            "shard=3 meta=1 holds=1 whole=1 quorum=0 term=3 last=80 members=1,2,3,4,5",
+        ]);
+        let left = two_nodes();
+        let stuck = find_stuck(&left, &[a, b]);
+        let found = Vec::from_iter(stuck.iter().map(|stuck| (stuck.shard, stuck.meta, stuck.from)));
+        assert_eq!(found, [(3, true, Some(1)), (0, false, Some(0)), (2, false, None)]);
+        assert!(stuck.iter().all(|stuck| !stuck.is_outside && !stuck.was_left_down));
+        let text = forecast(
+            &left,
+            &[("c".into(), "nothing listens there".into())],
+            (&stuck, &[]),
+            &Bereft::default(),
+        );
+        assert!(text.contains("EVERYTHING in 1 shard of which no copy is left: 2"), "{text}");
+        assert!(text.contains("1 go on with what b has, the cluster map's too"), "{text}");
+        assert!(read_copies(&json!(["shard=1"]), |_| true).is_err());
+    }
+
+    #[test]
+    fn what_eventual_shards_lose_is_said_though_they_need_no_majority() {
+        let mut nodes = with_eventual();
+        let copies = json!([{"node": 3, "state": "serving"}, {"node": 1, "state": "joining"}]);
+        let all = nodes[1]["cluster"]["eventual"].as_array_mut().unwrap();
+        all.push(json!({"shard": 5, "copies": copies}));
+        nodes[2] = json!("nothing listens there");
+        let bereft = find_bereft(&survey(&nodes));
+        assert_eq!(bereft, Bereft { go_on: 1, empty: vec![5] });
+        let text = forecast(&[], &[], (&[], &[]), &bereft);
+        assert!(text.contains("in 1 eventual shard, the writes that these nodes"), "{text}");
+        assert!(text.contains("EVERYTHING in 1 shard") && !text.contains("no data"), "{text}");
+    }
+}

@@ -1,0 +1,326 @@
+//! `quorate space`: spaces are shown, made, changed and ended, by asking a node as any client could.
+
+use super::end;
+use crate::cli::{SpaceArgs, SpaceOptions, SpaceVerb};
+use quorate_base::text::{printable, shell_quote};
+use quorate_client::args::Consistency;
+use quorate_client::connection::ask_any;
+use quorate_client::survey::Survey;
+use quorate_client::terminal::{Cell, cell, table};
+use quorate_node::cluster::elections::name_of;
+use quorate_node::cluster::regions;
+use quorate_node::status::MemberStatus;
+use serde_json::Value;
+use std::process::ExitCode;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+/// How long an answer may take: keys may have to be counted, or deleted.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// How long a change waits for an earlier one, and between two tries.
+const SETTLING_PATIENCE: Duration = Duration::from_secs(300);
+const SETTLING_PAUSE: Duration = Duration::from_millis(200);
+
+/// The width of what is shown.
+const WIDTH: usize = 200;
+
+/// `quorate space`.
+pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
+    let done = match &args.verb {
+        SpaceVerb::List => {
+            ask(args, &["LIST"]).map(|spaces| list(&spaces) + promised(args, &spaces))
+        }
+        SpaceVerb::Show { name } => ask(args, &["SHOW", name]).map(|space| show(&space)),
+        SpaceVerb::Create { name, prefix, shards, consistency, options } => {
+            let mut words =
+                vec!["CREATE".to_owned(), name.clone(), "PREFIX".into(), prefix.clone()];
+            words.extend(shards.iter().flat_map(|n| ["SHARDS".into(), n.to_string()]));
+            let kind = consistency.map(|consistency| consistency.kind().name());
+            words.extend(kind.into_iter().flat_map(|kind| ["CONSISTENCY".into(), kind.into()]));
+            words.extend(words_of(options));
+            let made =
+                format!("space '{name}' has the keys that begin with '{}'", printable(prefix));
+            let made = match consistency {
+                Some(Consistency::Eventual) => format!(
+                    "{made}\nit serves on both sides of a cut once `quorate space show {name}` says settled"
+                ),
+                _ => made,
+            };
+            change(args, &words, made).map(|made| made + &missing_nodes(args, name, options))
+        }
+        SpaceVerb::Alter { name, options } => {
+            let mut words = vec!["ALTER".to_owned(), name.clone()];
+            words.extend(words_of(options));
+            if words.len() == 2 {
+                return end(Err(
+                    "say what it is to promise: --replicas, --durability, --max-size, --eviction, \
+                     --consensus, --regions, --unsafe-commands, --split-transactions"
+                        .into(),
+                ));
+            }
+            let changed = change(args, &words, format!("space '{name}' is changed"));
+            changed.map(|changed| changed + &missing_nodes(args, name, options))
+        }
+        SpaceVerb::Drop { name, keep, kept_as, delete } => {
+            let mut words = vec!["DROP".to_owned(), name.clone()];
+            words.extend(keep.then(|| "KEEP".to_owned()));
+            words.extend(kept_as.map(|consistency| consistency.kind().name().to_owned()));
+            words.extend(delete.then(|| "DELETE".to_owned()));
+            change(args, &words, format!("space '{name}' ends"))
+        }
+    };
+    end(done.map(|text| text.trim_end().to_owned()))
+}
+
+/// What spaces promise in a cluster, whatever they were given.
+fn promised(args: &SpaceArgs, spaces: &Value) -> &'static str {
+    let mut spaces = spaces.as_array().into_iter().flatten();
+    let is_relaxed = spaces.any(|space| space["durability"] == "relaxed");
+    if is_relaxed && !Survey::take(&args.at).members().is_empty() {
+        "\nrelaxed is not available in a cluster yet: these spaces are sync"
+    } else {
+        ""
+    }
+}
+
+/// What to know of a space that is to have more copies than there are nodes.
+fn missing_nodes(args: &SpaceArgs, name: &str, options: &SpaceOptions) -> String {
+    let regions = options.regions.as_deref().and_then(|text| regions::parse(text).ok());
+    if let Some(regions) = regions.filter(|regions| !regions.is_empty()) {
+        // The change is made, so a question that fails now only costs a warning.
+        let replicas = options.replicas.map(u64::from);
+        let replicas = replicas.or_else(|| ask(args, &["SHOW", name]).ok()?["replicas"].as_u64());
+        let altered = matches!(args.verb, SpaceVerb::Alter { .. }).then_some(name);
+        let survey = Survey::take(&args.at);
+        return region_warnings(survey.members(), &regions, replicas.unwrap_or(0), altered);
+    }
+    let Some(wanted) = options.replicas else { return String::new() };
+    let survey = Survey::take(&args.at);
+    let nodes = survey.members().iter().filter(|member| !member.gateway).count();
+    if nodes == 0 || usize::from(wanted) <= nodes {
+        return String::new();
+    }
+    let mut spaces = survey.answers().flat_map(|facts| &facts.spaces);
+    let is_eventual = spaces.any(|space| space.name == name && space.is_eventual());
+    let odd = if is_eventual { "" } else { ", an odd number," };
+    format!(
+        "\n{wanted} copies take as many nodes: with {nodes} there are fewer{odd} until others join"
+    )
+}
+
+/// Lines about regions without nodes, or with fewer nodes than `replicas`. `altered` names the space
+/// if it had replicas before.
+fn region_warnings(
+    members: &[MemberStatus],
+    regions: &[String],
+    replicas: u64,
+    altered: Option<&str>,
+) -> String {
+    if members.is_empty() {
+        return String::new();
+    }
+    let nodes_in = |region: &String| {
+        let holders = members.iter().filter(|member| !member.gateway && !member.draining);
+        holders.filter(|member| member.region == *region).count()
+    };
+    let mut text = String::new();
+    for region in regions.iter().filter(|region| nodes_in(region) == 0) {
+        text +=
+            &format!("\nwarning: region '{}' has no node that can hold data", printable(region));
+    }
+    let nodes: usize = regions.iter().map(nodes_in).sum();
+    if (nodes as u64) < replicas {
+        let there = format!("{replicas} replicas need as many nodes, and its regions have {nodes}");
+        text += &match altered {
+            None => format!("\nwarning: {there}: it has fewer replicas until others join"),
+            Some(name) => format!(
+                "\nwarning: {there}: replicas outside stay until others join, or until: quorate space \
+                 alter {} --replicas {nodes}",
+                shell_quote(name)
+            ),
+        };
+    }
+    text
+}
+
+fn words_of(options: &SpaceOptions) -> Vec<String> {
+    let SpaceOptions {
+        replicas,
+        durability,
+        max_size,
+        eviction,
+        consensus,
+        regions,
+        unsafe_commands,
+        split_transactions,
+    } = options;
+    let replicas = replicas.map(|n| ("REPLICAS", n.to_string()));
+    let durability = durability.map(|d| ("DURABILITY", format!("{d:?}").to_lowercase()));
+    let consensus = consensus.map(|c| ("CONSENSUS", name_of(c.rule()).to_owned()));
+    let regions = regions.clone().map(|names| ("REGIONS", names));
+    let size = max_size.map(|bytes| ("MAXSIZE", bytes.to_string()));
+    let eviction = eviction.clone().map(|policy| ("EVICTION", policy));
+    let unsafe_commands =
+        unsafe_commands.map(|how| ("UNSAFE-COMMANDS", format!("{how:?}").to_lowercase()));
+    let split =
+        split_transactions.map(|how| ("SPLIT-TRANSACTIONS", format!("{how:?}").to_lowercase()));
+    let given = [replicas, durability, size, eviction, consensus, regions, unsafe_commands, split];
+    given.into_iter().flatten().flat_map(|(word, value)| [word.to_owned(), value]).collect()
+}
+
+/// Asks the first of the nodes that answers.
+fn ask(args: &SpaceArgs, words: &[&str]) -> Result<Value, String> {
+    let words = [&["QUORATE", "SPACE"], words].concat();
+    ask_any(&args.at, &words, PATIENCE)
+}
+
+/// Spaces can be changed once the keys of an earlier change are where they belong.
+fn change(args: &SpaceArgs, words: &[String], done: String) -> Result<String, String> {
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    let until = Instant::now() + SETTLING_PATIENCE;
+    let mut told = false;
+    loop {
+        match ask(args, &words) {
+            Err(why) if why.starts_with("TRYAGAIN") && Instant::now() < until => {
+                if !told {
+                    eprintln!("waiting until an earlier change of the cluster is complete");
+                    told = true;
+                }
+                sleep(SETTLING_PAUSE);
+            }
+            Err(why) if is_too_old(&why, &words) => {
+                return Err(
+                    "that node runs a release without eventual spaces, where every space is strong; \
+                     upgrade all nodes first"
+                        .into(),
+                );
+            }
+            answer => return answer.map(|_| done),
+        }
+    }
+}
+
+/// Whether a node has answered with its usage because it does not know the kinds of spaces.
+fn is_too_old(error: &str, words: &[&str]) -> bool {
+    let names_kind = matches!(words, ["DROP", _, "KEEP", _])
+        || words[2..]
+            .iter()
+            .step_by(2)
+            .any(|word| ["CONSISTENCY", "UNSAFE-COMMANDS"].contains(word));
+    names_kind && error.contains("QUORATE SPACE has LIST") && !error.contains("CONSISTENCY")
+}
+
+fn field(space: &Value, name: &str) -> String {
+    match &space[name] {
+        // Older releases have no other kind, and do not name it.
+        Value::Null if name == "consistency" => "strong".into(),
+        _ if name == "consensus" && is_eventual(space) => "-".into(),
+        Value::String(text) => printable(text),
+        Value::Null => String::new(),
+        other => other.to_string(),
+    }
+}
+
+fn is_eventual(space: &Value) -> bool {
+    space["consistency"] == "eventual"
+}
+
+const TITLES: [&str; 9] = [
+    "name",
+    "prefix",
+    "replicas",
+    "durability",
+    "consistency",
+    "consensus",
+    "regions",
+    "shards",
+    "state",
+];
+
+/// What most spaces do not have.
+const OF_CACHES: [&str; 2] = ["maxsize", "eviction"];
+
+fn list(spaces: &Value) -> String {
+    let row = |space: &Value| -> Vec<Cell> {
+        TITLES.iter().map(|title| cell(field(space, title))).collect()
+    };
+    let rows = spaces.as_array().into_iter().flatten().map(row).collect();
+    table(&TITLES, rows).iter().map(|line| line.show(false, WIDTH) + "\n").collect()
+}
+
+fn show(space: &Value) -> String {
+    let of_eventual = is_eventual(space).then_some("unsafe-commands");
+    let titles = TITLES.into_iter().chain(OF_CACHES).chain(of_eventual);
+    let width = titles.clone().map(str::len).max().unwrap_or(0);
+    // Not part of the width: scripts may match the other lines with their spacing.
+    let has_split = is_eventual(space) && !space["split-transactions"].is_null();
+    let titles = titles.chain(has_split.then_some("split-transactions"));
+    let facts = titles.map(|title| format!("{title:<width$} {}\n", field(space, title)));
+    let slots = space["slots"].as_array().into_iter().flatten().map(|range| {
+        let shard = range[2].to_string();
+        format!("  shard {shard:<6} slots {} to {}\n", range[0], range[1])
+    });
+    facts.chain(slots).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn spaces_are_listed_and_shown() {
+        let space = json!({
+            "name": "carts", "prefix": "cart:", "replicas": 3, "durability": "sync",
+            "regions": "", "maxsize": "2048", "eviction": "allkeys-lru",
+            "shards": 2, "state": "moving", "slots": [[0, 8191, 7], [8192, 16383, 8]],
+        });
+        let text = list(&json!([space]));
+        assert!(text.contains("carts") && text.contains("moving"), "{text}");
+        let text = show(&space);
+        assert!(text.contains("shard 8      slots 8192 to 16383"), "{text}");
+        assert!(text.contains("eviction    allkeys-lru"), "{text}");
+        assert!(text.contains("consistency strong") && !text.contains("unsafe"), "{text}");
+    }
+
+    #[test]
+    fn an_eventual_space_has_no_consensus() {
+        let space = json!({
+            "name": "likes", "consistency": "eventual", "consensus": "raft", "unsafe-commands": "refuse",
+        });
+        let text = list(&json!([space])) + &show(&space);
+        assert!(text.contains("unsafe-commands refuse") && !text.contains("raft"), "{text}");
+    }
+
+    #[test]
+    fn a_release_without_kinds_is_told_from_other_errors() {
+        let older = "ERR QUORATE SPACE has LIST, SHOW name, CREATE name PREFIX prefix [REPLICAS n]";
+        let create = ["CREATE", "a", "PREFIX", "a:", "CONSISTENCY", "eventual"];
+        assert!(is_too_old(older, &create) && is_too_old(older, &["DROP", "a", "KEEP", "strong"]));
+        assert!(!is_too_old(older, &create[..4]));
+        assert!(!is_too_old("ERR space 'a' exists", &create));
+    }
+
+    #[test]
+    fn a_prefix_is_shown_as_text() {
+        let text = show(&json!({"name": "s", "prefix": "x\u{1b}[31m\r\nstate settled"}));
+        assert!(text.contains(r"x\x1b[31m\r\nstate settled"), "{text}");
+    }
+
+    #[test]
+    fn regions_with_too_few_nodes_are_named() {
+        let member = |region: &str| MemberStatus { region: region.into(), ..Default::default() };
+        let members = [member("eu"), member("us"), MemberStatus { gateway: true, ..member("ap") }];
+        let warnings = |regions: &str, replicas, altered| {
+            region_warnings(&members, &regions::parse(regions).unwrap(), replicas, altered)
+        };
+        assert_eq!(warnings("eu,us", 2, None), "");
+        assert_eq!(
+            warnings("eu,ap", 1, None),
+            "\nwarning: region 'ap' has no node that can hold data"
+        );
+        assert!(warnings("eu", 3, None).contains("its regions have 1: it has fewer replicas"));
+        assert!(warnings("eu", 3, Some("a b")).ends_with("quorate space alter 'a b' --replicas 1"));
+    }
+}

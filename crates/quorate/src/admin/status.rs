@@ -1,0 +1,389 @@
+//! `quorate status`: how the nodes are, once.
+
+mod eventual;
+
+use crate::cli::StatusArgs;
+use quorate_client::args::At;
+use quorate_client::health::{Health, Problem, health, may_pass, problems};
+use quorate_client::survey::{Asked, Led, Survey};
+use quorate_client::terminal::{
+    Cell, Line, Style, age, bytes, cell, count, duration, short, table,
+};
+use quorate_node::status::{Lag, MemberStatus, NodeStatus, ReplicaState, SpaceStatus};
+use serde_json::{Value, json};
+use std::io::{IsTerminal as _, Write as _};
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// Raised when something of the JSON shape changes that is not an addition.
+const FORMAT: u64 = 1;
+
+/// A backup that is older is worth a look.
+const BACKUP_OLD_MS: u64 = 36 * 3_600 * 1_000;
+
+/// How long a planned change of leaders takes, and how often to look again for that reason.
+const HANDOVER: Duration = Duration::from_millis(300);
+const HANDOVER_LOOKS: usize = 3;
+
+/// Shows how the nodes are; says with its exit code whether that is healthy.
+pub(crate) fn status(args: &StatusArgs) -> ExitCode {
+    let mut survey = Survey::take(&args.at);
+    for _ in 0..HANDOVER_LOOKS {
+        if !may_pass(&survey) {
+            break;
+        }
+        std::thread::sleep(HANDOVER);
+        survey = Survey::take(&args.at);
+    }
+    let mut problems = problems(&survey);
+    problems.iter_mut().for_each(|problem| problem.ask_as(&args.at));
+    let mut out = std::io::stdout().lock();
+    if args.json {
+        let _ = writeln!(out, "{:#}", json_of(&survey, &problems));
+    } else {
+        let colours =
+            out.is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
+        for line in page(&survey, &problems, args.shards) {
+            // A reader that has left wants nothing more.
+            if writeln!(out, "{}", line.show(colours, usize::MAX)).is_err() {
+                break;
+            }
+        }
+    }
+    if health(&problems) == Health::Healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn json_of(survey: &Survey, problems: &[Problem]) -> Value {
+    let node = |asked: &Asked| {
+        json!({
+            "node": asked.node,
+            "address": asked.address,
+            "reachable": asked.answer.is_ok(),
+            "reason": asked.answer.as_ref().err().map(|silence| &silence.why),
+            "status": asked.answer.as_ref().ok().map(|answer| &answer.raw),
+        })
+    };
+    let health = health(problems);
+    json!({
+        "format": FORMAT,
+        "healthy": health == Health::Healthy,
+        "health": health,
+        "problems": problems,
+        "nodes": survey.nodes.iter().map(node).collect::<Vec<_>>(),
+    })
+}
+
+/// The lines for people.
+fn page(survey: &Survey, problems: &[Problem], all_shards: bool) -> Vec<Line> {
+    let mut page = vec![verdict(survey, problems)];
+    for (at, problem) in problems.iter().enumerate() {
+        let (style, _) = look(problem.health);
+        if at > 0 || problems.len() > 1 {
+            page.push(Line::new(style, format!("  {}", problem.title())));
+        }
+        let colon = if problem.commands.is_empty() { "" } else { ":" };
+        page.push(Line::new(Style::Dim, format!("  → {}{colon}", problem.advice)));
+        let command = |command| Line::new(Style::Plain, format!("      {command}"));
+        page.extend(problem.commands.iter().map(command));
+    }
+    if survey.answers().next().is_none() {
+        return page;
+    }
+    let mut section = |title: &str, lines: Vec<Line>| {
+        page.push(Line::default());
+        page.push(Line::new(Style::Title, title));
+        page.extend(lines);
+    };
+    section("Nodes", nodes(survey));
+    if survey.is_cluster() {
+        section("Links, round trip", links(survey));
+    }
+    section("Spaces", spaces(survey));
+    if !survey.eventual_shards().is_empty() {
+        section("Eventual spaces", eventual::spaces(survey));
+        if let Some(lines) = eventual::lag(survey) {
+            section("Eventual copies, changes on their way and the age of the oldest", lines);
+        }
+    }
+    if let Some(line) = backup(survey) {
+        section("Backup", vec![line]);
+    }
+    if all_shards {
+        section("Shards", shards(survey));
+    }
+    page
+}
+
+/// How a health looks.
+pub(super) fn look(health: Health) -> (Style, char) {
+    match health {
+        Health::Healthy => (Style::Good, '●'),
+        Health::Degraded => (Style::Warn, '▲'),
+        Health::Down => (Style::Bad, '✖'),
+    }
+}
+
+/// One line that says it all.
+pub(super) fn verdict(survey: &Survey, problems: &[Problem]) -> Line {
+    let health = health(problems);
+    let (style, sign) = look(health);
+    let text = match problems {
+        [] => {
+            let (nodes, shards) = (survey.nodes.len(), survey.shards().len());
+            let copies = if nodes > 1 { ", all copies keep up" } else { "" };
+            format!("{}, {}{copies}", count(nodes, "node"), count(shards, "shard"))
+        }
+        [one] => one.title(),
+        [first, rest @ ..] => {
+            format!("{}, and {}", first.title(), count(rest.len(), "thing") + " more")
+        }
+    };
+    Line::new(style, format!("{sign} {}: {text}", health.name()))
+}
+
+/// A node's number, or what stands for it.
+pub(super) fn number(node: u64) -> String {
+    if node == 0 { "-".into() } else { node.to_string() }
+}
+
+fn nodes(survey: &Survey) -> Vec<Line> {
+    let led = survey.shards();
+    let row = |asked: &Asked| -> Vec<Cell> {
+        let address = asked.address.clone().unwrap_or_else(|| "?".into());
+        let mut row = vec![cell(number(asked.node))];
+        row.extend(place(survey, asked.node));
+        let facts = match &asked.answer {
+            Ok(answer) => &answer.facts,
+            Err(why) => {
+                let state = (Style::Bad, "unreachable".into());
+                row.extend([cell(address), state]);
+                row.extend((0..6).map(|_| cell("-")));
+                row.push((Style::Dim, why.to_string()));
+                return row;
+            }
+        };
+        let leads = led.iter().filter(|led| led.leader == Some(facts.node)).count();
+        let reads = if facts.reads == "majority" { ", reads ask a majority" } else { "" };
+        let sync = facts.journal.recent_sync_latency.as_ref().and_then(|l| l.p99_us);
+        row.extend([
+            cell(address),
+            state(facts, survey.member(facts.node)),
+            cell(leads),
+            cell(bytes(facts.memory.data_bytes)),
+            cell(short(facts.load.commands_per_second)),
+            cell(duration(facts.load.recent_latency.p99_us)),
+            cell(duration(sync)),
+            cell(facts.load.clients),
+            cell(format!("up {}, {}{reads}", age(facts.uptime_ms), facts.version)),
+        ]);
+        row
+    };
+    let places = if survey.members().is_empty() { &[][..] } else { &["NAME", "REGION", "ZONE"] };
+    let rest =
+        ["ADDRESS", "STATE", ">LEADS", ">DATA", ">REQ/S", ">P99", ">SYNC P99", ">CLIENTS", ""];
+    let titles = [&[">NODE"], places, &rest].concat();
+    table(&titles, survey.nodes.iter().map(row).collect())
+}
+
+/// The nodes of a cluster, as `quorate node list` shows them.
+pub(crate) fn node_list(at: &At) -> Result<String, String> {
+    let survey = Survey::take(at);
+    if survey.members().is_empty() {
+        return Err(match survey.nodes.first().map(|asked| &asked.answer) {
+            Some(Err(why)) => format!("no node answers: {why}"),
+            _ => "this node is not of a cluster that nodes join; `quorate cluster token` makes it \
+                  the first of one"
+                .into(),
+        });
+    }
+    let row = |asked: &Asked| -> Vec<Cell> {
+        let mut row = vec![cell(number(asked.node))];
+        row.extend(place(&survey, asked.node));
+        match asked.facts() {
+            Some(facts) => row.extend([
+                state(facts, survey.member(asked.node)),
+                cell(facts.shards.len()),
+                cell(&facts.version),
+            ]),
+            None => row.extend([(Style::Bad, "unreachable".into()), cell("-"), cell("-")]),
+        }
+        row.push(cell(asked.address.as_deref().unwrap_or("?")));
+        row
+    };
+    let titles = [">NODE", "NAME", "REGION", "ZONE", "STATE", ">COPIES", "RELEASE", "ADDRESS"];
+    let lines = table(&titles, survey.nodes.iter().map(row).collect());
+    Ok(lines.iter().map(|line| line.show(false, usize::MAX)).collect::<Vec<_>>().join("\n"))
+}
+
+/// What a node is called and where it is; nothing where nodes are fixed.
+fn place(survey: &Survey, node: u64) -> Vec<Cell> {
+    if survey.members().is_empty() {
+        return Vec::new();
+    }
+    let member = survey.member(node).cloned().unwrap_or_default();
+    let texts = [member.name, member.region, member.zone];
+    texts.into_iter().map(|text| cell(if text.is_empty() { "-".into() } else { text })).collect()
+}
+
+/// How a node that answered is, in a word.
+pub(super) fn state(facts: &NodeStatus, member: Option<&MemberStatus>) -> Cell {
+    let unwell = facts.shards.iter().any(|shard| shard.state != ReplicaState::Serving);
+    let (style, word) = match () {
+        () if facts.stopping => (Style::Warn, "stopping"),
+        () if facts.turned_away => (Style::Bad, "turned away"),
+        () if !facts.quorum => (Style::Bad, "no quorum"),
+        () if facts.disk.full => (Style::Bad, "disk full"),
+        () if unwell => (Style::Warn, "repairing"),
+        () if facts.disk.throttled => (Style::Warn, "throttled"),
+        () if member.is_some_and(|member| member.draining) => (Style::Warn, "draining"),
+        () if member.is_some_and(|member| member.gateway) => (Style::Good, "gateway"),
+        () => (Style::Good, "ok"),
+    };
+    (style, word.into())
+}
+
+/// Who reaches whom, and how fast.
+fn links(survey: &Survey) -> Vec<Line> {
+    let titles: Vec<String> = std::iter::once("FROM".to_owned())
+        .chain(survey.nodes.iter().map(|asked| format!(">TO {}", asked.node)))
+        .collect();
+    let titles: Vec<&str> = titles.iter().map(String::as_str).collect();
+    let row = |from: &Asked| {
+        let way = |to: &Asked| -> Cell {
+            match survey.link(from.node, to.node) {
+                None => (Style::Dim, if from.node == to.node { "·" } else { "?" }.into()),
+                Some(peer) if !peer.up => {
+                    let now = from.facts().map_or(0, |facts| facts.time_ms);
+                    (Style::Bad, format!("down {}", age(now.saturating_sub(peer.since_ms))))
+                }
+                Some(peer) => match peer.round_trip_us {
+                    None => (Style::Good, "up".into()),
+                    some => (Style::Good, duration(some)),
+                },
+            }
+        };
+        std::iter::once(cell(from.node)).chain(survey.nodes.iter().map(way)).collect()
+    };
+    let rows = survey.nodes.iter().filter(|from| from.answer.is_ok()).map(row);
+    table(&titles, rows.collect())
+}
+
+fn spaces(survey: &Survey) -> Vec<Line> {
+    let Some(facts) = survey.answers().next() else { return Vec::new() };
+    let shards = survey.shards();
+    let row = |space: &SpaceStatus| -> Vec<Cell> {
+        let is_own = |led: &&Led<'_>| facts.space(led.shard.space) == Some(space);
+        let own: Vec<&Led<'_>> = shards.iter().filter(is_own).collect();
+        let served = own.iter().filter(|led| led.is_served(survey)).count();
+        let style = if served == own.len() { Style::Good } else { Style::Bad };
+        let lag = own.iter().map(|led| led.lag(survey)).max().unwrap_or(0);
+        vec![
+            cell(&space.name),
+            cell(if space.prefix.is_empty() { "(all others)" } else { &space.prefix }),
+            cell(&space.durability),
+            cell(if space.is_eventual() { "eventual" } else { "strong" }),
+            cell(if space.is_eventual() { "-" } else { &space.consensus }),
+            cell(own.len()),
+            (style, served.to_string()),
+            cell(lag),
+            cell(short(own.iter().map(|led| led.shard.keys).sum::<u64>() as f64)),
+            cell(bytes(own.iter().map(|led| led.shard.memory_bytes).sum())),
+        ]
+    };
+    let titles = [
+        "SPACE",
+        "PREFIX",
+        "DURABILITY",
+        "CONSISTENCY",
+        "CONSENSUS",
+        ">SHARDS",
+        ">SERVED",
+        ">MOST LAG",
+        ">KEYS",
+        ">IN MEMORY",
+    ];
+    table(&titles, facts.spaces.iter().map(row).collect())
+}
+
+/// How old the backup is, if anybody has told.
+fn backup(survey: &Survey) -> Option<Line> {
+    let told = survey.answers().map(|facts| (facts.backup, facts.time_ms));
+    let (newest, now) = told.max_by_key(|(backup, _)| backup.until_ms)?;
+    if newest.until_ms == 0 {
+        return None;
+    }
+    let old = now.saturating_sub(newest.until_ms);
+    let verified = survey.answers().map(|facts| facts.backup.verified_ms).max().unwrap_or(0);
+    let verified = match verified {
+        0 => "nobody has verified it since the nodes started (quorate backup verify)".into(),
+        at => format!("verified {} ago", age(now.saturating_sub(at))),
+    };
+    let style = if old > BACKUP_OLD_MS { Style::Warn } else { Style::Plain };
+    Some(Line::new(style, format!("everything up to {} ago; {verified}", age(old))))
+}
+
+/// Who serves a shard.
+pub(super) fn leader(led: &Led<'_>, survey: &Survey) -> Cell {
+    match led.leader {
+        Some(node) => cell(number(node)),
+        None if led.is_served(survey) => cell("any"),
+        None => (Style::Bad, "none".into()),
+    }
+}
+
+fn shards(survey: &Survey) -> Vec<Line> {
+    let lacks = survey.lack_by_copy();
+    let row = |led: &Led<'_>| -> Vec<Cell> {
+        let shard = led.shard;
+        // Each copy of an eventual shard has a log of its own.
+        let of_log = |number: u64| if led.is_eventual() { cell("-") } else { cell(number) };
+        vec![
+            cell(shard.shard),
+            cell(survey.space_name(shard.space)),
+            cell(format!("{}-{}", shard.first_slot, shard.last_slot)),
+            leader(led, survey),
+            of_log(shard.term),
+            of_log(shard.committed),
+            of_log(shard.applied),
+            match survey.eventual_shard(shard.shard) {
+                Some(listed) => eventual::copies(listed, &lacks),
+                None => lag(led, survey),
+            },
+            cell(short(shard.keys as f64)),
+            cell(bytes(shard.memory_bytes)),
+            cell(short(shard.commands as f64)),
+        ]
+    };
+    let titles = [
+        ">SHARD",
+        "SPACE",
+        "SLOTS",
+        ">LEADER",
+        ">TERM",
+        ">COMMITTED",
+        ">APPLIED",
+        "COPIES LACK",
+        ">KEYS",
+        ">MEMORY",
+        ">REQUESTS",
+    ];
+    table(&titles, survey.shards().iter().map(row).collect())
+}
+
+/// What each copy lacks, and copies that do not serve.
+fn lag(led: &Led<'_>, survey: &Survey) -> Cell {
+    let mut style = Style::Plain;
+    let part = |lag: &Lag| {
+        let own = survey.answers().find(|facts| facts.node == lag.node);
+        let copy = own.and_then(|facts| facts.shards.iter().find(|s| s.shard == led.shard.shard));
+        match copy.map_or(ReplicaState::Unknown, |copy| copy.state) {
+            ReplicaState::Serving => format!("{}:{}", lag.node, lag.entries),
+            state => {
+                style = Style::Warn;
+                format!("{}:{} {}", lag.node, lag.entries, state.name())
+            }
+        }
+    };
+    let text: Vec<String> = led.shard.lag.iter().map(part).collect();
+    if text.is_empty() { (Style::Dim, "-".into()) } else { (style, text.join(", ")) }
+}

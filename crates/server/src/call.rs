@@ -1,0 +1,283 @@
+//! Calls: one question and one answer over a connection to the address where a node waits for
+//! others. They are for who has no link yet.
+//!
+//! ```text
+//! join    a newcomer shows the secret of a token, and learns all it must know to be a node
+//! here    a node says where it waits for others, in case that it moved, or was removed
+//! map     a node tells the cluster map to one that does not know it yet
+//!
+//! call, answer   length u32 │ kind u8 │ …, as below
+//! ```
+//!
+//! Calls and links share a port; which of them a connection is for is committed in its TLS
+//! handshake (`tls.rs`), so there are no calls in plain text.
+
+use crate::membership;
+use crate::wire::Wire;
+use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_base::ids::NodeId;
+use quorate_client::dial::connect_now;
+use quorate_node::cluster::{ClusterMap, Member};
+use rustls::{ClientConnection, StreamOwned};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::sync::mpsc::Sender;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// The longest body: a map of as many nodes as there may be, with long names.
+/// At the bound: the connection is closed.
+const BODY_BYTES_MAX: usize = 4 << 20;
+
+/// How long a caller may take for its question.
+const CALL_PATIENCE: Duration = Duration::from_secs(5);
+
+/// How long a connection may take, and then an answer.
+const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
+const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
+
+/// The same of what the meta group has to agree on: it may be electing a leader.
+const JOIN_PATIENCE: Duration = Duration::from_secs(30);
+
+/// A question.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Call {
+    /// Let me in.
+    Join {
+        /// Of the token.
+        secret: Vec<u8>,
+        /// Who wants to come in.
+        candidate: Box<Member>,
+        /// Nobody chose its name: another one will do.
+        any_name: bool,
+        /// It has the key to this one, and wants a certificate.
+        public_key: Vec<u8>,
+    },
+    /// A node of the cluster waits for others there.
+    Here {
+        /// Which node.
+        node: NodeId,
+        /// `HOST:PORT`.
+        address: String,
+        /// Of which cluster, as [`ClusterMap::link_id`] says; a node of an older release does not.
+        cluster: Option<u64>,
+        /// The identity of its data directory; the same.
+        directory: Option<u64>,
+        /// It understands [`Answer::Elsewhere`].
+        is_told: bool,
+    },
+    /// The cluster is like this.
+    Map {
+        /// Who says so.
+        node: NodeId,
+        /// What it knows.
+        map: Box<ClusterMap>,
+    },
+}
+
+/// What is answered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Answer {
+    /// The caller is a node from now on.
+    Welcome {
+        /// Its id.
+        node: NodeId,
+        /// The cluster map.
+        map: Box<ClusterMap>,
+        /// For its key.
+        certificate: Vec<u8>,
+    },
+    /// It is noted.
+    Noted,
+    /// The caller was removed from the cluster.
+    Removed,
+    /// There is a link with the node that the caller says to be.
+    Elsewhere,
+    /// Why not.
+    Refused(String),
+}
+
+impl Call {
+    /// The node that the caller says it is.
+    fn caller(&self) -> Option<NodeId> {
+        match self {
+            Self::Join { .. } => None,
+            Self::Here { node, .. } | Self::Map { node, .. } => Some(*node),
+        }
+    }
+
+    /// How long its answer may take.
+    fn patience(&self) -> Duration {
+        if matches!(self, Self::Join { .. }) { JOIN_PATIENCE } else { ANSWER_PATIENCE }
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut body = Vec::new();
+        match self {
+            Self::Join { secret, candidate, any_name, public_key } => {
+                body.push(1);
+                put_bytes(&mut body, secret);
+                put_bytes(&mut body, &candidate.to_bytes());
+                body.push(u8::from(*any_name));
+                put_bytes(&mut body, public_key);
+            }
+            Self::Here { node, address, cluster, directory, is_told } => {
+                body.push(2);
+                put_varint(&mut body, *node);
+                put_bytes(&mut body, address.as_bytes());
+                for number in [cluster, directory].into_iter().map_while(|number| *number) {
+                    put_varint(&mut body, number);
+                }
+                if directory.is_some() {
+                    body.push(u8::from(*is_told));
+                }
+            }
+            Self::Map { node, map } => {
+                body.push(3);
+                put_varint(&mut body, *node);
+                put_bytes(&mut body, &map.encode());
+            }
+        }
+        body
+    }
+
+    fn decode(body: &[u8]) -> Option<Self> {
+        let mut reader = Reader::new(body);
+        Some(match reader.u8()? {
+            1 => Self::Join {
+                secret: reader.bytes()?.to_vec(),
+                candidate: Box::new(Member::from_bytes(reader.bytes()?)?),
+                any_name: reader.u8()? != 0,
+                public_key: reader.bytes()?.to_vec(),
+            },
+            2 => Self::Here {
+                node: reader.varint()?,
+                address: text(reader.bytes()?)?,
+                cluster: if reader.is_empty() { None } else { Some(reader.varint()?) },
+                directory: if reader.is_empty() { None } else { Some(reader.varint()?) },
+                is_told: reader.u8() == Some(1),
+            },
+            3 => Self::Map {
+                node: reader.varint()?,
+                map: Box::new(ClusterMap::decode(reader.bytes()?)?),
+            },
+            _ => return None,
+        })
+    }
+}
+
+impl Answer {
+    fn encode(&self) -> Vec<u8> {
+        let mut body = Vec::new();
+        match self {
+            Self::Welcome { node, map, certificate } => {
+                body.push(1);
+                put_varint(&mut body, *node);
+                put_bytes(&mut body, &map.encode());
+                put_bytes(&mut body, certificate);
+            }
+            Self::Noted => body.push(2),
+            Self::Removed => body.push(3),
+            Self::Elsewhere => body.push(5),
+            Self::Refused(why) => {
+                body.push(4);
+                put_bytes(&mut body, why.as_bytes());
+            }
+        }
+        body
+    }
+
+    fn decode(body: &[u8]) -> Option<Self> {
+        let mut reader = Reader::new(body);
+        Some(match reader.u8()? {
+            1 => Self::Welcome {
+                node: reader.varint()?,
+                map: Box::new(ClusterMap::decode(reader.bytes()?)?),
+                certificate: reader.bytes()?.to_vec(),
+            },
+            2 => Self::Noted,
+            3 => Self::Removed,
+            5 => Self::Elsewhere,
+            4 => Self::Refused(text(reader.bytes()?)?),
+            _ => return None,
+        })
+    }
+}
+
+fn text(bytes: &[u8]) -> Option<String> {
+    String::from_utf8(bytes.to_vec()).ok()
+}
+
+/// Puts the length before a body.
+fn framed(body: &[u8]) -> Vec<u8> {
+    let len = u32::try_from(body.len()).expect("a body is short");
+    [&len.to_le_bytes(), body].concat()
+}
+
+fn checked_len(bytes: [u8; 4]) -> std::io::Result<usize> {
+    let len = u32::from_le_bytes(bytes) as usize;
+    if len > BODY_BYTES_MAX { Err(nonsense()) } else { Ok(len) }
+}
+
+fn nonsense() -> std::io::Error {
+    std::io::Error::new(std::io::ErrorKind::InvalidData, "invalid answer")
+}
+
+// --- at the node that is called --------------------------------------------------------------
+
+/// Has a call answered, and passes the answer on.
+pub(crate) async fn answer(mut wire: Wire, calls: &Sender<membership::Request>) {
+    // Whoever sends nonsense, or is too slow, is its own trouble.
+    let Ok(Ok(call)) = tokio::time::timeout(CALL_PATIENCE, read_call(&mut wire)).await else {
+        return;
+    };
+    if call.caller().is_some_and(|node| !wire.may_be(node)) {
+        return;
+    }
+    let (sender, receiver) = oneshot::channel();
+    let patience = call.patience();
+    if calls.send(membership::Request::Call { call, answer: sender }).is_err() {
+        return;
+    }
+    let Ok(Ok(answer)) = tokio::time::timeout(patience, receiver).await else { return };
+    let bytes = framed(&answer.encode());
+    let _ = tokio::time::timeout(CALL_PATIENCE, wire.write_all(&bytes)).await;
+}
+
+async fn read_call(wire: &mut Wire) -> std::io::Result<Call> {
+    let mut len = [0; 4];
+    wire.read_all(&mut len).await?;
+    let mut body = vec![0; checked_len(len)?];
+    wire.read_all(&mut body).await?;
+    Call::decode(&body).ok_or_else(nonsense)
+}
+
+// --- at the caller ---------------------------------------------------------------------------
+
+/// Connects to the node that waits for others at `address`.
+pub(crate) fn connect(address: &str) -> std::io::Result<TcpStream> {
+    connect_now(address, CONNECT_PATIENCE)
+}
+
+/// Asks the node at the other end of a connection, in TLS.
+pub(crate) fn ask(
+    mut stream: TcpStream,
+    mut tls: ClientConnection,
+    call: &Call,
+) -> std::io::Result<Answer> {
+    stream.set_write_timeout(Some(CALL_PATIENCE))?;
+    // Who does not speak TLS says nothing.
+    stream.set_read_timeout(Some(CALL_PATIENCE))?;
+    while tls.is_handshaking() {
+        tls.complete_io(&mut stream)?;
+    }
+    stream.set_read_timeout(Some(call.patience()))?;
+    let mut stream = StreamOwned::new(tls, stream);
+    stream.write_all(&framed(&call.encode()))?;
+    stream.flush()?;
+    let mut len = [0; 4];
+    stream.read_exact(&mut len)?;
+    let mut body = vec![0; checked_len(len)?];
+    stream.read_exact(&mut body)?;
+    Answer::decode(&body).ok_or_else(nonsense)
+}

@@ -1,0 +1,343 @@
+//! TLS with clients.
+//!
+//! TLS and plain text share a port: a handshake begins with a byte that begins no command. So the
+//! addresses that a cluster tells its clients hold for both.
+//!
+//! Certificate and key are read again when their files have changed (`renewal.rs`).
+
+use crate::config::ClientTls;
+use crate::renewal::{Renewable, Renewed};
+use quorate_client::certificates::{self, TlsError, provider};
+use rustls::server::WebPkiClientVerifier;
+use rustls::{ServerConfig, ServerConnection, SupportedCipherSuite};
+use std::borrow::Cow;
+use std::io::{Read as _, Write as _};
+use std::sync::{Arc, Once};
+use std::time::Duration;
+
+/// The first byte of a handshake (RFC 8446, 5.1).
+const HANDSHAKE: u8 = 22;
+
+/// A fatal alert "handshake failure" (RFC 8446, 6), for who speaks TLS where nobody else does.
+const NO_TLS: [u8; 7] = [21, 3, 3, 0, 2, 2, 40];
+
+const TLS_ONLY: &[u8] =
+    b"-ERR this node speaks only TLS with clients: connect with it, as by redis-cli --tls\r\n";
+
+/// How long a client may take for its handshake where all must speak TLS: who may not come in does not
+/// keep others out.
+/// At the bound: the connection is closed.
+pub(crate) const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(10);
+
+/// Bytes that are sealed at once: a record.
+const RECORD_BYTES: usize = 16 << 10;
+
+/// Records that are left to a connection when it takes no more commands.
+const RECORDS_SPARE: u64 = 1 << 16;
+
+/// What this node shows clients, and wants to see of them.
+pub(crate) struct Shown {
+    is_only: bool,
+    config: Arc<Renewed<ServerConfig>>,
+}
+
+impl Shown {
+    pub(crate) fn new(settings: ClientTls) -> Result<Self, TlsError> {
+        let ClientTls { cert, key, ca, only: is_only } = settings.clone();
+        let files = [cert, key].into_iter().chain(ca).collect();
+        let config = Renewed::new("clients", files, move || read(&settings))?;
+        Ok(Self { is_only, config: Arc::new(config) })
+    }
+
+    /// Whether clients must speak TLS.
+    pub(crate) fn is_only(&self) -> bool {
+        self.is_only
+    }
+
+    /// Its certificate and what it asks for, as they are now.
+    pub(crate) fn config(&self) -> Arc<ServerConfig> {
+        self.config.get()
+    }
+
+    /// What has to be renewed with its files.
+    pub(crate) fn files(&self) -> Arc<dyn Renewable> {
+        Arc::clone(&self.config) as _
+    }
+
+    /// Begins with a client.
+    fn accept(&self) -> Result<Sealed, rustls::Error> {
+        let mut connection = ServerConnection::new(self.config())?;
+        // Everything is taken out at once.
+        connection.set_buffer_limit(None);
+        Ok(Sealed { connection, records: 0 })
+    }
+}
+
+fn read(settings: &ClientTls) -> Result<ServerConfig, TlsError> {
+    // A connection in TLS 1.2 ends after so many records, except with ChaCha20: it comes first.
+    let mut provider = (*provider()).clone();
+    provider.cipher_suites.sort_by_key(|suite| records_max(*suite) != u64::MAX);
+    let provider = Arc::new(provider);
+    let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
+        .with_safe_default_protocol_versions()?;
+    let builder = match &settings.ca {
+        Some(ca) => {
+            let roots = Arc::new(certificates::authorities(ca)?);
+            let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider);
+            builder.with_client_cert_verifier(verifier.build()?)
+        }
+        None => builder.with_no_client_auth(),
+    };
+    let ClientTls { cert, key, .. } = settings;
+    let config = builder.with_single_cert(certificates::own_chain(cert)?, certificates::key(key)?);
+    let mut config =
+        config.map_err(|source| TlsError::Pair { cert: cert.clone(), key: key.clone(), source })?;
+    config.ignore_client_order = true;
+    Ok(config)
+}
+
+/// After how many records a connection must end.
+fn records_max(suite: SupportedCipherSuite) -> u64 {
+    match suite {
+        SupportedCipherSuite::Tls12(suite) => suite.common.confidentiality_limit,
+        // It takes new keys in time.
+        SupportedCipherSuite::Tls13(_) => u64::MAX,
+    }
+}
+
+/// How a client speaks.
+pub(crate) enum Speech {
+    /// It has said nothing yet.
+    Unheard,
+    Plain,
+    Sealed(Box<Sealed>),
+}
+
+/// The node's end of a connection in TLS.
+pub(crate) struct Sealed {
+    connection: ServerConnection,
+    /// That were sent.
+    records: u64,
+}
+
+/// What some bytes of a client mean.
+pub(crate) struct Heard<'a> {
+    /// What it said in RESP.
+    pub(crate) commands: Cow<'a, [u8]>,
+    /// What it is told at once, as it goes to the socket.
+    pub(crate) answer: Cow<'static, [u8]>,
+    pub(crate) next: Next,
+}
+
+/// How it goes on with a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Next {
+    More,
+    /// It will say nothing more, and still listens.
+    Ended,
+    /// It is turned away.
+    Refused,
+}
+
+impl<'a> Heard<'a> {
+    fn plain(bytes: &'a [u8]) -> Self {
+        Self { commands: Cow::Borrowed(bytes), answer: Cow::Borrowed(&[]), next: Next::More }
+    }
+
+    fn refused(answer: Cow<'static, [u8]>) -> Self {
+        Self { commands: Cow::Borrowed(&[]), answer, next: Next::Refused }
+    }
+}
+
+impl Speech {
+    /// Whether there is nothing between this node and the client that it could say yet.
+    pub(crate) fn is_open(&self) -> bool {
+        match self {
+            Self::Unheard => false,
+            Self::Plain => true,
+            Self::Sealed(sealed) => !sealed.connection.is_handshaking(),
+        }
+    }
+
+    /// Takes what the socket gave, at least one byte.
+    pub(crate) fn hear<'a>(&mut self, shown: Option<&Shown>, bytes: &'a [u8]) -> Heard<'a> {
+        match self {
+            Self::Plain => return Heard::plain(bytes),
+            Self::Sealed(sealed) => return sealed.open(bytes),
+            Self::Unheard => {}
+        }
+        match shown {
+            Some(shown) if bytes[0] == HANDSHAKE => match shown.accept() {
+                Ok(mut sealed) => {
+                    let heard = sealed.open(bytes);
+                    *self = Self::Sealed(Box::new(sealed));
+                    heard
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "a client is turned away: there is no TLS for it");
+                    Heard::refused(Cow::Borrowed(&NO_TLS))
+                }
+            },
+            None if bytes[0] == HANDSHAKE => {
+                static SAID: Once = Once::new();
+                SAID.call_once(|| {
+                    tracing::warn!(
+                        "a client that speaks TLS is turned away: this node has no certificate for \
+                         clients; give it one with --tls-cert and --tls-key"
+                    );
+                });
+                Heard::refused(Cow::Borrowed(&NO_TLS))
+            }
+            Some(shown) if shown.is_only => Heard::refused(Cow::Borrowed(TLS_ONLY)),
+            _ => {
+                *self = Self::Plain;
+                Heard::plain(bytes)
+            }
+        }
+    }
+
+    /// Makes of what a client is told what goes to its socket; fails where it can be told nothing more.
+    pub(crate) fn seal(&mut self, bytes: Vec<u8>) -> std::io::Result<Vec<u8>> {
+        match self {
+            Self::Sealed(sealed) => sealed.seal(&bytes),
+            Self::Unheard | Self::Plain => Ok(bytes),
+        }
+    }
+
+    /// The last word to a client, as it goes to its socket.
+    pub(crate) fn end(&mut self) -> Vec<u8> {
+        let Self::Sealed(sealed) = self else { return Vec::new() };
+        sealed.connection.send_close_notify();
+        sealed.take_out()
+    }
+}
+
+impl Sealed {
+    fn open(&mut self, mut bytes: &[u8]) -> Heard<'static> {
+        if self.is_used_up() {
+            // What it says now is not executed, and what it is owed still comes.
+            let (commands, answer) = (Vec::new().into(), Vec::new().into());
+            return Heard { commands, answer, next: Next::Ended };
+        }
+        let mut commands = Vec::new();
+        let mut next = Next::More;
+        while !bytes.is_empty() && next == Next::More {
+            next = self.open_some(&mut bytes, &mut commands).unwrap_or_else(|error| {
+                let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+                if cause.is_some_and(certificates::is_version_1) {
+                    tracing::warn!(
+                        "a client is turned away: its certificate is of X.509 version 1, and TLS here \
+                         takes version 3 only"
+                    );
+                }
+                tracing::debug!(%error, "a client's TLS fails");
+                Next::Refused
+            });
+        }
+        Heard { commands: commands.into(), answer: self.take_out().into(), next }
+    }
+
+    fn open_some(&mut self, bytes: &mut &[u8], opened: &mut Vec<u8>) -> std::io::Result<Next> {
+        self.connection.read_tls(bytes)?;
+        let state = self.connection.process_new_packets().map_err(std::io::Error::other)?;
+        let from = opened.len();
+        opened.resize(from + state.plaintext_bytes_to_read(), 0);
+        self.connection.reader().read_exact(&mut opened[from..])?;
+        Ok(if state.peer_has_closed() { Next::Ended } else { Next::More })
+    }
+
+    fn is_used_up(&self) -> bool {
+        let max = self.connection.negotiated_cipher_suite().map_or(u64::MAX, records_max);
+        self.records >= max - RECORDS_SPARE
+    }
+
+    fn seal(&mut self, bytes: &[u8]) -> std::io::Result<Vec<u8>> {
+        let mut sealed = Vec::with_capacity(bytes.len() + bytes.len() / 64 + 64);
+        for record in bytes.chunks(RECORD_BYTES) {
+            self.records += 1;
+            self.connection.writer().write_all(record)?;
+            self.take_into(&mut sealed);
+        }
+        Ok(sealed)
+    }
+
+    fn take_out(&mut self) -> Vec<u8> {
+        let mut sealed = Vec::new();
+        self.take_into(&mut sealed);
+        sealed
+    }
+
+    fn take_into(&mut self, sealed: &mut Vec<u8>) {
+        while self.connection.wants_write() {
+            self.connection.write_tls(sealed).expect("memory takes everything");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustls::{ClientConfig, ClientConnection, RootCertStore};
+
+    /// The two ends of a connection with a client that knows only this suite.
+    fn connected(suite: SupportedCipherSuite) -> (ClientConnection, Sealed) {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let certificate = rcgen::CertificateParams::new(["node".to_owned()]).unwrap();
+        let certificate = certificate.self_signed(&key).unwrap().der().clone();
+        let key = rustls::pki_types::PrivatePkcs8KeyDer::from(key.serialize_der()).into();
+        let server = ServerConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![certificate.clone()], key);
+        let mut only = (*provider()).clone();
+        only.cipher_suites = vec![suite];
+        let mut roots = RootCertStore::empty();
+        roots.add(certificate).unwrap();
+        let client = ClientConfig::builder_with_provider(Arc::new(only))
+            .with_protocol_versions(&[suite.version()])
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let mut client =
+            ClientConnection::new(Arc::new(client), "node".try_into().unwrap()).unwrap();
+        let connection = ServerConnection::new(Arc::new(server.unwrap())).unwrap();
+        let mut sealed = Sealed { connection, records: 0 };
+        while client.is_handshaking() {
+            say(&mut client, &mut sealed, b"");
+        }
+        (client, sealed)
+    }
+
+    fn say(client: &mut ClientConnection, sealed: &mut Sealed, text: &[u8]) -> Heard<'static> {
+        client.writer().write_all(text).unwrap();
+        let mut bytes = Vec::new();
+        while client.wants_write() {
+            client.write_tls(&mut bytes).unwrap();
+        }
+        let heard = sealed.open(&bytes);
+        client.read_tls(&mut &*heard.answer).unwrap();
+        client.process_new_packets().unwrap();
+        heard
+    }
+
+    #[test]
+    fn a_connection_whose_key_is_used_up_ends_between_a_reply_and_a_command() {
+        // The certificate is none for RSA.
+        let is_usable = |s: &SupportedCipherSuite| !format!("{:?}", s.suite()).contains("_RSA_");
+        let suites = provider().cipher_suites.clone();
+        for suite in suites.into_iter().filter(is_usable) {
+            let (mut client, mut sealed) = connected(suite);
+            let heard = say(&mut client, &mut sealed, b"PING\r\n");
+            assert_eq!((&*heard.commands, heard.next), (&b"PING\r\n"[..], Next::More));
+            let max = records_max(suite);
+            sealed.records = (max - RECORDS_SPARE).min(1 << 30);
+            let heard = say(&mut client, &mut sealed, b"PING\r\n");
+            let expected = if max == u64::MAX { Next::More } else { Next::Ended };
+            assert_eq!((heard.commands.is_empty(), heard.next), (max != u64::MAX, expected));
+            let reply = sealed.seal(b"+PONG\r\n").unwrap();
+            client.read_tls(&mut reply.as_slice()).unwrap();
+            assert_eq!(client.process_new_packets().unwrap().plaintext_bytes_to_read(), 7);
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! What a node remembers of the cluster that it belongs to, where nodes come and go.
+//!
+//! ```text
+//! cluster.map   magic u64 │ check u64 of what follows │ node varint │ certificate │ key
+//!               │ the cluster map
+//! ```
+//!
+//! As long as this file is there the node is one of that cluster, whatever its settings say; what
+//! it is called and where it waits may change. It holds the node's key and the cluster's secrets, so
+//! nobody else may read it.
+
+use crate::datadir::write_file;
+use crate::error::ServeError;
+use crate::tls::Pass;
+use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_base::hash::hash64;
+use quorate_base::ids::NodeId;
+use quorate_node::cluster::ClusterMap;
+use std::path::Path;
+
+const FILE: &str = "cluster.map";
+
+const MAGIC: u64 = u64::from_le_bytes(*b"QCLUSTER");
+
+/// The node's place in a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Belongs {
+    /// This node.
+    pub(crate) node: NodeId,
+    /// What it shows the others.
+    pub(crate) pass: Pass,
+    /// The newest map that it was told.
+    pub(crate) map: ClusterMap,
+}
+
+impl Belongs {
+    /// Reads it; `None` where the node belongs to no such cluster.
+    pub(crate) fn read(dir: &Path) -> Result<Option<Self>, ServeError> {
+        let path = dir.join(FILE);
+        let bytes = match std::fs::read(&path) {
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+            Err(source) => return Err(ServeError::DataDir { doing: "read", path, source }),
+        };
+        let reason = "it is damaged, or was written by a newer release".to_owned();
+        Self::decode(&bytes).map(Some).ok_or(ServeError::Identity { path, reason })
+    }
+
+    /// Writes it, durably and whole or not at all.
+    pub(crate) fn write(&self, dir: &Path) -> std::io::Result<()> {
+        write_file(&dir.join(FILE), &self.encode())
+    }
+
+    /// False if the node was removed.
+    pub(crate) fn is_member(&self) -> bool {
+        self.map.nodes.contains_key(&self.node)
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut body = Vec::new();
+        put_varint(&mut body, self.node);
+        put_bytes(&mut body, &self.pass.certificate);
+        put_bytes(&mut body, &self.pass.key);
+        body.extend(self.map.encode());
+        [&MAGIC.to_le_bytes()[..], &hash64(MAGIC, &body).to_le_bytes(), &body].concat()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut reader = Reader::new(bytes);
+        let is_sound = reader.u64()? == MAGIC && reader.u64()? == hash64(MAGIC, reader.rest());
+        let node = reader.varint().filter(|_| is_sound)?;
+        let (certificate, key) = (reader.bytes()?.to_vec(), reader.bytes()?.to_vec());
+        let pass = Pass { certificate, key };
+        Some(Self { node, pass, map: ClusterMap::decode(reader.rest())? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_node::cluster::Space;
+
+    #[test]
+    fn it_outlives_the_process_and_damage_is_seen() {
+        let dir = tempfile::TempDir::new().unwrap();
+        assert!(Belongs::read(dir.path()).unwrap().is_none());
+        let space = Space { shards: 1, replicas: 3, ..Space::default() };
+        let map = ClusterMap { version: 3, spaces: vec![space], ..ClusterMap::default() };
+        let pass = Pass { certificate: vec![1], key: vec![2, 3] };
+        let belongs = Belongs { node: 2, pass, map };
+        belongs.write(dir.path()).unwrap();
+        assert_eq!(Belongs::read(dir.path()).unwrap(), Some(belongs));
+        let path = dir.path().join(FILE);
+        let mut bytes = std::fs::read(&path).unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        std::fs::write(&path, bytes).unwrap();
+        assert!(Belongs::read(dir.path()).is_err());
+    }
+}

@@ -1,0 +1,641 @@
+//! Settings: defaults, then a TOML file, then the environment, then flags.
+
+mod client_tls;
+mod cluster;
+mod given;
+mod member;
+mod memory;
+mod password;
+mod redis_conf;
+
+use crate::args::{LogFormat, Reads, ServeArgs};
+use clap::ValueEnum;
+pub(crate) use client_tls::{ClientTls, TlsSettings};
+pub(crate) use cluster::Cluster;
+use cluster::ClusterSettings;
+use given::{Settings, Values};
+pub(crate) use member::PEER_PORT_OFFSET;
+pub(crate) use memory::Memory;
+pub(crate) use password::Password;
+use quorate_base::Millis;
+use quorate_base::units;
+use quorate_client::address::{self, Address, CLIENT_PORT, LOOPBACK};
+use quorate_client::args::{
+    Consistency, Durability, MAX_SIZE, SplitTransactions, UnsafeCommands, boolean,
+};
+use quorate_client::environment;
+use quorate_data::eviction::Eviction;
+use quorate_node::cluster::{EVENTUAL_LEVEL, LEVEL, SpaceKind};
+use quorate_node::config::{BACKLOG_BYTES, LOAD_WINDOW_MS, SizeLimit};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+/// Shards of a space that does not say how many.
+const SPACE_SHARDS: u32 = 4;
+
+/// Shards of the default space.
+pub(crate) const DEFAULT_SPACE_SHARDS: u32 = 16;
+
+/// The most shards of one space.
+/// At the bound: the configuration is refused.
+const SHARDS_MAX: u32 = 16_384;
+
+/// The most shards of all spaces: what the journal keeps.
+const SHARDS_MAX_TOTAL: u64 = quorate_storage::journal::SHARDS_MAX as u64;
+
+/// The least of the journal that writes must not wait for.
+const JOURNAL_BYTES_MIN: u64 = 64 << 20;
+
+/// The least that a copy of an eventual shard keeps for others.
+const BACKLOG_BYTES_MIN: u64 = 1 << 20;
+
+/// The most workers; each has a thread and an event loop.
+const WORKERS_MAX: u16 = 1_024;
+
+/// Everything that can be set.
+#[derive(Debug)]
+pub struct Config {
+    /// The address that clients connect to.
+    pub listen: SocketAddr,
+    /// Where the page, metrics and health are served over HTTP; nowhere if it is not given.
+    pub http: Option<SocketAddr>,
+    pub(crate) data: PathBuf,
+    /// Of the default space.
+    pub(crate) durability: Durability,
+    /// How big the default space may become.
+    pub size: SizeLimit,
+    /// What reads of the shards that this node leads rest on.
+    pub(crate) reads: Reads,
+    /// 0: half of the cores.
+    pub(crate) workers: u16,
+    /// Bytes for data; none: a part of what the process may use.
+    pub memory: Option<u64>,
+    /// Bytes that the tables may lack before writes wait for them.
+    pub journal: u64,
+    /// Bytes that each copy of an eventual shard keeps for others before these are retired.
+    pub backlog: u64,
+    pub(crate) log_format: LogFormat,
+    pub(crate) log: String,
+    pub(crate) spaces: Vec<Space>,
+    /// What people call this node; empty: its machine's name.
+    pub(crate) name: String,
+    /// Where it is, for data that must stay somewhere.
+    pub(crate) region: String,
+    /// What fails together with it.
+    pub(crate) zone: String,
+    /// `HOST` or `HOST:PORT` where other nodes reach it; empty: found out.
+    pub(crate) advertise: String,
+    /// What this node says it can do, where nodes come and go.
+    pub(crate) level: u32,
+    cluster_settings: ClusterSettings,
+    tls_settings: TlsSettings,
+    /// A node of the cluster to join, and the token that lets this one in.
+    pub join: Option<String>,
+    pub(crate) token: Option<String>,
+    /// It is to hold no data.
+    pub(crate) stateless: bool,
+    /// For the default user, if it has none.
+    pub(crate) password: Option<Password>,
+    /// Clients on this machine need no password.
+    pub(crate) trust_local: bool,
+    /// The directory takes the place of one that was lost.
+    pub(crate) replace: bool,
+    /// See [`LOAD_WINDOW_MS`], which it is but in tests.
+    pub load_window_ms: Millis,
+    /// The file this came from.
+    pub file: Option<PathBuf>,
+    /// What was given and is probably a mistake.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// A space besides the default one.
+#[derive(Clone, Debug)]
+pub(crate) struct Space {
+    pub(crate) name: String,
+    pub(crate) prefix: String,
+    pub(crate) durability: Durability,
+    pub(crate) shards: u32,
+    /// How big it may become.
+    pub(crate) size: SizeLimit,
+    pub(crate) kind: SpaceKind,
+    /// It is eventual, and executes commands all the same that need agreement.
+    pub(crate) allows_unsafe: bool,
+    /// It is eventual, and executes transactions over several shards shard by shard.
+    pub(crate) splits_transactions: bool,
+}
+
+impl Space {
+    /// A `[[space]]` of the file, which begins at a place.
+    fn read((place, values): &(String, Values)) -> Result<Self, String> {
+        let name = values.text("name").ok_or_else(|| format!("{place}: a space needs a name"))?;
+        let prefix = values.text("prefix").ok_or_else(|| {
+            format!(
+                "{place}: space '{name}' has an empty prefix: keys without a space of their own belong \
+                 to the default space, whose durability is the top-level `durability`"
+            )
+        })?;
+        let expected = format!("a number from 1 to {SHARDS_MAX}");
+        let shards = values.get("shards", &expected, |text| {
+            text.parse().ok().filter(|shards| (1..=SHARDS_MAX).contains(shards))
+        })?;
+        let kind = word(values, "consistency")?.map_or(SpaceKind::Strong, Consistency::kind);
+        let unsafe_commands = word::<UnsafeCommands>(values, "unsafe_commands")?;
+        if unsafe_commands.is_some() && kind == SpaceKind::Strong {
+            return Err(format!(
+                "{place}: space '{name}' is strong, where all commands are safe: unsafe_commands is for \
+                 a space with consistency = \"eventual\""
+            ));
+        }
+        let split_transactions = word::<SplitTransactions>(values, "split_transactions")?;
+        if split_transactions.is_some() && kind == SpaceKind::Strong {
+            return Err(format!(
+                "{place}: space '{name}' is strong, where all transactions are atomic: \
+                 split_transactions is for a space with consistency = \"eventual\""
+            ));
+        }
+        Ok(Self {
+            prefix,
+            kind,
+            allows_unsafe: unsafe_commands == Some(UnsafeCommands::Allow),
+            splits_transactions: split_transactions == Some(SplitTransactions::Allow),
+            durability: word(values, "durability")?.unwrap_or(Durability::Sync),
+            shards: shards.unwrap_or(SPACE_SHARDS),
+            size: size_limit(values).map_err(|why| format!("{why} (space '{name}')"))?,
+            name,
+        })
+    }
+}
+
+/// How big a space may become, and what goes then.
+fn size_limit(values: &Values) -> Result<SizeLimit, String> {
+    let bytes = values.get("max_size", MAX_SIZE, units::size)?.unwrap_or(0);
+    let eviction =
+        values.get("eviction", &eviction_names(), |text| Eviction::named(text.as_bytes()));
+    let eviction = eviction?.unwrap_or_default();
+    if eviction != Eviction::Never && bytes == 0 {
+        return Err(format!(
+            "eviction = {} needs a max_size: {MAX_SIZE}, beyond which keys go",
+            eviction.name()
+        ));
+    }
+    Ok(SizeLimit { bytes, eviction })
+}
+
+fn eviction_names() -> String {
+    Eviction::names().collect::<Vec<_>>().join(", ")
+}
+
+/// One of a few words.
+fn word<T: ValueEnum>(values: &Values, setting: &'static str) -> Result<Option<T>, String> {
+    let words: Vec<String> = T::value_variants().iter().filter_map(name_of).collect();
+    values.get(setting, &words.join(" or "), |text| T::from_str(text, true).ok())
+}
+
+fn name_of<T: ValueEnum>(value: &T) -> Option<String> {
+    value.to_possible_value().map(|value| value.get_name().to_owned())
+}
+
+/// The flags that were given, by the names of their settings.
+fn flags(args: &ServeArgs) -> Vec<(&'static str, Option<String>)> {
+    let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
+    vec![
+        ("listen", args.listen.clone()),
+        ("http", args.http.clone()),
+        ("data", path(&args.data)),
+        ("durability", args.durability.as_ref().and_then(name_of)),
+        ("max_size", args.max_size.map(|bytes| bytes.to_string())),
+        ("eviction", args.eviction.clone()),
+        ("reads", args.reads.as_ref().and_then(name_of)),
+        ("workers", args.workers.clone()),
+        ("memory", args.memory.clone()),
+        ("log_format", args.log_format.as_ref().and_then(name_of)),
+        ("log", args.log.clone()),
+        ("requirepass", args.requirepass.clone()),
+        ("requirepass_file", path(&args.requirepass_file)),
+        ("name", args.name.clone()),
+        ("region", args.region.clone()),
+        ("zone", args.zone.clone()),
+        ("advertise", args.advertise.clone()),
+        ("level", args.level.clone()),
+        ("cluster.name", args.cluster.clone()),
+        ("cluster.node", args.node.clone()),
+        ("cluster.peers", args.peers.clone()),
+        ("cluster.peer_listen", args.peer_listen.clone()),
+        ("cluster.peer_cert", path(&args.peer_cert)),
+        ("cluster.peer_key", path(&args.peer_key)),
+        ("cluster.peer_ca", path(&args.peer_ca)),
+        ("tls.cert", path(&args.tls.cert)),
+        ("tls.key", path(&args.tls.key)),
+        ("tls.ca", path(&args.tls.ca)),
+        ("tls.only", args.tls.only.then(|| "true".into())),
+    ]
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            listen: SocketAddr::from(([127, 0, 0, 1], CLIENT_PORT)),
+            http: None,
+            data: PathBuf::from("quorate-data"),
+            durability: Durability::Sync,
+            size: SizeLimit::default(),
+            reads: Reads::Lease,
+            workers: 0,
+            memory: None,
+            journal: 1 << 30,
+            backlog: BACKLOG_BYTES,
+            log_format: LogFormat::Human,
+            log: "info".into(),
+            spaces: Vec::new(),
+            name: String::new(),
+            region: String::new(),
+            zone: String::new(),
+            advertise: String::new(),
+            level: LEVEL,
+            cluster_settings: ClusterSettings::default(),
+            tls_settings: TlsSettings::default(),
+            join: None,
+            token: None,
+            stateless: false,
+            password: None,
+            trust_local: false,
+            replace: false,
+            load_window_ms: LOAD_WINDOW_MS,
+            file: None,
+            warnings: Vec::new(),
+        }
+    }
+}
+
+/// What is expected of settings that are the same kind of thing.
+const ADDRESS: &str = "an address and a port, such as 127.0.0.1:6379";
+const WORKERS: &str = "a number of threads up to 1024, such as 4";
+
+fn workers(text: &str) -> Option<u16> {
+    text.parse().ok().filter(|workers| *workers <= WORKERS_MAX)
+}
+
+/// `HOST:PORT` of the node to join.
+fn join_address(text: &str) -> Result<String, String> {
+    let address = Address::parse(text).map_err(|why| format!("invalid --join: {why}"))?;
+    Ok(address.or(LOOPBACK, CLIENT_PORT + PEER_PORT_OFFSET))
+}
+
+fn level(text: &str) -> Option<u32> {
+    text.parse().ok().filter(|level| (1..=LEVEL).contains(level))
+}
+
+/// The same for flags, which the command line checks: their values stay text, as all are put together
+/// later.
+pub(crate) fn address_flag(text: &str) -> Result<String, String> {
+    let address = address::to_listen(text, Ipv4Addr::LOCALHOST.into());
+    address.map(|_| text.to_owned()).ok_or_else(|| format!("expected {ADDRESS}"))
+}
+
+pub(crate) fn workers_flag(text: &str) -> Result<String, String> {
+    workers(text).map(|_| text.to_owned()).ok_or_else(|| format!("expected {WORKERS}"))
+}
+
+/// Parses an eviction policy and returns its canonical name.
+pub fn eviction_flag(text: &str) -> Result<String, String> {
+    let policy = Eviction::named(text.trim().as_bytes());
+    policy
+        .map(|policy| policy.name().to_owned())
+        .ok_or_else(|| format!("expected {}", eviction_names()))
+}
+
+pub(crate) fn level_flag(text: &str) -> Result<String, String> {
+    let expected = || format!("expected a number from 1 to {LEVEL}");
+    level(text).map(|_| text.to_owned()).ok_or_else(expected)
+}
+
+pub(crate) fn node_flag(text: &str) -> Result<String, String> {
+    let number = text.parse::<u64>().map(|_| text.to_owned());
+    number.map_err(|_| "expected the number of this node among the peers, such as 1".into())
+}
+
+impl Config {
+    /// The settings that `args`, the environment and the file make together.
+    pub(crate) fn load(args: &ServeArgs) -> Result<Self, String> {
+        let environment = std::env::vars_os()
+            .filter_map(|(name, text)| Some((name.into_string().ok()?, text.into_string().ok()?)));
+        Self::load_with(args, environment)
+    }
+
+    /// Like [`Self::load`], with these variables.
+    pub fn load_with(
+        args: &ServeArgs,
+        variables: impl IntoIterator<Item = (String, String)>,
+    ) -> Result<Self, String> {
+        Self::from(args, Settings::read(args.config.as_deref(), variables, flags(args))?)
+    }
+
+    fn from(args: &ServeArgs, settings: Settings) -> Result<Self, String> {
+        let Settings { values, spaces, warnings } = settings;
+        let default = Self::default();
+        let here = IpAddr::from(Ipv4Addr::LOCALHOST);
+        let path =
+            |setting| values.text(setting).map(|text| environment::path(text.into())).transpose();
+        let size = |setting, min: u64, expected| {
+            values.get(setting, expected, |text| units::size_at_least(text, min))
+        };
+        let config = Self {
+            listen: values
+                .get("listen", ADDRESS, |text| address::to_listen(text, here))?
+                .unwrap_or(default.listen),
+            http: values.get("http", ADDRESS, |text| address::to_listen(text, here))?,
+            data: path("data")?.unwrap_or(default.data),
+            durability: word(&values, "durability")?.unwrap_or(default.durability),
+            size: size_limit(&values)?,
+            reads: word(&values, "reads")?.unwrap_or(default.reads),
+            workers: values.get("workers", WORKERS, workers)?.unwrap_or(default.workers),
+            memory: size(
+                "memory",
+                memory::BYTES_MIN,
+                "a size of at least 16 MiB, such as \"512 MiB\" or \"4 GiB\"",
+            )?,
+            journal: size(
+                "journal",
+                JOURNAL_BYTES_MIN,
+                "a size of at least 64 MiB, such as \"512 MiB\" or \"4 GiB\"",
+            )?
+            .unwrap_or(default.journal),
+            backlog: size(
+                "backlog",
+                BACKLOG_BYTES_MIN,
+                "a size of at least 1 MiB, such as \"1 GiB\"",
+            )?
+            .unwrap_or(default.backlog),
+            log_format: word(&values, "log_format")?.unwrap_or(default.log_format),
+            log: values.text("log").unwrap_or(default.log),
+            spaces: spaces.iter().map(Space::read).collect::<Result<_, _>>()?,
+            name: values
+                .get("name", "a name, since commands take a number for its id", |text| {
+                    Some(text.to_owned()).filter(|name| name.parse::<u64>().is_err())
+                })?
+                .unwrap_or_default(),
+            region: values.text("region").unwrap_or_default(),
+            zone: values.text("zone").unwrap_or_default(),
+            advertise: values.text("advertise").unwrap_or_default(),
+            level: values
+                .get("level", &format!("a number from 1 to {LEVEL}"), level)?
+                .unwrap_or(default.level),
+            cluster_settings: ClusterSettings {
+                name: values.text("cluster.name").unwrap_or_default(),
+                node: values
+                    .get(
+                        "cluster.node",
+                        "the number of this node among the peers, such as 1",
+                        |text| text.parse().ok(),
+                    )?
+                    .unwrap_or_default(),
+                peers: values.text("cluster.peers").unwrap_or_default(),
+                peer_listen: values
+                    .get("cluster.peer_listen", "HOST:PORT", cluster::peer_listen)?
+                    .unwrap_or_default(),
+                peer_cert: path("cluster.peer_cert")?.unwrap_or_default(),
+                peer_key: path("cluster.peer_key")?.unwrap_or_default(),
+                peer_ca: path("cluster.peer_ca")?.unwrap_or_default(),
+            },
+            tls_settings: TlsSettings {
+                cert: path("tls.cert")?,
+                key: path("tls.key")?,
+                ca: path("tls.ca")?,
+                only: values.get("tls.only", "true or false", boolean)?.unwrap_or_default(),
+            },
+            join: args.join.as_deref().map(join_address).transpose()?,
+            token: args.token.as_deref().map(|token| environment::unquoted(token).to_owned()),
+            password: Password::read(&values)?,
+            stateless: args.stateless,
+            trust_local: args.trust_local,
+            replace: args.replace,
+            load_window_ms: args.load_window_ms.unwrap_or(LOAD_WINDOW_MS),
+            file: args.config.clone(),
+            warnings,
+        };
+        config.check()?;
+        Ok(config)
+    }
+
+    fn check(&self) -> Result<(), String> {
+        for (at, space) in self.spaces.iter().enumerate() {
+            let name = &space.name;
+            if name == "default" {
+                return Err(format!("a space cannot be named '{name}'; choose another name"));
+            }
+            for other in &self.spaces[..at] {
+                if other.name == *name || other.prefix == space.prefix {
+                    return Err(format!(
+                        "spaces '{}' and '{name}' have the same name or prefix; both must differ",
+                        other.name
+                    ));
+                }
+            }
+        }
+        let shards = self.spaces.iter().map(|space| u64::from(space.shards)).sum::<u64>();
+        let shards = shards + u64::from(DEFAULT_SPACE_SHARDS);
+        if shards > SHARDS_MAX_TOTAL {
+            return Err(format!(
+                "the spaces ask for {shards} shards together; {SHARDS_MAX_TOTAL} are possible"
+            ));
+        }
+        let is_fixed = self.cluster()?.is_some();
+        if !is_fixed && self.replace {
+            return Err("--replace is for a node of --peers, whose data the other nodes have. \
+                        Elsewhere a new node takes the place of one that is lost: join it, and \
+                        remove the other (quorate node remove NAME). Restore a node that stands \
+                        alone from a backup"
+                .into());
+        }
+        if is_fixed && self.join.is_some() {
+            return Err("--join is for a cluster that nodes can join, and --peers for one whose \
+                        nodes are fixed; give one of them"
+                .into());
+        }
+        if is_fixed && self.password.is_some() {
+            return Err(
+                "requirepass needs users, and a cluster of fixed nodes (--peers) has none. Use \
+                        a cluster that nodes join, or admit clients by certificate with --tls-ca"
+                    .into(),
+            );
+        }
+        self.check_eventual(is_fixed)?;
+        self.certificates()?;
+        self.client_tls().map(|_| ())
+    }
+
+    /// Refuses an eventual space where no cluster map could ever list its copies.
+    fn check_eventual(&self, is_fixed: bool) -> Result<(), String> {
+        let mut eventual = self.spaces.iter().filter(|space| space.kind == SpaceKind::Eventual);
+        match eventual.next().map(|space| &space.name) {
+            Some(name) if is_fixed => Err(format!(
+                "space '{name}' is eventual, and a cluster of fixed nodes (--peers) has only strong \
+                 spaces. Use a cluster that nodes join: start one node without --node and --peers, and \
+                 run `quorate cluster token`"
+            )),
+            Some(name) if self.level < EVENTUAL_LEVEL => Err(format!(
+                "space '{name}' is eventual, which needs level {EVENTUAL_LEVEL}, and the setting `level` \
+                 is {}. Leave it out, or raise it",
+                self.level
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// The cluster this node is part of, if any.
+    pub fn cluster(&self) -> Result<Option<Cluster>, String> {
+        Cluster::new(&self.cluster_settings)
+    }
+
+    /// The PEM files of certificate, key and authority for other nodes, if the operator brought any.
+    pub(crate) fn certificates(&self) -> Result<Option<[&Path; 3]>, String> {
+        self.cluster_settings.certificates()
+    }
+
+    /// What clients that speak TLS are shown, if they may.
+    pub(crate) fn client_tls(&self) -> Result<Option<ClientTls>, String> {
+        ClientTls::new(&self.tls_settings)
+    }
+
+    /// How many workers serve clients.
+    pub(crate) fn worker_count(&self) -> u16 {
+        if self.workers > 0 {
+            return self.workers;
+        }
+        let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+        u16::try_from(cores / 2).unwrap_or(u16::MAX).max(1)
+    }
+
+    /// Memory for data and for what serves it.
+    pub(crate) fn memory(&self) -> Memory {
+        Memory::read(self.memory)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn load(file: &str, variable: &str, text: &str) -> Result<Config, String> {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("q.toml");
+        std::fs::write(&path, file).unwrap();
+        let environment = [(variable.to_owned(), text.to_owned())];
+        let args = ServeArgs::default();
+        Config::from(&args, Settings::read(Some(&path), environment, flags(&args))?)
+    }
+
+    #[test]
+    fn every_documented_variable_counts() {
+        let page = include_str!("../../../docs/configuration.md");
+        for (variable, text) in [
+            ("QUORATE_LISTEN", "7001"),
+            ("QUORATE_HTTP", "localhost:7002"),
+            ("QUORATE_DATA", "here"),
+            ("QUORATE_DURABILITY", "relaxed"),
+            ("QUORATE_READS", "majority"),
+            ("QUORATE_WORKERS", "3"),
+            ("QUORATE_MEMORY", "2147483648"),
+            ("QUORATE_JOURNAL", "1.5gb"),
+            ("QUORATE_BACKLOG", "1gb"),
+            ("QUORATE_LOG", "warn"),
+            ("QUORATE_LOG_FORMAT", "json"),
+            ("QUORATE_REQUIREPASS", "a"),
+            ("QUORATE_NAME", "a"),
+            ("QUORATE_REGION", "1"),
+            ("QUORATE_ZONE", "1"),
+            ("QUORATE_ADVERTISE", "db1"),
+            ("QUORATE_LEVEL", "3"),
+            ("QUORATE_PEER_LISTEN", "7003"),
+        ] {
+            assert!(page.contains(variable), "{variable} is not documented");
+            let given = format!("{:?}", load("", variable, text).expect(variable));
+            assert_ne!(given, format!("{:?}", load("", "PATH", "").unwrap()), "{variable}");
+        }
+        let cluster = "[cluster]\npeers = [\"1=a:1\", \"2=b:1\"]\nnode = 1\n";
+        let cluster =
+            |variable, text| load(cluster, variable, text).unwrap().cluster().unwrap().unwrap();
+        assert_eq!(cluster("QUORATE_CLUSTER", "mine").name, "mine");
+        assert_eq!(cluster("QUORATE_NODE", "2").node, 2);
+        assert_eq!(cluster("QUORATE_PEERS", "1=a:1,3=b:1").nodes(), [1, 3]);
+    }
+
+    #[test]
+    fn a_space_is_eventual_only_where_it_can_be() {
+        let strong = "[[space]]\nname = \"a\"\nprefix = \"a:\"\n";
+        let eventual = format!("{strong}consistency = \"eventual\"\n");
+        let allow = "unsafe_commands = \"allow\"\n";
+        let read = |file: &str| {
+            let space = load(file, "PATH", "").unwrap().spaces.remove(0);
+            (space.kind, space.allows_unsafe)
+        };
+        assert_eq!(read(strong), (SpaceKind::Strong, false));
+        assert_eq!(read(&eventual), (SpaceKind::Eventual, false));
+        assert_eq!(read(&format!("{eventual}{allow}")), (SpaceKind::Eventual, true));
+        let split = "split_transactions = \"allow\"\n";
+        assert!(
+            load(&format!("{eventual}{split}"), "PATH", "").unwrap().spaces[0].splits_transactions
+        );
+        let fixed = "[cluster]\npeers = [\"1=a:1\", \"2=b:1\"]\nnode = 1\n";
+        for (file, expected) in [
+            (format!("{strong}consistency = \"weak\""), "expected strong or eventual"),
+            (format!("{strong}{split}"), "all transactions are atomic"),
+            (format!("{strong}{allow}"), "line 1: space 'a' is strong"),
+            ("consistency = \"eventual\"".into(), "the default space is always strong"),
+            (format!("{fixed}{eventual}"), "a cluster of fixed nodes"),
+            (format!("level = 11\n{eventual}"), "needs level 12"),
+            ("backlog = \"1 KiB\"".into(), "at least 1 MiB"),
+        ] {
+            let error = load(&file, "PATH", "").unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_file_has_all_settings() {
+        let file = "listen = 7001\nmemory = 1073741824\nworkers = \"2\"\n[tls]\nonly = false\n\
+                    [[space]]\nname = \"a\"\nprefix = \"a:\"\nshards = 8\n";
+        let config = load(file, "PATH", "").unwrap();
+        assert_eq!((config.listen.port(), config.memory, config.workers), (7001, Some(1 << 30), 2));
+        assert_eq!((&*config.spaces[0].name, config.spaces[0].shards), ("a", 8));
+        for (file, expected) in [
+            ("[[space]]\nname = \"a\"", "empty prefix"),
+            ("[[space]]\nname = \"a\"\nprefix = \"b\"\nshards = 0", "line 4: invalid shards '0'"),
+            ("[space]\nname = \"a\"", "[[space]]"),
+            ("durability = \"often\"", "expected sync or relaxed"),
+            ("name = 7", "line 1: invalid name '7'"),
+            ("level = 0", "expected a number from 1 to"),
+        ] {
+            let error = load(file, "PATH", "").unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_password_is_taken_literally_and_refused_where_it_cannot_work() {
+        let password = |file, text| load(file, "QUORATE_REQUIREPASS", text).map(|it| it.password);
+        let quoted = password("requirepass = \"'a'\"", "").unwrap();
+        assert!(quoted.is_some());
+        assert_eq!(password("", "'a'\r"), Ok(quoted.clone()));
+        assert_ne!(password("", "a"), Ok(quoted));
+        assert!(password("requirepass_file = \"f\"", "a").unwrap_err().contains("both"));
+        let fixed = "[cluster]\npeers = [\"1=a:1\", \"2=b:1\"]\nnode = 1\n";
+        assert!(password(fixed, "a").unwrap_err().contains("--peers"));
+    }
+
+    #[test]
+    fn a_variable_that_does_not_protect_the_node_is_reported() {
+        for (file, variable, text, expected) in [
+            ("", "QUORATE_PASSWORD", "secret", Some("QUORATE_REQUIREPASS")),
+            ("", "REDIS_PASSWORD", "secret", Some("QUORATE_REQUIREPASS")),
+            ("", "QUORATE_TLS", "1", Some("QUORATE_TLS_CERT")),
+            ("", "QUORATE_REQUIREPASS", "", Some("is empty")),
+            ("", "QUORATE_PASSWORD", "", None),
+            ("requirepass = \"a\"", "QUORATE_PASSWORD", "a", None),
+        ] {
+            let warnings = load(file, variable, text).unwrap().warnings.concat();
+            assert_eq!(warnings.is_empty(), expected.is_none(), "{variable}: {warnings}");
+            assert!(warnings.contains(expected.unwrap_or("")) && !warnings.contains("secret"));
+        }
+    }
+}

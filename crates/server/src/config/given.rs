@@ -1,0 +1,481 @@
+//! What was given for each setting, and where: a flag, the environment, or a line of the file.
+//!
+//! All of it is text until the setting says what it expects, so that every place may spell a value
+//! as people do, and a value that is wrong is named with its place.
+
+use super::redis_conf;
+use quorate_client::environment::{unquoted, without_line_end};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::Path;
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
+
+/// Each setting: its name in the file with its table, its flag if it has one, and its variable.
+const SETTINGS: [(&str, &str, &str); 31] = [
+    ("listen", "--listen", "QUORATE_LISTEN"),
+    ("http", "--http", "QUORATE_HTTP"),
+    ("data", "--data", "QUORATE_DATA"),
+    ("durability", "--durability", "QUORATE_DURABILITY"),
+    ("max_size", "--max-size", "QUORATE_MAX_SIZE"),
+    ("eviction", "--eviction", "QUORATE_EVICTION"),
+    ("reads", "--reads", "QUORATE_READS"),
+    ("workers", "--workers", "QUORATE_WORKERS"),
+    ("memory", "--memory", "QUORATE_MEMORY"),
+    ("journal", "", "QUORATE_JOURNAL"),
+    ("backlog", "", "QUORATE_BACKLOG"),
+    ("log_format", "--log-format", "QUORATE_LOG_FORMAT"),
+    ("log", "--log", "QUORATE_LOG"),
+    ("requirepass", "--requirepass", "QUORATE_REQUIREPASS"),
+    ("requirepass_file", "--requirepass-file", "QUORATE_REQUIREPASS_FILE"),
+    ("name", "--name", "QUORATE_NAME"),
+    ("region", "--region", "QUORATE_REGION"),
+    ("zone", "--zone", "QUORATE_ZONE"),
+    ("advertise", "--advertise", "QUORATE_ADVERTISE"),
+    ("level", "--level", "QUORATE_LEVEL"),
+    ("cluster.name", "--cluster", "QUORATE_CLUSTER"),
+    ("cluster.node", "--node", "QUORATE_NODE"),
+    ("cluster.peers", "--peers", "QUORATE_PEERS"),
+    ("cluster.peer_listen", "--peer-listen", "QUORATE_PEER_LISTEN"),
+    ("cluster.peer_cert", "--peer-cert", "QUORATE_PEER_CERT"),
+    ("cluster.peer_key", "--peer-key", "QUORATE_PEER_KEY"),
+    ("cluster.peer_ca", "--peer-ca", "QUORATE_PEER_CA"),
+    ("tls.cert", "--tls-cert", "QUORATE_TLS_CERT"),
+    ("tls.key", "--tls-key", "QUORATE_TLS_KEY"),
+    ("tls.ca", "--tls-ca", "QUORATE_TLS_CA"),
+    ("tls.only", "--tls-only", "QUORATE_TLS_ONLY"),
+];
+
+/// How the names of all variables begin.
+const PREFIX: &str = "QUORATE_";
+
+/// Variables that are no settings of the file.
+const OTHER_VARIABLES: [&str; 12] = [
+    "QUORATE_CONFIG",
+    "QUORATE_JOIN",
+    "QUORATE_TOKEN",
+    "QUORATE_STATELESS",
+    "QUORATE_AT",
+    "QUORATE_USER",
+    "QUORATE_PASSWORD",
+    "QUORATE_TLS",
+    "QUORATE_CACERT",
+    "QUORATE_CERT",
+    "QUORATE_KEY",
+    "QUORATE_BLESS",
+];
+
+/// Variables that seem to protect a node and do not, with the variable of the setting that does.
+const INEFFECTIVE_VARIABLES: [(&str, &str); 9] = [
+    ("QUORATE_PASSWORD", "QUORATE_REQUIREPASS"),
+    ("QUORATE_USER", "QUORATE_REQUIREPASS"),
+    ("REDIS_PASSWORD", "QUORATE_REQUIREPASS"),
+    ("VALKEY_PASSWORD", "QUORATE_REQUIREPASS"),
+    ("REDISCLI_AUTH", "QUORATE_REQUIREPASS"),
+    ("QUORATE_TLS", "QUORATE_TLS_CERT"),
+    ("QUORATE_CACERT", "QUORATE_TLS_CERT"),
+    ("QUORATE_CERT", "QUORATE_TLS_CERT"),
+    ("QUORATE_KEY", "QUORATE_TLS_CERT"),
+];
+
+/// What a `[[space]]` has.
+const OF_SPACE: [&str; 9] = [
+    "name",
+    "prefix",
+    "durability",
+    "shards",
+    "max_size",
+    "eviction",
+    "consistency",
+    "unsafe_commands",
+    "split_transactions",
+];
+
+/// From here on two names are taken for one that was misspelt (Jaro and Winkler's measure).
+const ALIKE: f64 = 0.88;
+
+/// A value as it was written.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Given {
+    text: String,
+    place: Place,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Place {
+    Flag(&'static str),
+    Variable(&'static str),
+    Line { file: String, line: usize },
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Flag(name) | Self::Variable(name) => f.write_str(name),
+            Self::Line { file, line } => write!(f, "{file}, line {line}"),
+        }
+    }
+}
+
+/// Values by the names of their settings.
+#[derive(Debug, Default)]
+pub(super) struct Values(BTreeMap<&'static str, Given>);
+
+impl Values {
+    /// The value of a setting, if one was given and is not empty; an error that says what is
+    /// `expected` if `parse` cannot read it.
+    pub(super) fn get<T>(
+        &self,
+        setting: &'static str,
+        expected: &str,
+        parse: impl FnOnce(&str) -> Option<T>,
+    ) -> Result<Option<T>, String> {
+        let Some(Given { text, place }) = self.0.get(setting) else { return Ok(None) };
+        let name = setting.rsplit('.').next().unwrap_or(setting);
+        match parse(text.trim()) {
+            Some(value) => Ok(Some(value)),
+            None => Err(format!("{place}: invalid {name} '{text}': expected {expected}")),
+        }
+    }
+
+    /// A value that may be any text.
+    pub(super) fn text(&self, setting: &'static str) -> Option<String> {
+        self.0.get(setting).map(|given| given.text.clone())
+    }
+
+    fn give(&mut self, setting: &'static str, text: String, place: Place) {
+        if !text.is_empty() {
+            self.0.insert(setting, Given { text, place });
+        }
+    }
+}
+
+/// Everything that was given.
+#[derive(Debug, Default)]
+pub(super) struct Settings {
+    pub(super) values: Values,
+    /// The spaces of the file, each with where it begins.
+    pub(super) spaces: Vec<(String, Values)>,
+    /// What was probably meant otherwise.
+    pub(super) warnings: Vec<String>,
+}
+
+impl Settings {
+    /// Puts together the file, the environment and the flags, the later ones winning. `flags` go by
+    /// the names of settings.
+    pub(super) fn read(
+        file: Option<&Path>,
+        environment: impl IntoIterator<Item = (String, String)>,
+        flags: impl IntoIterator<Item = (&'static str, Option<String>)>,
+    ) -> Result<Self, String> {
+        let mut settings = Self::default();
+        if let Some(path) = file {
+            settings.read_file(&path.display().to_string(), &text_of(path)?)?;
+        }
+        let variables =
+            environment.into_iter().map(|(name, text)| (name.to_ascii_uppercase(), text));
+        let variables: Vec<_> = variables.collect();
+        for (variable, text) in &variables {
+            settings.read_variable(variable, text);
+        }
+        for (setting, text) in flags {
+            let (_, flag, _) =
+                SETTINGS.iter().find(|(name, ..)| *name == setting).expect("a setting");
+            settings.values.give(setting, text.unwrap_or_default(), Place::Flag(flag));
+        }
+        for (variable, text) in &variables {
+            settings.warnings.extend(settings.false_protection(variable, text));
+        }
+        Ok(settings)
+    }
+
+    /// A warning if a variable suggests a password or TLS that no setting provides.
+    fn false_protection(&self, variable: &str, text: &str) -> Option<String> {
+        // `QUORATE_REQUIREPASS` stands for its `_FILE` too.
+        let is_given = |wanted: &str| {
+            let mut settings = SETTINGS.iter().filter(|(.., name)| name.starts_with(wanted));
+            settings.any(|(setting, ..)| self.values.0.contains_key(setting))
+        };
+        if unquoted(text).is_empty() {
+            let is_password =
+                matches!(variable, "QUORATE_REQUIREPASS" | "QUORATE_REQUIREPASS_FILE");
+            return (is_password && !is_given("QUORATE_REQUIREPASS"))
+                .then(|| format!("{variable} is empty, so it sets no password"));
+        }
+        let (_, wanted) = INEFFECTIVE_VARIABLES.iter().find(|(name, _)| *name == variable)?;
+        (!is_given(wanted)).then(|| {
+            format!(
+                "{variable} is set, but a node does not read it and it protects nothing here; the \
+                 setting for a node is {wanted}"
+            )
+        })
+    }
+
+    fn read_variable(&mut self, variable: &str, text: &str) {
+        if let Some((setting, _, name)) = SETTINGS.iter().find(|(.., name)| *name == variable) {
+            // Files of variables for containers are often written with quotes, which stay.
+            let text =
+                if *setting == "requirepass" { without_line_end(text) } else { unquoted(text) };
+            return self.values.give(setting, text.into(), Place::Variable(name));
+        }
+        let Some(own) = variable.strip_prefix(PREFIX) else { return };
+        if OTHER_VARIABLES.contains(&variable) {
+            return;
+        }
+        let known = SETTINGS.iter().map(|(.., name)| *name).chain(OTHER_VARIABLES);
+        // Others are no mistake: Kubernetes sets some for each service.
+        if let Some(meant) = closest(own, known.filter_map(|name| name.strip_prefix(PREFIX))) {
+            self.warnings
+                .push(format!("{variable} is not a setting; did you mean {PREFIX}{meant}?"));
+        }
+    }
+
+    fn read_file(&mut self, file: &str, text: &str) -> Result<(), String> {
+        // TOML has no line ends of a carriage return alone, which some editors write.
+        let text = &if text.contains('\n') { text.to_owned() } else { text.replace('\r', "\n") };
+        let line = |at: usize| Place::Line {
+            file: file.to_owned(),
+            line: text.as_bytes()[..at.min(text.len())].iter().filter(|b| **b == b'\n').count() + 1,
+        };
+        let table = DeTable::parse(text).map_err(|error| {
+            if let Some(translated) = redis_conf::translate(text) {
+                return format!("{file} is a configuration file of Redis. {translated}");
+            }
+            let at = error.span().map_or(0, |span| span.start);
+            let hint = hint(text, at, error.message().contains("quoted"));
+            format!("{}: {}{hint}", line(at), error.message())
+        })?;
+        for (key, value) in table.get_ref() {
+            let (name, at) = (&**key.get_ref(), line(key.span().start));
+            match value.get_ref() {
+                DeValue::Array(spaces) if name == "space" => {
+                    for space in spaces {
+                        let at = line(space.span().start);
+                        let DeValue::Table(table) = space.get_ref() else {
+                            return Err(format!("{at}: expected a table [[space]]"));
+                        };
+                        let mut values = Values::default();
+                        for (key, value) in table {
+                            let at = line(key.span().start);
+                            let known = OF_SPACE.into_iter().find(|known| *known == key.get_ref());
+                            let known =
+                                known.ok_or_else(|| unknown(&at, key.get_ref(), &OF_SPACE))?;
+                            values.give(known, text_of_value(&at, known, value)?, at);
+                        }
+                        self.spaces.push((at.to_string(), values));
+                    }
+                }
+                DeValue::Table(_) if name == "space" => {
+                    return Err(format!(
+                        "{at}: expected [[space]], with two brackets: there may be several"
+                    ));
+                }
+                DeValue::Table(table) if name == "cluster" || name == "tls" => {
+                    for (key, value) in table {
+                        self.read_key(
+                            &format!("{name}.{}", key.get_ref()),
+                            line(key.span().start),
+                            value,
+                        )?;
+                    }
+                }
+                _ if name == "consistency"
+                    || name == "unsafe_commands"
+                    || name == "split_transactions" =>
+                {
+                    return Err(format!(
+                        "{at}: '{name}' is a setting of a [[space]]: the default space is always strong. \
+                         Give the keys that are to be eventual a prefix, and that a [[space]]"
+                    ));
+                }
+                _ => self.read_key(name, at, value)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn read_key(
+        &mut self,
+        name: &str,
+        at: Place,
+        value: &Spanned<DeValue<'_>>,
+    ) -> Result<(), String> {
+        let names = SETTINGS.map(|(name, ..)| name);
+        let setting = names.into_iter().find(|known| *known == name);
+        let setting = setting.ok_or_else(|| unknown(&at, name, &names))?;
+        let text = text_of_value(&at, setting, value)?;
+        self.values.give(setting, text, at);
+        Ok(())
+    }
+}
+
+/// A file's text. Editors on Windows put a mark in front of it, or write UTF-16.
+fn text_of(path: &Path) -> Result<String, String> {
+    let file = path.display();
+    if path.is_dir() {
+        return Err(format!(
+            "--config: {file} is a directory; expected a file, such as quorate.toml"
+        ));
+    }
+    let bytes = std::fs::read(path).map_err(|error| match error.kind() {
+        std::io::ErrorKind::NotFound => {
+            format!(
+                "there is no configuration file {file}; give its path to --config, or leave it out"
+            )
+        }
+        _ => format!("cannot read the configuration file {file}: {error}"),
+    })?;
+    let wide = |decode: fn([u8; 2]) -> u16| {
+        let units = bytes[2..].chunks_exact(2).map(|pair| decode([pair[0], pair[1]]));
+        char::decode_utf16(units).collect::<Result<String, _>>().ok()
+    };
+    let text = match &bytes[..] {
+        [0xFF, 0xFE, ..] => wide(u16::from_le_bytes),
+        [0xFE, 0xFF, ..] => wide(u16::from_be_bytes),
+        [0xEF, 0xBB, 0xBF, rest @ ..] => String::from_utf8(rest.to_vec()).ok(),
+        _ => String::from_utf8(bytes).ok(),
+    };
+    text.ok_or_else(|| format!("{file} is not text in UTF-8; save it as such"))
+}
+
+/// A value of the file as text: numbers may have quotes, texts of digits need none.
+fn text_of_value(at: &Place, name: &str, value: &Spanned<DeValue<'_>>) -> Result<String, String> {
+    let plain = |value: &DeValue<'_>| match value {
+        DeValue::String(text) => Some(text.to_string()),
+        DeValue::Integer(number) if number.radix() == 10 => Some(number.as_str().to_owned()),
+        DeValue::Float(number) => Some(number.as_str().to_owned()),
+        DeValue::Boolean(flag) => Some(flag.to_string()),
+        _ => None,
+    };
+    let text = match value.get_ref() {
+        DeValue::Array(list) => list
+            .iter()
+            .map(|value| plain(value.get_ref()))
+            .collect::<Option<Vec<_>>>()
+            .map(|list| list.join(",")),
+        value => plain(value),
+    };
+    text.ok_or_else(|| {
+        format!(
+            "{at}: invalid {name}: expected a text or a number, not a {}",
+            value.get_ref().type_str()
+        )
+    })
+}
+
+fn unknown(at: &Place, name: &str, known: &[&'static str]) -> String {
+    let last = name.rsplit('.').next().unwrap_or(name);
+    let elsewhere = known.iter().find(|known| known.rsplit('.').next() == Some(last));
+    let meant = elsewhere.copied().or_else(|| closest(name, known.iter().copied()));
+    let meant = meant.map_or_else(
+        || "docs/configuration.md lists them all".to_owned(),
+        |meant| match meant.split_once('.') {
+            Some((table, name)) => format!("did you mean '{name}' below [{table}]?"),
+            None => format!("did you mean '{meant}'?"),
+        },
+    );
+    format!("{at}: '{name}' is not a setting; {meant}")
+}
+
+fn closest(name: &str, known: impl Iterator<Item = &'static str>) -> Option<&'static str> {
+    let alike = known.map(|known| (strsim::jaro_winkler(name, known), known));
+    alike
+        .filter(|(alike, _)| *alike >= ALIKE)
+        .max_by(|a, b| a.0.total_cmp(&b.0))
+        .map(|(_, known)| known)
+}
+
+/// What people most often forget in a line of TOML.
+fn hint(text: &str, at: usize, names_quotes: bool) -> &'static str {
+    let from = text[..at.min(text.len())].rfind('\n').map_or(0, |newline| newline + 1);
+    let line = text[from..].lines().next().unwrap_or_default();
+    if line.contains(['“', '”', '„', '‘', '’']) {
+        "; quotes must be plain: \""
+    } else if line.contains(|c: char| c.is_whitespace() && !c.is_ascii()) {
+        "; this line has a no-break space or the like: replace it with a plain one"
+    } else if line.starts_with("```") {
+        "; remove the lines with ```, which are Markdown"
+    } else if !names_quotes && line.contains('=') && !line.contains(['"', '\'']) {
+        "; text needs quotes, as in memory = \"4 GiB\""
+    } else {
+        ""
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(text: &str) -> Result<Settings, String> {
+        let mut settings = Settings::default();
+        settings.read_file("q.toml", text).map(|()| settings)
+    }
+
+    #[test]
+    fn a_wrong_value_is_named_with_its_place() {
+        let settings = read("# mine\nworkers = \"many\"\n").unwrap();
+        let workers = |settings: &Settings| {
+            settings.values.get("workers", "a number", |text| text.parse::<u16>().ok())
+        };
+        let error = workers(&settings).unwrap_err();
+        assert_eq!(error, "q.toml, line 2: invalid workers 'many': expected a number");
+        let environment = [("QUORATE_WORKERS".to_owned(), "'7'".to_owned())];
+        let settings = Settings::read(None, environment.clone(), []).unwrap();
+        assert_eq!(workers(&settings), Ok(Some(7)));
+        let flags = [("workers", Some("x".to_owned()))];
+        let settings = Settings::read(None, environment, flags).unwrap();
+        assert_eq!(
+            workers(&settings).unwrap_err(),
+            "--workers: invalid workers 'x': expected a number"
+        );
+    }
+
+    #[test]
+    fn misspelt_names_are_recognised() {
+        for (text, expected) in [
+            ("memroy = 1", "q.toml, line 1: 'memroy' is not a setting; did you mean 'memory'?"),
+            (
+                "\npeers = []",
+                "line 2: 'peers' is not a setting; did you mean 'peers' below [cluster]?",
+            ),
+            ("colour = 1", "docs/configuration.md"),
+            (
+                "[[space]]\nname = \"a\"\nprefx = \"b\"",
+                "line 3: 'prefx' is not a setting; did you mean 'prefix'?",
+            ),
+            ("memory = 4 GiB", "quoted"),
+            ("memory = “4 GiB”", "quotes must be plain"),
+            ("memory =\u{a0}\"4 GiB\"", "no-break space"),
+            ("```toml\nworkers = 1\n```", "Markdown"),
+            ("workers = 1\rcolour = 1", "line 2: 'colour'"),
+            ("workers = [[1]]", "expected a text or a number"),
+        ] {
+            let error = read(text).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+        let variables = ["QUORATE_MEMROY", "QUORATE_SERVICE_HOST", "PATH"]
+            .map(|name| (name.into(), "1".into()));
+        let settings = Settings::read(None, variables, []).unwrap();
+        assert_eq!(
+            settings.warnings,
+            ["QUORATE_MEMROY is not a setting; did you mean QUORATE_MEMORY?"]
+        );
+    }
+
+    #[test]
+    fn files_from_windows_are_text_too() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("q.toml");
+        let text = "zone = \"é\"\r\nworkers = 2\r\n";
+        let wide: Vec<u8> =
+            std::iter::once(0xFEFF).chain(text.encode_utf16()).flat_map(u16::to_le_bytes).collect();
+        for bytes in [text.into(), [&b"\xEF\xBB\xBF"[..], text.as_bytes()].concat(), wide] {
+            std::fs::write(&path, bytes).unwrap();
+            let settings = Settings::read(Some(&path), [], []).unwrap();
+            assert_eq!(settings.values.text("zone").as_deref(), Some("é"));
+        }
+        std::fs::write(&path, b"zone = \"\xE9\"").unwrap();
+        assert!(Settings::read(Some(&path), [], []).unwrap_err().contains("UTF-8"));
+        assert!(Settings::read(Some(dir.path()), [], []).unwrap_err().contains("is a directory"));
+    }
+}

@@ -1,0 +1,84 @@
+//! The password that the default user gets if it has none: `requirepass` and `requirepass_file`.
+
+use super::given::Values;
+use quorate_client::environment::{self, without_line_end};
+use std::fmt;
+use std::io::Read as _;
+use std::path::Path;
+
+/// The longest file with a password.
+/// At the bound: the start is refused.
+const PASSWORD_FILE_BYTES_MAX: u64 = 4 << 10;
+
+/// A password, of which only the digest is kept.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Password {
+    /// Its SHA-256 in hexadecimal digits, as ACL rules have it.
+    pub(crate) digest: String,
+}
+
+impl fmt::Debug for Password {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Password")
+    }
+}
+
+impl Password {
+    /// The password that the settings give, if any.
+    pub(super) fn read(values: &Values) -> Result<Option<Self>, String> {
+        match (values.text("requirepass"), values.text("requirepass_file")) {
+            (None, None) => Ok(None),
+            (Some(password), None) => Ok(Some(Self::new(&password))),
+            (None, Some(file)) => Self::from_file(&environment::path(file.into())?).map(Some),
+            (Some(_), Some(_)) => {
+                Err("requirepass and requirepass_file are both set; give one of them".into())
+            }
+        }
+    }
+
+    fn new(password: &str) -> Self {
+        let digest = ring::digest::digest(&ring::digest::SHA256, password.as_bytes());
+        Self { digest: digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect() }
+    }
+
+    fn from_file(path: &Path) -> Result<Self, String> {
+        let invalid =
+            |why: &str| format!("cannot read the password from {}: {why}", path.display());
+        let mut text = String::new();
+        std::fs::File::open(path)
+            .and_then(|file| file.take(PASSWORD_FILE_BYTES_MAX + 1).read_to_string(&mut text))
+            .map_err(|error| invalid(&error.to_string()))?;
+        let password = without_line_end(text.trim_start_matches('\u{feff}'));
+        if text.len() as u64 > PASSWORD_FILE_BYTES_MAX {
+            Err(invalid(&format!("the file has more than {PASSWORD_FILE_BYTES_MAX} bytes")))
+        } else if password.is_empty() {
+            Err(invalid("the file is empty"))
+        } else if password.contains(['\r', '\n']) {
+            Err(invalid("the file has more than one line"))
+        } else {
+            Ok(Self::new(password))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_has_one_line_with_the_password() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("password");
+        assert!(Password::from_file(&path).unwrap_err().contains("cannot read the password"));
+        let read = |text: &str| {
+            std::fs::write(&path, text).unwrap();
+            Password::from_file(&path)
+        };
+        for text in [" 'a b'", " 'a b'\n", "\u{feff} 'a b'\r\n"] {
+            assert_eq!(read(text), Ok(Password::new(" 'a b'")), "{text:?}");
+        }
+        for (text, why) in [("\n", "empty"), ("a\nb", "one line"), (&"a".repeat(5_000), "4096")] {
+            assert!(read(text).unwrap_err().contains(why), "{why}");
+        }
+    }
+}

@@ -1,0 +1,451 @@
+//! The data directory: who may use it, and what it is.
+//!
+//! ```text
+//! quorate-data/
+//!   LOCK            held by the process that uses the directory
+//!   node.json       format, the node's identity, and where each space's shards are
+//!   peers.json      what is known of the other nodes of a cluster (known.rs)
+//!   backup.history  the backup markers that this directory has seen (backup_history.rs)
+//!   starts.json     which process of each node is the last one (the same)
+//!   cluster.map     the cluster that the node has joined or begun (cluster_identity.rs)
+//!   restoring       a backup is being restored into the directory (restored.rs)
+//!   journal/        what was acknowledged and is not in the store yet
+//!   store/<shard>/  one LSM tree a shard
+//! ```
+
+use crate::cluster_identity::Belongs;
+use crate::config::{Cluster, Config, DEFAULT_SPACE_SHARDS};
+use crate::error::ServeError;
+use crate::{damage, permissions, redis_files};
+use quorate_base::codec::{put_bytes, put_varint};
+use quorate_base::hash::hash64;
+use quorate_base::ids::NodeId;
+use quorate_client::os::random;
+use quorate_data::place::{SpaceMap, SpaceShards};
+use quorate_node::cluster::SpaceKind;
+use quorate_node::peer_session::Incarnation;
+use serde::{Deserialize, Serialize};
+use std::fs::{File, TryLockError};
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+/// The format of `node.json` and of everything beside it.
+const FORMAT: u32 = 1;
+
+/// Shards of each database beside 0 on a node that stands alone. They follow those of the spaces, and
+/// cost next to nothing while they are empty. Never to be changed: keys are where this says.
+const DATABASE_SHARDS: u32 = 1;
+
+/// A file that is there as long as a directory has only a part of a backup.
+pub(crate) const RESTORING: &str = "restoring";
+
+/// An opened data directory; the lock is held as long as this lives.
+pub(crate) struct DataDir {
+    pub(crate) path: PathBuf,
+    pub(crate) identity: Identity,
+    /// The cluster of the node, if it is one that nodes join and leave.
+    pub(crate) belongs: Option<Belongs>,
+    /// The directory was empty until now.
+    pub(crate) is_new: bool,
+    _lock: File,
+}
+
+/// What `node.json` says.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Identity {
+    format: u32,
+    /// Random; the node's name among nodes.
+    pub(crate) node: u64,
+    /// When this directory took the place of one that was lost, in milliseconds since 1970; 0 if
+    /// it did not.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) replaced_at: u64,
+    /// Keys the place hash and never changes; the same on all nodes of a cluster.
+    pub(crate) seed: u64,
+    /// The journal's identity.
+    pub(crate) journal: u64,
+    pub(crate) spaces: Vec<SpaceIdentity>,
+    /// There are keys in databases beside 0, which releases without them would drop. They refuse the
+    /// directory.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub(crate) databases: bool,
+    /// Of a copy that runs beside the original cluster; see `drill.rs`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) drill: Option<Drill>,
+    /// Absent for a node that stands alone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cluster: Option<ClusterIdentity>,
+}
+
+/// The cluster of copies that a directory belongs to. Releases that do not know it refuse the directory,
+/// which they would take for one of the original cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Drill {
+    pub(crate) name: String,
+    /// The same for all copies of one drill.
+    pub(crate) id: u64,
+}
+
+/// The cluster that the data belongs to, and the node of it.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ClusterIdentity {
+    pub(crate) name: String,
+    pub(crate) node: NodeId,
+    /// Ascending.
+    pub(crate) nodes: Vec<NodeId>,
+}
+
+/// A space as its shards on disk know it.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SpaceIdentity {
+    pub(crate) id: u16,
+    pub(crate) name: String,
+    pub(crate) prefix: String,
+    pub(crate) first_shard: u32,
+    pub(crate) shards: u32,
+    /// Releases that do not know it refuse the directory: they could not read the logs of such shards.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub(crate) eventual: bool,
+}
+
+impl SpaceIdentity {
+    pub(crate) fn kind(&self) -> SpaceKind {
+        if self.eventual { SpaceKind::Eventual } else { SpaceKind::Strong }
+    }
+}
+
+impl DataDir {
+    /// Opens the directory that `config` names, creating it if missing, and locks it.
+    pub(crate) fn open(config: &Config) -> Result<Self, ServeError> {
+        let path = &config.data;
+        let dir = |doing, source| ServeError::DataDir { doing, path: path.clone(), source };
+        permissions::create_dir(path).map_err(|e| dir("create", e))?;
+        let path = path.canonicalize().map_err(|e| dir("find", e))?;
+        let lock = lock(&path)?;
+        if path.join(RESTORING).exists() {
+            return Err(ServeError::Restoring(path));
+        }
+        let is_new = !path.join("node.json").exists();
+        let belongs = Belongs::read(&path)?;
+        let identity = Identity::load_or_create(&path, config, belongs.as_ref())?;
+        Ok(Self { path, identity, belongs, is_new, _lock: lock })
+    }
+
+    /// Whether a node has served with this directory.
+    pub(crate) fn was_used(&self) -> bool {
+        self.journal().exists() || self.store().exists()
+    }
+
+    /// The journal's directory.
+    pub(crate) fn journal(&self) -> PathBuf {
+        self.path.join("journal")
+    }
+
+    /// The store's directory.
+    pub(crate) fn store(&self) -> PathBuf {
+        self.path.join("store")
+    }
+}
+
+/// Locks a data directory for as long as the result lives.
+pub(crate) fn lock(path: &Path) -> Result<File, ServeError> {
+    let failed = |doing, source| ServeError::DataDir { doing, path: path.to_owned(), source };
+    let lock = File::options()
+        .create(true)
+        .truncate(false)
+        .write(true)
+        .open(path.join("LOCK"))
+        .map_err(|e| failed("open the lock of", e))?;
+    match lock.try_lock() {
+        Ok(()) => Ok(lock),
+        Err(TryLockError::WouldBlock) => Err(ServeError::Locked(path.to_owned())),
+        Err(TryLockError::Error(e)) => Err(failed("lock", e)),
+    }
+}
+
+impl Identity {
+    /// Reads the identity of a directory that has one.
+    pub(crate) fn read(path: &Path) -> Result<Self, ServeError> {
+        let text = std::fs::read_to_string(path).map_err(|source| ServeError::DataDir {
+            doing: "read",
+            path: path.to_owned(),
+            source,
+        })?;
+        let identity: Self = serde_json::from_str(&text)
+            .map_err(|e| ServeError::Identity { path: path.to_owned(), reason: e.to_string() })?;
+        if identity.format != FORMAT {
+            let path = path.to_owned();
+            return Err(ServeError::Format { path, found: identity.format, known: FORMAT });
+        }
+        Ok(identity)
+    }
+
+    fn load_or_create(
+        dir: &Path,
+        config: &Config,
+        belongs: Option<&Belongs>,
+    ) -> Result<Self, ServeError> {
+        let path = dir.join("node.json");
+        let file = |doing, source| ServeError::DataDir { doing, path: path.clone(), source };
+        if !path.exists() {
+            if dir.join("journal").exists() || dir.join("store").exists() {
+                return Err(ServeError::NoIdentity(path));
+            }
+            redis_files::check_first_start(dir)?;
+            let identity = Self::new(config, ClusterIdentity::of(config)?)
+                .map_err(|e| file("draw random numbers for", e))?;
+            if !config.replace {
+                damage::prepare_journal(dir, identity.journal)?;
+            }
+            identity.save(&path).map_err(|e| file("write", e))?;
+            return Ok(identity);
+        }
+        let identity = Self::read(&path)?;
+        if identity.spaces.is_empty() {
+            let reason = "it names no spaces".into();
+            return Err(ServeError::Identity { path, reason });
+        }
+        let cluster = ClusterIdentity::of(config)?;
+        if let Some(belongs) = belongs {
+            return identity.check_membership(belongs, cluster.is_some(), dir);
+        }
+        identity.check_cluster(cluster.as_ref(), dir)?;
+        // A service that is restarted with the same flags goes on.
+        if config.replace && identity.replaced_at == 0 {
+            return Err(ServeError::NotLost(dir.to_owned()));
+        }
+        identity.with_spaces_of(config, &path)?.with_kinds_of(config, &path)
+    }
+
+    fn new(config: &Config, cluster: Option<ClusterIdentity>) -> std::io::Result<Self> {
+        let seed = match &cluster {
+            // Nobody is there yet who could hand out a random one to all nodes.
+            Some(cluster) => cluster.seed(),
+            None => random()?,
+        };
+        let mut identity = Self {
+            format: FORMAT,
+            node: random()?,
+            replaced_at: if config.replace { milliseconds_since_1970() } else { 0 },
+            seed,
+            journal: random()?,
+            spaces: Vec::new(),
+            databases: false,
+            drill: None,
+            cluster,
+        };
+        identity.push("default", "", DEFAULT_SPACE_SHARDS, SpaceKind::Strong);
+        for space in &config.spaces {
+            identity.push(&space.name, &space.prefix, space.shards, space.kind);
+        }
+        Ok(identity)
+    }
+
+    /// That of a node which goes on with the data of another one, whose keys are where `seed` and `spaces`
+    /// say. In a cluster its map says that of spaces.
+    pub(crate) fn restored(
+        seed: u64,
+        mut spaces: Vec<SpaceIdentity>,
+        databases: bool,
+    ) -> std::io::Result<Self> {
+        let mut identity = Self { seed, databases, ..Self::new(&Config::default(), None)? };
+        if !spaces.is_empty() {
+            // A backup has them by their prefixes; here the default space comes first.
+            spaces.sort_unstable_by_key(|space| space.id);
+            identity.spaces = spaces;
+        }
+        Ok(identity)
+    }
+
+    fn push(&mut self, name: &str, prefix: &str, shards: u32, kind: SpaceKind) {
+        let first_shard = self.spaces.iter().map(|s| s.first_shard + s.shards).max().unwrap_or(0);
+        let id = self.spaces.iter().map(|s| s.id + 1).max().unwrap_or(0);
+        let (name, prefix) = (name.to_owned(), prefix.to_owned());
+        let eventual = kind == SpaceKind::Eventual;
+        self.spaces.push(SpaceIdentity { id, name, prefix, first_shard, shards, eventual });
+    }
+
+    /// Refuses to serve as a node of fixed ones, or as one that was removed.
+    fn check_membership(
+        self,
+        belongs: &Belongs,
+        is_fixed: bool,
+        dir: &Path,
+    ) -> Result<Self, ServeError> {
+        let name = &belongs.map.name;
+        let reason = if !belongs.is_member() {
+            format!(
+                "its node was removed from the cluster '{name}'. Remove the directory, or choose \
+                 another with --data, to begin anew"
+            )
+        } else if is_fixed {
+            format!(
+                "it belongs to node {} of the cluster '{name}', whose nodes join and leave. Start it \
+                 without --node and --peers",
+                belongs.node
+            )
+        } else {
+            return Ok(self);
+        };
+        Err(ServeError::Cluster { path: dir.to_owned(), reason })
+    }
+
+    /// Refuses to serve data of one cluster, or of none, as data of another.
+    fn check_cluster(&self, want: Option<&ClusterIdentity>, dir: &Path) -> Result<(), ServeError> {
+        let reason = match (&self.cluster, want) {
+            (have, want) if have.as_ref() == want => return Ok(()),
+            (None, _) => "it belongs to a node that stands alone, which cannot become one of a \
+                          cluster of fixed nodes. Start it without --node and --peers; `quorate \
+                          cluster token` then lets other nodes join it while it runs"
+                .into(),
+            (Some(have), None) => format!(
+                "it belongs to {have}. Start it with --node {} and --peers as before, or choose \
+                 another directory with --data",
+                have.node
+            ),
+            (Some(have), Some(want)) => format!(
+                "it belongs to {have}, and the settings say {want}; a cluster's name, ids and \
+                 number of nodes cannot be changed yet. Start it as before (addresses may change), \
+                 or choose another directory with --data"
+            ),
+        };
+        Err(ServeError::Cluster { path: dir.to_owned(), reason })
+    }
+
+    /// What all nodes of the cluster must agree on, as one number: who they are and where keys
+    /// are. Nodes that do not agree turn each other away, and so do copies and originals.
+    pub(crate) fn cluster_id(&self) -> u64 {
+        let mut bytes = Vec::new();
+        for space in &self.spaces {
+            put_varint(&mut bytes, u64::from(space.id));
+            put_bytes(&mut bytes, space.name.as_bytes());
+            put_bytes(&mut bytes, space.prefix.as_bytes());
+            put_varint(&mut bytes, u64::from(space.first_shard));
+            put_varint(&mut bytes, u64::from(space.shards));
+        }
+        hash64(self.seed ^ self.drill.as_ref().map_or(0, |drill| drill.id), &bytes)
+    }
+
+    /// Refuses a configuration whose spaces would put existing keys elsewhere.
+    fn with_spaces_of(self, config: &Config, path: &Path) -> Result<Self, ServeError> {
+        let have: Vec<_> = self.spaces[1..]
+            .iter()
+            .map(|s| (s.name.as_str(), s.prefix.as_str(), s.shards))
+            .collect();
+        let want: Vec<_> =
+            config.spaces.iter().map(|s| (s.name.as_str(), s.prefix.as_str(), s.shards)).collect();
+        let missing = have.iter().find(|s| !want.contains(s));
+        let new = want.iter().find(|s| !have.contains(s));
+        let Some((name, prefix, shards)) = missing.or(new) else { return Ok(self) };
+        Err(ServeError::Spaces {
+            path: path.to_owned(),
+            space: format!("'{name}' (prefix '{prefix}', {shards} shards)"),
+            stored: missing.is_some(),
+        })
+    }
+
+    /// Refuses a configuration that would have existing keys promise something else.
+    fn with_kinds_of(self, config: &Config, path: &Path) -> Result<Self, ServeError> {
+        for wanted in &config.spaces {
+            let stored = self.spaces.iter().find(|stored| stored.name == wanted.name);
+            if let Some(stored) = stored.filter(|stored| stored.kind() != wanted.kind) {
+                return Err(ServeError::Consistency {
+                    path: path.to_owned(),
+                    space: wanted.name.clone(),
+                    stored: stored.kind().name(),
+                    wanted: wanted.kind.name(),
+                });
+            }
+        }
+        Ok(self)
+    }
+
+    pub(crate) fn save(&self, path: &Path) -> std::io::Result<()> {
+        write_file(path, &serde_json::to_vec_pretty(self).expect("plain values become JSON"))
+    }
+
+    /// What backups know the data by: the same on all nodes of fixed ones, and another for a copy.
+    pub(crate) fn origin(&self) -> u64 {
+        if self.cluster.is_some() { self.cluster_id() } else { self.node }
+    }
+
+    /// What other nodes know this directory by.
+    pub(crate) fn incarnation(&self) -> Incarnation {
+        Incarnation { id: self.node, replaced_at: self.replaced_at }
+    }
+
+    /// The map from keys to shards. A node that stands alone has some for each database.
+    pub(crate) fn map(&self) -> SpaceMap {
+        let spaces = self.spaces.iter();
+        let spaces =
+            spaces.map(|s| SpaceShards::equal(s.id, s.prefix.as_bytes(), s.first_shard, s.shards));
+        let map = SpaceMap::new(spaces.collect(), self.seed);
+        if self.cluster.is_some() { map } else { map.with_databases(DATABASE_SHARDS) }
+    }
+}
+
+impl ClusterIdentity {
+    fn of(config: &Config) -> Result<Option<Self>, ServeError> {
+        let cluster = config.cluster().map_err(ServeError::Config)?;
+        Ok(cluster.as_ref().map(Self::from))
+    }
+
+    /// The key of the place hash: the same on all nodes, another for another cluster.
+    fn seed(&self) -> u64 {
+        let mut bytes = self.name.clone().into_bytes();
+        for node in &self.nodes {
+            bytes.extend_from_slice(&node.to_le_bytes());
+        }
+        hash64(self.name.len() as u64, &bytes)
+    }
+}
+
+impl From<&Cluster> for ClusterIdentity {
+    fn from(cluster: &Cluster) -> Self {
+        Self { name: cluster.name.clone(), node: cluster.node, nodes: cluster.nodes() }
+    }
+}
+
+impl std::fmt::Display for ClusterIdentity {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let nodes = self.nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
+        write!(f, "node {} of the cluster '{}' (nodes {nodes})", self.node, self.name)
+    }
+}
+
+/// Puts a file in the place of what is there, durably and whole or not at all. Nobody else may read
+/// it.
+pub(crate) fn write_file(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+    let unfinished = path.with_extension("tmp");
+    // What is written first may be there from before, with other permissions.
+    let _ = std::fs::remove_file(&unfinished);
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&unfinished)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    std::fs::rename(&unfinished, path)?;
+    File::open(path.parent().expect("a file has a directory"))?.sync_all()
+}
+
+// The signature is serde's.
+#[allow(clippy::trivially_copy_pass_by_ref)]
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+// The signature is serde's.
+#[allow(clippy::trivially_copy_pass_by_ref)]
+fn is_false(flag: &bool) -> bool {
+    !*flag
+}
+
+/// At least 1, however wrong the clock is.
+pub(crate) fn milliseconds_since_1970() -> u64 {
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    since.map_or(1, |since| (since.as_millis() as u64).max(1))
+}

@@ -1,0 +1,734 @@
+//! One worker's thread: sockets in, sockets out, turns in between.
+//!
+//! A task for each client reads what its socket has, and gathers it (`input_batch.rs`) or steps the
+//! worker. The *tail* task runs once every task that was ready has had its turn: it hands the worker
+//! what was gathered, ends the turn and carries out the effects.
+//! All of it shares one thread, so a `RefCell` is all the protection there is; it is never held
+//! across an await.
+
+use crate::allocator::{self, REGION_BYTES};
+use crate::backup_history::HistoryFile;
+use crate::client_tls::{HANDSHAKE_PATIENCE, Next, Shown, Speech};
+use crate::clock::Clock;
+use crate::inbox::{Inboxes, Input};
+use crate::input_batch::Gathered;
+use crate::observed::Observed;
+use crate::peers::Outboxes;
+use crate::redis_sync::{self, Receiver};
+use crate::serve::Fatal;
+use crate::shard_events::{self, ShardEvents};
+use crate::unsent::Unsent;
+use crate::{journal, membership, queue, store};
+use quorate_base::ids::NodeId;
+use quorate_node::{ConnId, Effect, Event, Frame, ReadAhead, Worker, WorkerId};
+use rustc_hash::FxHashMap;
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::io::ErrorKind;
+use std::os::fd::AsFd as _;
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::mpsc::Sender;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::io::{AsyncRead, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::{Notify, oneshot};
+
+/// What one read takes from a socket at most.
+/// At the bound: the rest stays in the socket.
+const READ_BYTES: usize = 64 << 10;
+
+/// How long a client that is being closed may take to read on before it is cut off.
+const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
+
+/// How often a worker that waits for a time looks whether it has come: the runtime's timers do not
+/// count what the machine sleeps.
+const CHECK_CLOCK: Duration = Duration::from_secs(1);
+
+/// What is written to a client's socket in one go, if it takes so much.
+const WRITE_BYTES: usize = 1 << 20;
+
+/// Inputs taken from the inbox before the turn ends.
+/// At the bound: the rest waits.
+const INPUTS_MAX: usize = 1024;
+
+/// Where effects go that other threads carry out.
+#[derive(Clone)]
+pub(crate) struct Outlets {
+    pub(crate) inboxes: Inboxes,
+    pub(crate) journal: queue::Writer<journal::Request>,
+    pub(crate) store: Sender<store::Request>,
+    /// Reads tables ahead.
+    pub(crate) reader: Sender<(WorkerId, ReadAhead)>,
+    /// What other nodes are to get.
+    pub(crate) peers: Arc<Outboxes>,
+    /// Who sees to what this node belongs to.
+    pub(crate) membership: Sender<membership::Request>,
+    /// Who exchanges whole data sets with Redis.
+    pub(crate) redis_sync: Sender<redis_sync::Request>,
+    /// What the threads outside the workers see.
+    pub(crate) observed: Arc<Observed>,
+    pub(crate) shard_events: Arc<ShardEvents>,
+    pub(crate) backup_history: Arc<HistoryFile>,
+    pub(crate) fatal: Fatal,
+    /// The last client id given out, over all workers.
+    pub(crate) last_conn: Arc<AtomicU64>,
+    /// Clients connected, over all workers.
+    pub(crate) connected: Arc<AtomicUsize>,
+    /// Asks the node to stop, as a signal does.
+    pub(crate) stop: Arc<Notify>,
+    /// What clients are shown who speak TLS, if they may.
+    pub(crate) shown: Option<Arc<Shown>>,
+    /// Which workers have stopped. All go on until the last has: it may wait for what they hold.
+    pub(crate) stopped: Arc<[AtomicBool]>,
+}
+
+/// What the tasks of this thread share.
+struct Shared {
+    id: WorkerId,
+    worker: RefCell<Worker>,
+    clock: Clock,
+    outlets: Outlets,
+    /// For a worker that is the only one.
+    shortcut: Option<journal::Shortcut>,
+    /// Frames that the journal's thread has and has not written.
+    handed: Cell<usize>,
+    clients: RefCell<FxHashMap<ConnId, Rc<Client>>>,
+    /// The links that the worker was told are up. A message batch belongs to the one that it knew of.
+    sessions: RefCell<FxHashMap<NodeId, u64>>,
+    effects: RefCell<Vec<Effect>>,
+    inbox: RefCell<UnboundedReceiver<Input>>,
+    buffer: RefCell<Box<[u8]>>,
+    gathered: RefCell<Gathered>,
+    /// Wakes the tail.
+    turn: Notify,
+    /// Wakes clients that were told not to read.
+    unsaturated: Notify,
+    /// Wakes the timer when the deadline has come closer.
+    deadline: Notify,
+    wanted: Cell<Option<u64>>,
+    ended: Cell<bool>,
+}
+
+/// A client's socket and what it has not taken yet.
+struct Client {
+    writer: OwnedWriteHalf,
+    speech: RefCell<Speech>,
+    unsent: RefCell<Unsent>,
+    /// Some of it takes much memory.
+    is_long: Cell<bool>,
+    closing: Cell<bool>,
+    /// It will send nothing more, and may still read.
+    ended: Cell<bool>,
+    /// Somebody else has its connection until this ends.
+    lent: Cell<Option<oneshot::Receiver<()>>>,
+    /// Wakes its task: to write, to read again, or to end.
+    wake: Notify,
+}
+
+/// Runs a worker until it has shut down; `ready` once the others were told what it knows from the
+/// start, as which users there are.
+pub(crate) async fn run(
+    id: WorkerId,
+    mut worker: Worker,
+    clock: Clock,
+    outlets: Outlets,
+    (inbox, shortcut): (UnboundedReceiver<Input>, Option<journal::Shortcut>),
+    ready: impl FnOnce(),
+) {
+    worker.backup_history().clone_from(&outlets.backup_history.loaded);
+    let shared = Rc::new(Shared {
+        id,
+        worker: RefCell::new(worker),
+        clock,
+        outlets,
+        shortcut,
+        handed: Cell::new(0),
+        clients: RefCell::default(),
+        sessions: RefCell::default(),
+        effects: RefCell::default(),
+        inbox: RefCell::new(inbox),
+        buffer: RefCell::new(vec![0; READ_BYTES].into_boxed_slice()),
+        gathered: RefCell::default(),
+        turn: Notify::new(),
+        unsaturated: Notify::new(),
+        deadline: Notify::new(),
+        wanted: Cell::new(None),
+        ended: Cell::new(false),
+    });
+    shared.turn.notify_one();
+    tokio::task::spawn_local(Rc::clone(&shared).keep_time());
+    tokio::task::spawn_local(Rc::clone(&shared).read_inbox());
+    shared.end_turns(ready).await;
+    shared.outlets.backup_history.flush();
+}
+
+impl Shared {
+    /// Steps the worker; the turn ends later, in the tail.
+    fn step(&self, event: Event<'_>) {
+        self.step_gathered();
+        self.step_now(event);
+        self.turn.notify_one();
+    }
+
+    /// Hands the worker what was gathered. That precedes any other event, so all keep their order.
+    fn step_gathered(&self) {
+        let mut gathered = self.gathered.borrow_mut();
+        if gathered.len() > 1 {
+            self.worker.borrow().expect_inputs(gathered.iter());
+        }
+        for (conn, bytes) in gathered.iter() {
+            self.step_now(Event::Received { conn, bytes });
+        }
+        gathered.clear();
+    }
+
+    fn step_now(&self, event: Event<'_>) {
+        // The turn's first reading is its time. The others tell how long each step takes.
+        let now = self.clock.now();
+        self.worker.borrow_mut().step(now, event, &mut self.effects.borrow_mut());
+    }
+
+    /// The tail: ends turns until the worker has shut down.
+    async fn end_turns(self: &Rc<Self>, ready: impl FnOnce()) {
+        let mut ready = Some(ready);
+        loop {
+            self.turn.notified().await;
+            self.step_gathered();
+            // What has come meanwhile shares this turn's frame and message batches.
+            self.catch_up(INPUTS_MAX);
+            // So its steps need no turn of their own.
+            pin!(self.turn.notified()).enable();
+            let mut effects = self.effects.take();
+            let (saturated, deadline, stopped) = {
+                let mut worker = self.worker.borrow_mut();
+                worker.end_turn(self.clock.now(), &mut effects);
+                // All workers see the same markers.
+                if self.id == 0
+                    && let Some(bytes) = worker.backup_history().take_change()
+                {
+                    self.outlets.backup_history.store(bytes);
+                }
+                (worker.is_saturated(), worker.next_deadline(), worker.is_stopped())
+            };
+            let frame = self.take_lone_frame(&mut effects);
+            for effect in effects.drain(..) {
+                self.carry_out(effect);
+            }
+            if let Some(ready) = ready.take() {
+                ready();
+            }
+            if let Some(frame) = frame {
+                self.append(frame).await;
+            }
+            // Carrying them out may have stepped the worker again.
+            let mut later = self.effects.borrow_mut();
+            if later.is_empty() {
+                *later = effects;
+            }
+            drop(later);
+            if !saturated {
+                self.unsaturated.notify_waiters();
+            }
+            // Of a later deadline the timer learns when it wakes for the earlier one.
+            let before = self.wanted.replace(deadline);
+            if deadline.is_some_and(|at| before.is_none_or(|before| at < before)) {
+                self.deadline.notify_one();
+            }
+            if self.ended.get() {
+                return;
+            }
+            self.outlets.stopped[usize::from(self.id)].store(stopped, Ordering::SeqCst);
+            if stopped && self.outlets.stopped.iter().all(|s| s.load(Ordering::SeqCst)) {
+                for worker in 0..self.outlets.inboxes.len() {
+                    self.outlets.inboxes.send(worker, Input::End);
+                }
+            }
+        }
+    }
+
+    /// Takes out the frame of a turn if this worker may append it itself.
+    fn take_lone_frame(&self, effects: &mut Vec<Effect>) -> Option<Frame> {
+        if self.shortcut.is_none() || self.handed.get() > 0 {
+            return None;
+        }
+        let is_frame = |effect: &Effect| matches!(effect, Effect::Persist(_));
+        let at = effects.iter().position(is_frame)?;
+        let is_message = |effect: &Effect| matches!(effect, Effect::Peer { .. });
+        let alone = effects.iter().enumerate().all(|(i, effect)| i == at || is_message(effect));
+        match alone.then(|| effects.remove(at)) {
+            Some(Effect::Persist(frame)) => Some(frame),
+            _ => None,
+        }
+    }
+
+    /// Appends a frame to the journal, or has it done if that is better.
+    async fn append(&self, frame: Frame) {
+        let shortcut = self.shortcut.as_ref().expect("who takes a frame out has one");
+        if !self.sessions.borrow().is_empty() {
+            // Messages leave first: the other nodes write at the same time.
+            tokio::task::yield_now().await;
+        }
+        match shortcut.append(&frame) {
+            Ok(true) => self.step(Event::Persisted { ticket: frame.ticket }),
+            Ok(false) => self.carry_out(Effect::Persist(frame)),
+            Err(error) => self.outlets.fatal.stop(&format!("the journal failed: {error}")),
+        }
+    }
+
+    fn carry_out(&self, effect: Effect) {
+        match effect {
+            Effect::Send { conn, bytes } => self.send(conn, bytes),
+            Effect::Close { conn } => {
+                let Some(client) = self.clients.borrow().get(&conn).map(Rc::clone) else { return };
+                let last = client.speech.borrow_mut().end();
+                self.transmit(conn, &client, last);
+                client.closing.set(true);
+                client.wake.notify_one();
+            }
+            Effect::CutOff { conn } => {
+                let Some(client) = self.clients.borrow().get(&conn).map(Rc::clone) else { return };
+                client.unsent.take();
+                client.closing.set(true);
+                client.wake.notify_one();
+            }
+            Effect::Persist(frame) => {
+                self.handed.set(self.handed.get() + 1);
+                let request = journal::Request::Append { worker: self.id, frame };
+                if self.outlets.journal.send(request).is_err() {
+                    self.outlets.fatal.stop("the journal's thread has ended");
+                }
+            }
+            Effect::Flush(flush) => self.ask_store(store::Request::Write(flush)),
+            Effect::Shutdown => self.outlets.stop.notify_one(),
+            Effect::Peer { to, bytes } => {
+                if let Some(&session) = self.sessions.borrow().get(&to) {
+                    self.outlets.peers.send(to, session, bytes);
+                }
+            }
+            Effect::Log { level, text } => match level {
+                0 | 1 => tracing::debug!(target: "script", "{text}"),
+                2 => tracing::info!(target: "script", "{text}"),
+                _ => tracing::warn!(target: "script", "{text}"),
+            },
+            Effect::Notice(text) => tracing::info!("{text}"),
+            Effect::Shard(event) => {
+                if self.outlets.shard_events.note(event) {
+                    let events = Arc::clone(&self.outlets.shard_events);
+                    tokio::task::spawn_local(async move {
+                        tokio::time::sleep(shard_events::GATHER).await;
+                        events.tell();
+                    });
+                }
+            }
+            Effect::Damage(text) => tracing::error!("{text}"),
+            Effect::OpenTable { shard } => self.ask_store(store::Request::Open(shard)),
+            Effect::DropTable { shard } => self.ask_store(store::Request::Drop(shard)),
+            // Its thread ends only with the process.
+            Effect::ReadAhead(ahead) => drop(self.outlets.reader.send((self.id, ahead))),
+            Effect::UsesDatabases => self.tell_membership(membership::Request::UsesDatabases),
+            Effect::Quiet { databases } => {
+                self.tell_membership(membership::Request::Quiet { databases });
+            }
+            Effect::Map(map) => self.tell_membership(membership::Request::Map(map)),
+            Effect::Changed { ticket, reply } => {
+                self.tell_membership(membership::Request::Changed { ticket, reply });
+            }
+            Effect::Control { conn, slot, control } => {
+                let client = membership::Client { worker: self.id, conn, slot };
+                self.tell_membership(membership::Request::Control { client, control });
+            }
+            Effect::RedisSync { conn, slot, task } => {
+                let client = membership::Client { worker: self.id, conn, slot };
+                self.ask_redis_sync(redis_sync::Request::SyncTask { client, task });
+            }
+            Effect::Cut(table) => self.ask_redis_sync(redis_sync::Request::Table(table)),
+            Effect::Unfollow => self.ask_redis_sync(redis_sync::Request::Unfollow),
+            Effect::NoCut(why) => self.ask_redis_sync(redis_sync::Request::NoCut(why)),
+            Effect::CutByBackup => self.ask_redis_sync(redis_sync::Request::CutByBackup),
+            Effect::Replicate { conn, names } => self.lend(conn, names),
+            Effect::Observe { job } => {
+                let outside = Box::new(self.outlets.observed.facts());
+                self.step(Event::Observed { job, outside });
+            }
+            Effect::RoundTrip { node, stamp } => {
+                let us = self.clock.now().mono_us.saturating_sub(stamp);
+                self.outlets.observed.round_trip(node, us);
+            }
+            Effect::Message { to, message } => {
+                self.outlets.inboxes.send(to, Input::Message { from: self.id, message });
+            }
+        }
+    }
+
+    fn ask_store(&self, request: store::Request) {
+        if self.outlets.store.send(request).is_err() {
+            self.outlets.fatal.stop("the store's thread has ended");
+        }
+    }
+
+    fn ask_redis_sync(&self, request: redis_sync::Request) {
+        if self.outlets.redis_sync.send(request).is_err() {
+            self.outlets.fatal.stop("the thread that exchanges data with Redis has ended");
+        }
+    }
+
+    /// Lends a client's connection to who sends it all data.
+    fn lend(&self, conn: ConnId, names: bool) {
+        let Some(client) = self.clients.borrow().get(&conn).map(Rc::clone) else { return };
+        let socket = match client.writer.as_ref().as_fd().try_clone_to_owned() {
+            Ok(socket) => std::net::TcpStream::from(socket),
+            Err(error) => return tracing::warn!(%error, "a client cannot be sent the data"),
+        };
+        let speech = client.speech.replace(Speech::Plain);
+        let (over, ends) = oneshot::channel();
+        client.lent.set(Some(ends));
+        client.wake.notify_one();
+        let receiver = Receiver { socket, speech, names, over };
+        self.ask_redis_sync(redis_sync::Request::Replicate(receiver));
+    }
+
+    fn tell_membership(&self, request: membership::Request) {
+        if self.outlets.membership.send(request).is_err() {
+            self.outlets.fatal.stop("the membership's thread has ended");
+        }
+    }
+
+    fn send(&self, conn: ConnId, bytes: Vec<u8>) {
+        let Some(client) = self.clients.borrow().get(&conn).map(Rc::clone) else { return };
+        let sealed = client.speech.borrow_mut().seal(bytes);
+        match sealed {
+            Ok(bytes) => self.transmit(conn, &client, bytes),
+            Err(error) => {
+                tracing::debug!(%error, "a client's TLS fails");
+                client.closing.set(true);
+                client.wake.notify_one();
+            }
+        }
+    }
+
+    /// Writes to a client's socket at once; what it does not take, its task writes.
+    fn transmit(&self, conn: ConnId, client: &Client, bytes: Vec<u8>) {
+        if bytes.is_empty() {
+            return;
+        }
+        let mut unsent = client.unsent.borrow_mut();
+        let mut sent = 0;
+        if unsent.is_empty() {
+            sent = match client.writer.try_write(&bytes) {
+                Ok(sent) => sent,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => 0,
+                // Reading will fail as well, and ends the client.
+                Err(_) => return,
+            };
+            if sent == bytes.len() {
+                return;
+            }
+            client.wake.notify_one();
+        }
+        client.is_long.set(client.is_long.get() || unsent.len() + bytes.len() >= REGION_BYTES);
+        unsent.push(bytes);
+        unsent.take(sent);
+        let bytes = unsent.len();
+        drop(unsent);
+        self.step(Event::Backlog { conn, bytes });
+    }
+
+    // --- tasks -------------------------------------------------------------------------------
+
+    async fn read_inbox(self: Rc<Self>) {
+        let mut inputs = Vec::new();
+        loop {
+            let receive = |context: &mut Context<'_>| {
+                self.inbox.borrow_mut().poll_recv_many(context, &mut inputs, INPUTS_MAX)
+            };
+            if poll_fn(receive).await == 0 {
+                return;
+            }
+            for input in inputs.drain(..) {
+                self.take(input);
+            }
+        }
+    }
+
+    /// Takes what is in the inbox now, up to `max` inputs.
+    fn catch_up(self: &Rc<Self>, max: usize) {
+        let waiting = self.inbox.borrow().len().min(max);
+        for _ in 0..waiting {
+            let Ok(input) = self.inbox.borrow_mut().try_recv() else { return };
+            self.take(input);
+        }
+    }
+
+    fn take(self: &Rc<Self>, input: Input) {
+        match input {
+            Input::Connection(stream) => self.accept(stream, false),
+            Input::Trusted(stream) => {
+                self.outlets.connected.fetch_add(1, Ordering::Relaxed);
+                self.accept(stream, true);
+            }
+            Input::Following(source) => self.step(Event::Following(source)),
+            Input::Saving(facts) => self.step(Event::Saving(facts)),
+            Input::Cut(on) => self.step(Event::Cut { on }),
+            Input::Message { from, message } => self.step(Event::Message { from, message }),
+            Input::Persisted(ticket) => {
+                self.handed.set(self.handed.get() - 1);
+                self.step(Event::Persisted { ticket });
+            }
+            Input::Flushed(shard, mark) => self.step(Event::Flushed { shard, mark }),
+            Input::FlushWanted(shard) => self.step(Event::FlushWanted { shard }),
+            Input::TableDamaged(shard) => self.step(Event::TableDamaged { shard }),
+            Input::DiskFull(full) => self.step(Event::DiskFull { full }),
+            Input::PeerUp { node, session } => {
+                self.sessions.borrow_mut().insert(node, session);
+                self.step(Event::PeerUp { node });
+            }
+            Input::PeerDown(node) => {
+                self.sessions.borrow_mut().remove(&node);
+                self.step(Event::PeerDown { node });
+            }
+            Input::Peer { from, bytes } => {
+                self.step(Event::Peer { from, bytes: &bytes });
+                self.outlets.inboxes.took_peer_bytes(self.id, bytes.len());
+            }
+            Input::DiskFree(bytes) => self.step(Event::DiskFree { bytes }),
+            Input::TurnedAway(by) => self.step(Event::TurnedAway { by }),
+            Input::ReserveUsed(used) => self.step(Event::ReserveUsed { used }),
+            Input::Throttled(on) => self.step(Event::Throttled { on }),
+            Input::Status(told) => {
+                let worker = self.worker.borrow();
+                // Whoever asked may have given up.
+                let _ = told.send((worker.config(), worker.status(self.clock.now())));
+            }
+            Input::Admission(who, told) => {
+                let _ = told.send(self.worker.borrow_mut().admission(who.as_ref()));
+            }
+            Input::TableOpened { shard, table } => self.step(Event::TableOpened { shard, table }),
+            Input::WasRead(stretch) => self.step(Event::WasRead(stretch)),
+            Input::Quiesce => self.step(Event::Quiesce),
+            Input::Convert(cluster) => self.step(Event::Convert { cluster }),
+            Input::Links(links) => drop(tokio::task::spawn_local(links.run())),
+            Input::Change { ticket, change } => self.step(Event::Change { ticket, change }),
+            Input::Map(map) => self.step(Event::Map(map)),
+            Input::Controlled { conn, slot, reply } => {
+                self.step(Event::Controlled { conn, slot, reply });
+            }
+            Input::Shutdown => self.step(Event::Shutdown),
+            Input::End => {
+                self.ended.set(true);
+                self.turn.notify_one();
+            }
+        }
+    }
+
+    /// Ticks the worker when it wants to be.
+    async fn keep_time(self: Rc<Self>) {
+        loop {
+            let Some(at) = self.wanted.get() else {
+                self.deadline.notified().await;
+                continue;
+            };
+            let wait = Duration::from_millis(at.saturating_sub(self.clock.now().mono));
+            if !wait.is_zero() {
+                tokio::select! {
+                    () = tokio::time::sleep(wait.min(CHECK_CLOCK)) => {}
+                    () = self.deadline.notified() => {}
+                }
+                continue;
+            }
+            // The tail sets the next deadline, which may be the same moment again.
+            self.wanted.set(None);
+            self.step(Event::Tick);
+        }
+    }
+
+    fn accept(self: &Rc<Self>, stream: std::net::TcpStream, is_trusted: bool) {
+        let stream = match TcpStream::from_std(stream) {
+            Ok(stream) => stream,
+            Err(error) => {
+                self.outlets.connected.fetch_sub(1, Ordering::Relaxed);
+                return tracing::warn!(%error, "a connection could not be served");
+            }
+        };
+        let address = |a: std::io::Result<std::net::SocketAddr>| {
+            a.map_or_else(|_| "?:0".to_owned(), |a| a.to_string())
+        };
+        let conn = self.outlets.last_conn.fetch_add(1, Ordering::Relaxed) + 1;
+        let (peer, local) = (address(stream.peer_addr()), address(stream.local_addr()));
+        let (reader, writer) = stream.into_split();
+        let client = Rc::new(Client {
+            writer,
+            speech: RefCell::new(if is_trusted { Speech::Plain } else { Speech::Unheard }),
+            unsent: RefCell::default(),
+            is_long: Cell::new(false),
+            closing: Cell::new(false),
+            ended: Cell::new(false),
+            lent: Cell::new(None),
+            wake: Notify::new(),
+        });
+        self.clients.borrow_mut().insert(conn, Rc::clone(&client));
+        self.step(Event::Connected { conn, peer, local });
+        if is_trusted {
+            self.step(Event::Trusted { conn });
+        } else if self.outlets.shown.as_ref().is_some_and(|shown| shown.is_only()) {
+            tokio::task::spawn_local(cut_off_unless_open(Rc::clone(&client)));
+        }
+        tokio::task::spawn_local(Rc::clone(self).serve_client(conn, client, reader));
+    }
+
+    /// A client's task: reads while the worker wants input, writes what the socket did not take
+    /// at once.
+    async fn serve_client(
+        self: Rc<Self>,
+        conn: ConnId,
+        client: Rc<Client>,
+        mut reader: OwnedReadHalf,
+    ) {
+        loop {
+            if let Some(ends) = client.lent.take() {
+                // An error means that it has ended.
+                let _ = ends.await;
+                break;
+            }
+            let unsent = !client.unsent.borrow().is_empty();
+            if client.closing.get() && !unsent {
+                break;
+            }
+            let wants_input = self.wants_input(conn, &client);
+            let reading = poll_fn(|context| self.poll_reads(context, &mut reader, conn, &client));
+            let alive = if client.closing.get() {
+                tokio::select! {
+                    ready = client.writer.writable() => ready.is_ok() && self.write(conn, &client),
+                    () = tokio::time::sleep(CLOSE_PATIENCE) => false,
+                }
+            } else {
+                tokio::select! {
+                    biased;
+                    alive = reading, if wants_input => alive,
+                    ready = client.writer.writable(), if unsent => {
+                        ready.is_ok() && self.write(conn, &client)
+                    }
+                    () = client.wake.notified() => true,
+                    () = self.unsaturated.notified(), if !wants_input => true,
+                }
+            };
+            if !alive {
+                break;
+            }
+        }
+        self.clients.borrow_mut().remove(&conn);
+        self.outlets.connected.fetch_sub(1, Ordering::Relaxed);
+        self.step(Event::Disconnected { conn });
+        if client.is_long.get() {
+            tokio::task::spawn_local(give_back_later());
+        }
+    }
+
+    /// Reads for as long as nothing changes for the client, which spares setting up anew what else its
+    /// task waits for; false when the client is gone.
+    fn poll_reads(
+        self: &Rc<Self>,
+        context: &mut Context<'_>,
+        reader: &mut OwnedReadHalf,
+        conn: ConnId,
+        client: &Client,
+    ) -> Poll<bool> {
+        while std::task::ready!(self.poll_read(context, reader, conn, client)) {
+            if !self.wants_input(conn, client) || !client.unsent.borrow().is_empty() {
+                return Poll::Ready(true);
+            }
+        }
+        Poll::Ready(false)
+    }
+
+    fn wants_input(&self, conn: ConnId, client: &Client) -> bool {
+        !client.closing.get() && !client.ended.get() && self.worker.borrow().wants_input(conn)
+    }
+
+    /// Reads once, as soon as there is something; false when the client is gone.
+    fn poll_read(
+        self: &Rc<Self>,
+        context: &mut Context<'_>,
+        reader: &mut OwnedReadHalf,
+        conn: ConnId,
+        client: &Client,
+    ) -> Poll<bool> {
+        let mut buffer = self.buffer.borrow_mut();
+        let mut read = ReadBuf::new(&mut buffer);
+        if std::task::ready!(Pin::new(reader).poll_read(context, &mut read)).is_err() {
+            return Poll::Ready(false);
+        }
+        if self.outlets.inboxes.len() > 1 {
+            // The client may know from other workers what they have told this one, and count on it.
+            self.catch_up(usize::MAX);
+        }
+        if read.filled().is_empty() {
+            self.end(conn, client);
+            return Poll::Ready(true);
+        }
+        let heard = client.speech.borrow_mut().hear(self.outlets.shown.as_deref(), read.filled());
+        self.transmit(conn, client, heard.answer.into_owned());
+        if !heard.commands.is_empty() {
+            self.receive(conn, &heard.commands);
+        }
+        if heard.next == Next::Ended {
+            self.end(conn, client);
+        }
+        Poll::Ready(heard.next != Next::Refused)
+    }
+
+    fn receive(&self, conn: ConnId, bytes: &[u8]) {
+        let is_gathered = self.gathered.borrow_mut().push(conn, bytes);
+        if is_gathered {
+            self.turn.notify_one();
+        } else {
+            self.step(Event::Received { conn, bytes });
+        }
+    }
+
+    /// A client will say nothing more.
+    fn end(&self, conn: ConnId, client: &Client) {
+        client.ended.set(true);
+        self.step(Event::Ended { conn });
+    }
+
+    /// Writes what the socket takes; false when the client is gone.
+    fn write(&self, conn: ConnId, client: &Client) -> bool {
+        let mut unsent = client.unsent.borrow_mut();
+        let before = unsent.len();
+        while !unsent.is_empty() && before - unsent.len() < WRITE_BYTES {
+            match client.writer.try_write(unsent.first()) {
+                Ok(len) => unsent.take(len),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                Err(_) => return false,
+            }
+        }
+        let bytes = unsent.len();
+        drop(unsent);
+        if bytes == 0 && client.is_long.take() {
+            tokio::task::spawn_local(give_back_later());
+        }
+        self.step(Event::Backlog { conn, bytes });
+        true
+    }
+}
+
+/// Gives back the memory of replies that were sent, or dropped with their client.
+async fn give_back_later() {
+    tokio::time::sleep(allocator::KEPT).await;
+    allocator::give_back();
+}
+
+/// Ends with a client that does not begin to speak as it must.
+async fn cut_off_unless_open(client: Rc<Client>) {
+    tokio::time::sleep(HANDSHAKE_PATIENCE).await;
+    if !client.speech.borrow().is_open() {
+        client.closing.set(true);
+        client.wake.notify_one();
+    }
+}

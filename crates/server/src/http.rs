@@ -1,0 +1,141 @@
+//! What a node serves over HTTP: `/metrics`, `/status` and `/health`, which are open to all, and
+//! the page (`http/dashboard.rs`).
+
+mod dashboard;
+mod metrics;
+
+use crate::client_tls::Shown;
+use crate::watch::Watch;
+use axum::Router;
+use axum::extract::State;
+use axum::http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE};
+use axum::http::{Method, StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
+use axum::routing::any;
+use quorate_dashboard::Tls;
+use quorate_node::status::{EventualStatus, NodeStatus};
+use std::collections::BTreeSet;
+use std::net::TcpListener;
+use std::sync::Arc;
+
+const PATHS: [&str; 5] = ["/metrics", "/status", "/health", "/health/eventual", "/health/live"];
+
+/// Answers requests, in TLS too if clients are `shown` a certificate; never ends.
+pub(crate) async fn serve(listener: TcpListener, watch: Arc<Watch>, shown: Option<Arc<Shown>>) {
+    let address = listener.local_addr().expect("a bound socket has an address");
+    let is_tls_only = shown.as_ref().is_some_and(|shown| shown.is_only());
+    let open = PATHS.iter().fold(Router::new(), |router, path| router.route(path, any(answer)));
+    let router = open
+        .with_state(Arc::clone(&watch))
+        .merge(dashboard::router(watch, address, is_tls_only))
+        .fallback(async || reply(StatusCode::NOT_FOUND, TEXT, NOT_FOUND.into()));
+    let tls = shown.map(|shown| Arc::new(move || shown.config()) as Tls);
+    quorate_dashboard::serve(listener, router, tls).await;
+}
+
+async fn answer(State(watch): State<Arc<Watch>>, method: Method, uri: Uri) -> Response {
+    if !matches!(method, Method::GET | Method::HEAD) {
+        let refusal = reply(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Only GET and HEAD.\n".into());
+        return ([(ALLOW, "GET, HEAD")], refusal).into_response();
+    }
+    match (uri.path(), watch.status().await) {
+        ("/metrics", Ok(status)) => reply(StatusCode::OK, METRICS, metrics::text(&status)),
+        ("/status", Ok(status)) => {
+            let body = serde_json::to_string(&*status).expect("a status has names for keys");
+            reply(StatusCode::OK, JSON, body + "\n")
+        }
+        ("/metrics" | "/status", Err(silent)) => {
+            reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{silent}\n"))
+        }
+        ("/health", Ok(status)) => health(status.node, &reasons(&status), &warnings(&status)),
+        ("/health/eventual", Ok(status)) => {
+            health(status.node, &eventual_reasons(&status), &warnings(&status))
+        }
+        (_, Ok(status)) => health(status.node, &[], &[]),
+        (_, Err(silent)) => health(watch.node().await, &[silent], &[]),
+    }
+}
+
+const NOT_FOUND: &str = "There is /metrics, /status, /health, /health/eventual and /health/live here, and a page at /.\n";
+
+const TEXT: &str = "text/plain; charset=utf-8";
+const JSON: &str = "application/json";
+const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+fn reply(status: StatusCode, kind: &'static str, body: String) -> Response {
+    (status, [(CONTENT_TYPE, kind), (CACHE_CONTROL, "no-store")], body).into_response()
+}
+
+fn health(node: u64, reasons: &[String], warnings: &[String]) -> Response {
+    let (code, status) = if reasons.is_empty() {
+        (StatusCode::OK, "ok")
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
+    };
+    let body = serde_json::json!({
+        "status": status, "node": node, "reasons": reasons, "warnings": warnings,
+    });
+    reply(code, JSON, format!("{body}\n"))
+}
+
+/// Why clients should go elsewhere.
+fn reasons(status: &NodeStatus) -> Vec<String> {
+    let cut_off = (!status.quorum).then(|| "the node reaches no majority of the nodes".into());
+    stopping(status).into_iter().chain(turned_away(status)).chain(cut_off).collect()
+}
+
+/// The same for clients that use only eventual spaces, and so need no majority.
+fn eventual_reasons(status: &NodeStatus) -> Vec<String> {
+    stopping(status).into_iter().chain(turned_away(status)).chain(without_copy(status)).collect()
+}
+
+fn stopping(status: &NodeStatus) -> Option<String> {
+    status.stopping.then(|| "the node is about to stop".into())
+}
+
+fn turned_away(status: &NodeStatus) -> Option<String> {
+    status.turned_away.then(|| "the cluster has turned this process away: see its log".into())
+}
+
+fn without_copy(status: &NodeStatus) -> Option<String> {
+    let (count, all) = (status.without_copy(), status.eventual_shards().len());
+    (count > 0).then(|| format!("{count} of {all} eventual shards have no copy in reach"))
+}
+
+/// What is wrong though the node serves.
+fn warnings(status: &NodeStatus) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let shards = status.shards.len();
+    match status.leaderless() {
+        0 => {}
+        // The other nodes have no more of them.
+        count => warnings.push(format!("{count} of {shards} shards have no leader")),
+    }
+    warnings.extend(without_copy(status));
+    let copies = || status.shards.iter().filter_map(|shard| shard.copy.as_ref());
+    if copies().any(EventualStatus::refuses_writes) {
+        warnings
+            .push("an eventual shard keeps all it may for other copies: writes are refused".into());
+    }
+    let ahead = copies().flat_map(|copy| &copy.others).filter(|other| other.clock_ahead_ms > 0);
+    for node in ahead.map(|other| other.node).collect::<BTreeSet<_>>() {
+        warnings.push(format!("the clock of node {node} is far ahead"));
+    }
+    if let Some(pause) = &status.pause {
+        let held = if pause.all { "all commands" } else { "all writes" };
+        warnings.push(format!("{held} of its clients wait, as CLIENT PAUSE told it"));
+    }
+    if status.disk.full {
+        warnings.push("the disk is full: writes are refused".into());
+    }
+    if status.disk.throttled {
+        warnings.push("the tables are far behind the journal: writes wait".into());
+    }
+    for certificate in status.certificates.iter().filter(|certificate| certificate.runs_out) {
+        warnings.push(format!("the certificate that {} are shown runs out", certificate.shown_to));
+    }
+    for peer in status.peers.iter().filter(|peer| !peer.up) {
+        warnings.push(format!("no link with node {}", peer.node));
+    }
+    warnings
+}

@@ -1,0 +1,171 @@
+//! The page of a node, and its login.
+//!
+//! Whoever would be answered `QUORATE STATUS` as a client may see the page. A session only remembers
+//! how its user logged in, and that is checked again with every request: it ends as soon as the user
+//! is removed, disabled, or loses that password or that right.
+
+use crate::watch::{Watch, locked};
+use axum::extract::{DefaultBodyLimit, Request, State};
+use axum::http::header::{COOKIE, HOST, RETRY_AFTER, SET_COOKIE};
+use axum::http::{HeaderMap, StatusCode};
+use axum::middleware::{Next, from_fn};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::{get, post};
+use axum::{Extension, Json, Router};
+use quorate_dashboard::{Attempts, Caller, Sessions, View};
+use quorate_node::{Admission, Credentials};
+use ring::rand::{SystemRandom, generate};
+use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+
+/// The body of a login: a name and a password.
+/// At the bound: 413.
+const LOGIN_BYTES_MAX: usize = 4 << 10;
+
+struct Page {
+    watch: Arc<Watch>,
+    /// Where it is served.
+    address: SocketAddr,
+    sessions: Mutex<Sessions>,
+    attempts: Mutex<Attempts>,
+}
+
+#[derive(Deserialize)]
+struct Login {
+    user: String,
+    password: String,
+}
+
+#[derive(Serialize)]
+struct Shown<'a> {
+    /// Who is logged in, if that was needed.
+    user: Option<&'a str>,
+    #[serde(flatten)]
+    view: &'a View,
+}
+
+/// Why not, for people.
+type Refusal = (StatusCode, String);
+
+/// `is_tls_only`: plain text is sent to `https://`.
+pub(super) fn router(watch: Arc<Watch>, address: SocketAddr, is_tls_only: bool) -> Router {
+    let page = Page { watch, address, sessions: Mutex::default(), attempts: Mutex::default() };
+    let api = Router::new()
+        .route("/api/cluster", get(cluster))
+        .route("/api/login", post(log_in).layer(DefaultBodyLimit::max(LOGIN_BYTES_MAX)))
+        .route("/api/logout", post(log_out))
+        .with_state(Arc::new(page));
+    let site = quorate_dashboard::site(&[], api);
+    if is_tls_only { site.layer(from_fn(insist_on_tls)) } else { site }
+}
+
+async fn insist_on_tls(
+    Extension(caller): Extension<Caller>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if caller.has_tls {
+        return next.run(request).await;
+    }
+    match request.headers().get(HOST).and_then(|host| host.to_str().ok()) {
+        Some(host) if request.uri().path() == "/" => {
+            Redirect::temporary(&format!("https://{host}/")).into_response()
+        }
+        _ => (StatusCode::FORBIDDEN, "This node shows its page only over TLS.\n").into_response(),
+    }
+}
+
+async fn cluster(
+    State(page): State<Arc<Page>>,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+) -> Result<Response, Refusal> {
+    let token = page.token(caller, &headers);
+    let resume = |token| locked(&page.sessions).resume(page.watch.now_ms(), token);
+    let who = token.and_then(resume);
+    if page.watch.admission(who.clone()).await.map_err(unavailable)? != Admission::Admitted {
+        token.inspect(|token| locked(&page.sessions).end(token));
+        return Err((StatusCode::UNAUTHORIZED, "Log in to see this cluster.\n".into()));
+    }
+    if who.is_none() && page.address.ip().is_loopback() {
+        quorate_dashboard::is_local(&headers).map_err(|(code, text)| (code, text.into()))?;
+    }
+    let view = page.watch.view().await.map_err(unavailable)?;
+    Ok(Json(Shown { user: who.as_ref().map(Credentials::user), view: &view }).into_response())
+}
+
+async fn log_in(
+    State(page): State<Arc<Page>>,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+    Json(login): Json<Login>,
+) -> Result<Response, Refusal> {
+    if let Err(wait_ms) = locked(&page.attempts).begin(page.watch.now_ms(), caller.address) {
+        let seconds = wait_ms.div_ceil(1_000);
+        let text = format!("Too many attempts. Try again in {seconds} s.\n");
+        return Ok((StatusCode::TOO_MANY_REQUESTS, [(RETRY_AFTER, seconds)], text).into_response());
+    }
+    let user = if login.user.is_empty() { "default" } else { &login.user };
+    let who = Credentials::new(user, &login.password);
+    let admission = page.watch.admission(Some(who.clone())).await.map_err(unavailable)?;
+    if admission == Admission::WrongPassword {
+        tracing::warn!(from = %caller.address, "a login to the page failed");
+        return Err((StatusCode::UNAUTHORIZED, "Wrong user or password.\n".into()));
+    }
+    locked(&page.attempts).succeed(caller.address);
+    if admission == Admission::Forbidden {
+        let text = "This user may not see the status. It needs the rule +quorate|status.\n";
+        return Err((StatusCode::FORBIDDEN, text.into()));
+    }
+    // Else a foreign name could get around that check by logging in as a user without a password.
+    if page.address.ip().is_loopback()
+        && page.watch.admission(None).await.map_err(unavailable)? == Admission::Admitted
+    {
+        quorate_dashboard::is_local(&headers).map_err(|(code, text)| (code, text.into()))?;
+    }
+    let random = generate::<[u8; 32]>(&SystemRandom::new());
+    let random = random.map_err(|_| unavailable("it has no random numbers".into()))?;
+    let token: String = random.expose().iter().map(|byte| format!("{byte:02x}")).collect();
+    let mut sessions = locked(&page.sessions);
+    page.token(caller, &headers).inspect(|old| sessions.end(old));
+    sessions.begin(page.watch.now_ms(), &token, who);
+    Ok(page.set_cookie(caller, &token))
+}
+
+async fn log_out(
+    State(page): State<Arc<Page>>,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+) -> Response {
+    page.token(caller, &headers).inspect(|token| locked(&page.sessions).end(token));
+    page.set_cookie(caller, "")
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is handed to `map_err`")]
+fn unavailable(why: String) -> Refusal {
+    (StatusCode::SERVICE_UNAVAILABLE, format!("The node is not well: {why}.\n"))
+}
+
+impl Page {
+    /// Browsers keep cookies by host, so nodes on one machine name theirs after their ports.
+    fn cookie(&self, caller: Caller) -> String {
+        format!("{}quorate-{}", if caller.has_tls { "__Host-" } else { "" }, self.address.port())
+    }
+
+    fn token<'a>(&self, caller: Caller, headers: &'a HeaderMap) -> Option<&'a str> {
+        let name = self.cookie(caller);
+        let lines = headers.get_all(COOKIE).iter().filter_map(|line| line.to_str().ok());
+        let mut cookies = lines.flat_map(|line| line.split(';'));
+        cookies.find_map(|cookie| cookie.trim().strip_prefix(&name)?.strip_prefix('='))
+    }
+
+    /// An empty token removes the cookie.
+    fn set_cookie(&self, caller: Caller, token: &str) -> Response {
+        let secure = if caller.has_tls { "; Secure" } else { "" };
+        let end = if token.is_empty() { "; Max-Age=0" } else { "" };
+        let name = self.cookie(caller);
+        let cookie = format!("{name}={token}; Path=/; HttpOnly; SameSite=Strict{secure}{end}");
+        (StatusCode::NO_CONTENT, [(SET_COOKIE, cookie)]).into_response()
+    }
+}

@@ -1,0 +1,76 @@
+//! Settings that no longer count, because the cluster that the node is in decides: told at the start.
+
+use crate::config::Config;
+use quorate_client::args::Durability;
+use quorate_node::cluster::ClusterMap;
+
+/// What to say of `config` on a node of a cluster, whose map is given if its nodes come and go.
+pub(crate) fn settings(config: &Config, map: Option<&ClusterMap>) -> Vec<String> {
+    let mut told = Vec::new();
+    let is_relaxed = |durability| durability == Durability::Relaxed;
+    let spaces = config.spaces.iter().map(|space| space.durability);
+    if map.is_none() && spaces.chain([config.durability]).any(is_relaxed)
+        || map.is_some() && is_relaxed(config.durability)
+    {
+        told.push(
+            "durability = relaxed is not available in a cluster yet: every write is on disk before its \
+             reply (sync)"
+                .into(),
+        );
+    }
+    let Some(map) = map else { return told };
+    for space in &config.spaces {
+        let name = &space.name;
+        let known = map.spaces.iter().find(|known| known.name == *name);
+        let what = match known {
+            None => "has no such space",
+            Some(known) if known.prefix != space.prefix.as_bytes() => "gives it another prefix",
+            Some(known) if known.kind != space.kind => "gives it another consistency",
+            Some(_) => continue,
+        };
+        told.push(format!(
+            "[[space]] '{name}' of the configuration is ignored: the cluster {what}; `quorate space` \
+             shows and changes its spaces"
+        ));
+    }
+    told
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Space;
+    use quorate_node::cluster::{Space as Known, SpaceKind};
+    use quorate_node::config::SizeLimit;
+
+    #[test]
+    fn what_the_cluster_decides_is_told() {
+        let space = |name: &str, prefix: &str| Space {
+            name: name.into(),
+            prefix: prefix.into(),
+            durability: Durability::Relaxed,
+            shards: 4,
+            size: SizeLimit::default(),
+            kind: SpaceKind::Strong,
+            allows_unsafe: false,
+            splits_transactions: false,
+        };
+        let mut config = Config::default();
+        config.spaces.extend([space("a", "a:"), space("b", "b:"), space("c", "c:")]);
+        assert!(settings(&config, None)[0].contains("relaxed"));
+        let known = |name: &str, prefix: &str| Known {
+            name: name.into(),
+            prefix: prefix.into(),
+            ..Known::default()
+        };
+        let spaces = vec![known("a", "a:"), known("b", "x:")];
+        let map = ClusterMap { spaces, ..ClusterMap::default() };
+        let told = settings(&config, Some(&map));
+        assert!(told[0].contains("'b'") && told[0].contains("another prefix"), "{told:?}");
+        assert!(told[1].contains("'c'") && told[1].contains("no such space"), "{told:?}");
+        config.spaces[0].kind = SpaceKind::Eventual;
+        assert!(settings(&config, Some(&map))[0].contains("another consistency"));
+        config.spaces.clear();
+        assert!(settings(&config, Some(&map)).is_empty());
+    }
+}

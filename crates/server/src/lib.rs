@@ -1,0 +1,65 @@
+//! The runtime of a node: the threads, sockets and files around the sans-IO `quorate_node`.
+//!
+//! ```text
+//! start      serve.rs starts the threads; args.rs, config.rs, ignored_settings.rs, first_password.rs
+//! clients    event_loop.rs drives a worker; inbox.rs, input_batch.rs, unsent.rs, client_tls.rs
+//! disk       journal.rs and store.rs write; startup.rs and damage.rs recover
+//! directory  datadir.rs, permissions.rs, backup_history.rs; restored.rs and drill.rs prepare one
+//! peers      peers.rs, wire.rs, call.rs, tls.rs, renewal.rs
+//! cluster    membership.rs, cluster_identity.rs, known.rs
+//! Redis      redis_sync.rs (REPLICAOF, BGSAVE, SYNC), rdb_file.rs, redis_files.rs
+//! monitoring http.rs, watch.rs, observed.rs, logging.rs, shard_events.rs
+//! support    allocator.rs (sets the global allocator), clock.rs, queue.rs, error.rs
+//! ```
+
+// Replaces the standard print macros with ones that do not panic.
+#[macro_use]
+extern crate quorate_client;
+
+mod allocator;
+mod args;
+mod backup_history;
+mod call;
+mod client_tls;
+mod clock;
+mod cluster_identity;
+mod config;
+mod damage;
+mod datadir;
+mod drill;
+mod error;
+mod event_loop;
+mod first_password;
+mod http;
+mod ignored_settings;
+mod inbox;
+mod input_batch;
+mod journal;
+mod known;
+mod logging;
+mod membership;
+mod observed;
+mod peers;
+mod permissions;
+mod queue;
+pub mod rdb_file;
+mod redis_files;
+mod redis_sync;
+mod renewal;
+mod restored;
+mod serve;
+mod shard_events;
+mod startup;
+mod store;
+mod tls;
+mod unsent;
+mod watch;
+mod wire;
+
+pub use args::{DrillArgs, ServeArgs};
+pub use config::{Config, eviction_flag};
+pub use drill::drill;
+pub use error::Error;
+pub use permissions::restrict_new_files;
+pub use restored::{Restored, Restoring};
+pub use serve::serve;

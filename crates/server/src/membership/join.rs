@@ -1,0 +1,226 @@
+//! A node that has nothing yet joins a cluster: before anything else of it runs.
+
+use super::{SECRET_BYTES, Start, unhex};
+use crate::call::{self, Answer, Call};
+use crate::cluster_identity::Belongs;
+use crate::config::{Config, PEER_PORT_OFFSET};
+use crate::datadir::DataDir;
+use crate::error::ServeError;
+use crate::tls::{self, FINGERPRINT_BYTES, Pass, Tls};
+use quorate_client::certificates::TlsError;
+use rustls::AlertDescription;
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::time::{Duration, Instant};
+
+/// How long the node that lets this one in may be out of reach: it may be starting, too.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// How long a server may take for a PING.
+const PING_PATIENCE: Duration = Duration::from_secs(2);
+
+/// Where nodes wait for each other unless told otherwise.
+const PEER_PORT: u16 = 6379 + PEER_PORT_OFFSET;
+
+/// How long to wait before it is asked again.
+const AGAIN: Duration = Duration::from_millis(500);
+
+/// What a node of a cluster that nodes join and leave starts with: what its directory says, or what
+/// it learns by joining. `None` for any other node.
+pub(crate) fn join(
+    config: &Config,
+    dir: &mut DataDir,
+    brought: Option<&Tls>,
+) -> Result<Option<Start>, ServeError> {
+    if dir.belongs.is_none() {
+        let Some(address) = config.join.as_deref().map(with_port) else {
+            return match (config.stateless, &config.token) {
+                (false, None) => Ok(None),
+                (true, _) => Err(ServeError::Config(
+                    "a node without data serves those of a cluster: --stateless needs --join \
+                     HOST:PORT"
+                        .into(),
+                )),
+                (_, Some(_)) => Err(ServeError::Config(
+                    "a token is for a node that joins a cluster: say which, --join HOST:PORT"
+                        .into(),
+                )),
+            };
+        };
+        if dir.was_used() {
+            return Err(ServeError::Cluster {
+                path: dir.path.clone(),
+                reason:
+                    "it has data of a node that stands alone, and only a node without data can \
+                         join. Choose another directory with --data, or leave out --join"
+                        .into(),
+            });
+        }
+        let listener = listen(config)?;
+        let belongs = ask(config, dir, brought, &address)?;
+        belongs.write(&dir.path).map_err(|source| ServeError::DataDir {
+            doing: "write the cluster map to",
+            path: dir.path.clone(),
+            source,
+        })?;
+        let own = belongs.map.nodes[&belongs.node].clone();
+        tracing::info!("joined the cluster '{}' as node {}", belongs.map.name, belongs.node);
+        dir.belongs = Some(belongs.clone());
+        return Ok(Some(Start { belongs, listener, own }));
+    }
+    let Some(belongs) = dir.belongs.clone() else { return Ok(None) };
+    let listener = listen(config)?;
+    let known = belongs.map.nodes.get(&belongs.node);
+    let own = config.member(dir.identity.node, known, None).map_err(ServeError::Config)?;
+    if own.level < belongs.map.level {
+        return Err(ServeError::Cluster {
+            path: dir.path.clone(),
+            reason: format!(
+                "the cluster uses what came with level {}, and this node goes up to {}. All nodes \
+                 could do it once, so there is no way back: install the newer release again, or \
+                 leave out --level",
+                belongs.map.level, own.level
+            ),
+        });
+    }
+    Ok(Some(Start { belongs, listener, own }))
+}
+
+fn listen(config: &Config) -> Result<TcpListener, ServeError> {
+    let address = config.peer_listen().map_err(ServeError::Config)?;
+    TcpListener::bind(address)
+        .map_err(|source| ServeError::ListenPeers { address: address.to_string(), source })
+}
+
+/// Asks a node of the cluster to let this one in.
+fn ask(
+    config: &Config,
+    dir: &DataDir,
+    brought: Option<&Tls>,
+    address: &str,
+) -> Result<Belongs, ServeError> {
+    let failed = |reason: String| ServeError::Join { address: address.to_owned(), reason };
+    let token = config.token.as_deref().ok_or_else(|| {
+        failed("a token is missing; `quorate cluster token` on a node of it prints one".into())
+    })?;
+    let token = unhex(token.trim()).filter(|t| t.len() == SECRET_BYTES + FINGERPRINT_BYTES);
+    let token = token.ok_or_else(|| failed("the token is not one, or not all of it".into()))?;
+    let (secret, fingerprint) = token.split_at(SECRET_BYTES);
+    let (key, public_key) = tls::new_key()?;
+    let began = Instant::now();
+    loop {
+        let tls = match brought {
+            Some(brought) => brought.call().map_err(TlsError::from)?,
+            None => tls::newcomer(fingerprint)?,
+        };
+        let answer = match call::connect(address) {
+            Ok(stream) => {
+                // This machine is known by the address that it has on the way there.
+                let way = stream.local_addr().ok().map(|own| own.ip());
+                let candidate = config.member(dir.identity.node, None, way);
+                let call = Call::Join {
+                    secret: secret.to_vec(),
+                    candidate: Box::new(candidate.map_err(ServeError::Config)?),
+                    any_name: config.name.is_empty(),
+                    public_key: public_key.clone(),
+                };
+                call::ask(stream, tls, &call)
+            }
+            Err(error) => Err(error),
+        };
+        match answer {
+            Ok(Answer::Welcome { node, map, certificate }) if map.nodes.contains_key(&node) => {
+                return Ok(Belongs { node, pass: Pass { certificate, key }, map: *map });
+            }
+            Ok(Answer::Refused(why)) => return Err(failed(why)),
+            Ok(_) => return Err(failed("invalid answer".into())),
+            Err(error) if is_stranger(&error) => {
+                return Err(failed(
+                    "who answers there is not of the cluster that the token is for, and was told \
+                     nothing. A token from before `quorate cluster rotate-ca` fails like this too"
+                        .into(),
+                ));
+            }
+            Err(error) if is_for_clients(address, &error) => {
+                return Err(failed(format!(
+                    "that is where clients connect. Nodes wait for each other at another port, \
+                     probably {}; `quorate cluster token` prints the address",
+                    peer_address(address)
+                )));
+            }
+            Err(error) if began.elapsed() >= PATIENCE => return Err(failed(error.to_string())),
+            Err(error) => {
+                tracing::warn!("no answer from {address}, trying again: {error}");
+                std::thread::sleep(AGAIN);
+            }
+        }
+    }
+}
+
+/// `HOST:PORT`, of which people leave out the port.
+fn with_port(address: &str) -> String {
+    let has_port = address.rsplit_once(':').is_some_and(|(host, port)| {
+        port.parse::<u16>().is_ok() && (!host.contains(':') || host.ends_with(']'))
+    });
+    match address.parse::<IpAddr>() {
+        _ if has_port => address.to_owned(),
+        Ok(ip) => SocketAddr::new(ip, PEER_PORT).to_string(),
+        Err(_) => format!("{address}:{PEER_PORT}"),
+    }
+}
+
+/// Where a node waits for others, most likely, whose clients connect to `address`.
+fn peer_address(address: &str) -> String {
+    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
+    let port = port.parse::<u16>().ok().and_then(|port| port.checked_add(PEER_PORT_OFFSET));
+    format!("{host}:{}", port.unwrap_or(PEER_PORT))
+}
+
+/// Whether a call failed because the port is for clients: it speaks the protocol of Redis, which has
+/// nothing to say to the beginning of a handshake, or wants another kind of TLS.
+fn is_for_clients(address: &str, error: &std::io::Error) -> bool {
+    let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
+    let is_refused = matches!(
+        inner,
+        Some(rustls::Error::AlertReceived(
+            AlertDescription::HandshakeFailure | AlertDescription::NoApplicationProtocol
+        ))
+    );
+    let says_nothing = error.kind() == ErrorKind::WouldBlock;
+    is_refused || says_nothing || inner.is_some() && answers_clients(address).unwrap_or(false)
+}
+
+fn answers_clients(address: &str) -> std::io::Result<bool> {
+    let mut stream = call::connect(address)?;
+    stream.set_read_timeout(Some(PING_PATIENCE))?;
+    stream.write_all(b"PING\r\n")?;
+    let mut first = [0];
+    stream.read_exact(&mut first)?;
+    Ok(matches!(first, [b'+' | b'-']))
+}
+
+/// Whether the certificate at the other end is of another authority.
+fn is_stranger(error: &std::io::Error) -> bool {
+    let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
+    matches!(inner, Some(rustls::Error::InvalidCertificate(_)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_may_lack_its_port() {
+        for (given, expected) in [
+            ("db1", "db1:7379"),
+            ("db1:7000", "db1:7000"),
+            ("192.0.2.1", "192.0.2.1:7379"),
+            ("::1", "[::1]:7379"),
+            ("[::1]:7000", "[::1]:7000"),
+        ] {
+            assert_eq!(with_port(given), expected);
+        }
+        assert_eq!(peer_address("db1:6380"), "db1:7380");
+        assert_eq!(peer_address("db1:65000"), "db1:7379");
+    }
+}

@@ -1,0 +1,223 @@
+//! What only the threads outside the workers see: the journal's speed, the links, the process.
+//!
+//! They note it here as it happens, and whoever tells how the node is reads it. No lock is held
+//! for longer than a copy takes.
+
+use crate::peers::Places;
+use quorate_base::ids::NodeId;
+use quorate_node::Histogram;
+use quorate_node::status::{CertificateStatus, JournalFacts, LinkFacts, Outside};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+/// What happened of late is what happened in the last one or two periods of this length.
+const RECENT: Duration = Duration::from_secs(5);
+
+/// Not looked at yet.
+const UNKNOWN: u64 = u64::MAX;
+
+/// What was seen so far.
+pub(crate) struct Observed {
+    journal: Mutex<SeenJournal>,
+    links: Mutex<BTreeMap<NodeId, LinkFacts>>,
+    certificates: Mutex<Vec<CertificateStatus>>,
+    disk_free_bytes: AtomicU64,
+    refused_clients: AtomicU64,
+}
+
+#[derive(Default)]
+struct SeenJournal {
+    bytes: u64,
+    appended_bytes: u64,
+    syncs: Histogram,
+    /// Two earlier states of `syncs`, and when the later of them was kept.
+    older: Histogram,
+    newer: Histogram,
+    kept: Option<Instant>,
+}
+
+impl Default for Observed {
+    fn default() -> Self {
+        Self {
+            journal: Mutex::default(),
+            links: Mutex::default(),
+            certificates: Mutex::default(),
+            disk_free_bytes: AtomicU64::new(UNKNOWN),
+            refused_clients: AtomicU64::new(0),
+        }
+    }
+}
+
+impl Observed {
+    /// These nodes are to be linked with; where nodes come and go they may be others than before.
+    pub(crate) fn name_nodes(&self, own: NodeId, places: &Places) {
+        let mut links = locked(&self.links);
+        links.retain(|node, _| places.contains_key(node));
+        for (&node, addresses) in places.iter().filter(|(node, _)| **node != own) {
+            let link =
+                links.entry(node).or_insert_with(|| LinkFacts { node, ..Default::default() });
+            link.address = addresses.first().cloned().unwrap_or_default();
+        }
+    }
+
+    /// So many bytes of entries were appended; with a sync, all of it took so long.
+    pub(crate) fn appended(&self, bytes: usize, sync: Option<Duration>) {
+        let mut journal = locked(&self.journal);
+        journal.appended_bytes += bytes as u64;
+        if let Some(took) = sync {
+            journal.age(Instant::now());
+            journal.syncs.record(u64::try_from(took.as_micros()).unwrap_or(u64::MAX), 1);
+        }
+    }
+
+    /// These certificates are shown.
+    pub(crate) fn certificates(&self, facts: Vec<CertificateStatus>) {
+        *locked(&self.certificates) = facts;
+    }
+
+    /// The journal takes so many bytes.
+    pub(crate) fn journal_bytes(&self, bytes: u64) {
+        locked(&self.journal).bytes = bytes;
+    }
+
+    /// So many bytes of the disk are free.
+    pub(crate) fn disk_free(&self, bytes: u64) {
+        self.disk_free_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// What was last heard of that.
+    pub(crate) fn free_bytes(&self) -> Option<u64> {
+        let bytes = self.disk_free_bytes.load(Ordering::Relaxed);
+        Some(bytes).filter(|bytes| *bytes != UNKNOWN)
+    }
+
+    /// A connection was refused, because there are too many.
+    pub(crate) fn refused_client(&self) {
+        self.refused_clients.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// A link is up.
+    pub(crate) fn linked(&self, node: NodeId) {
+        self.with_link(node, |link| {
+            link.links += 1;
+            (link.reason, link.round_trip_us) = (None, None);
+        });
+    }
+
+    /// There is no link, and why.
+    pub(crate) fn not_linked(&self, node: NodeId, reason: &str) {
+        self.with_link(node, |link| link.reason = Some(reason.to_owned()));
+    }
+
+    /// Whether there is a link now.
+    pub(crate) fn is_linked(&self, node: NodeId) -> bool {
+        locked(&self.links).get(&node).is_some_and(|link| link.links > 0 && link.reason.is_none())
+    }
+
+    /// A message to another node and its answer took so long.
+    pub(crate) fn round_trip(&self, node: NodeId, us: u64) {
+        self.with_link(node, |link| link.round_trip_us = Some(us));
+    }
+
+    fn with_link(&self, node: NodeId, note: impl FnOnce(&mut LinkFacts)) {
+        if let Some(link) = locked(&self.links).get_mut(&node) {
+            note(link);
+        }
+    }
+
+    /// All of it.
+    pub(crate) fn facts(&self) -> Outside {
+        let journal = {
+            let mut seen = locked(&self.journal);
+            seen.age(Instant::now());
+            JournalFacts {
+                bytes: seen.bytes,
+                appended_bytes: seen.appended_bytes,
+                sync_latency: seen.syncs.clone(),
+                recent_sync_latency: seen.syncs.since(&seen.older),
+            }
+        };
+        Outside {
+            links: locked(&self.links).values().cloned().collect(),
+            journal,
+            certificates: locked(&self.certificates).clone(),
+            disk_free_bytes: self.free_bytes(),
+            process_bytes: process_bytes(),
+            machine_bytes: kib_of("/proc/meminfo", "MemTotal:"),
+            cpu_us: cpu_us().unwrap_or_default(),
+            refused_clients: self.refused_clients.load(Ordering::Relaxed),
+        }
+    }
+}
+
+impl SeenJournal {
+    /// Forgets what is not of late any more.
+    fn age(&mut self, now: Instant) {
+        let Some(kept) = self.kept else { return self.kept = Some(now) };
+        let age = now.duration_since(kept);
+        if age >= RECENT {
+            self.older = std::mem::replace(&mut self.newer, self.syncs.clone());
+            self.kept = Some(now);
+        }
+        if age >= 2 * RECENT {
+            self.older = self.newer.clone();
+        }
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no holder of this lock panics")
+}
+
+/// The memory of this process, as the kernel says.
+fn process_bytes() -> Option<u64> {
+    kib_of("/proc/self/status", "VmRSS:")
+}
+
+/// The bytes in a line of a file of the kernel that gives them in KiB.
+fn kib_of(path: &str, name: &str) -> Option<u64> {
+    let text = std::fs::read_to_string(path).ok()?;
+    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
+    line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok().map(|kib| kib << 10)
+}
+
+/// How long this process has computed, in microseconds: its own code, and the system for it.
+fn cpu_us() -> Option<(u64, u64)> {
+    /// Linux tells it in hundredths of a second, whatever its own clock does.
+    const TICK_US: u64 = 10_000;
+    let text = std::fs::read_to_string("/proc/self/stat").ok()?;
+    // The name of the program is in parentheses, and may have spaces.
+    let mut fields = text.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);
+    let mut next = || fields.next()?.parse::<u64>().ok().map(|ticks| ticks * TICK_US);
+    Some((next()?, next()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_of_late_is_forgotten() {
+        let mut seen = SeenJournal::default();
+        let start = Instant::now();
+        let recent = |seen: &SeenJournal| seen.syncs.since(&seen.older).count();
+        seen.age(start);
+        seen.syncs.record(100, 1);
+        seen.age(start + RECENT);
+        seen.syncs.record(100, 1);
+        assert_eq!(recent(&seen), 2);
+        seen.age(start + 2 * RECENT);
+        assert_eq!(recent(&seen), 1);
+        seen.age(start + 10 * RECENT);
+        assert_eq!(recent(&seen), 0);
+    }
+
+    #[test]
+    fn this_process_takes_memory() {
+        assert!(process_bytes().is_some_and(|bytes| bytes > 1 << 20));
+        assert!(kib_of("/proc/meminfo", "MemTotal:") > process_bytes());
+        assert!(cpu_us().is_some());
+    }
+}

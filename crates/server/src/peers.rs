@@ -1,0 +1,629 @@
+//! The links with the other nodes: tasks of the only worker's thread, or, beside several workers,
+//! of a thread of their own.
+//!
+//! One connection for each pair of nodes, dialled by the one with the lower id. A connection is
+//! one session of a link (`session.rs`); when it breaks the dialler begins another one. Workers
+//! are told of each session once when it is up and once when it is not any more, in turn.
+//!
+//! Which nodes there are is the *roster*. Where nodes come and go it changes while the links run: a
+//! node that is new in it is dialled, one that is not in it any more is let go after a while, in
+//! which it can be told.
+//!
+//! What workers send waits in an *outbox* for each peer. It takes a message batch only for the session
+//! that the sending worker was told of, so that what was meant for one session never leaves in the
+//! next. An outbox that grows too long breaks its link: its node is slower than the others for
+//! long, and the logs know how to go on after a broken link.
+
+mod session;
+
+use crate::clock::Clock;
+use crate::error::ServeError;
+use crate::inbox::{Inboxes, Input};
+use crate::known::Known;
+use crate::observed::Observed;
+use crate::tls::Tls;
+use crate::watch::MessageBatches;
+use crate::wire::Wire;
+use crate::{call, membership};
+use quorate_base::ids::NodeId;
+use quorate_base::{Millis, Prng};
+use quorate_client::dial::{self, Name};
+use quorate_client::os::random;
+use quorate_node::peer_session::{Hello, Incarnation, LINK_VERSION, MESSAGE_BATCH_BYTES_MAX};
+use quorate_node::process_identity::Process;
+use session::{Broken, Session};
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::io::ErrorKind;
+use std::net::TcpListener;
+use std::rc::Rc;
+use std::sync::mpsc::Sender;
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::sync::{Notify, watch};
+
+/// Bytes that may wait for a peer besides the next message batch.
+const OUT_BYTES_MAX: usize = 64 << 20;
+
+/// How long a dialler waits after a failure, at first and at most; up to half of it is chance.
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_millis(500);
+
+/// How long an address may take to accept a connection. A lost first packet is sent again after a
+/// second only, so dialling anew is faster.
+const CONNECT_PATIENCE: Duration = Duration::from_millis(500);
+
+/// How long a handshake in TLS may take then: machines may be busy.
+const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(2);
+
+/// Connections accepted and not up yet; further ones are closed.
+/// At the bound: closed; who dialled tries again.
+const STRANGERS_MAX: usize = 64;
+
+/// What usually passes by itself is said when it has lasted for so long.
+const PASSING_MS: Millis = 3_000;
+
+/// How long accepting pauses after it failed.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+
+/// `HOST:PORT` where each node waits for others, this one included; some may be where else it is said
+/// to be. None is known of a node that has not been heard of yet.
+pub(crate) type Places = BTreeMap<NodeId, Vec<String>>;
+
+/// The newest places.
+pub(crate) type Roster = watch::Receiver<Arc<Places>>;
+
+/// What waits to be sent to each of the other nodes.
+#[derive(Default)]
+pub(crate) struct Outboxes(RwLock<BTreeMap<NodeId, Arc<Outbox>>>);
+
+#[derive(Default)]
+struct Outbox {
+    outgoing: Mutex<Outgoing>,
+    /// Wakes the session.
+    wake: Notify,
+}
+
+#[derive(Default)]
+struct Outgoing {
+    /// Whose message batches these are; `None` while the link is down.
+    session: Option<u64>,
+    message_batches: VecDeque<Vec<u8>>,
+    bytes: usize,
+    /// The last session ended because too much waited.
+    overflowed: bool,
+}
+
+impl Outboxes {
+    /// Sends a message batch in this session, or drops it if that has ended.
+    pub(crate) fn send(&self, to: NodeId, session: u64, message_batch: Vec<u8>) {
+        let Some(outbox) = self.known(to) else { return };
+        let mut outgoing = outbox.outgoing();
+        if outgoing.session != Some(session) || message_batch.is_empty() {
+            return;
+        }
+        let next = outgoing.message_batches.front().map_or(0, Vec::len);
+        if outgoing.bytes - next > OUT_BYTES_MAX || message_batch.len() > MESSAGE_BATCH_BYTES_MAX {
+            *outgoing = Outgoing { overflowed: true, ..Outgoing::default() };
+        } else {
+            outgoing.bytes += message_batch.len();
+            outgoing.message_batches.push_back(message_batch);
+        }
+        drop(outgoing);
+        outbox.wake.notify_one();
+    }
+
+    /// Sends a message batch in whichever session there is.
+    pub(crate) fn send_now(&self, to: NodeId, message_batch: Vec<u8>) {
+        if let Some(session) = self.known(to).and_then(|outbox| outbox.outgoing().session) {
+            self.send(to, session, message_batch);
+        }
+    }
+
+    fn known(&self, node: NodeId) -> Option<Arc<Outbox>> {
+        self.0.read().expect("no holder of this lock panics").get(&node).cloned()
+    }
+
+    /// The outbox of a node, made when it is first linked.
+    fn of(&self, node: NodeId) -> Arc<Outbox> {
+        let make = || {
+            let mut all = self.0.write().expect("no holder of this lock panics");
+            Arc::clone(all.entry(node).or_default())
+        };
+        self.known(node).unwrap_or_else(make)
+    }
+}
+
+impl Outbox {
+    fn outgoing(&self) -> MutexGuard<'_, Outgoing> {
+        self.outgoing.lock().expect("no holder of this lock panics")
+    }
+}
+
+/// What a node says of itself, and what it knows of the others.
+pub(crate) struct Own {
+    pub(crate) node: NodeId,
+    pub(crate) cluster_id: u64,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) known: Known,
+    /// How it speaks to them; in plain text without.
+    pub(crate) tls: Option<Tls>,
+    /// Who answers calls (`call.rs`), where nodes come and go.
+    pub(crate) calls: Option<Sender<membership::Request>>,
+}
+
+/// What the links have to do with.
+#[derive(Clone)]
+pub(crate) struct Around {
+    pub(crate) clock: Clock,
+    pub(crate) inboxes: Inboxes,
+    pub(crate) outboxes: Arc<Outboxes>,
+    pub(crate) observed: Arc<Observed>,
+    pub(crate) status_queries: MessageBatches,
+}
+
+/// The links with all other nodes, before they are run.
+pub(crate) struct Links {
+    own: Own,
+    listener: TcpListener,
+    roster: Roster,
+    around: Around,
+    seed: u64,
+}
+
+impl Links {
+    pub(crate) fn new(
+        own: Own,
+        listener: TcpListener,
+        roster: Roster,
+        around: Around,
+    ) -> std::io::Result<Self> {
+        let seed = random()?;
+        Ok(Self { own, listener, roster, around, seed })
+    }
+
+    /// Runs them on a thread of their own, which ends with the process.
+    pub(crate) fn start(self) -> Result<(), ServeError> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(ServeError::Thread)?;
+        crate::serve::spawn("peers".into(), move || {
+            let local = tokio::task::LocalSet::new();
+            runtime.block_on(local.run_until(self.run()));
+        })?;
+        Ok(())
+    }
+
+    /// Runs them on this thread, as local tasks; never ends.
+    pub(crate) async fn run(self) {
+        let shared = Rc::new(Shared {
+            own: self.own,
+            roster: self.roster,
+            clock: self.around.clock,
+            inboxes: self.around.inboxes,
+            outboxes: self.around.outboxes,
+            observed: self.around.observed,
+            status_queries: self.around.status_queries,
+            prng: RefCell::new(Prng::new(self.seed)),
+            last_session: Cell::new(0),
+            up: RefCell::default(),
+            dialled: RefCell::default(),
+            strangers: Cell::new(0),
+            complaints: RefCell::default(),
+        });
+        tokio::task::spawn_local(Rc::clone(&shared).follow_roster());
+        shared.accept(self.listener).await;
+    }
+}
+
+/// What the tasks of this thread share.
+struct Shared {
+    own: Own,
+    roster: Roster,
+    clock: Clock,
+    inboxes: Inboxes,
+    outboxes: Arc<Outboxes>,
+    observed: Arc<Observed>,
+    status_queries: MessageBatches,
+    prng: RefCell<Prng>,
+    last_session: Cell<u64>,
+    /// The sessions that the workers know of.
+    up: RefCell<HashMap<NodeId, u64>>,
+    /// Nodes that a task dials.
+    dialled: RefCell<BTreeSet<NodeId>>,
+    strangers: Cell<usize>,
+    /// What was last wrong with each address, so as not to repeat it.
+    complaints: RefCell<HashMap<String, Complaint>>,
+}
+
+struct Complaint {
+    text: String,
+    since: Millis,
+    is_said: bool,
+}
+
+impl Shared {
+    /// Dials each node with a higher id, as soon as there is one.
+    async fn follow_roster(self: Rc<Self>) {
+        let mut roster = self.roster.clone();
+        loop {
+            let places = Arc::clone(&roster.borrow_and_update());
+            self.observed.name_nodes(self.own.node, &places);
+            for &peer in places.keys().filter(|peer| **peer > self.own.node) {
+                if self.dialled.borrow_mut().insert(peer) {
+                    tokio::task::spawn_local(Rc::clone(&self).dial(peer));
+                }
+            }
+            // Where nodes are fixed, nobody changes it.
+            if roster.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn accept(self: Rc<Self>, listener: TcpListener) {
+        let listener = listener
+            .set_nonblocking(true)
+            .and_then(|()| tokio::net::TcpListener::from_std(listener));
+        let listener = listener.expect("a listening socket can be polled");
+        loop {
+            match listener.accept().await {
+                // The dialler tries again.
+                Ok(_) if self.strangers.get() >= STRANGERS_MAX => {}
+                Ok((stream, address)) => {
+                    let name = format!("a node at {}", address.ip());
+                    tokio::task::spawn_local(Rc::clone(&self).serve(stream, name));
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "a connection of a node could not be accepted");
+                    tokio::time::sleep(ACCEPT_RETRY).await;
+                }
+            }
+        }
+    }
+
+    /// Whether there is such a node in the cluster.
+    fn is_listed(&self, node: NodeId) -> bool {
+        self.roster.borrow().contains_key(&node)
+    }
+
+    /// Keeps a link to a node with a higher id, as long as that is one of the cluster.
+    async fn dial(self: Rc<Self>, peer: NodeId) {
+        let mut backoff = BACKOFF_MIN;
+        let mut names: Vec<Name> = Vec::new();
+        for attempt in 0.. {
+            let Some(places) = self.roster.borrow().get(&peer).cloned() else { break };
+            names.retain(|name| places.iter().any(|place| place == name.text()));
+            for place in &places {
+                if names.iter().all(|name| name.text() != place) {
+                    names.push(Name::new(place.clone()));
+                }
+            }
+            let broken = match names.len() {
+                0 => Some(Broken::Nowhere),
+                len => self.dial_once(peer, &mut names[attempt % len], &mut backoff).await,
+            };
+            if let Some(broken) = broken {
+                self.observed.not_linked(peer, &broken.to_string());
+            }
+            let half = backoff.as_millis() as u64 / 2;
+            let chance = self.prng.borrow_mut().below(half + 1);
+            tokio::time::sleep(Duration::from_millis(half + chance)).await;
+            backoff = (backoff * 2).min(BACKOFF_MAX);
+        }
+        self.dialled.borrow_mut().remove(&peer);
+    }
+
+    /// Keeps a link with whoever answers there, until it breaks. Why there was none, if so.
+    async fn dial_once(
+        &self,
+        peer: NodeId,
+        name: &mut Name,
+        backoff: &mut Duration,
+    ) -> Option<Broken> {
+        let broken = match self.connect(peer, name).await {
+            Ok(wire) => {
+                let mut session = Session::new(self, wire, Ok(peer));
+                let broken = session.run().await;
+                if session.end(&broken) {
+                    *backoff = BACKOFF_MIN;
+                    return None;
+                }
+                broken
+            }
+            Err(broken) => broken,
+        };
+        self.complain(&format!("node {peer} at {}", name.text()), &broken);
+        Some(broken)
+    }
+
+    async fn connect(&self, peer: NodeId, name: &mut Name) -> Result<Wire, Broken> {
+        let connecting = dial::connect(name.addresses().await?, CONNECT_PATIENCE).await;
+        let stream = connecting.map_err(|error| match error.kind() {
+            ErrorKind::TimedOut => Broken::NoAnswer,
+            _ => Broken::Socket(error),
+        })?;
+        let shaking = Wire::dial(stream, self.own.tls.as_ref(), peer);
+        let wire = tokio::time::timeout(HANDSHAKE_PATIENCE, shaking).await;
+        Ok(wire.map_err(|_| Broken::NoAnswer)??)
+    }
+
+    /// Serves a connection that a node with a lower id dialled, or somebody who calls.
+    async fn serve(self: Rc<Self>, stream: TcpStream, name: String) {
+        let stranger = Stranger::new(&self.strangers);
+        let accepting = Wire::accept(stream, self.own.tls.as_ref());
+        let wire = match tokio::time::timeout(HANDSHAKE_PATIENCE, accepting).await {
+            Ok(Ok(wire)) => wire,
+            Ok(Err(error)) => return self.complain(&name, &Broken::Socket(error)),
+            Err(_) => return self.complain(&name, &Broken::NoAnswer),
+        };
+        if let Some(calls) = self.own.calls.as_ref().filter(|_| wire.is_call()) {
+            return call::answer(wire, calls).await;
+        }
+        let mut session = Session::new(&self, wire, Err(stranger));
+        let broken = session.run().await;
+        let peer = session.peer();
+        if session.end(&broken) {
+            return;
+        }
+        let Some(peer) = peer else { return self.complain(&name, &broken) };
+        if !self.up.borrow().contains_key(&peer) {
+            self.observed.not_linked(peer, &broken.to_string());
+        }
+        self.complain(&format!("{name} that says to be node {peer}"), &broken);
+    }
+
+    /// Says why there is no link, unless that was the last that was said.
+    /// Notifies the workers if this process is turned away.
+    fn complain(&self, name: &str, broken: &Broken) {
+        let (text, now) = (broken.to_string(), self.clock.now().mono);
+        let mut complaints = self.complaints.borrow_mut();
+        if complaints.len() > STRANGERS_MAX {
+            complaints.clear();
+        }
+        if complaints.get(name).is_none_or(|known| known.text != text) {
+            let complaint = Complaint { text, since: now, is_said: false };
+            complaints.insert(name.to_owned(), complaint);
+        }
+        let known = complaints.get_mut(name).expect("it is there now");
+        let is_due = !broken.may_pass() || now >= known.since + PASSING_MS;
+        if is_due
+            && let Broken::Stranger(why) = broken
+            && let Some(by) = why.rejecting_node()
+        {
+            self.inboxes.send_all(|| Input::TurnedAway(by));
+        }
+        if is_due && !std::mem::replace(&mut known.is_said, true) {
+            tracing::warn!("no link with {name}: {}", known.text);
+        }
+    }
+
+    fn hello(&self) -> Hello {
+        Hello {
+            cluster: self.own.cluster_id,
+            node: self.own.node,
+            version: LINK_VERSION,
+            nonce: self.prng.borrow_mut().next_u64(),
+        }
+    }
+
+    /// A session is up: ends an earlier one to the same node, and tells the workers.
+    fn on_up(&self, node: NodeId, process: Option<Process>, outbox: &Outbox) -> u64 {
+        let earlier = self.up.borrow().get(&node).copied();
+        if let Some(earlier) = earlier {
+            self.on_down(node, earlier, outbox);
+        }
+        let session = self.last_session.get() + 1;
+        self.last_session.set(session);
+        self.up.borrow_mut().insert(node, session);
+        self.own.known.on_up(node, process);
+        self.observed.linked(node);
+        *outbox.outgoing() = Outgoing { session: Some(session), ..Outgoing::default() };
+        for worker in 0..self.inboxes.len() {
+            self.inboxes.send(worker, Input::PeerUp { node, session });
+        }
+        self.tell_company();
+        session
+    }
+
+    /// A session has ended: tells the workers, unless they know.
+    fn on_down(&self, node: NodeId, session: u64, outbox: &Outbox) {
+        if !self.is_up(node, session) {
+            return;
+        }
+        self.up.borrow_mut().remove(&node);
+        *outbox.outgoing() = Outgoing::default();
+        for worker in 0..self.inboxes.len() {
+            self.inboxes.send(worker, Input::PeerDown(node));
+        }
+        self.own.known.on_down(node);
+        self.tell_company();
+        // An earlier session of the same node learns that it has ended.
+        outbox.wake.notify_one();
+    }
+
+    /// Tells the others with whom this node is linked now.
+    fn tell_company(&self) {
+        for (node, message_batch) in self.own.known.starts().company() {
+            if let Some(&session) = self.up.borrow().get(&node) {
+                self.outboxes.send(node, session, message_batch);
+            }
+        }
+    }
+
+    fn is_up(&self, node: NodeId, session: u64) -> bool {
+        self.up.borrow().get(&node) == Some(&session)
+    }
+}
+
+/// Counts a connection as long as nobody knows who made it.
+struct Stranger<'a>(&'a Cell<usize>);
+
+impl<'a> Stranger<'a> {
+    fn new(count: &'a Cell<usize>) -> Self {
+        count.set(count.get() + 1);
+        Self(count)
+    }
+}
+
+impl Drop for Stranger<'_> {
+    fn drop(&mut self) {
+        self.0.set(self.0.get() - 1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A node of a cluster of two whose only worker is the test.
+    struct End {
+        inbox: tokio::sync::mpsc::UnboundedReceiver<Input>,
+        outboxes: Arc<Outboxes>,
+        observed: Arc<Observed>,
+        _dir: tempfile::TempDir,
+    }
+
+    impl End {
+        fn start(node: NodeId, tls: Option<Tls>, listener: TcpListener, peers: &[String]) -> Self {
+            let places: Places = (1..).zip(peers.iter().map(|peer| vec![peer.clone()])).collect();
+            let (_, roster) = watch::channel(Arc::new(places));
+            let (inboxes, mut receivers) = Inboxes::new(1);
+            let outboxes = Arc::new(Outboxes::default());
+            let observed = Arc::new(Observed::default());
+            let around = Around {
+                clock: Clock::start(),
+                inboxes,
+                outboxes: Arc::clone(&outboxes),
+                observed: Arc::clone(&observed),
+                status_queries: crate::watch::message_batches().0,
+            };
+            let dir = tempfile::TempDir::new().unwrap();
+            let known = Known::open(dir.path(), node).unwrap();
+            let incarnation = Incarnation { id: node, replaced_at: 0 };
+            let own = Own { node, cluster_id: 7, incarnation, known, tls, calls: None };
+            Links::new(own, listener, roster, around).unwrap().start().unwrap();
+            Self { inbox: receivers.remove(0), outboxes, observed, _dir: dir }
+        }
+
+        /// What comes next, besides what only asks for a sign of life.
+        fn next(&mut self) -> Input {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+            let patience = Duration::from_secs(60);
+            let asks = |input: &Input| matches!(input, Input::Peer { bytes, .. } if bytes.starts_with(&[0, 0]));
+            runtime.unwrap().block_on(async {
+                loop {
+                    let next = tokio::time::timeout(patience, self.inbox.recv());
+                    let input = next.await.unwrap().unwrap();
+                    if !asks(&input) {
+                        return input;
+                    }
+                }
+            })
+        }
+
+        fn expect_up(&mut self) -> u64 {
+            match self.next() {
+                Input::PeerUp { session, .. } => session,
+                _ => panic!("a link comes up"),
+            }
+        }
+
+        fn expect_down(&mut self) {
+            assert!(matches!(self.next(), Input::PeerDown(_)), "a link goes down");
+        }
+    }
+
+    #[test]
+    fn message_batches_arrive_in_order_and_nonsense_breaks_the_link() {
+        let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let peers = listeners.each_ref().map(|l| l.local_addr().unwrap().to_string());
+        let [first, second] = listeners;
+        let mut a = End::start(1, None, first, &peers);
+        let mut b = End::start(2, None, second, &peers);
+        let (to_b, _) = (a.expect_up(), b.expect_up());
+        // A message for shard 0 with 3 MiB, larger than what is written at once, and small ones.
+        let bytes = 3 << 20;
+        let mut large = vec![1];
+        quorate_base::codec::put_bytes(&mut large, &vec![7; bytes]);
+        let message_batches = [vec![1, 1, 1], large, vec![1, 1, 2]];
+        for message_batch in &message_batches {
+            a.outboxes.send(2, to_b, message_batch.clone());
+        }
+        for message_batch in &message_batches {
+            match b.next() {
+                Input::Peer { from: 1, bytes } => assert!(bytes == *message_batch),
+                _ => panic!("a message batch comes"),
+            }
+        }
+        // No message begins so: there is no worker 9.
+        a.outboxes.send(2, to_b, vec![0, 9, 0]);
+        b.expect_down();
+        a.expect_down();
+        let again = a.expect_up();
+        b.expect_up();
+        a.outboxes.send(2, to_b, vec![1, 1, 3]);
+        a.outboxes.send(2, again, vec![1, 1, 4]);
+        assert!(matches!(b.next(), Input::Peer { bytes, .. } if bytes == [1, 1, 4]));
+    }
+
+    #[test]
+    #[ignore = "long"]
+    fn a_link_closes_if_its_peer_stays_with_a_retired_authority() {
+        use crate::tls::{Authority, Pass};
+        use quorate_node::cluster::ClusterMap;
+        let [old, new] = [(); 2].map(|()| ClusterMap {
+            secrets: Authority::new().unwrap().to_secrets(),
+            ..ClusterMap::default()
+        });
+        let pass = |map, node| Pass::default().renewed(map, node).unwrap();
+        let [one, two] = [1, 2].map(|node| Tls::issued(&old, &pass(&old, node)).unwrap());
+        let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let peers = listeners.each_ref().map(|l| l.local_addr().unwrap().to_string());
+        let [first, second] = listeners;
+        let _a = End::start(1, Some(one), first, &peers);
+        let mut b = End::start(2, Some(two.clone()), second, &peers);
+        b.expect_up();
+        let Tls::Issued(issued) = two else { panic!("the cluster issued it") };
+        issued.update(&new, &pass(&new, 2)).unwrap();
+        b.expect_down();
+        let reason = b.observed.facts().links.remove(0).reason;
+        assert_eq!(reason, Some(Broken::Untrusted.to_string()));
+    }
+
+    fn waiting(outboxes: &Outboxes) -> (Option<u64>, usize, bool) {
+        let outbox = outboxes.of(2);
+        let outgoing = outbox.outgoing();
+        (outgoing.session, outgoing.bytes, outgoing.overflowed)
+    }
+
+    #[test]
+    fn a_message_batch_of_another_session_is_dropped() {
+        let outboxes = Outboxes::default();
+        outboxes.send(2, 1, vec![0; 10]);
+        assert_eq!(waiting(&outboxes), (None, 0, false));
+        outboxes.of(2).outgoing().session = Some(2);
+        outboxes.send(2, 1, vec![0; 10]);
+        assert_eq!(waiting(&outboxes), (Some(2), 0, false));
+        outboxes.send(2, 2, vec![0; 10]);
+        outboxes.send(3, 2, vec![0; 10]);
+        assert_eq!(waiting(&outboxes), (Some(2), 10, false));
+    }
+
+    #[test]
+    fn too_much_that_waits_ends_the_session() {
+        let outboxes = Outboxes::default();
+        outboxes.of(2).outgoing().session = Some(1);
+        // However large the next message batch is, it does not count.
+        outboxes.send(2, 1, vec![0; OUT_BYTES_MAX + 1]);
+        outboxes.send(2, 1, vec![0; OUT_BYTES_MAX / 2]);
+        outboxes.send(2, 1, vec![0; OUT_BYTES_MAX / 2 + 1]);
+        assert_eq!(waiting(&outboxes), (Some(1), 2 * OUT_BYTES_MAX + 2, false));
+        outboxes.send(2, 1, vec![0; 1]);
+        assert_eq!(waiting(&outboxes), (None, 0, true));
+        outboxes.send(2, 1, vec![0; 1]);
+        assert_eq!(waiting(&outboxes), (None, 0, true));
+    }
+}

@@ -1,0 +1,425 @@
+//! One connection with another node: a session of a link over a socket.
+
+use super::{Outbox, Shared, Stranger};
+use crate::tls::{LinkTrust, Tls};
+use crate::wire::Wire;
+use quorate_base::Millis;
+use quorate_base::ids::NodeId;
+use quorate_node::peer::proof::CertificateProof;
+use quorate_node::peer::{BUSY_MS, ping, says_busy, split};
+use quorate_node::peer_session::{HANDSHAKE_MS, Incarnation, Link, LinkError, LinkEvent};
+use quorate_node::process_identity::{Greeted, Greeting, Process, TurnedAway};
+use quorate_node::status::StatusQuery;
+use std::io::ErrorKind;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, Sleep};
+
+/// What one read takes from a socket at most.
+const READ_BYTES: usize = 256 << 10;
+
+/// Reads of one socket before the others have their turn.
+const READS_MAX: usize = 8;
+
+/// Frames are gathered up to this many bytes for one write.
+const GATHER_BYTES: usize = 1 << 20;
+
+/// How often the round trip to the other node is measured.
+const PING_MS: Millis = 1_000;
+
+/// This end looks after the link so much later than it should when it was busy.
+const LATE_MS: Millis = 50;
+
+/// A node that was removed from the cluster keeps its link for so long, in which it is told.
+const REMOVED_MS: Millis = 3_000;
+
+/// Why there is no link, or none any more.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Broken {
+    #[error("{0}")]
+    Link(#[from] LinkError),
+    #[error("{0}")]
+    Socket(#[from] std::io::Error),
+    #[error("no connection came about in time")]
+    NoAnswer,
+    #[error("nobody has said yet where it waits for others")]
+    Nowhere,
+    #[error("the node there closed the connection")]
+    Closed,
+    #[error("the node there closed the connection without a word: its log says why")]
+    TurnedAway,
+    #[error(
+        "node {0} has another data directory than before, so it does not remember what it agreed \
+             to, and is turned away. Give it back its directory; or, if that is lost, start it \
+             with an empty one and --replace"
+    )]
+    Forgetful(NodeId),
+    #[error("{0}")]
+    Stranger(#[from] TurnedAway),
+    #[error("which directory node {0} has cannot be noted: {1}")]
+    CannotNote(NodeId, std::io::Error),
+    #[error("that node connected anew")]
+    Replaced,
+    #[error("too much waited to be sent: that node, or the network to it, is too slow")]
+    Overflow,
+    #[error("invalid message batch: do all nodes run the same release?")]
+    Nonsense,
+    #[error("that node was removed from the cluster")]
+    Removed,
+    #[error("that node has shown no certificate of the cluster's current authority")]
+    Untrusted,
+}
+
+impl Broken {
+    /// Whether it also happens where nothing is wrong, and ends by itself then.
+    pub(super) fn may_pass(&self) -> bool {
+        use TurnedAway::{ThemTwice, UsTwice};
+        matches!(self, Self::Stranger(ThemTwice { .. } | UsTwice { .. }))
+    }
+}
+
+/// A session and its socket.
+pub(super) struct Session<'a> {
+    shared: &'a Shared,
+    wire: Wire,
+    link: Link,
+    /// The other node made the connection and is not known yet.
+    stranger: Option<Stranger<'a>>,
+    /// From when frames pass until it is up, and how long that may take.
+    greeting: Option<(Greeting, Millis)>,
+    /// Once it is up.
+    up: Option<Up>,
+    /// Frames to write, and how much of them is written.
+    out: Vec<u8>,
+    written: usize,
+    events: Vec<LinkEvent>,
+    /// When the round trip is measured next.
+    ping_at: Millis,
+    /// Until when this end need not look after it, if nothing comes.
+    rests_until: Millis,
+}
+
+/// A session that the workers know of.
+struct Up {
+    node: NodeId,
+    session: u64,
+    outbox: Arc<Outbox>,
+    /// When the other node was last seen in the roster.
+    listed_at: Millis,
+    /// Set if the cluster issues the certificates.
+    trust: Option<LinkTrust>,
+}
+
+impl<'a> Session<'a> {
+    /// A session over a connection that this node made to `expected`, or that a stranger made.
+    pub(super) fn new(
+        shared: &'a Shared,
+        wire: Wire,
+        expected: Result<NodeId, Stranger<'a>>,
+    ) -> Self {
+        let now = shared.clock.now().mono;
+        let (expected, stranger) = match expected {
+            Ok(node) => (Some(node), None),
+            Err(stranger) => (None, Some(stranger)),
+        };
+        let link = Link::new(shared.hello(), expected, now);
+        let mut link = link.with_incarnation(shared.own.incarnation);
+        let out = link.start(now);
+        Self {
+            shared,
+            wire,
+            link,
+            stranger,
+            greeting: None,
+            up: None,
+            out,
+            written: 0,
+            events: Vec::new(),
+            ping_at: 0,
+            rests_until: now,
+        }
+    }
+
+    /// Who says to be at the other end.
+    pub(super) fn peer(&self) -> Option<NodeId> {
+        self.link.peer()
+    }
+
+    /// Carries message batches until the session breaks.
+    pub(super) async fn run(&mut self) -> Broken {
+        let mut buffer = vec![0; READ_BYTES].into_boxed_slice();
+        let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
+        loop {
+            if let Err(broken) = self.turn(&mut buffer, timer.as_mut()).await {
+                return broken;
+            }
+        }
+    }
+
+    /// Tells the workers that it is over; whether it had been up.
+    pub(super) fn end(self, broken: &Broken) -> bool {
+        let Some(Up { node, session, outbox, .. }) = self.up else { return false };
+        tracing::warn!("the link with node {node} broke: {broken}");
+        if self.shared.is_up(node, session) {
+            self.shared.observed.not_linked(node, &broken.to_string());
+        }
+        self.shared.on_down(node, session, &outbox);
+        // It may have taken what should wake a later session.
+        outbox.wake.notify_one();
+        true
+    }
+
+    /// Writes what waits, then waits for whatever comes first.
+    async fn turn(&mut self, buffer: &mut [u8], mut timer: Pin<&mut Sleep>) -> Result<(), Broken> {
+        let now = self.now();
+        // Silence at the other end means nothing while this end does not listen, or did not.
+        let deaf = self.shared.inboxes.peers_must_wait();
+        if deaf || now > self.rests_until + LATE_MS {
+            self.link.hold(now);
+        }
+        self.link.tick(now, &mut self.out)?;
+        if self.greeting.as_ref().is_some_and(|(_, until)| now >= *until) {
+            return Err(Broken::NoAnswer);
+        }
+        self.gather(now)?;
+        self.ask_for_a_sign(now)?;
+        self.write()?;
+        let unsent = self.written < self.out.len() || self.wire.has_unsent();
+        self.rests_until = self.link.next_deadline().max(now);
+        // Nearly every turn puts the deadline off, and to wake too early costs less than to follow it.
+        let due = Instant::now() + Duration::from_millis(self.rests_until - now);
+        if timer.is_elapsed() || due < timer.deadline() {
+            timer.as_mut().reset(due);
+        }
+        let shared = self.shared;
+        let outbox = self.up.as_ref().map(|up| &*up.outbox);
+        tokio::select! {
+            biased;
+            ready = self.wire.readable(), if !deaf => {
+                ready?;
+                if self.read(buffer)? {
+                    tokio::task::yield_now().await;
+                }
+            }
+            ready = self.wire.writable(), if unsent => ready?,
+            () = woken(outbox) => {}
+            () = shared.inboxes.peer_room(), if deaf => {}
+            () = timer => {}
+        }
+        Ok(())
+    }
+
+    /// Periodically measures the round trip between workers, and checks that the peer is still a
+    /// trusted member.
+    fn ask_for_a_sign(&mut self, now: Millis) -> Result<(), Broken> {
+        let Some(up) = self.up.as_mut().filter(|_| now >= self.ping_at) else { return Ok(()) };
+        self.ping_at = now + PING_MS;
+        let message_batch = ping(self.shared.clock.now().mono_us);
+        self.link.seal_into(now, &message_batch, &mut self.out);
+        if let Some(trust) = &mut up.trust {
+            if let Some(proof) = trust.next_proof() {
+                self.link.seal_into(now, &proof.encode(), &mut self.out);
+            }
+            if trust.has_expired(now) {
+                return Err(Broken::Untrusted);
+            }
+        }
+        if self.shared.roster.borrow().contains_key(&up.node) {
+            up.listed_at = now;
+        }
+        if now >= up.listed_at + REMOVED_MS { Err(Broken::Removed) } else { Ok(()) }
+    }
+
+    /// Takes waiting message batches for the next write.
+    fn gather(&mut self, now: Millis) -> Result<(), Broken> {
+        let Some(up) = &self.up else { return Ok(()) };
+        while self.out.len() - self.written < GATHER_BYTES {
+            let mut outgoing = up.outbox.outgoing();
+            if outgoing.session != Some(up.session) {
+                return Err(if outgoing.overflowed { Broken::Overflow } else { Broken::Replaced });
+            }
+            let Some(message_batch) = outgoing.message_batches.pop_front() else { break };
+            outgoing.bytes -= message_batch.len();
+            drop(outgoing);
+            self.link.seal_into(now, &message_batch, &mut self.out);
+        }
+        Ok(())
+    }
+
+    /// Writes as much as the socket takes.
+    fn write(&mut self) -> Result<(), Broken> {
+        while self.written < self.out.len() {
+            match self.wire.try_write(&self.out[self.written..]) {
+                Ok(bytes) => self.written += bytes,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        self.wire.flush()?;
+        self.written = 0;
+        self.out.clear();
+        if self.out.capacity() > 2 * GATHER_BYTES {
+            self.out = Vec::new();
+        }
+        Ok(())
+    }
+
+    /// Reads for a while; whether there may be more.
+    fn read(&mut self, buffer: &mut [u8]) -> Result<bool, Broken> {
+        for _ in 0..READS_MAX {
+            let bytes = match self.wire.try_read(buffer) {
+                Ok(0) if self.up.is_none() => return Err(Broken::TurnedAway),
+                Ok(0) => return Err(Broken::Closed),
+                Ok(bytes) => bytes,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
+                Err(error) => return Err(error.into()),
+            };
+            let now = self.now();
+            let received = self.link.received(now, &buffer[..bytes], &mut self.events);
+            // What came before an error is good.
+            self.deliver()?;
+            received?;
+            self.check_peer()?;
+            if self.shared.inboxes.peers_must_wait() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Turns a node away, before it is answered, that has forgotten what it agreed to.
+    fn check_peer(&self) -> Result<(), Broken> {
+        let peer = self.link.peer().zip(self.link.peer_incarnation());
+        match peer.filter(|_| self.up.is_none()) {
+            Some((node, incarnation)) if !self.shared.own.known.accepts(node, incarnation) => {
+                Err(Broken::Forgetful(node))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn deliver(&mut self) -> Result<(), Broken> {
+        let mut events = std::mem::take(&mut self.events);
+        for event in events.drain(..) {
+            match event {
+                LinkEvent::Up(node) => self.greet(node)?,
+                LinkEvent::MessageBatch(message_batch) if self.up.is_none() => {
+                    self.on_greeting(&message_batch)?
+                }
+                LinkEvent::MessageBatch(message_batch) => self.on_message_batch(&message_batch)?,
+            }
+        }
+        self.events = events;
+        Ok(())
+    }
+
+    /// Frames pass from now on; which process of that node is it?
+    fn greet(&mut self, node: NodeId) -> Result<(), Broken> {
+        // Who was dialled is a peer; who came must be one, with a lower id.
+        let is_peer = node < self.shared.own.node && self.shared.is_listed(node);
+        if self.stranger.is_some() && !(is_peer && self.wire.may_be(node)) {
+            return Err(LinkError::Node { expected: None, found: node }.into());
+        }
+        // It may have come with the hello.
+        self.check_peer()?;
+        let now = self.now();
+        let starts = self.shared.own.known.starts();
+        let directory = self.incarnation().id;
+        let (greeting, message_batch) =
+            Greeting::begin(&starts, self.shared.own.node, node, directory);
+        self.link.seal_into(now, &message_batch, &mut self.out);
+        self.greeting = Some((greeting, now + HANDSHAKE_MS));
+        Ok(())
+    }
+
+    fn on_greeting(&mut self, message_batch: &[u8]) -> Result<(), Broken> {
+        let (greeting, _) = self.greeting.as_mut().expect("a link greets before it is up");
+        let greeted = greeting.take(&self.shared.own.known.starts(), message_batch);
+        match greeted {
+            Ok(Greeted::Answer(answer)) => {
+                let now = self.now();
+                self.link.seal_into(now, &answer, &mut self.out);
+                Ok(())
+            }
+            Ok(Greeted::Welcome(process)) => self.on_up(Some(process)),
+            Ok(Greeted::Older) => {
+                self.on_up(None)?;
+                self.on_message_batch(message_batch)
+            }
+            Err(turned_away) => {
+                // The other end is to hear it, too.
+                self.write()?;
+                Err(turned_away.into())
+            }
+        }
+    }
+
+    fn incarnation(&self) -> Incarnation {
+        self.link.peer_incarnation().expect("a link that is up has a peer")
+    }
+
+    fn on_up(&mut self, process: Option<Process>) -> Result<(), Broken> {
+        let node = self.link.peer().expect("a link that is up has a peer");
+        let trust = match (&self.shared.own.tls, self.wire.connection()) {
+            (Some(Tls::Issued(issued)), Some(connection)) => {
+                Some(LinkTrust::new(issued, connection, node).ok_or(Broken::Untrusted)?)
+            }
+            _ => None,
+        };
+        let known = &self.shared.own.known;
+        let meet = || process.map_or(Ok(()), |process| known.meet(node, process));
+        let noted = known.note(node, self.incarnation()).and_then(|()| meet());
+        noted.map_err(|error| Broken::CannotNote(node, error))?;
+        self.greeting = None;
+        self.stranger = None;
+        let outbox = self.shared.outboxes.of(node);
+        let session = self.shared.on_up(node, process, &outbox);
+        self.up = Some(Up { node, session, outbox, listed_at: self.now(), trust });
+        self.shared.complaints.borrow_mut().clear();
+        let address = self.wire.peer();
+        tracing::info!("linked with node {node} at {address}");
+        Ok(())
+    }
+
+    fn on_message_batch(&mut self, message_batch: &[u8]) -> Result<(), Broken> {
+        let up = self.up.as_mut().expect("a message batch comes over a link that is up");
+        let (node, session) = (up.node, up.session);
+        if !self.shared.is_up(node, session) {
+            return Err(Broken::Replaced);
+        }
+        if self.shared.own.known.take_company(node, message_batch) {
+            return Ok(());
+        }
+        if let Some(proof) = CertificateProof::decode(message_batch) {
+            let is_valid = up.trust.as_mut().is_some_and(|trust| trust.on_proof(&proof));
+            return if is_valid { Ok(()) } else { Err(Broken::Untrusted) };
+        }
+        if let Some(message_batch) = StatusQuery::decode(message_batch) {
+            // Who is not answered asks again.
+            let _ = self.shared.status_queries.try_send((node, message_batch));
+            return Ok(());
+        }
+        let inboxes = &self.shared.inboxes;
+        let parts = split(message_batch, inboxes.len()).ok_or(Broken::Nonsense)?;
+        if says_busy(message_batch) {
+            self.link.wait_until(self.now() + BUSY_MS);
+        }
+        for (worker, bytes) in parts {
+            inboxes.send_peer(worker, node, bytes);
+        }
+        Ok(())
+    }
+
+    fn now(&self) -> Millis {
+        self.shared.clock.now().mono
+    }
+}
+
+/// Ends when the outbox got something.
+async fn woken(outbox: Option<&Outbox>) {
+    match outbox {
+        Some(outbox) => outbox.wake.notified().await,
+        None => std::future::pending().await,
+    }
+}

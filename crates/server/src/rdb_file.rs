@@ -1,0 +1,110 @@
+//! RDB files on disk: Quorate replaces only those that it wrote, and only their owner can read them.
+
+use quorate_client::host::Host;
+use quorate_data::rdb::{Item, RdbReader, RdbWriter};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+/// Takes the bytes of a file, piece by piece.
+pub type Sink<'a> = dyn FnMut(&[u8]) -> Result<(), String> + 'a;
+
+/// Writes all keys of the host's cluster to a sink in RDB format, and returns their number. It creates
+/// a scratch directory at the given path and removes it afterwards.
+///
+/// The export restores a backup into a temporary node, so it is implemented above this crate.
+pub type ExportCluster = fn(&dyn Host, &Path, &mut Sink<'_>) -> Result<u64, String>;
+
+/// The file of `SAVE` in a data directory, here and in Redis.
+pub(crate) const DUMP_NAME: &str = "dump.rdb";
+
+/// With `ctime`, all the header fields of a file of Quorate, in every release. Redis and its forks add
+/// `used-mem`, which is how their files are told apart.
+const HEADER: [(&str, &str); 2] = [("redis-ver", "7.2.5"), ("redis-bits", "64")];
+const CTIME: &str = "ctime";
+
+/// How much of a file is read for its header.
+const HEADER_BYTES: usize = 4 << 10;
+
+/// Begins a file with the data of a moment, in seconds since 1970.
+pub fn writer(time_s: u64) -> RdbWriter {
+    RdbWriter::new(&[HEADER[0], HEADER[1], (CTIME, &time_s.to_string())])
+}
+
+/// Fails if writing to `path` would destroy something that Quorate did not write.
+pub fn check_replaceable(path: &Path) -> io::Result<()> {
+    let is_replaceable = match fs::metadata(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => true,
+        Err(error) => return Err(error),
+        Ok(found) => found.is_file() && (found.len() == 0 || has_our_header(path)?),
+    };
+    if is_replaceable {
+        return Ok(());
+    }
+    Err(io::Error::other("Quorate did not write the file that is there; move it away first"))
+}
+
+fn has_our_header(path: &Path) -> io::Result<bool> {
+    let mut start = Vec::new();
+    File::open(path)?.take(HEADER_BYTES as u64).read_to_end(&mut start)?;
+    let mut reader = RdbReader::new(HEADER_BYTES);
+    reader.feed(&start);
+    let mut fields = Vec::new();
+    while let Ok(Some(Item::About(name, value))) = reader.next_item() {
+        fields.push([name, value].map(|text| String::from_utf8_lossy(&text).into_owned()));
+    }
+    Ok(matches!(&fields[..], [version, bits, [time, _]]
+        if *version == <[&str; 2]>::from(HEADER[0])
+            && *bits == <[&str; 2]>::from(HEADER[1])
+            && time == CTIME))
+}
+
+/// Where the file for `path` is until it is complete: a name that no other program uses.
+pub fn unfinished(path: &Path) -> PathBuf {
+    path.with_added_extension("quorate-tmp")
+}
+
+/// Creates a file that only its owner can read, in place of one that an interrupted run left.
+pub fn create(unfinished: &Path) -> io::Result<File> {
+    // If it cannot be removed, creating it says why.
+    let _ = fs::remove_file(unfinished);
+    File::options().read(true).write(true).create_new(true).mode(0o600).open(unfinished)
+}
+
+/// Gives the complete `file` its name, durably.
+pub fn publish(file: &File, path: &Path) -> io::Result<()> {
+    file.sync_all()?;
+    // Writing may have taken minutes since the caller checked.
+    check_replaceable(path)?;
+    fs::rename(unfinished(path), path)?;
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    quorate_storage::durable::sync_dir(parent.unwrap_or(Path::new(".")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_files_of_quorate_are_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(DUMP_NAME);
+        let released = [("redis-ver", "7.2.5"), ("redis-bits", "64"), ("ctime", "1798142430")];
+        let of_redis = [&released[..], &[("used-mem", "1000000"), ("aof-base", "0")]].concat();
+        for (bytes, is_replaceable) in [
+            (writer(7).finish(), true),
+            (RdbWriter::new(&released).finish(), true),
+            (Vec::new(), true),
+            (RdbWriter::new(&of_redis).finish(), false),
+            (RdbWriter::new(&[]).finish(), false),
+            (b"notes".to_vec(), false),
+        ] {
+            fs::write(&path, &bytes).unwrap();
+            let file = create(&unfinished(&path)).unwrap();
+            assert_eq!(publish(&file, &path).is_ok(), is_replaceable, "{bytes:?}");
+            assert_eq!(fs::read(&path).unwrap(), if is_replaceable { Vec::new() } else { bytes });
+        }
+        assert!(check_replaceable(dir.path()).is_err());
+    }
+}

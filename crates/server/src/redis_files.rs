@@ -1,0 +1,44 @@
+//! Files of Redis in a data directory, as when a container's image was changed and its volume kept.
+//! Quorate does not load them, so a node must not start empty beside them unnoticed.
+
+use crate::error::ServeError;
+use crate::rdb_file::{self, DUMP_NAME};
+use quorate_base::text::shell_quote;
+use std::path::Path;
+
+/// The append-only files of Redis 7 and of earlier versions.
+const APPEND_ONLY_NAMES: [&str; 2] = ["appendonlydir", "appendonly.aof"];
+
+/// Refuses the first start in a directory that has data of Redis, and says how to import it.
+pub(crate) fn check_first_start(dir: &Path) -> Result<(), ServeError> {
+    let present = |name: &&str| dir.join(name).exists();
+    // The append-only file is the newer one if both are there.
+    let (name, steps) = if let Some(name) = APPEND_ONLY_NAMES.into_iter().find(present) {
+        let steps = format!(
+            "Start Redis with it once more and run SAVE. Then move {name} and {DUMP_NAME} out of the \
+             directory (or choose another with --data)"
+        );
+        (name, steps)
+    } else if present(&DUMP_NAME) {
+        (DUMP_NAME, "Move it out of the directory (or choose another with --data)".to_owned())
+    } else {
+        return Ok(());
+    };
+    Err(ServeError::Config(format!(
+        "{} is data of Redis, which a node does not load at its start. {steps}, start the node, and \
+         run: quorate import PATH/TO/{DUMP_NAME}",
+        dir.join(name).display()
+    )))
+}
+
+/// A warning for a directory that is in use, and has a `dump.rdb` that Quorate did not write.
+pub(crate) fn warning(dir: &Path) -> Option<String> {
+    let path = dir.join(DUMP_NAME);
+    rdb_file::check_replaceable(&path).is_err().then(|| {
+        format!(
+            "{DUMP_NAME} in the data directory was not written by Quorate: it is not loaded, and SAVE \
+             fails until it is moved away. To load it: quorate import {}",
+            shell_quote(&path.to_string_lossy())
+        )
+    })
+}

@@ -1,0 +1,364 @@
+//! Whole data sets from and to Redis: this node follows another server, writes its data as an RDB file,
+//! and sends that to whoever asks as a replica would.
+//!
+//! ```text
+//! exchange            takes what clients ask for; one file is written at a time
+//! save                writes a file from tables that the workers cut, or from a backup of the cluster
+//! send                sends a file, then signs of life
+//! follow              reads from another server            ┐ commands
+//! follow: rounds      has them executed, in their order    ┘ ─▶ the node, as a client that is trusted
+//! follow: reports     tells that server, and the workers, how far it is
+//! ```
+
+mod apply;
+mod follow;
+mod save;
+mod send;
+mod target;
+pub(crate) mod trusted;
+
+use crate::inbox::{Inboxes, Input};
+use crate::membership::Client;
+use crate::observed::Observed;
+use crate::rdb_file::ExportCluster;
+use crate::serve::spawn;
+use follow::Follower;
+use quorate_base::text::printable;
+use quorate_node::{CutTable, SaveFacts, Source, SourceFacts, SyncTask};
+use quorate_resp::Value;
+pub(crate) use send::Receiver;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use trusted::Trusted;
+
+/// Clients that wait for a file, or get one.
+/// At the bound: further ones are refused.
+const RECEIVERS_MAX: usize = 16;
+
+/// How often those who wait for a file get a sign of life.
+const SIGN: Duration = Duration::from_secs(5);
+
+/// What the thread is asked.
+pub(crate) enum Request {
+    /// A client asks for something.
+    SyncTask { client: Client, task: SyncTask },
+    /// A table of the cut that was asked for.
+    Table(CutTable),
+    /// Why there is none.
+    NoCut(String),
+    /// The node has only a part of the tables.
+    CutByBackup,
+    /// The cluster does not follow another server any more, or by another node.
+    Unfollow,
+    /// `SYNC` and `PSYNC`.
+    Replicate(Receiver),
+    /// A file is complete, or cannot be written.
+    Written(Result<save::Written, String>),
+    /// A receiver has left.
+    Sent,
+}
+
+/// Who gets the file that is being written.
+enum Purpose {
+    /// It stays, and these clients wait for it.
+    Keep(Vec<Client>),
+    /// It is only sent.
+    Send(Vec<Receiver>),
+}
+
+/// A file under way.
+struct Writing {
+    purpose: Purpose,
+    begun: Instant,
+    tables: Vec<CutTable>,
+}
+
+/// See the module.
+pub(crate) struct RedisSyncThread {
+    pub(crate) inboxes: Inboxes,
+    pub(crate) observed: Arc<Observed>,
+    pub(crate) dir: PathBuf,
+    pub(crate) export_cluster: ExportCluster,
+    /// How many shards have keys of users.
+    pub(crate) shards: usize,
+    /// Names this node's data.
+    pub(crate) id: String,
+    /// Where it listens, for the server that it follows.
+    pub(crate) port: u16,
+    pub(crate) sender: Sender<Request>,
+    pub(crate) requests: mpsc::Receiver<Request>,
+    pub(crate) state: State,
+}
+
+/// What is under way.
+#[derive(Default)]
+pub(crate) struct State {
+    save: SaveFacts,
+    writing: Option<Writing>,
+    /// `BGSAVE` while a file is written for others.
+    next: Option<Vec<Client>>,
+    waiting: Vec<Receiver>,
+    /// Clients that get a file now.
+    sending: usize,
+    follower: Option<Follower>,
+}
+
+impl RedisSyncThread {
+    /// Serves until the process ends.
+    pub(crate) fn run(mut self) {
+        save::remove_scratch(&self.dir);
+        loop {
+            match self.requests.recv_timeout(SIGN) {
+                Ok(request) => self.take(request),
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+            let writing = self.state.writing.as_mut();
+            let served = writing.and_then(|writing| match &mut writing.purpose {
+                Purpose::Send(receivers) => Some(receivers),
+                Purpose::Keep(_) => None,
+            });
+            for receivers in served.into_iter().chain([&mut self.state.waiting]) {
+                receivers.retain_mut(Receiver::is_patient);
+            }
+            self.begin();
+        }
+    }
+
+    fn take(&mut self, request: Request) {
+        match request {
+            Request::SyncTask { client, task: SyncTask::Follow(source) } => {
+                let reply = self.follow(source);
+                self.reply(client, reply);
+            }
+            Request::SyncTask { client, task: SyncTask::Unfollow { force, missing } } => {
+                let reply = self.stop_following(force, missing);
+                self.reply(client, reply);
+            }
+            Request::SyncTask { client, task: SyncTask::Save { waits } } => {
+                self.save(client, waits)
+            }
+            Request::Table(table) => self.on_table(table),
+            Request::NoCut(why) => {
+                self.end_cut();
+                self.on_written(Err(why));
+            }
+            Request::CutByBackup => self.write(save::Content::Cluster),
+            Request::Unfollow => self.state.follower = None,
+            Request::Replicate(receiver) => {
+                let of_file =
+                    self.state.writing.as_ref().map_or(0, |writing| match &writing.purpose {
+                        Purpose::Send(receivers) => receivers.len(),
+                        Purpose::Keep(_) => 0,
+                    });
+                if self.state.waiting.len() + of_file + self.state.sending < RECEIVERS_MAX {
+                    self.state.waiting.extend(receiver.greet(&self.id));
+                } else {
+                    receiver.refuse("too many others get the data at the moment");
+                }
+            }
+            Request::Written(written) => self.on_written(written),
+            Request::Sent => self.state.sending -= 1,
+        }
+    }
+
+    fn reply(&self, client: Client, reply: Result<&str, String>) {
+        let reply = match reply {
+            Ok(text) => format!("+{text}\r\n"),
+            Err(why) => format!("-ERR {why}\r\n"),
+        };
+        let Client { worker, conn, slot } = client;
+        let reply = reply.into_bytes();
+        self.inboxes.send(worker, Input::Controlled { conn, slot, reply });
+    }
+
+    // --- files -------------------------------------------------------------------------------
+
+    fn save(&mut self, client: Client, waits: bool) {
+        let is_saving =
+            matches!(&self.state.writing, Some(Writing { purpose: Purpose::Keep(_), .. }));
+        if is_saving || self.state.next.is_some() {
+            return self.reply(client, Err("Background save already in progress".into()));
+        }
+        let waiting = if waits { vec![client] } else { Vec::new() };
+        self.state.next = Some(waiting);
+        self.state.save.begun_s = Some(now_s());
+        self.tell_save();
+        if !waits {
+            self.reply(client, Ok("Background saving started"));
+        }
+    }
+
+    /// Begins with the next file, if none is under way.
+    fn begin(&mut self) {
+        if self.state.writing.is_some() {
+            return;
+        }
+        let purpose = match self.state.next.take() {
+            Some(clients) => Purpose::Keep(clients),
+            None if self.state.waiting.is_empty() => return,
+            None => Purpose::Send(std::mem::take(&mut self.state.waiting)),
+        };
+        let (begun, tables) = (Instant::now(), Vec::new());
+        self.state.writing = Some(Writing { purpose, begun, tables });
+        self.inboxes.send_all(|| Input::Cut(true));
+    }
+
+    fn on_table(&mut self, table: CutTable) {
+        let Some(writing) = &mut self.state.writing else { return };
+        writing.tables.push(table);
+        if writing.tables.len() < self.shards {
+            return;
+        }
+        let mut tables = std::mem::take(&mut writing.tables);
+        tables.sort_by_key(|table| (table.database, table.shard));
+        self.write(save::Content::Tables(tables));
+    }
+
+    fn write(&mut self, content: save::Content) {
+        let Some(writing) = &self.state.writing else { return };
+        let keeps = matches!(writing.purpose, Purpose::Keep(_));
+        self.end_cut();
+        let file = save::File { dir: self.dir.clone(), keeps, content };
+        let saver = save::Saver {
+            inboxes: self.inboxes.clone(),
+            observed: Arc::clone(&self.observed),
+            export_cluster: self.export_cluster,
+        };
+        let sender = self.sender.clone();
+        let spawned = spawn("save".into(), move || {
+            let written = file.write(&saver);
+            let _ = sender.send(Request::Written(written));
+        });
+        if let Err(error) = spawned {
+            self.on_written(Err(error.to_string()));
+        }
+    }
+
+    fn end_cut(&self) {
+        self.inboxes.send_all(|| Input::Cut(false));
+    }
+
+    fn on_written(&mut self, written: Result<save::Written, String>) {
+        let Some(Writing { purpose, begun, .. }) = self.state.writing.take() else { return };
+        if let Err(why) = &written {
+            tracing::error!("no RDB file was written: {why}");
+        }
+        match purpose {
+            Purpose::Keep(clients) => {
+                let took = begun.elapsed();
+                self.state.save.begun_s = None;
+                self.state.save.has_failed = written.is_err();
+                if let Ok(written) = &written {
+                    (self.state.save.last_s, self.state.save.took_s) =
+                        (Some(now_s()), Some(took.as_secs()));
+                    let (keys, bytes) = (written.keys, written.bytes);
+                    tracing::info!(keys, bytes, took_ms = took.as_millis(), "dump.rdb is complete");
+                }
+                self.tell_save();
+                let done = written.map(|_| "OK");
+                clients.into_iter().for_each(|client| self.reply(client, done.clone()));
+            }
+            Purpose::Send(receivers) => {
+                for receiver in receivers {
+                    match &written {
+                        Ok(written) => self.send(receiver, written),
+                        Err(why) => receiver.refuse(why),
+                    }
+                }
+            }
+        }
+    }
+
+    fn send(&mut self, receiver: Receiver, written: &save::Written) {
+        let (file, bytes) = (Arc::clone(&written.file), written.bytes);
+        let sender = self.sender.clone();
+        let spawned = spawn("send".into(), move || {
+            receiver.serve(&file, bytes);
+            let _ = sender.send(Request::Sent);
+        });
+        self.state.sending += usize::from(spawned.is_ok());
+    }
+
+    fn tell_save(&self) {
+        let facts = self.state.save;
+        self.inboxes.send_all(|| Input::Saving(facts));
+    }
+
+    // --- following ---------------------------------------------------------------------------
+
+    fn follow(&mut self, source: Source) -> Result<&'static str, String> {
+        if self.state.follower.as_ref().is_some_and(|follower| follower.follows(&source)) {
+            return Ok("OK Already connected to specified master");
+        }
+        let mut node = Trusted::connect(&self.inboxes)?;
+        check_empty(&mut node, &source)?;
+        let was_writable =
+            target::items(&node.ask(&["ROLE"])?).first() == Some(&Value::bulk("master"));
+        let missing = self.state.follower.take().and_then(|follower| follower.missing());
+        let facts =
+            SourceFacts { host: source.host.clone(), port: source.port, ..Default::default() };
+        let tell = || self.inboxes.send_all(|| Input::Following(Some(Box::new(facts.clone()))));
+        // The workers know that it is this process before the cluster says that it is this node.
+        tell();
+        let follower =
+            node.ask(&["REPLICAOF", &source.host, &source.port.to_string()]).and_then(|_| {
+                tell();
+                // Clients could write until now.
+                if was_writable && let Err(why) = check_empty(&mut node, &source) {
+                    node.ask(&["REPLICAOF", "NO", "ONE"])?;
+                    return Err(why);
+                }
+                Follower::start(source, &self.inboxes, (self.id.clone(), self.port), missing)
+            });
+        let follower =
+            follower.inspect_err(|_| self.inboxes.send_all(|| Input::Following(None)))?;
+        self.state.follower = Some(follower);
+        Ok("OK")
+    }
+
+    /// `reported` counts only if another node holds the links.
+    fn stop_following(
+        &mut self,
+        force: bool,
+        reported: Option<String>,
+    ) -> Result<&'static str, String> {
+        let missing = match &self.state.follower {
+            Some(follower) if force => follower.missing(),
+            Some(follower) => follower.finish().err(),
+            None => reported,
+        };
+        match missing.as_deref().map(printable) {
+            Some(why) if force => tracing::warn!("following was ended by force: {why}"),
+            Some(why) => {
+                return Err(format!(
+                    "The data here is incomplete: {why}. To accept writes anyway: REPLICAOF NO ONE FORCE"
+                ));
+            }
+            None => {}
+        }
+        self.state.follower = None;
+        Trusted::connect(&self.inboxes)?.ask(&["REPLICAOF", "NO", "ONE"])?;
+        self.inboxes.send_all(|| Input::Following(None));
+        Ok("OK")
+    }
+}
+
+/// Fails if following would delete data without `REPLACE`.
+fn check_empty(node: &mut Trusted, source: &Source) -> Result<(), String> {
+    let Source { host, port, replaces: false } = source else { return Ok(()) };
+    match target::count_contents(node)? {
+        (0, 0) => Ok(()),
+        (keys, libraries) => Err(format!(
+            "There are {keys} keys and {libraries} libraries of functions here, and a server that follows another has only what that one \
+             has. To delete them: REPLICAOF {host} {port} REPLACE"
+        )),
+    }
+}
+
+/// The wall clock in seconds.
+fn now_s() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs())
+}

@@ -1,0 +1,125 @@
+//! Follows a Redis server, or every primary of a Redis Cluster (`REPLICAOF`).
+//!
+//! Each primary has a replication link of its own. Their slots are disjoint, so the links need no common
+//! order. That no longer holds once slots move, and following then stops with an error.
+//!
+//! ```text
+//! redis_sync/follow/stream.rs      one link: full sync, command stream, reconnecting
+//! redis_sync/follow/server.rs      its connection
+//! redis_sync/follow/commands.rs    transactions and databases in the command stream
+//! redis_sync/follow/translate.rs   commands that need rewriting
+//! redis_sync/follow/topology.rs    the primaries of a Redis Cluster
+//! redis_sync/follow/progress.rs    shared state, and reports to the workers and the source
+//! ```
+
+mod commands;
+mod progress;
+mod server;
+mod stream;
+mod topology;
+mod translate;
+
+use crate::inbox::Inboxes;
+use crate::serve::spawn;
+use progress::{Link, Shared};
+use quorate_node::Source;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+use stream::Stream;
+use topology::Topology;
+
+/// How often a Redis Cluster is checked for changes.
+const POLL_PAUSE: Duration = Duration::from_secs(1);
+
+/// Follows one source until it is dropped.
+pub(super) struct Follower {
+    shared: Arc<Shared>,
+    reports: Option<JoinHandle<()>>,
+}
+
+impl Follower {
+    /// `own` is this node's replication id and port; `missing` is what the previous follower lacked.
+    pub(super) fn start(
+        source: Source,
+        inboxes: &Inboxes,
+        own: (String, u16),
+        missing: Option<String>,
+    ) -> Result<Self, String> {
+        let name = server::address_of(&source.host, source.port);
+        tracing::info!("following {name}: after a restart of this node it does not any more");
+        let shared = Arc::new(Shared::new(source, inboxes.clone(), own, missing));
+        let stream = Stream::new(Arc::clone(&shared), 0, name.clone())?;
+        let reporter = Arc::clone(&shared);
+        let reports = spawn("follow: reports".into(), move || reporter.report());
+        let reports = Some(reports.map_err(|error| error.to_string())?);
+        let follower = Self { shared: Arc::clone(&shared), reports };
+        let run = move || {
+            if let Some(Err(why)) = stream.run().map(|found| follow_cluster(&shared, found)) {
+                shared.fail(&why);
+            }
+            tracing::info!("following {name} has ended");
+        };
+        spawn("follow".into(), run).map_err(|error| error.to_string())?;
+        Ok(follower)
+    }
+
+    /// Whether this request changes nothing. `REPLACE` starts over if something was left out.
+    pub(super) fn follows(&self, source: &Source) -> bool {
+        let Source { host, port, .. } = &self.shared.source;
+        let starts_over = source.replaces && self.shared.facts().left_out > 0;
+        (host, *port) == (&source.host, source.port)
+            && !starts_over
+            && !self.shared.state().is_stopped
+    }
+
+    /// The data that is known to be missing here.
+    pub(super) fn missing(&self) -> Option<String> {
+        self.shared.facts().missing()
+    }
+
+    /// Stops for a cutover, or returns what is missing. Data that is already known to be missing leaves
+    /// the links running.
+    pub(super) fn finish(&self) -> Result<(), String> {
+        if let Err(change) = check_topology(&self.shared) {
+            self.shared.fail(&change);
+        }
+        self.missing().map_or(Ok(()), Err)?;
+        self.shared.stop();
+        // The commands that were still queued may have failed.
+        self.missing().map_or(Ok(()), Err).inspect_err(|why| self.shared.fail(why))
+    }
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        // The links are not joined: one that is still connecting applies nothing, and may take long.
+        self.shared.stop();
+        self.shared.close();
+        let _ = self.reports.take().map(JoinHandle::join);
+    }
+}
+
+/// Starts a link for each primary, then watches the topology.
+fn follow_cluster(shared: &Arc<Shared>, topology: Topology) -> Result<(), String> {
+    let (count, topology) = (topology.primaries.len(), Arc::new(topology));
+    tracing::info!("the source is a Redis Cluster: following its {count} primaries");
+    let missing = shared.facts().missing();
+    let mut state = shared.state();
+    state.links = (0..count).map(|_| Link::default()).collect();
+    (state.topology, state.inherited) = (Some(Arc::clone(&topology)), missing);
+    drop(state);
+    for (index, primary) in topology.primaries.iter().enumerate() {
+        let stream = Stream::new(Arc::clone(shared), index, primary.address.clone())?;
+        spawn("follow".into(), move || drop(stream.run())).map_err(|error| error.to_string())?;
+    }
+    while shared.pause(POLL_PAUSE) {
+        check_topology(shared)?;
+    }
+    Ok(())
+}
+
+fn check_topology(shared: &Shared) -> Result<(), String> {
+    let topology = shared.state().topology.clone();
+    topology.and_then(|it| it.find_change(&shared.login().ok()?)).map_or(Ok(()), Err)
+}

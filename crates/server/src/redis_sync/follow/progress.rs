@@ -1,0 +1,234 @@
+//! The state that a follower's threads share, and its reports to the workers and the source.
+
+use super::topology::Topology;
+use crate::inbox::{Inboxes, Input};
+use crate::redis_sync::apply::Queue;
+use crate::redis_sync::target::setting;
+use crate::redis_sync::trusted::Trusted;
+use quorate_node::{PrimaryFacts, Source, SourceFacts};
+use quorate_resp::write_request;
+use std::io::Write as _;
+use std::net::{Shutdown, TcpStream};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+/// The intervals of reports to the workers, and of acknowledgements to the source.
+const REPORT_PAUSE: Duration = Duration::from_millis(100);
+const ACK_PAUSE: Duration = Duration::from_secs(1);
+
+const UNPOISONED: &str = "no holder of this lock panics";
+
+pub(super) struct Shared {
+    pub(super) source: Source,
+    pub(super) inboxes: Inboxes,
+    /// This node's replication id and client port.
+    pub(super) own: (String, u16),
+    /// Whether the first full sync from a Redis Cluster has emptied the node. Held while it does.
+    pub(super) is_flushed: Mutex<bool>,
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    /// One for each primary.
+    pub(super) links: Vec<Link>,
+    pub(super) topology: Option<Arc<Topology>>,
+    /// What was missing before this follower began, until it replaces the data.
+    pub(super) inherited: Option<String>,
+    /// The source has accepted a connection. Until then a mistyped address can be cancelled without force.
+    pub(super) has_connected: bool,
+    /// The error that stopped following.
+    pub(super) error: Option<String>,
+    pub(super) is_stopped: bool,
+    /// Reports have ended too.
+    is_closed: bool,
+}
+
+/// One replication link.
+#[derive(Default)]
+pub(super) struct Link {
+    /// Set from connecting until all that was received has been applied.
+    pub(super) socket: Option<TcpStream>,
+    pub(super) queue: Arc<Queue>,
+    pub(super) data: Data,
+    pub(super) is_up: bool,
+    pub(super) is_syncing: bool,
+    /// The source waits for an acknowledgement.
+    pub(super) wants_ack: bool,
+    pub(super) id: String,
+    pub(super) heard_s: u64,
+}
+
+/// How much of a link's data is here.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Data {
+    #[default]
+    Untouched,
+    Partial,
+    /// Everything up to the applied offset.
+    Complete,
+}
+
+impl Shared {
+    pub(super) fn new(
+        source: Source,
+        inboxes: Inboxes,
+        own: (String, u16),
+        inherited: Option<String>,
+    ) -> Self {
+        let state =
+            Mutex::new(State { links: vec![Link::default()], inherited, ..State::default() });
+        Self { source, inboxes, own, is_flushed: Mutex::new(false), state, changed: Condvar::new() }
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect(UNPOISONED)
+    }
+
+    /// Waits, and returns whether following continues.
+    pub(super) fn pause(&self, time: Duration) -> bool {
+        let waited = self.changed.wait_timeout_while(self.state(), time, |state| !state.is_stopped);
+        !waited.expect(UNPOISONED).0.is_stopped
+    }
+
+    /// The `AUTH` command for the current settings; empty without a password.
+    pub(super) fn login(&self) -> Result<Vec<String>, String> {
+        let mut node = Trusted::connect(&self.inboxes)?;
+        let (user, password) =
+            (setting(&mut node, "masteruser")?, setting(&mut node, "masterauth")?);
+        if password.is_empty() {
+            return Ok(Vec::new());
+        }
+        let user = Some(user).filter(|user| !user.is_empty());
+        Ok(std::iter::once("AUTH".into()).chain(user).chain([password]).collect())
+    }
+
+    pub(super) fn disconnected(&self, link: usize) {
+        let link = &mut self.state().links[link];
+        (link.is_up, link.is_syncing, link.socket) = (false, false, None);
+        self.changed.notify_all();
+    }
+
+    /// Stops all links permanently. Writes stay refused, and reports name the error.
+    pub(super) fn fail(&self, why: &str) {
+        let mut state = self.state();
+        if state.error.is_none() && !state.is_closed {
+            let Source { host, port, .. } = &self.source;
+            tracing::error!(
+                "following has stopped: {why}; start again with REPLICAOF {host} {port} REPLACE"
+            );
+            state.error = Some(format!("following has stopped: {why}"));
+        }
+        state.interrupt();
+        self.changed.notify_all();
+    }
+
+    /// Stops all links and waits until they have applied what they received.
+    pub(super) fn stop(&self) {
+        let mut state = self.state();
+        state.interrupt();
+        self.changed.notify_all();
+        let is_busy = |state: &mut State| state.links.iter().any(|link| link.socket.is_some());
+        drop(self.changed.wait_while(state, is_busy).expect(UNPOISONED));
+    }
+
+    /// Ends [`Shared::report`].
+    pub(super) fn close(&self) {
+        self.state().is_closed = true;
+        self.changed.notify_all();
+    }
+
+    pub(super) fn facts(&self) -> SourceFacts {
+        let state = self.state();
+        let mut facts = SourceFacts {
+            host: self.source.host.clone(),
+            port: self.source.port,
+            is_up: !state.is_stopped && state.links.iter().all(|link| link.is_up),
+            is_syncing: state.links.iter().any(|link| link.is_syncing),
+            id: state.links[0].id.clone(),
+            heard_s: state.links.iter().map(|link| link.heard_s).min().unwrap_or(0),
+            incomplete: state.incomplete().unwrap_or_default(),
+            ..SourceFacts::default()
+        };
+        for (at, link) in state.links.iter().enumerate() {
+            let (offset, left_out) = link.queue.progress();
+            facts.offset = facts.offset.saturating_add(offset);
+            facts.left_out += left_out;
+            if let Some(topology) = &state.topology {
+                let address = topology.primaries[at].address.clone();
+                facts.primaries.push(PrimaryFacts { address, is_up: link.is_up, offset });
+            }
+        }
+        facts
+    }
+
+    /// Reports progress until it is closed.
+    pub(super) fn report(&self) {
+        let (mut reported, mut acked) = (SourceFacts::default(), Instant::now());
+        loop {
+            let waited =
+                self.changed.wait_timeout_while(self.state(), REPORT_PAUSE, |it| !it.is_closed);
+            let (mut state, _) = waited.expect(UNPOISONED);
+            if state.is_closed {
+                return;
+            }
+            let is_due = acked.elapsed() >= ACK_PAUSE;
+            if is_due {
+                acked = Instant::now();
+            }
+            state
+                .links
+                .iter_mut()
+                .filter(|link| is_due || link.wants_ack)
+                .for_each(Link::acknowledge);
+            drop(state);
+            let facts = self.facts();
+            if facts != reported {
+                self.inboxes.send_all(|| Input::Following(Some(Box::new(facts.clone()))));
+                reported = facts;
+            }
+        }
+    }
+}
+
+impl State {
+    fn interrupt(&mut self) {
+        self.is_stopped = true;
+        for link in &self.links {
+            if let Some(socket) = &link.socket {
+                let _ = socket.shutdown(Shutdown::Both);
+            }
+            link.queue.hurry();
+        }
+    }
+
+    fn incomplete(&self) -> Option<String> {
+        let all = |data| self.links.iter().all(|link| link.data == data);
+        if self.error.is_some() {
+            self.error.clone()
+        } else if let Some(why) = self.links.iter().find_map(|link| link.queue.failure()) {
+            Some(format!("a command could not be applied: {why}"))
+        } else if all(Data::Untouched) && !self.has_connected {
+            self.inherited.clone()
+        } else {
+            (!all(Data::Complete)).then(|| "the full sync has not finished".into())
+        }
+    }
+}
+
+impl Link {
+    fn acknowledge(&mut self) {
+        self.wants_ack = false;
+        let mut message = Vec::new();
+        if self.is_up {
+            write_request(&mut message, &["REPLCONF", "ACK", &self.queue.progress().0.to_string()]);
+        } else if self.is_syncing {
+            message.push(b'\n');
+        }
+        if let Some(socket) = &mut self.socket {
+            // The reading thread notices a broken connection.
+            let _ = socket.write_all(&message);
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! A connection to a source server.
+
+use quorate_client::dial::connect_now;
+use quorate_resp::{ReplyDecoder, Value, write_request};
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::Duration;
+
+/// How long connecting may take.
+const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
+
+/// How much is read at once.
+const READ_BYTES: usize = 256 << 10;
+
+pub(super) struct Server {
+    pub(super) address: String,
+    pub(super) socket: TcpStream,
+    patience: Duration,
+    buffer: Vec<u8>,
+    /// The consumed part of the buffer.
+    at: usize,
+}
+
+impl Server {
+    /// `patience` is the timeout of each read and write.
+    pub(super) fn connect(address: &str, patience: Duration) -> Result<Self, String> {
+        let failed = |error: std::io::Error| error.to_string();
+        let socket = connect_now(address, CONNECT_PATIENCE).map_err(failed)?;
+        socket.set_nodelay(true).map_err(failed)?;
+        socket.set_read_timeout(Some(patience)).map_err(failed)?;
+        socket.set_write_timeout(Some(patience)).map_err(failed)?;
+        Ok(Self { address: address.to_owned(), socket, patience, buffer: Vec::new(), at: 0 })
+    }
+
+    pub(super) fn log_in(&mut self, login: &[String]) -> Result<(), String> {
+        if login.is_empty() {
+            return Ok(());
+        }
+        match self.call(login)? {
+            Value::Error(why) => Err(format!(
+                "it does not let this node in: {why}; see CONFIG SET masterauth and masteruser"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Executes a command before `PSYNC`, while nothing can follow its reply.
+    pub(super) fn call(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Value, String> {
+        self.send(words)?;
+        let mut replies = ReplyDecoder::default();
+        replies.feed(&self.rest());
+        loop {
+            if let Some(reply) = replies.next_value().map_err(|error| error.to_string())? {
+                return Ok(reply);
+            }
+            replies.feed(self.read()?);
+        }
+    }
+
+    /// Executes a command whose reply is one line.
+    pub(super) fn ask(&mut self, words: &[&str]) -> Result<String, String> {
+        self.send(words)?;
+        self.line()
+    }
+
+    fn send(&mut self, words: &[impl AsRef<[u8]>]) -> Result<(), String> {
+        let mut request = Vec::new();
+        write_request(&mut request, words);
+        self.socket.write_all(&request).map_err(|error| error.to_string())
+    }
+
+    /// The next line that is not empty: those are signs of life.
+    pub(super) fn line(&mut self) -> Result<String, String> {
+        loop {
+            let rest = &self.buffer[self.at..];
+            if let Some(end) = rest.iter().position(|&byte| byte == b'\n') {
+                let line = String::from_utf8_lossy(&rest[..end]).trim().to_owned();
+                self.at += end + 1;
+                if !line.is_empty() {
+                    return Ok(line);
+                }
+                continue;
+            }
+            if rest.len() > READ_BYTES {
+                return Err("it does not speak as a Redis server does".into());
+            }
+            let before = self.rest();
+            let mut piece = self.read()?.to_vec();
+            piece.splice(..0, before);
+            (self.buffer, self.at) = (piece, 0);
+        }
+    }
+
+    /// Takes what was read and not used.
+    pub(super) fn rest(&mut self) -> Vec<u8> {
+        let rest = self.buffer.split_off(self.at);
+        (self.buffer, self.at) = (Vec::new(), 0);
+        rest
+    }
+
+    /// What comes next; [`Server::rest`] was taken before.
+    pub(super) fn read(&mut self) -> Result<&[u8], String> {
+        self.buffer.resize(READ_BYTES, 0);
+        let read = self.socket.read(&mut self.buffer);
+        self.at = *read.as_ref().unwrap_or(&0);
+        self.buffer.truncate(self.at);
+        match read {
+            Ok(0) => Err("it closed the connection".into()),
+            Ok(_) => Ok(&self.buffer),
+            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
+                Err(format!("it has said nothing for {} s", self.patience.as_secs()))
+            }
+            Err(error) => Err(error.to_string()),
+        }
+    }
+}
+
+pub(super) fn address_of(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+/// An unexpected reply, for the log.
+pub(super) fn refusal(reply: &str) -> String {
+    match reply.trim_start_matches('-') {
+        text if text.starts_with("NOAUTH") => {
+            "it wants a password: see CONFIG SET masterauth and masteruser".into()
+        }
+        text => format!("it says '{text}'"),
+    }
+}

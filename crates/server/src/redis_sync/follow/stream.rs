@@ -1,0 +1,335 @@
+//! One replication link: the handshake, the full sync, the command stream, and reconnecting.
+
+use super::commands::{Interpreter, NO_DATABASE, Position, Step, database_number};
+use super::progress::{Data, Link, Shared};
+use super::server::{Server, refusal};
+use super::topology::{CHANGED, Topology};
+use crate::redis_sync::apply::{Applier, Command};
+use crate::redis_sync::now_s;
+use crate::redis_sync::target::{Target, databases, items};
+use crate::redis_sync::trusted::Trusted;
+use quorate_client::rdb::{
+    EOF_MARK_BYTES, MEMBER_EXPIRY_FIELD, MODULE_DATA, STORED_BYTES_MAX, put_restore,
+};
+use quorate_data::database::DATABASES;
+use quorate_data::rdb::{Item, RdbReader};
+use quorate_resp::{ReplyDecoder, Value};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long the source may be silent. It sends a heartbeat every ten seconds.
+/// At the bound: the follower reconnects.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+
+/// The pause after a failed attempt to connect, and after a working link broke.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
+
+pub(super) struct Stream {
+    shared: Arc<Shared>,
+    /// Its place among the links and the primaries.
+    index: usize,
+    address: String,
+    /// The Redis Cluster that its source is a primary of.
+    cluster: Option<Arc<Topology>>,
+    node: Applier,
+    /// `None` if a full sync is needed.
+    position: Option<Position>,
+}
+
+impl Stream {
+    pub(super) fn new(shared: Arc<Shared>, index: usize, address: String) -> Result<Self, String> {
+        let node = applier(&shared, index)?;
+        let cluster = shared.state().topology.clone();
+        Ok(Self { shared, index, address, cluster, node, position: None })
+    }
+
+    /// Follows until it is stopped, or until it discovers that the source is a Redis Cluster.
+    pub(super) fn run(mut self) -> Option<Topology> {
+        let mut logged = String::new();
+        loop {
+            let outcome = self.attempt();
+            let was_up = self.link(|link| link.is_up);
+            self.end_attempt();
+            if self.shared.state().is_stopped {
+                return None;
+            }
+            let why = match outcome {
+                Ok(topology) => return Some(topology),
+                Err(why) => why,
+            };
+            if why != logged {
+                let name = &self.address;
+                tracing::warn!("the connection with {name} broke, and is made again: {why}");
+                logged = why;
+            }
+            if !self.shared.pause(if was_up { RECONNECT_PAUSE } else { RETRY_PAUSE }) {
+                return None;
+            }
+        }
+    }
+
+    fn link<T>(&self, access: impl FnOnce(&mut Link) -> T) -> T {
+        access(&mut self.shared.state().links[self.index])
+    }
+
+    fn attempt(&mut self) -> Result<Topology, String> {
+        let login = self.shared.login()?;
+        let mut server = Server::connect(&self.address, SILENCE_MAX)?;
+        let mut state = self.shared.state();
+        if state.is_stopped {
+            return Err("it was stopped".into());
+        }
+        state.has_connected = true;
+        state.links[self.index].socket =
+            Some(server.socket.try_clone().map_err(|it| it.to_string())?);
+        drop(state);
+        server.log_in(&login)?;
+        match (&self.cluster, Topology::query(&mut server)?) {
+            (None, None) => {}
+            (None, Some(found)) => return found.confirm(&login).map(|()| found),
+            (Some(cluster), view) => {
+                if let Some(change) = cluster.change_to(view.as_ref()) {
+                    return Err(self.fail(&change));
+                } else if !view
+                    .is_some_and(|view| cluster.primaries[self.index].is_author_of(&view))
+                {
+                    return Err(self.fail(CHANGED));
+                }
+            }
+        }
+        let (position, rest) = self.synchronize(&mut server)?;
+        self.position = Some(position);
+        self.link(|link| {
+            (link.is_up, link.is_syncing, link.data) = (true, false, Data::Complete);
+            // After a diskless sync the source streams only once it has an acknowledgement.
+            (link.heard_s, link.wants_ack) = (now_s(), true);
+        });
+        tracing::info!(offset = position.offset, "in sync with {}; changes follow", self.address);
+        match self.stream(&mut server, position, &rest)? {}
+    }
+
+    /// Applies all that was received, except for half a transaction.
+    fn end_attempt(&mut self) {
+        if let Err(why) = self.node.drain() {
+            self.invalidate();
+            tracing::warn!(
+                "what comes from the other server cannot be executed: {why}; a full sync is needed"
+            );
+            if let Ok(node) = applier(&self.shared, self.index) {
+                self.node = node;
+            }
+        }
+        self.shared.disconnected(self.index);
+    }
+
+    /// The data here no longer corresponds to an offset.
+    fn invalidate(&mut self) {
+        self.position = None;
+        self.link(|link| link.data = Data::Partial);
+    }
+
+    fn fail(&self, why: &str) -> String {
+        self.shared.fail(why);
+        why.to_owned()
+    }
+
+    /// Returns where the stream begins, and its bytes that were already read.
+    fn synchronize(&mut self, server: &mut Server) -> Result<(Position, Vec<u8>), String> {
+        // Servers that do not know these options reply with an error and continue.
+        server.ask(&["REPLCONF", "listening-port", &self.shared.own.1.to_string()])?;
+        server.ask(&["REPLCONF", "capa", "eof", "capa", "psync2"])?;
+        // Valkey sends nothing to a replica that it considers too old for some value.
+        server.ask(&["REPLCONF", "version", "9.0.0"])?;
+        let (id, next) = match self.position {
+            Some(at) => {
+                (self.link(|link| link.id.clone()), at.offset.saturating_add(1).to_string())
+            }
+            None => ("?".into(), "-1".into()),
+        };
+        let answer = server.ask(&["PSYNC", &id, &next])?;
+        let words: Vec<&str> = answer.split_ascii_whitespace().collect();
+        let (id, start) = match (&words[..], self.position) {
+            (["+CONTINUE", new @ ..], Some(position)) => {
+                (new.first().copied().unwrap_or(&id), (position, server.rest()))
+            }
+            (&["+FULLRESYNC", id, _], _) if id == self.shared.own.0 => {
+                return Err("that is this node itself".into());
+            }
+            (&["+FULLRESYNC", id, offset], _) => {
+                let offset = offset.parse().map_err(|_| refusal(&answer))?;
+                (id, self.full_sync(server, offset)?)
+            }
+            _ => return Err(refusal(&answer)),
+        };
+        self.link(|link| link.id = id.to_owned());
+        Ok(start)
+    }
+
+    fn full_sync(
+        &mut self,
+        server: &mut Server,
+        offset: u64,
+    ) -> Result<(Position, Vec<u8>), String> {
+        self.link(|link| link.is_syncing = true);
+        let head = server.line()?;
+        let has_mark = head.starts_with("$EOF:");
+        if !has_mark && head.strip_prefix('$').is_none_or(|len| len.parse::<u64>().is_err()) {
+            return Err(format!("{} instead of sending its data", refusal(&head)));
+        }
+        // The old data goes only now that the source has a snapshot ready.
+        self.clear()?;
+        let mut reader = RdbReader::new(STORED_BYTES_MAX);
+        reader.feed(&server.rest());
+        let mut position = Position { offset, database: 0 };
+        loop {
+            match reader.next_item().map_err(|error| error.to_string())? {
+                None => reader.feed(server.read()?),
+                Some(Item::End) => break,
+                // A replica forwards its primary's stream without a leading SELECT.
+                Some(Item::About(name, value)) if *name == *b"repl-stream-db" => {
+                    position.database = database_number(&value).unwrap_or(0);
+                }
+                Some(item) => self.load(item)?,
+            }
+        }
+        let mut rest = reader.rest().to_vec();
+        if has_mark {
+            while rest.len() < EOF_MARK_BYTES {
+                rest.extend_from_slice(server.read()?);
+            }
+            rest.drain(..EOF_MARK_BYTES);
+        }
+        self.node.drain()?;
+        self.node.begin_at(offset);
+        Ok((position, rest))
+    }
+
+    fn load(&mut self, item: Item<'_>) -> Result<(), String> {
+        let queue = self.node.queue();
+        match item {
+            Item::About(name, member) if *name == *MEMBER_EXPIRY_FIELD => {
+                queue.leave_out(&member, "the expiry of a member (KeyDB's EXPIREMEMBER)");
+            }
+            Item::About(..) | Item::End => {}
+            Item::ModuleData(name) => queue.leave_out(name.as_bytes(), MODULE_DATA),
+            Item::Library(code) => {
+                self.node.push(Command::new(0, &[b"FUNCTION", b"LOAD", b"REPLACE", &code]))?;
+            }
+            Item::Key { database, name, expiry, idle_seconds, value } => {
+                if database >= DATABASES.into() {
+                    queue.leave_out(name, NO_DATABASE);
+                } else if !self.owns(name) {
+                    queue.leave_out(name, "a stray key in a slot of another primary");
+                } else if let Some(what) = value.foreign() {
+                    queue.leave_out(name, &what);
+                } else if !value.is_whole() {
+                    queue.leave_out(name, "longer than 512 MiB");
+                } else {
+                    let (about, mut bytes) = (name.to_vec(), Vec::new());
+                    put_restore(&mut bytes, name, expiry, idle_seconds, &value, true);
+                    self.node.push(Command {
+                        about,
+                        bytes,
+                        database,
+                        reached: None,
+                        is_copy: true,
+                    })?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes what a full sync replaces.
+    fn clear(&mut self) -> Result<(), String> {
+        let has_written = self.link(|link| link.data != Data::Untouched);
+        self.invalidate();
+        self.node.reset();
+        let shared = Arc::clone(&self.shared);
+        let mut is_flushed = shared.is_flushed.lock().expect("no holder of this lock panics");
+        if *is_flushed {
+            drop(is_flushed);
+            return if has_written { self.clear_slots(None) } else { Ok(()) };
+        }
+        self.node.push(Command::new(0, &[b"FLUSHALL"]))?;
+        self.node.push(Command::new(0, &[b"FUNCTION", b"FLUSH"]))?;
+        self.node.drain()?;
+        *is_flushed = self.cluster.is_some();
+        Ok(())
+    }
+
+    /// Deletes this primary's keys while the other links continue.
+    fn clear_slots(&mut self, only: Option<u64>) -> Result<(), String> {
+        self.node.drain()?;
+        let mut node = Trusted::connect(&self.shared.inboxes)?;
+        for database in only.map_or_else(|| databases(&mut node), |it| Ok(vec![it]))? {
+            node.ask(&["SELECT", &database.to_string()])?;
+            let mut cursor = "0".to_owned();
+            loop {
+                let page = node.ask(&["SCAN", &cursor, "COUNT", "1000"])?;
+                let [Value::Bulk(next), keys] = items(&page) else {
+                    return Err("SCAN returned no cursor".into());
+                };
+                for key in items(keys) {
+                    if let Value::Bulk(key) = key
+                        && self.owns(key)
+                    {
+                        self.node.push(Command::new(database, &[b"DEL", key]))?;
+                    }
+                }
+                cursor = String::from_utf8_lossy(next).into_owned();
+                if cursor == "0" {
+                    break;
+                }
+            }
+        }
+        self.node.drain()
+    }
+
+    fn owns(&self, key: &[u8]) -> bool {
+        self.cluster.as_ref().is_none_or(|cluster| cluster.primaries[self.index].owns(key))
+    }
+
+    fn stream(
+        &mut self,
+        server: &mut Server,
+        from: Position,
+        rest: &[u8],
+    ) -> Result<Infallible, String> {
+        let mut interpreter = Interpreter::new(from, self.cluster.is_some());
+        let mut commands = ReplyDecoder::default();
+        commands.feed(rest);
+        loop {
+            while let Some(command) = commands.next_bytes().map_err(|error| error.to_string())? {
+                let Some(steps) = interpreter.read(command, self.node.target())? else { continue };
+                let done = steps.into_iter().try_for_each(|step| self.step(step));
+                done.inspect_err(|_| self.invalidate())?;
+                self.position = Some(interpreter.position);
+            }
+            commands.feed(server.read()?);
+            self.link(|link| link.heard_s = now_s());
+        }
+    }
+
+    fn step(&mut self, step: Step) -> Result<(), String> {
+        match step {
+            Step::Apply(command) => self.node.push(command)?,
+            Step::LeaveOut(about, why) => self.node.queue().leave_out(&about, why),
+            Step::ClearSlots(database) => self.clear_slots(database)?,
+            Step::Acknowledge => self.link(|link| link.wants_ack = true),
+            Step::Stop(why) => return Err(self.fail(why)),
+        }
+        Ok(())
+    }
+}
+
+/// Connects a link to this node.
+fn applier(shared: &Shared, index: usize) -> Result<Applier, String> {
+    let mut node = Trusted::connect(&shared.inboxes)?;
+    let target = Target::query(&mut node)?;
+    let applier = Applier::new(node, target)?;
+    shared.state().links[index].queue = Arc::clone(applier.queue());
+    Ok(applier)
+}

@@ -1,0 +1,175 @@
+//! The primaries of a Redis Cluster and their slots, from `CLUSTER NODES`.
+
+use super::server::{Server, address_of};
+use crate::redis_sync::target::field;
+use quorate_base::slot::slot_of;
+use quorate_resp::Value;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+/// Primaries of a followed Redis Cluster. Each takes two threads and a queue.
+/// At the bound: the cluster is not followed, and the log says why.
+const PRIMARIES_MAX: usize = 256;
+
+/// How long a primary may take to answer `CLUSTER NODES`.
+/// At the bound: it counts as unreachable for this poll.
+const POLL_PATIENCE: Duration = Duration::from_secs(5);
+
+/// One node's view of its cluster.
+#[derive(Clone, Debug)]
+pub(super) struct Topology {
+    /// Those that own slots, in the order of their slots.
+    pub(super) primaries: Vec<Primary>,
+    /// The node is importing or exporting a slot. Other nodes do not report that.
+    is_migrating: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Primary {
+    pub(super) address: String,
+    id: String,
+    slots: Vec<RangeInclusive<u16>>,
+    /// The view is that of this primary.
+    is_myself: bool,
+}
+
+impl Primary {
+    pub(super) fn owns(&self, key: &[u8]) -> bool {
+        let slot = slot_of(key);
+        self.slots.iter().any(|range| range.contains(&slot))
+    }
+
+    /// Whether `view` came from this primary, and not from another node that now has its address.
+    pub(super) fn is_author_of(&self, view: &Topology) -> bool {
+        view.primaries.iter().any(|primary| primary.is_myself && primary.id == self.id)
+    }
+}
+
+impl Topology {
+    /// `None` if the server is not in cluster mode.
+    pub(super) fn query(server: &mut Server) -> Result<Option<Self>, String> {
+        match server.call(&["CLUSTER", "NODES"])? {
+            Value::Bulk(text) => {
+                let topology = Self::parse(&String::from_utf8_lossy(&text), &server.address);
+                topology.map(Some).ok_or_else(|| "its reply to CLUSTER NODES is malformed".into())
+            }
+            Value::Error(why) if why.contains("cluster support disabled") => Ok(None),
+            // A replication user may lack the permission, or the command is renamed. HELLO needs none.
+            Value::Error(why) if why.starts_with("NOPERM") || why.starts_with("ERR") => {
+                if field(&server.call(&["HELLO", "2"])?, "mode") == Some(b"cluster") {
+                    return Err(format!("following a Redis Cluster needs CLUSTER NODES: {why}"));
+                }
+                Ok(None)
+            }
+            Value::Error(why) => Err(super::server::refusal(&why)),
+            _ => Ok(None),
+        }
+    }
+
+    /// Fails unless every primary is reachable and has the same view.
+    pub(super) fn confirm(&self, login: &[String]) -> Result<(), String> {
+        let count = self.primaries.len();
+        if !(1..=PRIMARIES_MAX).contains(&count) {
+            return Err(format!(
+                "the Redis Cluster has {count} primaries with slots: expected 1 to {PRIMARIES_MAX}"
+            ));
+        }
+        self.poll(login).into_iter().try_for_each(|change| change?.map_or(Ok(()), Err))
+    }
+
+    /// A change that any reachable primary reports.
+    pub(super) fn find_change(&self, login: &[String]) -> Option<String> {
+        self.poll(login).into_iter().flatten().flatten().next()
+    }
+
+    /// How a newer view differs.
+    pub(super) fn change_to(&self, view: Option<&Self>) -> Option<String> {
+        let owners = |it: &Self| {
+            Vec::from_iter(it.primaries.iter().map(|it| (it.id.clone(), it.slots.clone())))
+        };
+        match view {
+            Some(view) if view.is_migrating => Some(MIGRATING.into()),
+            Some(view) if owners(view) == owners(self) => None,
+            _ => Some(CHANGED.into()),
+        }
+    }
+
+    /// Asks all primaries in parallel, so that unreachable ones cost one timeout together.
+    fn poll(&self, login: &[String]) -> Vec<Result<Option<String>, String>> {
+        let ask = |address: &str| {
+            let mut server = Server::connect(address, POLL_PATIENCE)?;
+            server.log_in(login)?;
+            Ok::<_, String>(self.change_to(Self::query(&mut server)?.as_ref()))
+        };
+        std::thread::scope(|scope| {
+            let threads =
+                Vec::from_iter(self.primaries.iter().map(|Primary { address, .. }| {
+                    scope.spawn(move || {
+                        ask(address).map_err(|why| format!("primary {address}: {why}"))
+                    })
+                }));
+            threads.into_iter().map(|it| it.join().expect("polling does not panic")).collect()
+        })
+    }
+
+    /// Lines are `id ip:port@bus flags primary ping pong epoch link slot…`.
+    fn parse(text: &str, asked: &str) -> Option<Self> {
+        let mut topology = Self { primaries: Vec::new(), is_migrating: false };
+        for line in text.lines() {
+            let words: Vec<&str> = line.split_ascii_whitespace().collect();
+            let [id, address, flags, _, _, _, _, _, ref ranges @ ..] = words[..] else {
+                return None;
+            };
+            let mut slots = Vec::new();
+            for range in ranges {
+                if range.starts_with('[') {
+                    topology.is_migrating = true;
+                } else {
+                    let (first, last) = range.split_once('-').unwrap_or((range, range));
+                    slots.push(first.parse().ok()?..=last.parse().ok()?);
+                }
+            }
+            if slots.is_empty() {
+                continue;
+            }
+            let is_myself = flags.split(',').any(|flag| flag == "myself");
+            let address = match address.split(['@', ',']).next()?.rsplit_once(':')? {
+                // A node that has met no other does not know its own address.
+                ("", _) if is_myself => asked.to_owned(),
+                (host, port) => address_of(host, port.parse().ok()?),
+            };
+            topology.primaries.push(Primary { address, id: id.into(), slots, is_myself });
+        }
+        topology.primaries.sort_by_key(|primary| *primary.slots[0].start());
+        Some(topology)
+    }
+}
+
+pub(super) const MIGRATING: &str = "the Redis Cluster is migrating slots";
+pub(super) const CHANGED: &str = "the slots or primaries of the Redis Cluster have changed";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NODES: &str = "b ::1:7001@17001,name master - 0 0 2 connected 100-16383\n\
+        a :7000@17000 myself,master - 0 0 1 connected 0-98 99\n\
+        c 127.0.0.1:7002@17002 slave a 0 0 1 connected\n";
+
+    #[test]
+    fn only_changes_of_slot_owners_count() {
+        let first = Topology::parse(NODES, "seed:1").unwrap();
+        let addresses: Vec<_> = first.primaries.iter().map(|it| it.address.as_str()).collect();
+        assert_eq!(addresses, ["seed:1", "[::1]:7001"]);
+        for (old, new, want) in [
+            ("c 127", "d 127", None),
+            ("b ::1", "d ::1", Some(CHANGED)),
+            (" 99", "", Some(CHANGED)),
+            (" 99", " 99 [99->-b]", Some(MIGRATING)),
+        ] {
+            let view = Topology::parse(&NODES.replace(old, new), "other:1").unwrap();
+            assert_eq!(first.change_to(Some(&view)).as_deref(), want, "{new}");
+        }
+        assert!(Topology::parse("a b", "seed:1").is_none());
+    }
+}

@@ -1,0 +1,227 @@
+//! Writes the data of one moment as an RDB file. It gets its name only once it is complete and on disk.
+
+use super::trusted::Trusted;
+use crate::inbox::Inboxes;
+use crate::observed::Observed;
+use crate::rdb_file::{self, DUMP_NAME, ExportCluster, Sink};
+use quorate_client::host::Host;
+use quorate_data::commands::read_libraries;
+use quorate_data::export::each_key;
+use quorate_node::{CutTable, DISK_RESERVE_BYTES};
+use quorate_resp::Value;
+use std::fs;
+use std::io::Write as _;
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+/// The directory in which the data of a cluster is put together.
+const SCRATCH_NAME: &str = "rdb.tmp";
+
+/// How much is written at once.
+const PIECE_BYTES: usize = 1 << 20;
+
+/// Room on the disk that a file leaves to the node, which refuses writes with less than a quarter of it.
+/// At the bound: the file is given up.
+const ROOM_BYTES_MIN: u64 = 4 * DISK_RESERVE_BYTES;
+
+pub(super) struct File {
+    pub(super) dir: PathBuf,
+    /// It is to stay.
+    pub(super) keeps: bool,
+    pub(super) content: Content,
+}
+
+/// Where the keys of a file come from.
+pub(super) enum Content {
+    /// The tables of all shards, as of one moment, by database.
+    Tables(Vec<CutTable>),
+    /// A backup of the cluster, which is made and restored for it.
+    Cluster,
+}
+
+/// A file that is complete.
+pub(crate) struct Written {
+    pub(super) file: Arc<fs::File>,
+    pub(super) bytes: u64,
+    pub(super) keys: u64,
+}
+
+/// The node whose file it is.
+pub(super) struct Saver {
+    pub(super) inboxes: Inboxes,
+    pub(super) observed: Arc<Observed>,
+    pub(super) export_cluster: ExportCluster,
+}
+
+impl Host for Saver {
+    fn connect(&self) -> Result<TcpStream, String> {
+        Ok(Trusted::connect(&self.inboxes)?.socket)
+    }
+
+    fn check_room(&self) -> Result<(), String> {
+        if self.observed.free_bytes().is_some_and(|free| free < ROOM_BYTES_MIN) {
+            return Err("the disk is nearly full, and the node needs the rest".into());
+        }
+        Ok(())
+    }
+}
+
+/// Removes what a process has left that ended while it wrote the file of a cluster.
+pub(super) fn remove_scratch(dir: &Path) {
+    // Mostly there is none. What cannot be removed is reported when it is in the way.
+    let _ = fs::remove_dir_all(dir.join(SCRATCH_NAME));
+}
+
+impl File {
+    pub(super) fn write(self, saver: &Saver) -> Result<Written, String> {
+        let path = self.dir.join(DUMP_NAME);
+        let failed = |error| format!("cannot write {}: {error}", path.display());
+        if self.keeps {
+            rdb_file::check_replaceable(&path).map_err(failed)?;
+        }
+        let unfinished = rdb_file::unfinished(&path);
+        let written = self.write_to(&unfinished, saver, |sink| match &self.content {
+            Content::Tables(tables) => of_tables(tables, &libraries(&saver.inboxes)?, sink),
+            Content::Cluster => {
+                remove_scratch(&self.dir);
+                (saver.export_cluster)(saver, &self.dir.join(SCRATCH_NAME), sink)
+            }
+        });
+        let written = written.and_then(|written| {
+            if self.keeps {
+                rdb_file::publish(&written.file, &path).map_err(failed)?;
+            }
+            Ok(written)
+        });
+        if written.is_err() {
+            let _ = fs::remove_file(&unfinished);
+        }
+        written
+    }
+
+    /// `fill` returns how many keys it has written.
+    fn write_to(
+        &self,
+        path: &Path,
+        host: &dyn Host,
+        fill: impl FnOnce(&mut Sink<'_>) -> Result<u64, String>,
+    ) -> Result<Written, String> {
+        let failed = |error| format!("cannot write {}: {error}", path.display());
+        let mut file = rdb_file::create(path).map_err(failed)?;
+        if !self.keeps {
+            // It lives as long as it is open.
+            fs::remove_file(path).map_err(failed)?;
+        }
+        let mut bytes = 0;
+        let keys = fill(&mut |piece| {
+            host.check_room()?;
+            bytes += piece.len() as u64;
+            file.write_all(piece).map_err(failed)
+        })?;
+        Ok(Written { file: Arc::new(file), bytes, keys })
+    }
+}
+
+fn of_tables(
+    tables: &[CutTable],
+    libraries: &[Vec<u8>],
+    sink: &mut Sink<'_>,
+) -> Result<u64, String> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let mut writer = rdb_file::writer(now.as_secs());
+    libraries.iter().for_each(|code| writer.library(code));
+    let (mut keys, mut last) = (0, None);
+    for cut in tables {
+        if last.replace(cut.database) != Some(cut.database) {
+            let same = tables.iter().filter(|other| other.database == cut.database);
+            writer.database(cut.database.into(), same.map(|t| t.table.mark().keys).sum());
+        }
+        let mut written = Ok(());
+        let read = each_key(&*cut.table, now.as_millis() as u64, &mut |entry| {
+            writer.key(cut.inside, entry);
+            keys += 1;
+            if writer.len() >= PIECE_BYTES {
+                written = sink(&writer.take());
+            }
+            written.is_ok()
+        });
+        read.map_err(|error| error.to_string())?;
+        written?;
+    }
+    sink(&writer.finish())?;
+    Ok(keys)
+}
+
+/// The code of all libraries of functions.
+fn libraries(inboxes: &Inboxes) -> Result<Vec<Vec<u8>>, String> {
+    match Trusted::connect(inboxes)?.ask(&["FUNCTION", "DUMP"])? {
+        Value::Bulk(payload) => read_libraries(&payload).map_err(|error| error.to_string()),
+        _ => Err("the node does not tell its functions".into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_data::rdb::{Item, RdbReader};
+    use quorate_data::testing::{Harness, MemoryTable};
+
+    fn cut() -> Vec<CutTable> {
+        let mut h = Harness::new(1);
+        for n in 0..100 {
+            h.run(&format!("SET {n} {}", "x".repeat(30_000)));
+        }
+        let table = MemoryTable::default();
+        table.apply(&h.db.shard(0).cut(h.index - 1, 1));
+        vec![CutTable { shard: 0, database: 0, inside: 0, table: Box::new(table) }]
+    }
+
+    /// A node that has room on its disk, or not.
+    struct Disk(Result<(), String>);
+
+    impl Host for Disk {
+        fn connect(&self) -> Result<TcpStream, String> {
+            Err("there is no node".into())
+        }
+
+        fn check_room(&self) -> Result<(), String> {
+            self.0.clone()
+        }
+    }
+
+    fn write(path: &Path, disk: &Disk) -> Result<Written, String> {
+        let file = File { dir: PathBuf::new(), keeps: true, content: Content::Tables(Vec::new()) };
+        file.write_to(path, disk, |sink| of_tables(&cut(), &[b"code".to_vec()], sink))
+    }
+
+    #[test]
+    fn a_file_has_all_keys() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let path = dir.path().join("x");
+        let written = write(&path, &Disk(Ok(()))).unwrap();
+        assert_eq!(written.keys, 100);
+        let bytes = fs::read(&path).unwrap();
+        assert_eq!(bytes.len() as u64, written.bytes);
+        let mut reader = RdbReader::new(1 << 20);
+        reader.feed(&bytes);
+        let mut keys = 0;
+        loop {
+            match reader.next_item().unwrap().expect("it is whole") {
+                Item::Key { .. } => keys += 1,
+                Item::End => break,
+                Item::About(..) | Item::Library(_) | Item::ModuleData(_) => {}
+            }
+        }
+        assert_eq!(keys, 100);
+    }
+
+    #[test]
+    fn a_nearly_full_disk_is_left_alone() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let written = write(&dir.path().join("x"), &Disk(Err("nearly full".into())));
+        assert!(written.is_err_and(|why| why.contains("nearly full")));
+        assert!(write(&dir.path().join("no/x"), &Disk(Ok(()))).is_err());
+    }
+}

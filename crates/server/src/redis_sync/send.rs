@@ -1,0 +1,81 @@
+//! Whoever asks as a replica would (`SYNC`, `PSYNC`) gets all data as an RDB file, and then signs of life:
+//! this node leads no Redis server, so nothing follows.
+
+use crate::client_tls::Speech;
+use std::fs::File;
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::TcpStream;
+use std::os::unix::fs::FileExt as _;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// How much is sent at once.
+const PIECE_BYTES: usize = 256 << 10;
+
+/// How long a receiver may take for that.
+/// At the bound: it is given up.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// How often it gets a sign of life afterwards.
+const PING_PAUSE: Duration = Duration::from_secs(10);
+const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
+
+/// A client whose connection is ours.
+pub(crate) struct Receiver {
+    pub(crate) socket: TcpStream,
+    pub(crate) speech: Speech,
+    /// It wants to know of which data.
+    pub(crate) names: bool,
+    /// The worker closes the connection when this is gone.
+    pub(crate) over: oneshot::Sender<()>,
+}
+
+impl Receiver {
+    /// Tells what is to come; none if it has left.
+    pub(super) fn greet(mut self, id: &str) -> Option<Self> {
+        let is_ready = self.socket.set_nonblocking(false).is_ok()
+            && self.socket.set_write_timeout(Some(PATIENCE)).is_ok()
+            && self.socket.set_read_timeout(Some(PING_PAUSE)).is_ok();
+        let greeting = if self.names { format!("+FULLRESYNC {id} 0\r\n") } else { String::new() };
+        (is_ready && self.say(greeting.as_bytes())).then_some(self)
+    }
+
+    /// A sign of life while it waits; false if it has left.
+    pub(super) fn is_patient(&mut self) -> bool {
+        self.say(b"\n")
+    }
+
+    pub(super) fn refuse(mut self, why: &str) {
+        let _ = self.socket.set_nonblocking(false);
+        self.say(format!("-ERR {why}\r\n").as_bytes());
+    }
+
+    fn say(&mut self, bytes: &[u8]) -> bool {
+        let sealed = self.speech.seal(bytes.to_vec());
+        sealed.and_then(|bytes| self.socket.write_all(&bytes)).is_ok()
+    }
+
+    /// Sends a file, then signs of life until it leaves.
+    pub(super) fn serve(mut self, file: &File, bytes: u64) {
+        let mut piece = vec![0; PIECE_BYTES];
+        let mut at = 0;
+        let mut goes_on = self.say(format!("${bytes}\r\n").as_bytes());
+        while goes_on && at < bytes {
+            let len = PIECE_BYTES.min((bytes - at) as usize);
+            goes_on = file.read_exact_at(&mut piece[..len], at).is_ok() && self.say(&piece[..len]);
+            at += len as u64;
+        }
+        while goes_on {
+            goes_on = match self.socket.read(&mut piece) {
+                Ok(len) => len > 0,
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) =>
+                {
+                    self.say(PING)
+                }
+                Err(_) => false,
+            };
+        }
+        drop(self.over);
+    }
+}

@@ -1,0 +1,74 @@
+//! A connection of the process with itself, as a client that the node trusts: whatever commands can do
+//! needs no second way into the workers, and a node that is behind does not read on.
+
+use crate::inbox::{Inboxes, Input};
+use quorate_client::dial::socket_pair;
+use quorate_resp::{ReplyDecoder, Value, write_request};
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::TcpStream;
+
+/// How much is read at once.
+const READ_BYTES: usize = 64 << 10;
+
+pub(crate) struct Trusted {
+    pub(super) socket: TcpStream,
+    pub(super) replies: ReplyDecoder,
+    buffer: Vec<u8>,
+}
+
+impl Trusted {
+    pub(crate) fn connect(inboxes: &Inboxes) -> Result<Self, String> {
+        let failed = |error| format!("The node cannot connect with itself: {error}");
+        let socket = Self::open(inboxes).map_err(failed)?;
+        Ok(Self { socket, replies: ReplyDecoder::default(), buffer: vec![0; READ_BYTES] })
+    }
+
+    /// With another end than a node.
+    #[cfg(test)]
+    pub(super) fn with(socket: TcpStream) -> Self {
+        Self { socket, replies: ReplyDecoder::default(), buffer: vec![0; READ_BYTES] }
+    }
+
+    fn open(inboxes: &Inboxes) -> std::io::Result<TcpStream> {
+        let (ours, theirs) = socket_pair()?;
+        theirs.set_nonblocking(true)?;
+        inboxes.send(0, Input::Trusted(theirs));
+        Ok(ours)
+    }
+
+    /// The next reply.
+    pub(super) fn receive(&mut self) -> std::io::Result<Value> {
+        loop {
+            if let Some(reply) = self.replies.next_value().map_err(std::io::Error::other)? {
+                return Ok(reply);
+            }
+            match self.socket.read(&mut self.buffer)? {
+                0 => return Err(ErrorKind::UnexpectedEof.into()),
+                len => self.replies.feed(&self.buffer[..len]),
+            }
+        }
+    }
+
+    /// The same as its bytes.
+    pub(super) fn receive_bytes(&mut self) -> std::io::Result<&[u8]> {
+        while !self.replies.has_next().map_err(std::io::Error::other)? {
+            match self.socket.read(&mut self.buffer)? {
+                0 => return Err(ErrorKind::UnexpectedEof.into()),
+                len => self.replies.feed(&self.buffer[..len]),
+            }
+        }
+        let reply = self.replies.next_bytes().map_err(std::io::Error::other)?;
+        Ok(reply.expect("it was just there"))
+    }
+
+    /// Executes a command.
+    pub(crate) fn ask(&mut self, args: &[&str]) -> Result<Value, String> {
+        let mut request = Vec::new();
+        write_request(&mut request, args);
+        let reply = self.socket.write_all(&request).and_then(|()| self.receive());
+        match reply.map_err(|error| format!("The node does not answer itself: {error}"))? {
+            Value::Error(text) => Err(text),
+            reply => Ok(reply),
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Certificates that the operator brought: read again when their files have changed, and told of before
+//! they run out.
+//!
+//! A thread of its own looks at them, as a file may take its time. Whoever renews them has nothing to
+//! restart; connections that are there stay as they are. If nothing can be made of the new files, what
+//! was made of those before stays in use.
+
+use crate::observed::Observed;
+use quorate_base::Millis;
+use quorate_client::certificates::{self, TlsError, Validity};
+use quorate_node::status::CertificateStatus;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+/// How often the files are looked at.
+const LOOK_AGAIN: Duration = Duration::from_secs(5);
+
+/// How often it is said again that a certificate runs out.
+const SAY_AGAIN: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// A certificate runs out when less than this is left of it, or than a fifth of its time if that is
+/// shorter: one that lives for 90 days is usually renewed after 60.
+const LEFT_MS_MIN: Millis = 30 * 24 * 60 * 60 * 1_000;
+
+/// What is made of a certificate and the files that go with it.
+pub(crate) struct Renewed<T> {
+    /// Who is shown the certificate.
+    shown_to: &'static str,
+    /// The certificate first.
+    files: Vec<PathBuf>,
+    make: Box<Make<T>>,
+    current: Mutex<Current<T>>,
+}
+
+type Make<T> = dyn Fn() -> Result<T, TlsError> + Send + Sync;
+
+struct Current<T> {
+    made: Arc<T>,
+    /// Of the files, when they were read.
+    stamps: Vec<Stamp>,
+    validity: Option<Validity>,
+    said: Option<Instant>,
+}
+
+/// What tells a file from another, and from itself before a change; `None` if it is not there.
+type Stamp = Option<[i64; 4]>;
+
+impl<T> Renewed<T> {
+    /// What `make` makes of the files, the first of which is the certificate.
+    pub(crate) fn new(
+        shown_to: &'static str,
+        files: Vec<PathBuf>,
+        make: impl Fn() -> Result<T, TlsError> + Send + Sync + 'static,
+    ) -> Result<Self, TlsError> {
+        let stamps = stamps(&files);
+        let (made, validity) = (Arc::new(make()?), validity(&files[0]));
+        let current = Mutex::new(Current { made, stamps, validity, said: None });
+        Ok(Self { shown_to, files, make: Box::new(make), current })
+    }
+
+    /// What was made last.
+    pub(crate) fn get(&self) -> Arc<T> {
+        Arc::clone(&self.current().made)
+    }
+
+    fn current(&self) -> MutexGuard<'_, Current<T>> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Something made of files, whatever it is.
+pub(crate) trait Renewable: Send + Sync {
+    /// Makes it anew if the files have changed.
+    fn renew(&self);
+
+    /// Tells how long its certificate is valid, in the log if that is not long.
+    fn facts(&self, now: Millis) -> Option<CertificateStatus>;
+}
+
+impl<T: Send + Sync> Renewable for Renewed<T> {
+    fn renew(&self) {
+        let stamps = stamps(&self.files);
+        if stamps == self.current().stamps {
+            return;
+        }
+        let made = (self.make)();
+        let mut current = self.current();
+        current.stamps = stamps;
+        match made {
+            Ok(made) => {
+                current.made = Arc::new(made);
+                (current.validity, current.said) = (validity(&self.files[0]), None);
+                tracing::info!("{} are shown the certificate that has changed", self.shown_to);
+            }
+            Err(error) => tracing::warn!(
+                "{error}; {} are shown the certificate from before, until the files change again",
+                self.shown_to
+            ),
+        }
+    }
+
+    fn facts(&self, now: Millis) -> Option<CertificateStatus> {
+        let mut current = self.current();
+        let validity = current.validity?;
+        let left_ms = validity.until.saturating_sub(now);
+        let runs_out = left_ms < LEFT_MS_MIN.min((validity.until - validity.from) / 5);
+        if runs_out && current.said.is_none_or(|said| said.elapsed() >= SAY_AGAIN) {
+            current.said = Some(Instant::now());
+            let (file, hours) = (self.files[0].display(), left_ms / 3_600_000);
+            let left = match hours {
+                0 if left_ms == 0 => "is not valid any more".to_owned(),
+                0..48 => format!("is valid for {hours} more hours"),
+                _ => format!("is valid for {} more days", hours / 24),
+            };
+            tracing::warn!(
+                "the certificate in {file}, which {} are shown, {left}: put another one in its \
+                 place; nothing has to be restarted",
+                self.shown_to
+            );
+        }
+        let shown_to = self.shown_to.to_owned();
+        Some(CertificateStatus { shown_to, valid_until_ms: validity.until, runs_out })
+    }
+}
+
+/// Looks at the files for ever.
+pub(crate) fn watch(all: &[Arc<dyn Renewable>], observed: &Observed) {
+    loop {
+        all.iter().for_each(|one| one.renew());
+        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+        let now = now.map_or(0, |now| now.as_millis() as u64);
+        observed.certificates(all.iter().filter_map(|one| one.facts(now)).collect());
+        std::thread::sleep(LOOK_AGAIN);
+    }
+}
+
+fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
+    let stamp = |path: &PathBuf| {
+        let file = std::fs::metadata(path).ok()?;
+        Some([file.dev() as i64, file.ino() as i64, file.ctime(), file.ctime_nsec()])
+    };
+    files.iter().map(stamp).collect()
+}
+
+fn validity(certificate: &Path) -> Option<Validity> {
+    certificates::validity(&certificates::chain(certificate).ok()?)
+}

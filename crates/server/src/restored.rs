@@ -1,0 +1,182 @@
+//! A data directory that is made from a backup (`quorate/src/restore.rs`), so that a node can start with it.
+//!
+//! ```text
+//! restoring     is there until all else is: nobody serves a part of a backup, and whoever restores
+//!               again begins anew
+//! store/        the tables, which have all of their logs
+//! journal/      empty; in a cluster it says of each shard that this node has the only replica
+//! node.json     a new identity with the old places of keys
+//! cluster.map   of a cluster: a new one, in which this node is alone
+//! ```
+
+use crate::cluster_identity::Belongs;
+use crate::config::Config;
+use crate::datadir::{self, Identity, RESTORING, SpaceIdentity, lock, write_file};
+use crate::error::{Error, ServeError};
+use crate::permissions;
+use crate::startup::open_journal;
+use crate::tls::{self, Authority, Pass};
+use quorate_archive::About;
+use quorate_base::ShardId;
+use quorate_client::os::random;
+use quorate_data::table::Checkpoint;
+use quorate_drivers::start::only_replica;
+use quorate_node::cluster::MetaShard;
+use quorate_storage::store::{Store, StoreOptions};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+/// What else may be in a directory that is not restored yet.
+const PARTS: [&str; 6] =
+    ["store", "journal", "node.json", "node.tmp", "cluster.map", "cluster.tmp"];
+
+const TEXT: &str = "A backup is being restored into this directory, or that was interrupted: repeat \
+                    `quorate restore`.\n";
+
+/// A directory that gets the data of a backup; its lock is held.
+pub struct Restoring {
+    path: PathBuf,
+    keeps_size_limits: bool,
+    _lock: File,
+}
+
+/// What a restored node is.
+pub struct Restored {
+    /// The name of its cluster; none for a node that stands alone.
+    pub cluster: Option<String>,
+    /// Names and prefixes of its spaces.
+    pub spaces: Vec<(String, Vec<u8>)>,
+    /// Spaces that are to be kept in regions, which this node is in none of.
+    pub elsewhere: Vec<String>,
+}
+
+impl Restoring {
+    /// Takes an empty directory, which is created if missing, or one that was not restored completely.
+    pub fn begin(path: &Path) -> Result<Self, Error> {
+        let failed = |doing, source| ServeError::DataDir { doing, path: path.to_owned(), source };
+        permissions::create_dir(path).map_err(|source| failed("create", source))?;
+        let path = path.canonicalize().map_err(|source| failed("find", source))?;
+        let entries = std::fs::read_dir(&path).map_err(|source| failed("read", source))?;
+        let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+        let names: Vec<String> =
+            names.collect::<std::io::Result<_>>().map_err(|source| failed("read", source))?;
+        let was_begun = names.iter().any(|name| name == RESTORING);
+        // Whoever looks for room on a disk of its own finds this there.
+        let is_ours =
+            |name: &&String| ["LOCK", "lost+found", "restoring.tmp"].contains(&name.as_str());
+        if !was_begun && let Some(name) = names.iter().find(|name| !is_ours(name)) {
+            return Err(ServeError::NotEmpty(path.join(name)).into());
+        }
+        let lock = lock(&path)?;
+        write_file(&path.join(RESTORING), TEXT.as_bytes())
+            .map_err(|source| failed("write to", source))?;
+        for part in PARTS.map(|part| path.join(part)).iter().filter(|part| part.exists()) {
+            let is_dir = part.is_dir();
+            let gone =
+                if is_dir { std::fs::remove_dir_all(part) } else { std::fs::remove_file(part) };
+            gone.map_err(|source| failed("remove what an earlier try has left in", source))?;
+        }
+        Ok(Self { path, keeps_size_limits: true, _lock: lock })
+    }
+
+    /// For a node that only exports the data: it must not evict from a cache that was above its limit.
+    pub fn without_size_limits(self) -> Self {
+        Self { keeps_size_limits: false, ..self }
+    }
+
+    /// The store, which is empty.
+    pub fn store(&self) -> Result<Store, Error> {
+        Ok(Store::open(self.path.join("store"), StoreOptions::default())
+            .map_err(ServeError::Store)?)
+    }
+
+    /// The tables are complete: makes what else a node needs.
+    pub fn finish(
+        self,
+        store: &Store,
+        about: &About,
+        marks: &BTreeMap<ShardId, Checkpoint>,
+    ) -> Result<Restored, Error> {
+        let failed =
+            |source| ServeError::DataDir { doing: "write to", path: self.path.clone(), source };
+        let spaces = about.spaces.iter().map(|space| SpaceIdentity {
+            id: space.id,
+            name: space.name.clone(),
+            prefix: String::from_utf8_lossy(&space.prefix).into_owned(),
+            first_shard: space.first_shard,
+            shards: space.shards,
+            eventual: space.eventual,
+        });
+        let identity =
+            Identity::restored(about.seed, spaces.collect(), about.databases).map_err(failed)?;
+        let spaces = about.spaces.iter().map(|space| (space.name.clone(), space.prefix.clone()));
+        let mut restored =
+            Restored { cluster: None, spaces: spaces.collect(), elsewhere: Vec::new() };
+        let journal = self.path.join("journal");
+        let (mut journal, _) = open_journal(&journal, identity.journal)?;
+        if let Some(meta) = about.meta {
+            let has = |shard| marks.contains_key(&shard);
+            let (belongs, mark) =
+                self.begin_cluster(store, (meta, about.seed), identity.node, has)?;
+            restored.cluster = Some(belongs.map.name.clone());
+            let spaces = belongs.map.spaces.iter();
+            restored.spaces =
+                spaces.map(|space| (space.name.clone(), space.prefix.clone())).collect();
+            // Where a node is it says when it starts.
+            let elsewhere = belongs.map.spaces_elsewhere("").into_iter();
+            restored.elsewhere = elsewhere.map(str::to_owned).collect();
+            for (&shard, &own) in marks {
+                let mark = if shard == meta { mark } else { own };
+                let seed = random().map_err(failed)?;
+                journal
+                    .append(
+                        &only_replica(&belongs.map, shard, belongs.node, mark, seed)
+                            .map_err(ServeError::from)?,
+                        false,
+                    )
+                    .map_err(ServeError::Journal)?;
+            }
+            belongs.write(&self.path).map_err(failed)?;
+        } else {
+            journal.prepare().map_err(ServeError::Journal)?;
+        }
+        journal.mark().map_err(ServeError::Journal)?;
+        identity.save(&self.path.join("node.json")).map_err(failed)?;
+        std::fs::remove_file(self.path.join(RESTORING))
+            .and_then(|()| File::open(&self.path)?.sync_all())
+            .map_err(failed)?;
+        Ok(restored)
+    }
+
+    /// Gives the meta group the map of a new cluster, whose only node has this directory and `has` these
+    /// shards.
+    fn begin_cluster(
+        &self,
+        store: &Store,
+        (meta, seed): (ShardId, u64),
+        directory: u64,
+        has: impl Fn(ShardId) -> bool,
+    ) -> Result<(Belongs, Checkpoint), ServeError> {
+        let unusable = |reason| ServeError::Backup(reason);
+        let mut shard = MetaShard::new(meta, seed, store.table(meta)).map_err(unusable)?;
+        let mut map = shard.map().map_err(unusable)?;
+        let mut shards = map.shards_in_use().into_iter();
+        if let Some(shard) = shards.find(|shard| !has(*shard) && !map.founders.contains_key(shard))
+        {
+            return Err(unusable(format!("it lacks shard {shard}")));
+        }
+        let own = Config::default().member(directory, None, None).map_err(ServeError::Config)?;
+        let node = map.begin_anew(random().map_err(ServeError::Thread)?, own);
+        if !self.keeps_size_limits {
+            map.spaces.iter_mut().for_each(|space| space.size.bytes = 0);
+        }
+        let authority = Authority::new()?;
+        map.secrets = authority.to_secrets();
+        let (key, public_key) = tls::new_key()?;
+        let pass = Pass { certificate: authority.issue(node, &public_key)?, key };
+        store.write(shard.replace(&map, datadir::milliseconds_since_1970()).map_err(unusable)?)?;
+        let mark = store.persist(meta)?;
+        Ok((Belongs { node, pass, map }, mark))
+    }
+}

@@ -1,0 +1,814 @@
+//! `quorate serve`: one node.
+//!
+//! ```text
+//! main      binds, opens the data directory, recovers, waits for a signal
+//! worker N  clients and shards (event_loop.rs)         ┐ frames
+//! journal   one append and sync for all workers    ┘ ◀─ (journal.rs)
+//! store     flushes to the LSM trees (store.rs)
+//! tidy      compacts them
+//! ahead     reads in them what workers are about to go through
+//! peers     links to the other nodes of the cluster (peers.rs)
+//! exchange  follows a Redis server, writes RDB files (redis_sync.rs)
+//! member    what the node belongs to, and how that changes (membership.rs)
+//! http      the last minutes of the node (watch.rs); metrics, health and the page (http.rs)
+//! history   stores the backup markers that the node has seen (backup_history.rs)
+//! renewal   certificates that change, or run out (renewal.rs)
+//! ```
+
+use crate::args::{Reads, ServeArgs};
+use crate::client_tls::Shown;
+use crate::clock::Clock;
+use crate::cluster_identity::Belongs;
+use crate::config::{Cluster, Config, Memory};
+use crate::datadir::DataDir;
+use crate::error::{Error, ServeError};
+use crate::inbox::{Inboxes, Input};
+use crate::known::Known;
+use crate::membership::MembershipThread;
+use crate::observed::Observed;
+use crate::rdb_file::ExportCluster;
+use crate::startup::Found;
+use crate::tls::Tls;
+use crate::watch::Watch;
+use crate::{
+    backup_history, event_loop, first_password, http, ignored_settings, journal, membership, peers,
+    queue, redis_files, redis_sync, renewal, startup, store, watch,
+};
+use quorate_base::text::printable;
+use quorate_client::args::Durability;
+use quorate_client::os::{random, signal};
+use quorate_drivers::journal::JournalDriver;
+use quorate_drivers::store::StoreDriver;
+use quorate_node::config::{
+    About, LOAD_PAIRS, LONG_BYTES, PIECE_BYTES, Proof, RETAINED_BYTES_MAX, Space,
+};
+use quorate_node::{CLIENTS_MAX, ReadAhead, ShardStart, Worker, WorkerId};
+use std::collections::BTreeSet;
+use std::io::Write as _;
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::mpsc::{Sender, channel};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+use tokio::sync::mpsc::UnboundedReceiver;
+
+/// Bytes that change in a shard before they are flushed.
+/// At the bound: a flush is cut.
+const FLUSH_BYTES: usize = 4 << 20;
+
+/// A journal longer than this has its oldest shards flushed, which bounds the time of a restart.
+/// At the bound: the oldest shards are flushed.
+const TAIL_BYTES_MAX: u64 = 256 << 20;
+
+/// How long accepting pauses after it failed, usually for want of file descriptors.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+
+/// How often a node that runs for its parent looks whether that is still there.
+const PARENT_PAUSE: Duration = Duration::from_millis(100);
+
+/// How often it is said again that clients are refused.
+const TELL_AGAIN: Duration = Duration::from_secs(10);
+
+/// A silent client's machine is asked for a sign of life after this time, as with Redis'
+/// `tcp-keepalive`; one that is gone would keep its place for ever.
+const KEEP_ALIVE: Duration = Duration::from_secs(300);
+
+/// File descriptors beside those of clients: the store's, the journal's, and some to spare.
+const OTHER_FILES: u64 = 1024;
+
+/// `client-query-buffer-limit`, as in Redis.
+/// At the bound: the client is closed.
+pub(crate) const QUERY_BUFFER_BYTES_MAX: usize = 1 << 30;
+
+/// What one client may leave unread, unless memory is short.
+/// At the bound: it is closed if it takes nothing for 2 s.
+const UNREAD_BYTES_MAX: usize = 1 << 30;
+
+/// Milliseconds since some moment, by which scripts are ended that take too long.
+fn watch_ms() -> u64 {
+    static STARTED: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
+    STARTED.get_or_init(Instant::now).elapsed().as_millis() as u64
+}
+
+/// Ends the process when a part of it cannot go on.
+#[derive(Clone)]
+pub(crate) struct Fatal;
+
+impl Fatal {
+    /// Says why and ends the process at once: nothing that was not acknowledged may be any more.
+    pub(crate) fn stop(&self, reason: &str) {
+        tracing::error!("{reason}; the node stops: restart it to recover what is on disk");
+        let reason = printable(reason);
+        eprintln!("quorate: {reason}; the node stops: restart it to recover what is on disk");
+        std::process::exit(1);
+    }
+}
+
+/// Ends the process when any of its threads or tasks panics, in every build: a node that lacks a
+/// part must not go on to answer.
+fn abort_on_panic() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |info| {
+        report(info);
+        std::process::abort();
+    }));
+}
+
+/// Serves until a signal asks to stop.
+pub fn serve(args: &ServeArgs, export_cluster: ExportCluster) -> Result<(), Error> {
+    Ok(run(args, export_cluster)?)
+}
+
+fn run(args: &ServeArgs, export_cluster: ExportCluster) -> Result<(), ServeError> {
+    abort_on_panic();
+    let config = Config::load(args).map_err(ServeError::Config)?;
+    crate::logging::start(config.log_format, &config.log).map_err(ServeError::Config)?;
+    config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    if config.trust_local {
+        tracing::warn!("--trust-local: clients on this machine need no password");
+    }
+    let parent = args.for_parent.then(end_with_parent).transpose()?;
+    let started = Instant::now();
+    allow_files();
+    crate::allocator::avoid_huge_pages();
+    let listener = TcpListener::bind(config.listen)
+        .map_err(|source| ServeError::Listen { address: config.listen, source })?;
+    let http = config.http.map(listen_http).transpose()?;
+    let shown = config.client_tls().map_err(ServeError::Config)?.map(Shown::new).transpose()?;
+    let fixed = config.cluster().map_err(ServeError::Config)?.map(Fixed::listen).transpose()?;
+    let files = config.certificates().map_err(ServeError::Config)?;
+    let brought = files.map(Tls::brought).transpose()?;
+    let mut dir = DataDir::open(&config)?;
+    let warnings = [crate::permissions::warning(&dir.path), redis_files::warning(&dir.path)];
+    warnings.iter().flatten().for_each(|warning| tracing::warn!("{warning}"));
+    let membership = match fixed {
+        Some(fixed) => Membership::Fixed(fixed),
+        None => membership::join(&config, &mut dir, brought.as_ref())?
+            .map_or(Membership::None, Membership::Joined),
+    };
+    if dir.identity.cluster.is_some() || dir.belongs.is_some() {
+        let map = dir.belongs.as_ref().map(|belongs| &belongs.map);
+        ignored_settings::settings(&config, map).iter().for_each(|text| tracing::warn!("{text}"));
+    }
+    let config = Arc::new(config);
+    let node = Node::start(&config, &dir, membership, http, (shown, brought), export_cluster)?;
+    announce(&config, &dir, &node, started);
+    if let Some(parent) = parent {
+        // Whoever else is on this machine has no right to the data.
+        drop(listener);
+        node.inboxes.send(0, Input::Trusted(parent));
+        loop {
+            std::thread::park();
+        }
+    }
+    node.wait(listener)
+}
+
+/// Has the process end, at once, with the one that started it. Returns the connection with that one.
+fn end_with_parent() -> Result<std::net::TcpStream, ServeError> {
+    use std::os::{fd::AsFd as _, unix::process::parent_id};
+    let socket = std::io::stdin().as_fd().try_clone_to_owned().map_err(ServeError::Thread)?;
+    let socket = std::net::TcpStream::from(socket);
+    socket.set_nonblocking(true).map_err(ServeError::Thread)?;
+    let parent = parent_id();
+    let watch = move || {
+        while parent_id() == parent {
+            std::thread::sleep(PARENT_PAUSE);
+        }
+        std::process::exit(0);
+    };
+    spawn("parent".into(), watch)?;
+    Ok(socket)
+}
+
+/// What a node belongs to when it starts.
+#[expect(clippy::large_enum_variant, reason = "there is one of it in a process")]
+enum Membership {
+    None,
+    Fixed(Fixed),
+    Joined(membership::Start),
+}
+
+/// A cluster of fixed nodes, and where the others connect.
+struct Fixed {
+    cluster: Cluster,
+    listener: TcpListener,
+}
+
+impl Fixed {
+    fn listen(cluster: Cluster) -> Result<Self, ServeError> {
+        if let Some(warning) = cluster.warning() {
+            tracing::warn!("{warning}");
+        }
+        let listener = TcpListener::bind(&cluster.listen).map_err(|source| {
+            ServeError::ListenPeers { address: cluster.listen.clone(), source }
+        })?;
+        Ok(Self { cluster, listener })
+    }
+
+    fn links(
+        self,
+        dir: &DataDir,
+        tls: Option<Tls>,
+        around: &peers::Around,
+    ) -> Result<peers::Links, ServeError> {
+        let own = peers::Own {
+            node: self.cluster.node,
+            cluster_id: dir.identity.cluster_id(),
+            incarnation: dir.identity.incarnation(),
+            known: Known::open(&dir.path, dir.identity.node)?,
+            tls,
+            calls: None,
+        };
+        // Nobody changes it.
+        let places = self.cluster.peers.into_iter().map(|(node, place)| (node, vec![place]));
+        let (_, roster) = tokio::sync::watch::channel(Arc::new(places.collect()));
+        peers::Links::new(own, self.listener, roster, around.clone()).map_err(ServeError::Thread)
+    }
+}
+
+fn listen_http(address: SocketAddr) -> Result<TcpListener, ServeError> {
+    TcpListener::bind(address).map_err(|source| ServeError::ListenHttp { address, source })
+}
+
+/// Has the system look for clients that vanished without a word.
+fn keep_alive(stream: &tokio::net::TcpStream) -> rustix::io::Result<()> {
+    use rustix::net::sockopt::{
+        set_socket_keepalive, set_tcp_keepcnt, set_tcp_keepidle, set_tcp_keepintvl,
+    };
+    set_tcp_keepidle(stream, KEEP_ALIVE)?;
+    set_tcp_keepintvl(stream, KEEP_ALIVE / 3)?;
+    set_tcp_keepcnt(stream, 3)?;
+    set_socket_keepalive(stream, true)
+}
+
+/// The running threads.
+struct Node {
+    inboxes: Inboxes,
+    connected: Arc<AtomicUsize>,
+    observed: Arc<Observed>,
+    stop: Arc<Notify>,
+    journal: queue::Writer<journal::Request>,
+    store: Sender<store::Request>,
+    workers: Vec<JoinHandle<()>>,
+    /// Those of the journal and the store, in this order.
+    storing: Vec<JoinHandle<()>>,
+    /// The cluster in lines of text; empty for a node that stands alone.
+    cluster: String,
+    memory: Memory,
+    keys: u64,
+    /// Clients need no password.
+    is_open: bool,
+    replayed: usize,
+    cut_bytes: u64,
+}
+
+impl Node {
+    fn start(
+        config: &Arc<Config>,
+        dir: &DataDir,
+        membership: Membership,
+        http: Option<TcpListener>,
+        (shown, brought): (Option<Shown>, Option<Tls>),
+        export_cluster: ExportCluster,
+    ) -> Result<Self, ServeError> {
+        let memory = config.memory();
+        let node_config = Arc::new(node_config(config, &memory, dir)?);
+        // In a thread that ends: what it allocates is the workers' to use again. Memory of a
+        // thread that lives on and allocates no more would be lost to them.
+        let found = std::thread::scope(|scope| {
+            let read = || Found::read(dir, &node_config, memory.cache_bytes());
+            scope.spawn(read).join().expect("a panic ends the process")
+        })?;
+        let workers = node_config.workers;
+        let clock = Clock::start();
+        let (inboxes, receivers) = Inboxes::new(workers);
+        let (observed, outboxes) = (Arc::<Observed>::default(), Arc::default());
+        let (membership_sender, membership_requests) = channel();
+        let (redis_sync_sender, redis_sync_requests) = channel();
+        let (journal_sender, journal_requests) = queue::queue(journal::Request::is_awaited);
+        let (store_sender, store_requests) = channel();
+        let journal = Arc::new(journal::SharedJournal::new(found.journal));
+        let shortcut = (workers == 1).then(|| journal::Shortcut {
+            shared: Arc::clone(&journal),
+            requests: journal_sender.clone(),
+            observed: Arc::clone(&observed),
+        });
+        let (reader, stretches) = channel::<(WorkerId, ReadAhead)>();
+        let (readers, tables) = (inboxes.clone(), Arc::clone(&found.store));
+        // It ends with the process: it changes nothing.
+        spawn("ahead".into(), move || store::read_ahead(&stretches, &readers, &tables))?;
+        let shown = shown.map(Arc::new);
+        let renewed = shown.iter().map(|shown| shown.files());
+        let renewed: Vec<_> = renewed.chain(brought.iter().filter_map(Tls::files)).collect();
+        if !renewed.is_empty() {
+            let observed = Arc::clone(&observed);
+            // It ends with the process.
+            spawn("renewal".into(), move || renewal::watch(&renewed, &observed))?;
+        }
+        let outlets = event_loop::Outlets {
+            inboxes: inboxes.clone(),
+            journal: journal_sender.clone(),
+            store: store_sender.clone(),
+            reader,
+            peers: Arc::clone(&outboxes),
+            membership: membership_sender.clone(),
+            redis_sync: redis_sync_sender.clone(),
+            observed: Arc::clone(&observed),
+            shard_events: Arc::default(),
+            backup_history: backup_history::HistoryFile::open(&dir.path)?,
+            fatal: Fatal,
+            last_conn: Arc::new(AtomicU64::new(node_config.client_ids_from())),
+            connected: Arc::default(),
+            stop: Arc::default(),
+            shown: shown.clone(),
+            stopped: (0..workers).map(|_| AtomicBool::new(false)).collect(),
+        };
+        let mut node = Self {
+            inboxes: inboxes.clone(),
+            connected: Arc::clone(&outlets.connected),
+            observed: Arc::clone(&observed),
+            stop: Arc::clone(&outlets.stop),
+            journal: journal_sender.clone(),
+            store: store_sender.clone(),
+            workers: Vec::new(),
+            storing: Vec::new(),
+            cluster: match &membership {
+                Membership::None => String::new(),
+                Membership::Fixed(fixed) => introduce(&fixed.cluster),
+                Membership::Joined(start) => introduce_member(start),
+            },
+            memory,
+            keys: 0,
+            is_open: true,
+            replayed: found.replicas.replayed,
+            cut_bytes: found.cut_bytes,
+        };
+        let bounds = quorate_drivers::journal::Bounds {
+            tail_bytes_max: TAIL_BYTES_MAX,
+            behind_bytes_max: config.journal,
+            segments_prepared: startup::SEGMENTS_PREPARED,
+        };
+        let thread = journal::JournalThread {
+            journal,
+            driver: JournalDriver::new(found.replicas.durable, bounds, 0),
+            started: Instant::now(),
+            requests: journal_requests,
+            inboxes: inboxes.clone(),
+            store: store_sender,
+            fatal: Fatal,
+            observed: Arc::clone(&observed),
+        };
+        node.storing.push(spawn("journal".into(), move || thread.run())?);
+        let (untidy_sender, untidy) = channel();
+        let thread = store::TidyThread {
+            store: Arc::clone(&found.store),
+            untidy,
+            tidied: node.store.clone(),
+            inboxes: inboxes.clone(),
+            fatal: Fatal,
+            postponed: BTreeSet::new(),
+            unreadable: BTreeSet::new(),
+        };
+        // It ends with the process: a compaction may be cut short at any point.
+        spawn("tidy".into(), move || thread.run())?;
+        let thread = store::StoreThread {
+            store: found.store,
+            driver: StoreDriver::new(node.memory.unpersisted_bytes(), 0),
+            started: Instant::now(),
+            requests: store_requests,
+            inboxes: inboxes.clone(),
+            journal: journal_sender,
+            fatal: Fatal,
+            untidy: untidy_sender,
+        };
+        node.storing.push(spawn("store".into(), move || thread.run())?);
+        let thread = redis_sync::RedisSyncThread {
+            inboxes: inboxes.clone(),
+            observed: Arc::clone(&observed),
+            dir: dir.path.clone(),
+            shards: node_config.map.user_shards().count(),
+            id: node_config.about.run_id.clone(),
+            port: config.listen.port(),
+            sender: redis_sync_sender,
+            requests: redis_sync_requests,
+            export_cluster,
+            state: redis_sync::State::default(),
+        };
+        // It ends with the process: a file that is not complete has another name.
+        spawn("exchange".into(), move || thread.run())?;
+        let (status_queries, message_batches) = watch::message_batches();
+        let around = peers::Around { clock, inboxes, outboxes, observed, status_queries };
+        let watch = Arc::new(Watch::new(around.clone()));
+        let (fixed, joined) = match membership {
+            Membership::None => (None, None),
+            Membership::Fixed(fixed) => (Some(fixed.links(dir, brought.clone(), &around)?), None),
+            Membership::Joined(start) => (None, Some(start)),
+        };
+        let (thread, links) = MembershipThread::new(
+            Arc::clone(config),
+            Arc::clone(&node_config),
+            (dir.path.clone(), dir.identity.clone()),
+            brought,
+            around,
+            (membership_sender, membership_requests),
+            joined,
+        )?;
+        let links = fixed.or(links);
+        // A lone worker runs the links itself, which spares both a thread's wake for each message batch.
+        let (of_worker, of_thread) =
+            if node_config.workers == 1 { (links, None) } else { (None, links) };
+        node.start_workers(
+            &node_config,
+            &outlets,
+            found.replicas.starts,
+            receivers,
+            clock,
+            (of_worker, shortcut),
+        )?;
+        of_thread.map_or(Ok(()), peers::Links::start)?;
+        // It ends with the process: what it does is on disk before it counts.
+        spawn("member".into(), move || thread.run())?;
+        // Before the page is served, which has the same users.
+        if let Some(password) = &config.password {
+            first_password::apply(password, &node.inboxes)?;
+            node.is_open = false;
+        }
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(ServeError::Thread)?;
+        if let Some(listener) = http {
+            runtime.spawn(http::serve(listener, Arc::clone(&watch), shown));
+        }
+        // It ends with the process.
+        spawn("http".into(), move || runtime.block_on(watch.run(message_batches)))?;
+        Ok(node)
+    }
+
+    /// Starts a thread a worker; each replays its shards' logs before it serves. The first gets
+    /// what a lone one does itself.
+    fn start_workers(
+        &mut self,
+        config: &Arc<quorate_node::Config>,
+        outlets: &event_loop::Outlets,
+        starts: Vec<Vec<ShardStart>>,
+        inboxes: Vec<UnboundedReceiver<Input>>,
+        clock: Clock,
+        (mut links, mut shortcut): (Option<peers::Links>, Option<journal::Shortcut>),
+    ) -> Result<(), ServeError> {
+        let (ready, replayed) = channel();
+        for ((id, starts), inbox) in (0..config.workers).zip(starts).zip(inboxes) {
+            let seed = random().map_err(ServeError::Thread)?;
+            let (config, outlets, ready) = (Arc::clone(config), outlets.clone(), ready.clone());
+            let (links, shortcut) = (links.take(), shortcut.take());
+            let run = move || {
+                let start = || {
+                    let runtime = tokio::runtime::Builder::new_current_thread()
+                        .enable_all()
+                        .build_local(Default::default())
+                        .map_err(ServeError::Thread)?;
+                    Ok::<_, ServeError>((runtime, Worker::new(id, config, starts, seed)?))
+                };
+                let (runtime, worker) = match start() {
+                    Ok(started) => started,
+                    // Whoever waits for this one ends the process.
+                    Err(error) => return ready.send(Err(error)).unwrap_or_default(),
+                };
+                let (keys, is_open) = (worker.keys(), worker.needs_no_password());
+                // Nobody waits any more only if the process is ending.
+                let ready = move || drop(ready.send(Ok((keys, is_open))));
+                if let Some(links) = links {
+                    runtime.spawn_local(links.run());
+                }
+                // As a task, so that a turn ends behind the clients that are ready, however many.
+                let run = event_loop::run(id, worker, clock, outlets, (inbox, shortcut), ready);
+                runtime.block_on(runtime.spawn_local(run)).expect("a panic ends the process");
+            };
+            self.workers.push(spawn(format!("worker {id}"), run)?);
+        }
+        drop(ready);
+        for worker in replayed {
+            let (keys, is_open) = worker?;
+            self.keys += keys;
+            // Only one of them may know the users yet.
+            self.is_open &= is_open;
+        }
+        Ok(())
+    }
+
+    /// Accepts clients until a signal asks to stop, then stops in order.
+    fn wait(mut self, listener: TcpListener) -> Result<(), ServeError> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(ServeError::Thread)?;
+        let name = runtime.block_on(self.accept_until_stop(listener));
+        let name = name.map_err(ServeError::Thread)?;
+        tracing::info!("{name}: shutting down (a signal stops at once)");
+        std::thread::spawn(move || {
+            if runtime.block_on(signal(false)).is_ok() {
+                eprintln!("quorate: stopped at once; what was acknowledged is in the journal");
+                std::process::exit(130);
+            }
+        });
+        self.inboxes.send_all(|| Input::Shutdown);
+        for thread in self.workers {
+            let _ = thread.join();
+        }
+        // The store needs the journal to the end.
+        let _ = self.store.send(store::Request::Close);
+        let _ = self.storing.pop().map(JoinHandle::join);
+        let _ = self.journal.send(journal::Request::Close);
+        let _ = self.storing.pop().map(JoinHandle::join);
+        tracing::info!("everything is on disk, goodbye");
+        Ok(())
+    }
+
+    /// Hands new connections to the workers in turn, until a signal or a client asks to stop.
+    async fn accept_until_stop(&self, listener: TcpListener) -> std::io::Result<&'static str> {
+        listener.set_nonblocking(true)?;
+        let listener = tokio::net::TcpListener::from_std(listener)?;
+        let signal = signal(!is_hangup_ignored());
+        tokio::pin!(signal);
+        let (mut next, mut refused, mut told) = (0, 0, None);
+        loop {
+            let accepted = tokio::select! {
+                accepted = listener.accept() => accepted,
+                name = &mut signal => return name,
+                () = self.stop.notified() => return Ok("SHUTDOWN"),
+            };
+            match accepted {
+                Ok((stream, _)) if self.connected.load(Ordering::Relaxed) >= CLIENTS_MAX => {
+                    // A client that does not read it learns less, that is all. A fresh socket takes
+                    // it at once, though the runtime does not know yet that it is writable.
+                    if let Ok(mut stream) = stream.into_std() {
+                        let _ = stream.write(b"-ERR max number of clients reached\r\n");
+                    }
+                    refused += 1;
+                    self.observed.refused_client();
+                    if told.is_none_or(|told: Instant| told.elapsed() >= TELL_AGAIN) {
+                        tracing::warn!(refused, "clients are refused: {CLIENTS_MAX} are connected");
+                        (refused, told) = (0, Some(Instant::now()));
+                    }
+                }
+                Ok((stream, _)) => {
+                    // A socket without it still works, only slower.
+                    let _ = stream.set_nodelay(true);
+                    let _ = keep_alive(&stream);
+                    if let Ok(stream) = stream.into_std() {
+                        self.connected.fetch_add(1, Ordering::Relaxed);
+                        self.inboxes.send(next, Input::Connection(stream));
+                        next = (next + 1) % self.inboxes.len();
+                    }
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "a connection could not be accepted");
+                    tokio::time::sleep(ACCEPT_RETRY).await;
+                }
+            }
+        }
+    }
+}
+
+fn node_config(
+    config: &Config,
+    memory: &Memory,
+    dir: &DataDir,
+) -> Result<quorate_node::Config, ServeError> {
+    // A replica that forgets in a crash what it has acknowledged must not vote as if it had not:
+    // until the log tells these replicas apart, a cluster keeps the stronger promise.
+    let in_cluster = dir.identity.cluster.is_some() || dir.belongs.is_some();
+    let durability = |d| match d {
+        Durability::Relaxed if !in_cluster => quorate_node::Durability::Relaxed,
+        Durability::Relaxed | Durability::Sync => quorate_node::Durability::Sync,
+    };
+    let spaces = dir.identity.spaces.iter().map(|stored| {
+        let own = config.spaces.iter().find(|s| s.name == stored.name);
+        Space {
+            name: stored.name.clone(),
+            durability: durability(own.map_or(config.durability, |s| s.durability)),
+            size: own.map_or(config.size, |s| s.size),
+            kind: stored.kind(),
+            allows_unsafe: own.is_some_and(|s| s.allows_unsafe),
+            splits_transactions: own.is_some_and(|s| s.splits_transactions),
+            ..Space::default()
+        }
+    });
+    let mut run_id = String::new();
+    while run_id.len() < 40 {
+        run_id += &format!("{:016x}", random().map_err(ServeError::Thread)?);
+    }
+    run_id.truncate(40);
+    let fixed = dir.identity.cluster.as_ref().map(|cluster| quorate_node::config::Cluster {
+        node: cluster.node,
+        nodes: cluster.nodes.clone(),
+        map: None,
+    });
+    let (map, spaces, cluster) = match &dir.belongs {
+        None => {
+            let map = dir.identity.map();
+            let databases = map.databases().iter().map(|database| Space {
+                name: format!("database-{}", database.database()),
+                durability: durability(config.durability),
+                ..Space::default()
+            });
+            let spaces = spaces.chain(databases).collect();
+            (map, spaces, fixed)
+        }
+        Some(Belongs { node, map, .. }) => {
+            let cluster = quorate_node::config::Cluster::with_map(*node, map.clone());
+            (map.places(), map.space_settings(), Some(cluster))
+        }
+    };
+    Ok(quorate_node::Config {
+        workers: config.worker_count(),
+        map,
+        spaces,
+        cluster,
+        memory_bytes_max: memory.data_bytes(),
+        flush_bytes: FLUSH_BYTES,
+        reads: match config.reads {
+            Reads::Lease => Proof::Lease,
+            Reads::Majority => Proof::Majority,
+        },
+        query_buffer_bytes_max: QUERY_BUFFER_BYTES_MAX,
+        unread_bytes_max: UNREAD_BYTES_MAX.min(memory.unread_bytes()),
+        unread_bytes_total: memory.unread_bytes(),
+        script_watch: Some(watch_ms),
+        trust_local: config.trust_local,
+        load_window_ms: config.load_window_ms,
+        piece_bytes: PIECE_BYTES,
+        long_bytes: LONG_BYTES,
+        retained_bytes: RETAINED_BYTES_MAX,
+        load_pairs: LOAD_PAIRS,
+        backlog_bytes: config.backlog,
+        about: About {
+            version: env!("CARGO_PKG_VERSION").into(),
+            pid: std::process::id(),
+            port: config.listen.port(),
+            run_id,
+            origin: dir.identity.origin(),
+            os: std::env::consts::OS.into(),
+            data_dir: dir.path.display().to_string(),
+            client_address: client_address(config)?,
+            config_file: config.file.as_ref().map_or(String::new(), |f| f.display().to_string()),
+        },
+    })
+}
+
+/// Where clients reach this node, for other nodes to tell: a node that listens on every address of
+/// its machine is reached where other nodes reach it.
+fn client_address(config: &Config) -> Result<String, ServeError> {
+    let cluster = config.cluster().map_err(ServeError::Config)?;
+    let peer = cluster.as_ref().and_then(|cluster| cluster.peers.get(&cluster.node));
+    let host = peer.and_then(|peer| peer.rsplit_once(':')).map(|(host, _)| host);
+    Ok(match host {
+        Some(host) if config.listen.ip().is_unspecified() => {
+            format!("{host}:{}", config.listen.port())
+        }
+        _ => config.listen.to_string(),
+    })
+}
+
+/// The stack of a thread. A script may nest calls to 200 levels, and nested values in each.
+const STACK_BYTES: usize = 8 << 20;
+
+pub(crate) fn spawn(
+    name: String,
+    run: impl FnOnce() + Send + 'static,
+) -> Result<JoinHandle<()>, ServeError> {
+    let thread = std::thread::Builder::new().name(name).stack_size(STACK_BYTES);
+    thread.spawn(run).map_err(ServeError::Thread)
+}
+
+/// Whether this process was started to outlive its terminal, as `nohup` does. Listening for the signal
+/// would undo that, so it is left alone where the system does not tell.
+fn is_hangup_ignored() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    ignores_hangup(&status).unwrap_or(true)
+}
+
+/// The same from `/proc/self/status`: a mask whose lowest bit is signal 1, SIGHUP.
+fn ignores_hangup(status: &str) -> Option<bool> {
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
+    Some(u64::from_str_radix(mask.trim(), 16).ok()? & 1 == 1)
+}
+
+/// Raises the limit on open files as far as the clients may need and the system allows.
+fn allow_files() {
+    use rustix::process::{Resource, getrlimit, setrlimit};
+    let mut limit = getrlimit(Resource::Nofile);
+    let wanted = CLIENTS_MAX as u64 + OTHER_FILES;
+    if limit.current.is_some_and(|current| current < wanted) {
+        limit.current = Some(limit.maximum.map_or(wanted, |maximum| maximum.min(wanted)));
+        if let Err(error) = setrlimit(Resource::Nofile, limit) {
+            tracing::warn!(%error, "the limit on open files stays; fewer clients can connect");
+        }
+    }
+}
+
+/// Tells the user what runs and what to do next.
+fn announce(config: &Config, dir: &DataDir, node: &Node, started: Instant) {
+    let durability = match (config.durability, node.cluster.is_empty()) {
+        (Durability::Sync, true) => "sync     every write is on disk before its reply",
+        (Durability::Sync, false) => {
+            "sync     every write is on the disks of more than half of the nodes before its reply"
+        }
+        (Durability::Relaxed, true) => "relaxed  writes are on disk within a second of their reply",
+        (Durability::Relaxed, false) => "sync     (relaxed is not available in a cluster yet)",
+    };
+    let mut out = std::io::stdout().lock();
+    let _ = writeln!(
+        out,
+        "\n  Quorate {version}\n\n{cluster}  listening   {listen}\n{http}  data        \
+         {data}\n  durability  {durability}\n  memory      {memory}\n  workers     {workers}\n  keys        {keys}, recovered in {ms} ms\
+         {replayed}\n\n  Try it:     redis-cli -p {port} set greeting hello\n  Stop it:    Ctrl-C\n",
+        version = env!("CARGO_PKG_VERSION"),
+        cluster = node.cluster,
+        listen = config.listen,
+        http = introduce_http(config),
+        data = dir.path.display(),
+        memory = node.memory,
+        workers = node.inboxes.len(),
+        keys = node.keys,
+        ms = started.elapsed().as_millis(),
+        replayed = if node.replayed > 0 {
+            format!(" ({} entries of the journal replayed)", node.replayed)
+        } else {
+            String::new()
+        },
+        port = config.listen.port(),
+    );
+    tracing::info!(listen = %config.listen, data = %dir.path.display(), memory = %node.memory,
+        keys = node.keys, cut_bytes = node.cut_bytes, "ready");
+    if let Some(warning) = exposure(config.listen, node.is_open) {
+        tracing::warn!("{warning}");
+    }
+}
+
+/// Where the page is, or how to get one.
+fn introduce_http(config: &Config) -> String {
+    let Some(address) = config.http else {
+        return "  page        off; --http 9121 serves it at http://127.0.0.1:9121/\n".into();
+    };
+    let has_tls = config.client_tls().is_ok_and(|tls| tls.is_some());
+    let scheme = if has_tls { "https" } else { "http" };
+    format!(
+        "  page        {scheme}://{address}/\n  watching    http://{address}/metrics, /health\n"
+    )
+}
+
+/// What to say of a node that other machines can reach and that asks nobody for a password.
+fn exposure(listen: SocketAddr, is_open: bool) -> Option<String> {
+    (is_open && !listen.ip().is_loopback()).then(|| {
+        format!(
+            "whoever reaches {listen} can read and change everything: no password is set. Set one with \
+             --requirepass-file FILE or ACL SETUSER default resetpass '>PASSWORD' (docs/users.md), or listen on 127.0.0.1"
+        )
+    })
+}
+
+/// A node of a cluster, in lines of the same form.
+fn introduce(cluster: &Cluster) -> String {
+    let mut text = format!("  node        {} of cluster '{}'\n", cluster.node, cluster.name);
+    for (at, (node, address)) in cluster.peers.iter().enumerate() {
+        let title = if at == 0 { "peers" } else { "" };
+        let own = if *node == cluster.node {
+            format!(" (this node, waits on {})", cluster.listen)
+        } else {
+            String::new()
+        };
+        text += &format!("  {title:<12}{node} at {address}{own}\n");
+    }
+    text
+}
+
+/// The same of a node of a cluster that nodes join and leave.
+fn introduce_member(start: &membership::Start) -> String {
+    let Belongs { node, map, .. } = &start.belongs;
+    let own = &start.own;
+    let nodes = map.nodes.len();
+    format!(
+        "  node        {node} '{}' of {nodes} in cluster '{}'\n  peers       at {}\n",
+        printable(&own.name),
+        printable(&map.name),
+        own.peer_address
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_everybody_can_use_says_so() {
+        let told = |listen: &str, is_open| exposure(listen.parse().unwrap(), is_open);
+        assert!(told("0.0.0.0:6379", true).unwrap().contains("0.0.0.0:6379"));
+        assert!(told("192.0.2.1:6379", true).is_some());
+        assert_eq!(told("0.0.0.0:6379", false), None);
+        assert_eq!(told("127.0.0.1:6379", true), None);
+    }
+}

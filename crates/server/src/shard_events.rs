@@ -1,0 +1,115 @@
+//! What happens to shards, in the node's log: one line for all shards to which the same happened
+//! within a second, so that a node with thousands of them can be read too.
+
+use quorate_base::ShardId;
+use quorate_base::ids::NodeId;
+use quorate_node::{ShardEvent, ShardEventKind};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+/// For how long events gather before they are told.
+pub(crate) const GATHER: Duration = Duration::from_secs(1);
+
+/// How many ranges of shards a line names.
+const RANGES_MAX: usize = 16;
+
+type Gathered = BTreeMap<(ShardEventKind, Option<NodeId>), BTreeSet<ShardId>>;
+
+/// The events of all workers that are not told yet.
+#[derive(Default)]
+pub(crate) struct ShardEvents(Mutex<Gathered>);
+
+impl ShardEvents {
+    /// Notes an event; true if it is the first one, so that somebody must [`tell`](Self::tell) of
+    /// it after [`GATHER`].
+    pub(crate) fn note(&self, event: ShardEvent) -> bool {
+        let mut gathered = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_first = gathered.is_empty();
+        // At a start nobody is in reach until the first links are made, a moment later.
+        // Nor is the first copy of a new shard, between the cluster map that lists it and its opening.
+        let undone = match event.kind {
+            ShardEventKind::MajorityReached => Some(ShardEventKind::MajorityLost),
+            ShardEventKind::ReplicaReached => Some(ShardEventKind::CopiesLost),
+            _ => None,
+        };
+        if let Some(lost) = undone.and_then(|kind| gathered.get_mut(&(kind, None)))
+            && lost.remove(&event.shard)
+        {
+            return false;
+        }
+        gathered.entry((event.kind, event.peer)).or_default().insert(event.shard);
+        is_first
+    }
+
+    /// Writes what has gathered to the log.
+    pub(crate) fn tell(&self) {
+        let gathered = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        for ((kind, peer), shards) in gathered.into_iter().filter(|(_, shards)| !shards.is_empty())
+        {
+            let (event, count, text) = (kind.name(), shards.len(), kind.text());
+            let shards = ranges(&shards);
+            if kind.is_trouble() {
+                tracing::warn!(event, count, shards, peer, "{text}");
+            } else {
+                tracing::info!(event, count, shards, peer, "{text}");
+            }
+        }
+    }
+}
+
+/// `0-3,7`, and no more than can be read.
+fn ranges(shards: &BTreeSet<ShardId>) -> String {
+    let mut ranges: Vec<(ShardId, ShardId)> = Vec::new();
+    for &shard in shards {
+        match ranges.last_mut() {
+            Some((_, last)) if *last + 1 == shard => *last = shard,
+            _ => ranges.push((shard, shard)),
+        }
+    }
+    let mut text = String::new();
+    for (at, (first, last)) in ranges.iter().take(RANGES_MAX).enumerate() {
+        let comma = if at > 0 { "," } else { "" };
+        let _ = match last - first {
+            0 => write!(text, "{comma}{first}"),
+            _ => write!(text, "{comma}{first}-{last}"),
+        };
+    }
+    if ranges.len() > RANGES_MAX {
+        text += ",…";
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_shards_make_one_line_that_can_be_read() {
+        assert_eq!(ranges(&[1, 2, 3, 7, 9, 10].into()), "1-3,7,9-10");
+        let odd: BTreeSet<ShardId> = (0..1_000).map(|n| 2 * n).collect();
+        assert!(ranges(&odd).ends_with("28,30,…"));
+    }
+
+    #[test]
+    fn a_copy_that_is_reached_at_once_is_no_news() {
+        let events = ShardEvents::default();
+        for kind in [ShardEventKind::CopiesLost, ShardEventKind::ReplicaReached] {
+            events.note(ShardEvent { shard: 3, kind, peer: None });
+        }
+        assert!(events.0.lock().unwrap().values().all(BTreeSet::is_empty));
+    }
+
+    #[test]
+    fn only_the_first_event_asks_to_be_told() {
+        let events = ShardEvents::default();
+        let event = |shard, kind| ShardEvent { shard, kind, peer: None };
+        assert!(events.note(event(3, ShardEventKind::LeadershipGained)));
+        assert!(!events.note(event(4, ShardEventKind::LeadershipGained)));
+        assert!(!events.note(event(4, ShardEventKind::Rebuilt)));
+        events.tell();
+        assert!(events.note(event(4, ShardEventKind::LeadershipLost)));
+    }
+}

@@ -1,0 +1,250 @@
+//! The thread that writes flushes to the store, the one that tidies up behind it, and the one that
+//! reads ahead.
+//!
+//! What is written and persisted when is decided in `quorate_drivers::store`. Compactions take seconds
+//! where flushes take milliseconds, so they have a thread of their own. Nobody waits for them, so that
+//! thread steps back when workers need the processor, and begins none that may not fit the disk.
+
+use crate::inbox::{Inboxes, Input};
+use crate::serve::Fatal;
+use crate::{allocator, journal, queue};
+use quorate_base::ShardId;
+use quorate_drivers::Micros;
+pub(crate) use quorate_drivers::store::Request;
+use quorate_drivers::store::{Next, Notice, StoreDriver};
+use quorate_node::{ReadAhead, WorkerId, home};
+use quorate_storage::store::{Store, StoreError};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::time::{Duration, Instant};
+
+/// How long shards that could not be compacted for want of room wait for another attempt.
+const COMPACT_RETRY: Duration = Duration::from_secs(1);
+
+/// When nobody had a table read ahead for so long, the cache of blocks is emptied.
+const READING_OVER: Duration = Duration::from_secs(1);
+
+/// How nice the thread is that compacts. Where workers need all cores, one of these gives it about
+/// a quarter of its time.
+#[cfg(target_os = "linux")]
+const COMPACT_NICE: i32 = 5;
+
+pub(crate) struct StoreThread {
+    pub(crate) store: Arc<Store>,
+    /// Its time begins with `started`.
+    pub(crate) driver: StoreDriver,
+    pub(crate) started: Instant,
+    pub(crate) requests: Receiver<Request>,
+    pub(crate) inboxes: Inboxes,
+    pub(crate) journal: queue::Writer<journal::Request>,
+    pub(crate) fatal: Fatal,
+    /// Told which shards may have something to tidy up.
+    pub(crate) untidy: Sender<ShardId>,
+}
+
+/// Reads stretches of tables before workers go through them.
+///
+/// Workers keep asking while any shard is not in memory. When they have stopped, as they do soon after
+/// a start, the cache is full of blocks that nobody needs again.
+pub(crate) fn read_ahead(
+    stretches: &Receiver<(WorkerId, ReadAhead)>,
+    inboxes: &Inboxes,
+    store: &Store,
+) {
+    let read = |(worker, stretch): (WorkerId, ReadAhead)| {
+        inboxes.send(worker, Input::WasRead(stretch.read()));
+    };
+    let mut first = stretches.recv().ok();
+    while let Some(stretch) = first {
+        read(stretch);
+        while let Ok(next) = stretches.recv_timeout(READING_OVER) {
+            read(next);
+        }
+        store.empty_cache();
+        first = stretches.recv_timeout(allocator::KEPT).ok().or_else(|| {
+            allocator::give_back();
+            stretches.recv().ok()
+        });
+    }
+}
+
+/// Lets other threads go before the calling one, if the system has niceness for each thread.
+fn step_back() {
+    #[cfg(target_os = "linux")]
+    {
+        let thread = rustix::thread::gettid();
+        if let Err(error) = rustix::process::setpriority_process(Some(thread), COMPACT_NICE) {
+            tracing::debug!(%error, "compactions run as urgently as requests");
+        }
+    }
+}
+
+/// Compacts shards, one after the other.
+pub(crate) struct TidyThread {
+    pub(crate) store: Arc<Store>,
+    pub(crate) untidy: Receiver<ShardId>,
+    pub(crate) tidied: Sender<Request>,
+    pub(crate) inboxes: Inboxes,
+    pub(crate) fatal: Fatal,
+    /// Shards for whose compaction there was no room.
+    pub(crate) postponed: BTreeSet<ShardId>,
+    /// Shards that could not be read to be compacted, which was said.
+    pub(crate) unreadable: BTreeSet<ShardId>,
+}
+
+impl TidyThread {
+    /// Serves until nobody can ask any more.
+    pub(crate) fn run(mut self) {
+        step_back();
+        loop {
+            let wait = if self.postponed.is_empty() { Duration::MAX } else { COMPACT_RETRY };
+            match self.untidy.recv_timeout(wait) {
+                Ok(shard) => {
+                    // Some may have been named again and again meanwhile.
+                    let others: BTreeSet<ShardId> = self.untidy.try_iter().collect();
+                    self.tidy(shard);
+                    others.into_iter().for_each(|shard| self.tidy(shard));
+                }
+                Err(RecvTimeoutError::Timeout) => {
+                    for shard in self.postponed.clone() {
+                        self.tidy(shard);
+                    }
+                }
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+        }
+    }
+
+    /// Does what is to be done for a shard, as far as there is room.
+    fn tidy(&mut self, shard: ShardId) {
+        let has_room = loop {
+            match self.tidy_some(shard) {
+                Ok(true) => {}
+                Ok(false) => {
+                    self.unreadable.remove(&shard);
+                    break true;
+                }
+                Err(StoreError::Full { needed_bytes, .. }) => {
+                    if self.postponed.insert(shard) {
+                        tracing::warn!(shard, needed_bytes, "there is no room to compact a shard");
+                    }
+                    break false;
+                }
+                Err(error @ StoreError::Damaged { .. }) => {
+                    if self.unreadable.insert(shard) {
+                        tracing::error!(
+                            shard,
+                            "the table of a shard cannot be compacted: {error}. Look after the disk"
+                        );
+                    }
+                    // Where others have the data as well, it is fetched from them.
+                    self.inboxes.send(home(shard, self.inboxes.len()), Input::TableDamaged(shard));
+                    break true;
+                }
+                Err(error) => self.fatal.stop(&format!("the store failed: {error}")),
+            }
+        };
+        if has_room && self.postponed.remove(&shard) {
+            tracing::info!(shard, "a shard that waited for room is compacted");
+        }
+        // An error means that the node is stopping.
+        let _ = self.tidied.send(Request::Tidied(shard));
+    }
+
+    fn tidy_some(&self, shard: ShardId) -> Result<bool, StoreError> {
+        let needed_bytes = self.store.maintain_bytes(shard);
+        // What removes something goes first, and needs nothing.
+        if needed_bytes > 0 && self.store.free_bytes()? < needed_bytes {
+            return Err(StoreError::Full { path: PathBuf::new(), needed_bytes });
+        }
+        self.store.maintain(shard)
+    }
+}
+
+impl StoreThread {
+    /// Serves requests until asked to close.
+    pub(crate) fn run(mut self) {
+        if let Err(error) = self.serve() {
+            self.fatal.stop(&format!("the store failed: {error}"));
+        }
+    }
+
+    fn serve(&mut self) -> Result<(), StoreError> {
+        let mut notices = Vec::new();
+        // Every flush and every compaction ends with a request to this thread.
+        let mut gave_back = true;
+        loop {
+            let next = self.driver.next(self.now(), &*self.store, &mut notices)?;
+            notices.drain(..).for_each(|notice| self.pass_on(notice));
+            match next {
+                Next::Write(flush) => {
+                    self.store.write(flush)?;
+                    self.driver.on_written(&*self.store, &mut notices);
+                }
+                Next::Sync => {
+                    let (done, synced) = channel();
+                    if self.journal.send(journal::Request::Sync(done)).is_ok() {
+                        // An error means that the journal has failed, which ends the process by itself.
+                        let _ = synced.recv();
+                    }
+                    self.driver.on_synced();
+                }
+                Next::Persist(shard) => {
+                    let done = self.store.persist(shard);
+                    if let Err(StoreError::Full { needed_bytes, .. }) = &done
+                        && !self.driver.is_short(shard)
+                    {
+                        tracing::error!(
+                            shard,
+                            needed_bytes,
+                            "there is no room for a shard, or too much of it waits to be compacted"
+                        );
+                    }
+                    self.driver.on_persisted(done, &*self.store, &mut notices)?;
+                }
+                Next::Wait(until) => {
+                    let wait = match until {
+                        Some(until) => Duration::from_micros(until.saturating_sub(self.now())),
+                        None if gave_back => Duration::MAX,
+                        None => allocator::KEPT,
+                    };
+                    match self.requests.recv_timeout(wait) {
+                        Ok(request) => {
+                            gave_back = false;
+                            self.driver.ask(request);
+                        }
+                        Err(RecvTimeoutError::Timeout) if until.is_none() => {
+                            gave_back = true;
+                            allocator::give_back();
+                        }
+                        Err(RecvTimeoutError::Timeout) => {}
+                        Err(RecvTimeoutError::Disconnected) => return Ok(()),
+                    }
+                }
+                Next::End => return Ok(()),
+            }
+        }
+    }
+
+    fn now(&self) -> Micros {
+        self.started.elapsed().as_micros() as Micros
+    }
+
+    fn pass_on(&self, notice: Notice) {
+        let send = |shard, input| self.inboxes.send(home(shard, self.inboxes.len()), input);
+        // The journal's thread and the one that compacts are gone only if the node is stopping.
+        match notice {
+            Notice::Flushed { shard, mark } => send(shard, Input::Flushed(shard, mark)),
+            Notice::Opened(shard) => {
+                send(shard, Input::TableOpened { shard, table: self.store.table(shard) });
+            }
+            Notice::Durable { shard, applied } => {
+                let _ = self.journal.send(journal::Request::Durable { shard, applied });
+            }
+            Notice::Waits(waits) => drop(self.journal.send(journal::Request::StoreWaits(waits))),
+            Notice::Untidy(shard) => drop(self.untidy.send(shard)),
+        }
+    }
+}

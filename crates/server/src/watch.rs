@@ -1,0 +1,231 @@
+//! How this node is, and the others, for whoever looks.
+//!
+//! A status is a snapshot of all workers, taken between their turns; it is kept for a moment
+//! ([`FRESH`]), so that however often somebody asks, the workers are asked seldom.
+//!
+//! Every node records its own last minutes, with or without `--http`, and tells them to any other node
+//! that asks over their link. Only a node whose page is open asks. So the page needs no way to the
+//! other nodes but the links, and no password for them.
+//!
+//! ```text
+//! question   JSON of a cursor: how far the one who asks has the record
+//! answer     JSON of a report
+//! ```
+
+use crate::inbox::Input;
+use crate::peers::Around;
+use quorate_base::Millis;
+use quorate_base::ids::NodeId;
+use quorate_dashboard::{Cursor, Observer, Recorder, Report, View};
+use quorate_node::status::{NodeStatus, StatusQuery};
+use quorate_node::{Admission, Credentials};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::time::{Instant, MissedTickBehavior, timeout, timeout_at};
+
+/// How long a worker may take to answer. A turn takes milliseconds; one that takes this long has
+/// all its clients wait.
+const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
+
+/// For how long a snapshot is told again.
+/// At the bound: the workers are asked anew.
+const FRESH: Duration = Duration::from_millis(100);
+
+/// For how long a view is shown again, so that more viewers cost the other nodes nothing more.
+/// At the bound: the other nodes are asked anew.
+const VIEW_FRESH: Duration = Duration::from_millis(700);
+
+/// How long a view waits for the reports of nodes that this one has a link with.
+/// At the bound: a node's last report stands in if it is of late, else the node is shown as silent.
+const REPORT_PATIENCE: Duration = Duration::from_millis(900);
+
+/// A report that came so long ago is of late.
+const REPORT_LASTS: Duration = Duration::from_millis(1_900);
+
+/// Questions and answers of other nodes that wait to be looked at.
+/// At the bound: dropped; the next view asks again.
+const MESSAGE_BATCHES_MAX: usize = 256;
+
+const RECORD_EVERY: Duration = Duration::from_secs(1);
+
+/// Where the links put what other nodes ask and answer.
+pub(crate) type MessageBatches = mpsc::Sender<(NodeId, StatusQuery)>;
+
+/// The way from the links to [`Watch::run`].
+pub(crate) fn message_batches() -> (MessageBatches, mpsc::Receiver<(NodeId, StatusQuery)>) {
+    mpsc::channel(MESSAGE_BATCHES_MAX)
+}
+
+pub(crate) struct Watch {
+    around: Around,
+    /// The last snapshot, and when it was taken.
+    snapshot: tokio::sync::Mutex<Option<(Instant, Arc<NodeStatus>)>>,
+    recorder: Mutex<Recorder>,
+    /// The last report of each other node, and when it came.
+    reports: Mutex<BTreeMap<NodeId, (Instant, Report)>>,
+    reported: Notify,
+    views: tokio::sync::Mutex<Views>,
+}
+
+#[derive(Default)]
+struct Views {
+    observer: Observer,
+    /// The last one, and when it was made.
+    last: Option<(Instant, Arc<View>)>,
+}
+
+impl Watch {
+    pub(crate) fn new(around: Around) -> Self {
+        Self {
+            around,
+            snapshot: tokio::sync::Mutex::default(),
+            recorder: Mutex::default(),
+            reports: Mutex::default(),
+            reported: Notify::new(),
+            views: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Keeps the record and hears the other nodes; never ends.
+    pub(crate) async fn run(&self, mut message_batches: mpsc::Receiver<(NodeId, StatusQuery)>) {
+        let record = async {
+            let mut ticks = tokio::time::interval(RECORD_EVERY);
+            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            loop {
+                ticks.tick().await;
+                // Not kept: whoever asks after a pause is told what is, not what was just before.
+                if let Ok(status) = self.take_snapshot(Instant::now() + ANSWER_PATIENCE).await {
+                    locked(&self.recorder).note(&status);
+                }
+            }
+        };
+        let hear = async {
+            while let Some((from, message_batch)) = message_batches.recv().await {
+                self.hear(from, message_batch).await;
+            }
+        };
+        tokio::join!(record, hear);
+    }
+
+    /// What makes no sense is dropped: its sender is shown as silent.
+    async fn hear(&self, from: NodeId, message_batch: StatusQuery) -> Option<()> {
+        match message_batch {
+            StatusQuery::Question(body) => {
+                let report = self.report(&serde_json::from_slice(&body).ok()?).await.ok()?;
+                self.around.outboxes.send_now(from, StatusQuery::Answer(json(&report)).encode());
+            }
+            StatusQuery::Answer(body) => {
+                let report = serde_json::from_slice(&body).ok();
+                let report = report.filter(|report: &Report| report.status.node == from)?;
+                locked(&self.reports).insert(from, (Instant::now(), report));
+                self.reported.notify_one();
+            }
+        }
+        Some(())
+    }
+
+    /// How the node is, or which worker does not answer.
+    pub(crate) async fn status(&self) -> Result<Arc<NodeStatus>, String> {
+        let deadline = Instant::now() + ANSWER_PATIENCE;
+        let mut last = self.snapshot.lock().await;
+        if let Some((at, status)) = &*last
+            && at.elapsed() < FRESH
+        {
+            return Ok(Arc::clone(status));
+        }
+        // Who waited for a snapshot that failed does not wait as long again.
+        let status = Arc::new(self.take_snapshot(deadline.max(Instant::now() + FRESH)).await?);
+        *last = Some((Instant::now(), Arc::clone(&status)));
+        Ok(status)
+    }
+
+    async fn take_snapshot(&self, deadline: Instant) -> Result<NodeStatus, String> {
+        let Around { inboxes, observed, .. } = &self.around;
+        let ask = |worker| {
+            let (sender, receiver) = oneshot::channel();
+            inboxes.send(worker, Input::Status(sender));
+            receiver
+        };
+        let (mut workers, mut config) = (Vec::new(), None);
+        for (worker, answer) in (0..inboxes.len()).map(ask).enumerate() {
+            match timeout_at(deadline, answer).await {
+                Ok(Ok((as_now, status))) => {
+                    config = Some(as_now);
+                    workers.push(status);
+                }
+                Ok(Err(_)) => return Err("the node has stopped".into()),
+                Err(_) => return Err(format!("worker {worker} does not answer")),
+            }
+        }
+        let status =
+            config.and_then(|config| NodeStatus::new(&config, workers, Some(observed.facts())));
+        Ok(status.expect("a node has a worker"))
+    }
+
+    /// The number of the node when it last told; 0 before.
+    pub(crate) async fn node(&self) -> NodeId {
+        self.snapshot.lock().await.as_ref().map_or(0, |(_, status)| status.node)
+    }
+
+    /// Milliseconds since the node started.
+    pub(crate) fn now_ms(&self) -> Millis {
+        self.around.clock.now().mono
+    }
+
+    /// Whether somebody may see how the cluster is.
+    pub(crate) async fn admission(&self, who: Option<Credentials>) -> Result<Admission, String> {
+        let (sender, receiver) = oneshot::channel();
+        self.around.inboxes.send(0, Input::Admission(who, sender));
+        let answer = timeout(ANSWER_PATIENCE, receiver).await.ok().and_then(Result::ok);
+        answer.ok_or_else(|| "worker 0 does not answer".into())
+    }
+
+    /// The cluster as this node sees it.
+    pub(crate) async fn view(&self) -> Result<Arc<View>, String> {
+        let Views { observer, last } = &mut *self.views.lock().await;
+        if let Some((_, view)) = last.as_ref().filter(|(at, _)| at.elapsed() < VIEW_FRESH) {
+            return Ok(Arc::clone(view));
+        }
+        let status = self.status().await?;
+        let linked = status.peers.iter().filter(|peer| peer.up);
+        let others = self.gather(observer, linked.map(|peer| peer.node).collect()).await;
+        let own = self.report(&observer.cursor(status.node)).await?;
+        let view = Arc::new(observer.view(self.around.clock.now().wall, own, others));
+        *last = Some((Instant::now(), Arc::clone(&view)));
+        Ok(view)
+    }
+
+    async fn gather(&self, observer: &Observer, nodes: Vec<NodeId>) -> Vec<Report> {
+        let asked = Instant::now();
+        for &node in &nodes {
+            let question = StatusQuery::Question(json(&observer.cursor(node)));
+            self.around.outboxes.send_now(node, question.encode());
+        }
+        let has_answered =
+            |node: &NodeId| locked(&self.reports).get(node).is_some_and(|(at, _)| *at >= asked);
+        let all_answer = async {
+            while !nodes.iter().all(has_answered) {
+                self.reported.notified().await;
+            }
+        };
+        let _ = timeout(REPORT_PATIENCE, all_answer).await;
+        let mut reports = locked(&self.reports);
+        reports.retain(|node, (at, _)| nodes.contains(node) && at.elapsed() < REPORT_LASTS);
+        reports.values().map(|(_, report)| report.clone()).collect()
+    }
+
+    async fn report(&self, known: &Cursor) -> Result<Report, String> {
+        let status = NodeStatus::clone(&*self.status().await?);
+        Ok(locked(&self.recorder).report(status, known))
+    }
+}
+
+fn json(value: &impl serde::Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("its maps have names or numbers for keys")
+}
+
+pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no holder of this lock panics")
+}
