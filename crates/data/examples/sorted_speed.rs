@@ -2,7 +2,7 @@
 //! `cargo run --release -p quorate-data --example sorted_speed [elements]`.
 
 use quorate_base::Prng;
-use quorate_data::sorted::{Sorted, Sub, warm};
+use quorate_data::value::sorted::{Sorted, Sub, warm};
 use std::hint::black_box;
 use std::time::Instant;
 

@@ -9,17 +9,15 @@ pub mod flag;
 mod keys;
 mod merging;
 
-pub use crate::commands::FAMILIES;
 pub use ctx::{Block, Ctx, OnTimeout, Wanted};
 pub use keys::{KeyPositions, KeyUse, Keys};
 pub use merging::Merging;
 pub(crate) use merging::has_option;
 
-use crate::apart::Halve;
-use crate::distributed_txn::Foresee;
-use crate::entry::Kind;
 use crate::error::Error;
+use crate::keyspace::prepared::Foresee;
 use crate::parse;
+use crate::value::entry::Kind;
 use keys::KeyUses;
 use merging::Merged;
 
@@ -40,7 +38,7 @@ pub struct Spec<R: 'static = Run> {
     /// As in Redis: the exact number of arguments with the name, or minus the least number. For a
     /// subcommand both names count.
     pub arity: i16,
-    /// It may name another database; see [`within`](crate::database::within).
+    /// It may name another database; see [`within`](crate::commands::in_database::within).
     pub names_database: bool,
     /// See [`flag`].
     pub flags: u32,
@@ -385,14 +383,24 @@ impl<R> Family<R> {
     }
 }
 
-/// Every command of the data layer.
-pub fn all() -> impl Iterator<Item = &'static Spec> {
-    FAMILIES.iter().flat_map(|family| family.commands)
+/// A command that moves something from its first key to its second, as commands on one key each.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Halves<'a> {
+    /// Counts what a key has, or fails if that is of another type.
+    pub count: &'static [u8],
+    /// Takes it from the first key.
+    pub take: Vec<&'a [u8]>,
+    /// Adds it to the second; what was taken comes last, if the reply tells it.
+    pub put: Vec<&'a [u8]>,
 }
+
+/// Divides such a command.
+pub type Halve = for<'a> fn(&[&'a [u8]]) -> Option<Halves<'a>>;
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::all;
 
     /// Commands and subcommands.
     fn each() -> impl Iterator<Item = &'static Spec> {

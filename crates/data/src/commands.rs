@@ -1,44 +1,32 @@
 //! The command families: one file each, parse and execute side by side.
-//!
-//! How each type lies in its collection's elements (see [`crate::sorted`]; the order is bytewise):
-//!
-//! ```text
-//! hash     field                                → value
-//! set      member                               → (empty)
-//! zset     'm' │ member                         → score, f64 bits LE
-//!          's' │ sortable score u64 BE │ member → (empty), or 1 if the score is -0
-//! list     position, see list.rs                → element
-//! stream   'e' │ id 16 B BE                     → fields and values; groups: see stream.rs
-//! ```
+//! The element layouts that they work on are in `types.rs`.
 
 use crate::command::{Family, Spec};
 
 mod bitmap;
 pub(crate) mod dump;
+pub mod element_scan;
 mod expire;
 mod generic;
 mod geo;
 mod hash;
 mod hyperloglog;
+pub mod in_database;
+pub mod internal;
 mod list;
-pub(crate) mod merged;
 mod object;
 mod sample;
+pub mod scratch;
 mod set;
 mod sort;
-pub(crate) mod stored;
 mod stream;
 mod string;
+pub mod timeout;
 #[cfg(test)]
 mod twins;
 mod zset;
 
 pub use dump::{dump_libraries, read_libraries};
-pub(crate) use generic::{MOVE, MOVE_TO, named_database, type_name};
-pub(crate) use hyperloglog::united;
-pub(crate) use stream::{block_option, waits_from_end};
-pub(crate) use string::decimal;
-pub(crate) use zset::element::{member_sub, score_of};
 
 /// Every family.
 pub const FAMILIES: &[Family] = &[
@@ -61,3 +49,8 @@ pub const FAMILIES: &[Family] = &[
 
 /// What the node asks shards for on behalf of commands of its own; clients are not told of them.
 pub const INTERNAL: &[Spec] = generic::INTERNAL;
+
+/// Every command of the data layer.
+pub fn all() -> impl Iterator<Item = &'static Spec> {
+    FAMILIES.iter().flat_map(|family| family.commands)
+}

@@ -2,19 +2,26 @@
 //!
 //! The node sees to it that every shard of a command's keys is present before it executes.
 
-use crate::coll_mut::CollMut;
-use crate::copies::{COPIED_BYTES_MAX, TOO_MUCH};
-use crate::database;
-use crate::entry::{Coll, EXPIRES, Entry, Kind};
+pub(crate) mod cursors;
+pub(crate) mod effect_size;
+pub mod legacy_cursor;
+pub mod migration;
+mod notify;
+pub mod prefetch;
+pub mod scan;
+
+use crate::db::cursors::Cursors;
 use crate::error::Error;
-use crate::events::Classes;
 use crate::eventual::Amount;
-use crate::interest::Author;
+use crate::keyspace::access_stats::Usage;
+use crate::keyspace::coll_mut::CollMut;
+use crate::keyspace::events::Classes;
+use crate::keyspace::watchers::Author;
 use crate::keyspace::{Expiry, Keyspace};
+use crate::place::database;
 use crate::place::{Place, SpaceMap};
-use crate::scan::Cursors;
-use crate::sorted::Sorted;
-use crate::uses::Usage;
+use crate::value::Value;
+use crate::value::entry::{Coll, EXPIRES, Entry, Kind};
 use quorate_base::mutation::{self, Mutation};
 use quorate_base::{Millis, ShardId};
 use smallvec::SmallVec;
@@ -23,6 +30,15 @@ use std::collections::BTreeSet;
 /// Replicas of an eventual space cannot merge a rename.
 const UNESCAPED_EVENTUAL: &str = "ERR This key is stored in an older format, which an eventual space \
                                   cannot convert: drop the space with KEEP and use the key once";
+
+/// What the copies for one command may hold together, in bytes.
+/// At the bound: an error that names `{tags}`.
+pub const COPIED_BYTES_MAX: usize = 32 << 20;
+
+/// The reply to a command whose keys hold more.
+pub const TOO_MUCH: &str = "ERR The keys of this command lie in several shards and hold more than \
+                            32 MiB together, too much to copy; nothing was changed. Keys with a \
+                            common {tag} lie in one shard, where nothing is copied";
 
 /// Shards by id, and the map from keys to them.
 pub struct Db {
@@ -48,24 +64,6 @@ pub struct Db {
     pub(crate) reading: bool,
     /// Numbers events, in the order in which they happen.
     pub(crate) last_event: u64,
-}
-
-/// A whole value apart from any key, to move it between keys and shards.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Value {
-    /// A string and whether its encoding is `raw`.
-    String(Vec<u8>, bool),
-    /// A collection.
-    Coll {
-        /// Its type.
-        kind: Kind,
-        /// The family's encoding number.
-        encoding: u8,
-        /// What the family keeps beside the elements.
-        aux: Vec<u8>,
-        /// The elements.
-        elements: Sorted,
-    },
 }
 
 impl Db {
@@ -293,7 +291,7 @@ impl Db {
     }
 
     /// Gives a key that release 591f9c0 stored under its plain name the escaped name `key`; see
-    /// `database.rs`. Both names have the same shard and place. The shard must be here.
+    /// `place/database.rs`. Both names have the same shard and place. The shard must be here.
     pub fn adopt_unescaped(&mut self, key: &[u8]) -> Result<(), Error> {
         let plain = database::unescape(key);
         if plain.len() == key.len() {

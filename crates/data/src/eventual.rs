@@ -17,7 +17,7 @@
 //! | `adopt.rs`, `rebase.rs`, `timestamps.rs` | how the writes of a retired replica are adopted |
 //! | `conflicts.rs` | values that have lost |
 //! | `digest.rs` | whether two copies hold the same |
-//! | `unshared.rs` | what a backup has of other copies |
+//! | `backup.rs` | what a backup has of other copies |
 //!
 //! # Why copies converge
 //!
@@ -86,6 +86,7 @@
 mod adopt;
 mod amount;
 mod backlog;
+mod backup;
 mod batch;
 mod cell;
 mod compaction;
@@ -97,26 +98,26 @@ mod histories;
 mod history;
 mod lifetime;
 mod merge;
+pub mod reads;
 mod rebase;
 mod roster;
 mod timestamps;
-mod unshared;
 
 pub(crate) use amount::Amount;
 pub use backlog::{Backlog, Lack, Stretch};
+pub use backup::Unshared;
 pub(crate) use batch::Format as BatchFormat;
 pub use conflicts::{Conflict, Conflicts};
 pub use digest::{Comparison, Digests};
 pub use dot::{CLOCK_AHEAD_MS_MAX, Dot, REPLICA_ID_MAX, ReplicaId, VersionVector};
 pub use roster::Roster;
-pub use unshared::Unshared;
 
-use crate::disk::{CONFLICTS_KEY, EVENTUAL_KEY};
-use crate::effects::{Hindrance, ReplayError};
-use crate::entry::Entry;
 use crate::keyspace::Keyspace;
+use crate::keyspace::effects::{Hindrance, ReplayError};
+use crate::keyspace::flush::{CONFLICTS_KEY, EVENTUAL_KEY};
 use crate::place::place_hash;
 use crate::table::{TableError, TableOp};
+use crate::value::entry::Entry;
 use batch::{Batch, Header, Operation};
 use compaction::Compaction;
 use histories::Histories;

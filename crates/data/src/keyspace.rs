@@ -1,34 +1,55 @@
 //! The data of one shard: entries in memory over a [`Table`], and the effects of what changed.
 //!
 //! Every change goes through the few primitives of this file. Each takes effect in memory at
-//! once, is appended to the *batch* (the shard's next log entry, see `effects.rs`) and marks its
-//! entry dirty for the next flush (`disk.rs`). Replaying a batch runs the same primitives, so a
+//! once, is appended to the *batch* (the shard's next log entry, see `keyspace/effects.rs`) and marks its
+//! entry dirty for the next flush (`keyspace/flush.rs`). Replaying a batch runs the same primitives, so a
 //! replica that replays the log holds the same entries, versions and counts.
 //!
 //! Invariants: a key has at most one entry; where the shard is `resident`, a key without an entry
 //! does not exist; otherwise its record may lie in the table. An entry that is neither dirty nor
 //! part of a running flush equals its record.
 
-use crate::checked::CheckedTable;
-use crate::coll_mut::CollMut;
-use crate::disk::{Cutting, OWNERSHIP_KEY, REQUESTS_KEY, TRANSACTIONS_KEY};
-use crate::distributed_txn::ShardTransactions;
-use crate::effects::Recorder;
-use crate::entry::{Coll, Cycle, Entry, Kind, RAW, STORED, TOMB};
-use crate::events::Noted;
+pub mod access_stats;
+pub mod change_tracker;
+pub(crate) mod checked_table;
+pub mod clock;
+pub mod coll_mut;
+pub mod effects;
+pub mod events;
+pub mod eviction;
+pub mod export;
+pub mod flush;
+pub mod index;
+pub(crate) mod loading;
+pub(crate) mod metadata;
+pub mod prepared;
+pub mod requests;
+pub(crate) mod size_estimate;
+pub mod slot_ownership;
+pub(crate) mod sweep;
+pub(crate) mod undo;
+pub mod watchers;
+
 use crate::eventual::Eventual;
-use crate::index::Index as KeyIndex;
-use crate::interest::Interest;
-use crate::kept::Kept;
-use crate::loading::Parts;
+use crate::eventual::reads::ReadLog;
+use crate::keyspace::access_stats::Uses;
+use crate::keyspace::checked_table::CheckedTable;
+use crate::keyspace::coll_mut::CollMut;
+use crate::keyspace::effects::Recorder;
+use crate::keyspace::events::Noted;
+use crate::keyspace::flush::{Cutting, OWNERSHIP_KEY, REQUESTS_KEY, TRANSACTIONS_KEY};
+use crate::keyspace::index::Index as KeyIndex;
+use crate::keyspace::loading::Parts;
+use crate::keyspace::metadata::Kept;
+use crate::keyspace::prepared::ShardTransactions;
+use crate::keyspace::requests::{Outcome, RequestId, RequestState, Requests, outcome_of};
+use crate::keyspace::size_estimate::Sample;
+use crate::keyspace::slot_ownership::SlotOwnership;
+use crate::keyspace::undo::{Note, Undo};
+use crate::keyspace::watchers::Interest;
 use crate::place::HASH_BITS;
-use crate::reads::ReadLog;
-use crate::requests::{Outcome, RequestId, RequestState, Requests, outcome_of};
-use crate::sample::Sample;
-use crate::slot_ownership::SlotOwnership;
 use crate::table::{Checkpoint, Table, TableError};
-use crate::undo::{Note, Undo};
-use crate::uses::Uses;
+use crate::value::entry::{Coll, Cycle, Entry, Kind, RAW, STORED, TOMB};
 use quorate_base::{Index, Millis, Prng, ShardId};
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -1172,8 +1193,8 @@ pub fn version_index(version: u64) -> Index {
 }
 
 /// An empty collection that is in no index.
-pub(crate) fn new_coll(key: &[u8], kind: Kind) -> Box<crate::entry::Coll> {
-    Box::new(crate::entry::Coll {
+pub(crate) fn new_coll(key: &[u8], kind: Kind) -> Box<crate::value::entry::Coll> {
+    Box::new(crate::value::entry::Coll {
         key: key.into(),
         kind,
         flags: 0,

@@ -1,9 +1,11 @@
 //! Where a key lives: its space by prefix, its shard by slot, its place by hash.
 //!
-//! Spaces are prefixes within database 0. Any other database (`database.rs`) that has shards of its own
+//! Spaces are prefixes within database 0. Any other database (`place/database.rs`) that has shards of its own
 //! is one more space, apart from them.
 
-use crate::database::{self, DATABASES};
+pub mod database;
+
+use crate::place::database::DATABASES;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::hash::hash64;
 use quorate_base::limits::SLOTS;
@@ -17,6 +19,19 @@ pub const HASH_BITS: u32 = 49;
 
 /// All places are below.
 pub const PLACES: u64 = 1 << 63;
+
+/// Bits of a place that its group leaves out.
+pub(crate) const GROUP_BITS: u32 = 18;
+
+/// All keys of one group have the same SCAN cursor.
+pub(crate) fn group(place: u64) -> u64 {
+    place >> GROUP_BITS
+}
+
+/// The first place of the group of `place`.
+pub fn group_start(place: u64) -> u64 {
+    group(place) << GROUP_BITS
+}
 
 /// The place hash of `key`: its slot in the 14 high bits of 63, then 49 bits of a hash keyed by
 /// `seed`. Keys sort by it in memory, on disk and under SCAN.

@@ -5,8 +5,8 @@
 //! or not at all and carries the log index up to which the shard is contained in it.
 //! Implemented by an LSM tree in `storage` and by a simulated disk in `sim`.
 
-use crate::loading::take_from;
-use crate::sample::weigh;
+use crate::keyspace::loading::take_from;
+use crate::keyspace::size_estimate::weigh;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::{Index, ShardId, Term};
 

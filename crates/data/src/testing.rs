@@ -1,19 +1,21 @@
 //! For tests: a table in memory, a harness that executes commands without a node, and a replica
 //! that replays what the harness logs and must hold the same.
 
-use crate::command::{Block, Ctx, KeyPositions, Spec, all, flag};
-use crate::database::{self, DATABASES};
+use crate::command::{Block, Ctx, KeyPositions, Spec, flag};
+use crate::commands::all;
+use crate::commands::in_database;
 use crate::db::Db;
-use crate::distributed_txn::TransactionId;
-use crate::entry::{Entry, Kind};
 use crate::error::Error;
-use crate::eviction::KEEP_ALL;
+use crate::keyspace::eviction::KEEP_ALL;
+use crate::keyspace::loading::Parts;
+use crate::keyspace::prepared::TransactionId;
+use crate::keyspace::requests::RequestId;
 use crate::keyspace::{Keyspace, Tombs};
-use crate::loading::Parts;
+use crate::place::database::DATABASES;
 use crate::place::{SpaceMap, SpaceShards, place_hash};
-use crate::requests::RequestId;
 use crate::settings::Settings;
 use crate::table::{Checkpoint, Flush, Table, TableError, TableOp, Visit};
+use crate::value::entry::{Entry, Kind};
 use quorate_base::{Millis, Prng, ShardId};
 use quorate_resp::{Proto, Reply};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -249,7 +251,7 @@ pub struct Harness {
 
 /// Commands in turn, each with the events that Redis 7.2 sends for it.
 pub fn events_of_redis() -> Vec<(Vec<Vec<u8>>, Vec<String>)> {
-    let text = include_str!("events/redis_7_2.txt");
+    let text = include_str!("keyspace/events/redis_7_2.txt");
     let lines = text.lines().filter(|line| !line.starts_with('#'));
     let parse = |line: &str| {
         let (words, events) = line.split_once(" =>").expect("a command and its events");
@@ -275,7 +277,7 @@ impl Harness {
     /// An empty database.
     pub fn new(shards: u32) -> Self {
         let tables: Vec<MemoryTable> = (0..shards).map(|_| MemoryTable::default()).collect();
-        let specs = all().chain(crate::copies::COMMANDS);
+        let specs = all().chain(crate::commands::internal::read_set::COMMANDS);
         Self {
             db: open(&tables),
             tables,
@@ -435,7 +437,8 @@ impl Harness {
             return;
         }
         let mut names = Vec::new();
-        let (spec, args) = database::within(spec, args, self.database, |number| number, &mut names);
+        let (spec, args) =
+            in_database::within(spec, args, self.database, |number| number, &mut names);
         let mut ctx = Ctx {
             db: &mut self.db,
             prng: &mut self.prng,

@@ -1,6 +1,8 @@
 //! What a command executes in, and how it waits.
 
+use super::{KeyUse, Spec};
 use crate::db::Db;
+use crate::keyspace::events::Classes;
 use crate::settings::Settings;
 use quorate_base::{Millis, Prng};
 use quorate_resp::Reply;
@@ -80,5 +82,15 @@ impl Ctx<'_> {
             return;
         }
         self.blocked = Some(Block { timeout_ms, on_timeout, rewritten, wanted });
+    }
+}
+
+impl Db {
+    /// A command that only reads begins: what it misses is noted, until it ends.
+    pub fn begin_reading(&mut self, spec: &Spec, args: &[&[u8]]) {
+        // What only tells how a value is stored misses nothing.
+        let sub = args.get(1).and_then(|name| spec.sub_named(name));
+        let misses = sub.is_none_or(|sub| sub.key_uses(args).0 != KeyUse::LOOK);
+        self.set_reading(misses && self.wanted_events.has(Classes::MISS));
     }
 }

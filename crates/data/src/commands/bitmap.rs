@@ -3,8 +3,8 @@
 use crate::command::{Ctx, KeyUse, Keys, Spec};
 use crate::commands::string::{clamped_range, inclusive_range};
 use crate::error::Error;
-use crate::events::Classes;
 use crate::keyspace::Expiry;
+use crate::keyspace::events::Classes;
 use crate::parse::{int, integer, is_word};
 
 mod bitfield;

@@ -14,10 +14,10 @@
 
 use crate::command::{Ctx, KeyUse, Keys, Spec, has_option};
 use crate::error::Error;
-use crate::events::Classes;
+use crate::keyspace::access_stats::Usage;
+use crate::keyspace::events::Classes;
 use crate::parse;
 use crate::settings::Settings;
-use crate::uses::Usage;
 use crc::{CRC_64_REDIS, Crc, Table};
 
 mod listpack;

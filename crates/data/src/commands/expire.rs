@@ -2,7 +2,7 @@
 
 use crate::command::{Ctx, KeyUse, Keys, Spec};
 use crate::error::Error;
-use crate::events::Classes;
+use crate::keyspace::events::Classes;
 use crate::parse;
 
 /// The family's commands.

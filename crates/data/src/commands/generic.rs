@@ -1,14 +1,14 @@
 //! Keys whatever their type: deleting, renaming, copying, walking, and what they are.
 
 use crate::command::{Ctx, KeyUse, Keys, Spec, Split, flag, has_option};
-use crate::database::{self, DATABASES};
-use crate::entry::{Entry, Kind};
+use crate::commands::element_scan::KeyWalk;
+use crate::db::scan::place_at;
 use crate::error::Error;
-use crate::events::Classes;
-use crate::keys::place_at;
 use crate::keyspace::Keyspace;
+use crate::keyspace::events::Classes;
 use crate::parse;
-use crate::scan::KeyWalk;
+use crate::place::database::{self, DATABASES};
+use crate::value::entry::{Entry, Kind};
 use quorate_base::limits::SLOTS;
 use quorate_resp::Reply;
 use std::ops::ControlFlow;

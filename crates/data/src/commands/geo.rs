@@ -2,9 +2,9 @@
 
 use super::zset;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
-use crate::entry::Kind;
 use crate::error::Error;
 use crate::parse::{self, is_word};
+use crate::value::entry::Kind;
 use quorate_resp::{Proto, Reply};
 
 mod geohash;

@@ -3,18 +3,18 @@
 //! The encoding number is 0 while Redis would keep a listpack, then 1 for ever.
 
 use super::sample;
-use crate::coll_mut::CollMut;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
-use crate::db::Value;
-use crate::entry::{Coll, Kind};
+use crate::commands::element_scan::{self, Walk};
 use crate::error::Error;
-use crate::events::Classes;
 use crate::eventual::Amount;
-use crate::long_double::LongDouble;
+use crate::keyspace::coll_mut::CollMut;
+use crate::keyspace::events::Classes;
 use crate::parse;
-use crate::scan::{self, Walk};
 use crate::settings::Settings;
-use crate::sorted::{Sub, Val};
+use crate::value::Value;
+use crate::value::entry::{Coll, Kind};
+use crate::value::long_double::LongDouble;
+use crate::value::sorted::{Sub, Val};
 use quorate_resp::Proto;
 
 /// The family's commands.
@@ -350,7 +350,7 @@ fn hscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
             reply.bulk(value);
         },
     };
-    scan::collection(ctx, args, &walk)
+    element_scan::collection(ctx, args, &walk)
 }
 
 #[cfg(test)]

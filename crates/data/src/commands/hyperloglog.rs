@@ -1,19 +1,16 @@
-//! HyperLogLogs: strings in Redis' own format (see `registers.rs`), byte for byte.
+//! HyperLogLogs: strings in Redis' own format (see `types/hyperloglog/registers.rs`), byte for byte.
 //!
 //! PFCOUNT of one key stores the count in the string's header, as in Redis: a read that records a
 //! change.
 
 use crate::command::{Ctx, KeyUse, Keys, Spec, flag};
 use crate::error::Error;
-use crate::events::Classes;
 use crate::eventual::Amount;
 use crate::keyspace::Expiry;
-use registers::{CACHE, HEADER_BYTES, Registers};
+use crate::keyspace::events::Classes;
+use crate::types::hyperloglog::Raised;
+use crate::types::hyperloglog::registers::{CACHE, HEADER_BYTES, Registers};
 use smallvec::SmallVec;
-use united::Raised;
-
-mod registers;
-pub(crate) mod united;
 
 /// The family's commands.
 pub(crate) const COMMANDS: &[Spec] = &[PFADD, PFCOUNT, PFMERGE];
@@ -21,7 +18,7 @@ pub(crate) const COMMANDS: &[Spec] = &[PFADD, PFCOUNT, PFMERGE];
 /// The HyperLogLog at `key`, whose header has been checked.
 fn hyperloglog<'a>(ctx: &'a mut Ctx<'_>, key: &[u8]) -> Result<Option<&'a [u8]>, Error> {
     let Some(value) = ctx.db.string(key)? else { return Ok(None) };
-    if !registers::is_hyperloglog(value) {
+    if !crate::types::hyperloglog::registers::is_hyperloglog(value) {
         return Err(Error::text("WRONGTYPE Key is not a valid HyperLogLog string value."));
     }
     Ok(Some(value))
@@ -36,24 +33,33 @@ const PFADD: Spec = Spec::grow("pfadd", -2, Keys::FIRST, pfadd)
 fn pfadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (key, elements) = (args[1], &args[2..]);
     if ctx.db.is_merged(key) {
-        let raised = Raised::new(elements.iter().map(|element| registers::observe(element)));
+        let raised = Raised::new(
+            elements.iter().map(|element| crate::types::hyperloglog::registers::observe(element)),
+        );
         let changed = unite(ctx, key, raised)?;
         ctx.reply.int(i64::from(changed));
         return Ok(());
     }
     let sparse_bytes_max = ctx.settings.hll_sparse_max_bytes;
     let (mut value, created) = match hyperloglog(ctx, key)? {
-        Some(value) if registers::is_dense(value) => return add_dense(ctx, key, elements),
+        Some(value) if crate::types::hyperloglog::registers::is_dense(value) => {
+            return add_dense(ctx, key, elements);
+        }
         Some(value) => (value.to_vec(), false),
-        None => (registers::empty(), true),
+        None => (crate::types::hyperloglog::registers::empty(), true),
     };
     let mut changed = created;
     for element in elements {
-        let (register, count) = registers::observe(element);
-        changed |= registers::raise(&mut value, register, count, sparse_bytes_max)?;
+        let (register, count) = crate::types::hyperloglog::registers::observe(element);
+        changed |= crate::types::hyperloglog::registers::raise(
+            &mut value,
+            register,
+            count,
+            sparse_bytes_max,
+        )?;
     }
     if changed {
-        registers::forget_count(&mut value);
+        crate::types::hyperloglog::registers::forget_count(&mut value);
         ctx.db.set_string(key, &value, Expiry::Keep, true)?;
         ctx.db.notify(Classes::STRING, PFADD.name, key);
     }
@@ -64,8 +70,12 @@ fn pfadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 /// Raises registers in an eventual space; true if any was lower. Those that were not are told as well:
 /// another copy may delete the key meanwhile.
 fn unite(ctx: &mut Ctx<'_>, key: &[u8], raised: Raised) -> Result<bool, Error> {
-    let (before, empty) = (hyperloglog(ctx, key)?, registers::empty());
-    let add = |raised: &Raised| raised.add_to(before.unwrap_or(&empty)).ok_or(registers::CORRUPTED);
+    let (before, empty) = (hyperloglog(ctx, key)?, crate::types::hyperloglog::registers::empty());
+    let add = |raised: &Raised| {
+        raised
+            .add_to(before.unwrap_or(&empty))
+            .ok_or(crate::types::hyperloglog::registers::CORRUPTED)
+    };
     let value = add(&raised)?;
     let changed = before.is_none() || value != add(&Raised::new(std::iter::empty()))?;
     ctx.db.note_sum(key, || Amount::Registers(raised))?;
@@ -79,15 +89,19 @@ fn unite(ctx: &mut Ctx<'_>, key: &[u8], raised: Raised) -> Result<bool, Error> {
 /// Patches the few bytes that change of the 12 KiB of a dense HyperLogLog.
 fn add_dense(ctx: &mut Ctx<'_>, key: &[u8], elements: &[&[u8]]) -> Result<(), Error> {
     let value = ctx.db.string(key)?.expect("the caller looked the key up");
-    let cached = registers::cached_count(value).is_some();
+    let cached = crate::types::hyperloglog::registers::cached_count(value).is_some();
     let raised: SmallVec<[(usize, u8); 8]> = elements
         .iter()
-        .map(|element| registers::observe(element))
-        .filter(|&(register, count)| registers::dense_register(value, register) < count)
+        .map(|element| crate::types::hyperloglog::registers::observe(element))
+        .filter(|&(register, count)| {
+            crate::types::hyperloglog::registers::dense_register(value, register) < count
+        })
         .collect();
     for &(register, count) in &raised {
         let value = ctx.db.string(key)?.expect("the caller looked the key up");
-        if let Some((at, bytes)) = registers::dense_patch(value, register, count) {
+        if let Some((at, bytes)) =
+            crate::types::hyperloglog::registers::dense_patch(value, register, count)
+        {
             ctx.db.patch_string(key, at, &bytes)?;
         }
     }
@@ -95,7 +109,7 @@ fn add_dense(ctx: &mut Ctx<'_>, key: &[u8], elements: &[&[u8]]) -> Result<(), Er
         let value = ctx.db.string(key)?.expect("the caller looked the key up");
         let mut header: [u8; HEADER_BYTES] =
             *value.first_chunk().expect("a HyperLogLog has a header");
-        registers::forget_count(&mut header);
+        crate::types::hyperloglog::registers::forget_count(&mut header);
         ctx.db.patch_string(key, CACHE.start, &header[CACHE])?;
     }
     if !raised.is_empty() {
@@ -129,7 +143,7 @@ fn count_one(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<(), Error> {
         ctx.reply.int(0);
         return Ok(());
     };
-    let count = match registers::cached_count(value) {
+    let count = match crate::types::hyperloglog::registers::cached_count(value) {
         Some(count) => count,
         None => {
             let mut own = Registers::default();
@@ -157,7 +171,7 @@ fn pfmerge(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let mut any_dense = false;
     for key in &args[1..] {
         if let Some(value) = hyperloglog(ctx, key)? {
-            any_dense |= registers::is_dense(value);
+            any_dense |= crate::types::hyperloglog::registers::is_dense(value);
             union.merge(value)?;
         }
     }
@@ -170,17 +184,22 @@ fn pfmerge(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         Some(value) => value.to_vec(),
         None => {
             ctx.db.notify_read(target, false);
-            registers::empty()
+            crate::types::hyperloglog::registers::empty()
         }
     };
     if any_dense {
-        registers::make_dense(&mut merged)?;
+        crate::types::hyperloglog::registers::make_dense(&mut merged)?;
     }
     let sparse_bytes_max = ctx.settings.hll_sparse_max_bytes;
     for (register, count) in union.nonzero() {
-        registers::raise(&mut merged, register, count, sparse_bytes_max)?;
+        crate::types::hyperloglog::registers::raise(
+            &mut merged,
+            register,
+            count,
+            sparse_bytes_max,
+        )?;
     }
-    registers::forget_count(&mut merged);
+    crate::types::hyperloglog::registers::forget_count(&mut merged);
     ctx.db.set_string(target, &merged, Expiry::Keep, true)?;
     ctx.db.notify(Classes::STRING, PFADD.name, target);
     ctx.reply.ok();

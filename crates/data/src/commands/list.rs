@@ -1,21 +1,19 @@
-//! Lists. An element's name is its position (see `position.rs`) and its value the element, so
+//! Lists. An element's name is its position (see `types/list/position.rs`) and its value the element, so
 //! the order of the collection is the order of the list.
 
 use crate::command::{Ctx, KeyUse, Keys, Spec};
-use crate::entry::{Coll, Kind};
+use crate::db::effect_size::element_bytes;
 use crate::error::Error;
-use crate::events::{Classes, Stored};
-use crate::logged::element_bytes;
+use crate::keyspace::events::{Classes, Stored};
 use crate::parse;
-use crate::sorted::Sub;
+use crate::value::entry::{Coll, Kind};
+use crate::value::sorted::Sub;
 use edit::{ListMut, Shrink};
 
 mod edit;
-pub(super) mod position;
 mod transfer;
 
 pub(crate) use edit::value;
-pub(super) use edit::{own, place};
 
 /// The family's commands.
 pub(crate) const COMMANDS: &[Spec] = &[
@@ -393,9 +391,9 @@ fn beside(list: &Coll, pivot: &[u8], after: bool) -> Option<Sub> {
                 (previous, Some(sub))
             };
             return Some(match neighbours {
-                (Some(low), Some(high)) => position::between(low, high),
-                (Some(last), None) => position::after(last),
-                (None, Some(first)) => position::before(first),
+                (Some(low), Some(high)) => crate::types::list::position::between(low, high),
+                (Some(last), None) => crate::types::list::position::after(last),
+                (None, Some(first)) => crate::types::list::position::before(first),
                 (None, None) => unreachable!("the pivot is a neighbour"),
             });
         }

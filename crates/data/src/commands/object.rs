@@ -1,10 +1,10 @@
 //! OBJECT and MEMORY: how a value is stored.
 
 use crate::command::{Ctx, KeyUse, Keys, Run, Spec, flag};
-use crate::entry::{Entry, Kind};
 use crate::error::Error;
+use crate::keyspace::access_stats::Usage;
 use crate::parse;
-use crate::uses::Usage;
+use crate::value::entry::{Entry, Kind};
 
 /// What Redis counts among the commands on keys.
 pub(crate) const COMMANDS: &[Spec] = &[OBJECT];

@@ -4,18 +4,20 @@
 //! hash table.
 
 use super::sample;
-use crate::apart::Halves;
-use crate::coll_mut::CollMut;
+use crate::command::Halves;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
-use crate::db::{Db, Value};
-use crate::entry::{Coll, Kind};
+use crate::commands::element_scan::{self, Walk};
+use crate::db::Db;
+use crate::db::effect_size::element_bytes;
 use crate::error::Error;
-use crate::events::{Classes, Stored};
-use crate::logged::element_bytes;
+use crate::keyspace::coll_mut::CollMut;
+use crate::keyspace::events::{Classes, Stored};
 use crate::parse;
-use crate::scan::{self, Walk};
 use crate::settings::Settings;
-use crate::sorted::{Sub, Val};
+use crate::types::set::{HASHTABLE, INTSET, LISTPACK};
+use crate::value::Value;
+use crate::value::entry::{Coll, Kind};
+use crate::value::sorted::{Sub, Val};
 
 /// The family's commands.
 pub(crate) const COMMANDS: &[Spec] = &[
@@ -37,10 +39,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
     SINTERCARD,
     SSCAN,
 ];
-
-const INTSET: u8 = 0;
-const LISTPACK: u8 = 1;
-const HASHTABLE: u8 = 2;
 
 /// Adds members one by one and follows Redis' choice of encodings.
 struct Adder<'a> {
@@ -90,13 +88,6 @@ impl<'a> Adder<'a> {
             self.set.set_encoding(self.encoding);
         }
         self.added
-    }
-}
-
-/// Has a set not be taken for one of integers once it has another member.
-pub(super) fn note_member(set: &mut CollMut<'_>, member: &[u8]) {
-    if set.encoding() == INTSET && parse::integer(member).is_none() {
-        set.set_encoding(LISTPACK);
     }
 }
 
@@ -498,7 +489,7 @@ fn sscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         is_compact: |set, _| set.encoding() < HASHTABLE,
         emit: |reply, member, _| reply.bulk(member),
     };
-    scan::collection(ctx, args, &walk)
+    element_scan::collection(ctx, args, &walk)
 }
 
 #[cfg(test)]

@@ -2,12 +2,12 @@
 
 use super::list;
 use crate::command::{Ctx, KeyPositions, KeyUse, Keys, Spec};
-use crate::database;
 use crate::db::Db;
-use crate::entry::Kind;
 use crate::error::Error;
 use crate::parse;
-use crate::sorted::Sub;
+use crate::place::database;
+use crate::value::entry::Kind;
+use crate::value::sorted::Sub;
 use std::cmp::Ordering;
 
 /// The family's commands.

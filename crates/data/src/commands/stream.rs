@@ -1,22 +1,19 @@
 //! Streams: logs of entries with consumer groups. How they lie in a collection is drawn in
-//! `stream/store.rs`. A stream that has lost its entries stays, with its counters and groups.
+//! `types/stream.rs`. A stream that has lost its entries stays, with its counters and groups.
 
 use crate::command::{Ctx, KeyUse, Keys, Spec};
 use crate::error::Error;
 use crate::parse;
-use id::Id;
+use crate::types::stream::id::Id;
+use crate::types::stream::{View, reply_entry};
 pub(crate) use read::{block_option, waits_from_end};
-pub(crate) use store::portable;
-use store::{View, reply_entry};
 
 mod add;
 mod group;
-mod id;
 mod info;
+mod open;
 mod pending;
-mod progress;
 mod read;
-pub(super) mod store;
 
 /// The family's commands.
 pub(crate) const COMMANDS: &[Spec] = &[

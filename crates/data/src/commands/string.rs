@@ -5,12 +5,13 @@
 
 use crate::command::{Ctx, KeyUse, Keys, Spec, Split, has_option};
 use crate::error::Error;
-use crate::events::Classes;
 use crate::eventual::Amount;
+use crate::keyspace::events::Classes;
 use crate::keyspace::{Expiry, Keyspace};
-use crate::long_double::LongDouble;
 use crate::parse::{int, is_word};
-use crate::sorted::Val;
+use crate::types::string::decimal;
+use crate::value::long_double::LongDouble;
+use crate::value::sorted::Val;
 use quorate_base::Millis;
 
 mod lcs;
@@ -444,25 +445,6 @@ fn add(ctx: &mut Ctx<'_>, key: &[u8], increment: i64) -> Result<(), Error> {
     ctx.db.notify(Classes::STRING, "incrby", key);
     ctx.reply.int(new);
     Ok(())
-}
-
-/// The decimal digits of `value`, written to the end of `room`.
-pub(crate) fn decimal(value: i64, room: &mut [u8; 20]) -> &[u8] {
-    let mut rest = value.unsigned_abs();
-    let mut at = room.len();
-    loop {
-        at -= 1;
-        room[at] = b'0' + (rest % 10) as u8;
-        rest /= 10;
-        if rest == 0 {
-            break;
-        }
-    }
-    if value < 0 {
-        at -= 1;
-        room[at] = b'-';
-    }
-    &room[at..]
 }
 
 const INCRBYFLOAT: Spec = Spec::grow("incrbyfloat", 3, Keys::FIRST, incrbyfloat)

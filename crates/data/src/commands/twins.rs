@@ -1,11 +1,13 @@
 //! For tests of all: a database whose effects a second one replays.
 
-use crate::command::{Block, Ctx, Spec, all};
-use crate::db::{Db, Value};
+use crate::command::{Block, Ctx, Spec};
+use crate::commands::all;
+use crate::db::Db;
 use crate::keyspace::Keyspace;
 use crate::place::{SpaceMap, SpaceShards};
 use crate::settings::Settings;
 use crate::testing::MemoryTable;
+use crate::value::Value;
 use quorate_base::{Millis, Prng};
 use quorate_resp::{Proto, Reply};
 use std::collections::BTreeMap;

@@ -2,24 +2,23 @@
 //! sorted set lies in its collection; ranges, pops and set operations have files of their own.
 
 use super::sample;
-use crate::coll_mut::CollMut;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
-use crate::entry::Kind;
+use crate::commands::element_scan::{self, Walk};
 use crate::error::Error;
-use crate::events::Classes;
 use crate::eventual::Amount;
+use crate::keyspace::coll_mut::CollMut;
+use crate::keyspace::events::Classes;
 use crate::parse::{self, is_word};
-use crate::scan::{self, Walk};
+use crate::value::entry::Kind;
 use quorate_resp::reply::{Proto, Reply, format_double};
 use smallvec::SmallVec;
 
 mod combine;
-pub(super) mod element;
 mod pop;
 mod range;
 
-pub(super) use element::Members;
-use element::{LISTPACK, MEMBER, member_sub, put, remove, score_of};
+pub(super) use crate::types::zset::Members;
+use crate::types::zset::{LISTPACK, MEMBER, member_sub, put, remove, score_of};
 pub(super) use range::store;
 
 /// The family's commands.
@@ -350,7 +349,7 @@ fn zscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
             reply.bulk(format_double(score_of(score)).as_bytes());
         },
     };
-    scan::collection(ctx, args, &WALK)
+    element_scan::collection(ctx, args, &WALK)
 }
 
 // --- ZRANDMEMBER -----------------------------------------------------------------------------

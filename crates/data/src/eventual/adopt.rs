@@ -11,11 +11,11 @@
 use super::batch::{Batch, Format, Operation};
 use super::rebase::rebase;
 use super::{A_COPY, Eventual};
-use crate::effects::{ADOPTED, ReplayError};
-use crate::entry::Entry;
 use crate::keyspace::Keyspace;
+use crate::keyspace::effects::{ADOPTED, ReplayError};
 use crate::place::place_hash;
 use crate::table::TableError;
+use crate::value::entry::Entry;
 use quorate_base::{Index, Millis};
 
 impl Keyspace {

@@ -5,11 +5,13 @@
 //!         4 │ f64 bits: at least     5 │ f64 bits: at most
 //! ```
 
-use crate::commands::{decimal, score_of, united};
-use crate::entry::Kind;
-use crate::long_double::LongDouble;
 use crate::parse;
-use crate::sorted::Val;
+use crate::types::hyperloglog;
+use crate::types::string::decimal;
+use crate::types::zset::score_of;
+use crate::value::entry::Kind;
+use crate::value::long_double::LongDouble;
+use crate::value::sorted::Val;
 use quorate_base::codec::{Reader, put_bytes};
 
 #[cfg(test)]
@@ -28,7 +30,7 @@ pub(crate) enum Amount {
     /// To the score of a member.
     Score(f64),
     /// To a HyperLogLog: registers, and what they are to have at least.
-    Registers(united::Raised),
+    Registers(hyperloglog::Raised),
     /// `ZADD GT`: raises a lower score to this one.
     AtLeast(f64),
     /// `ZADD LT`: lowers a higher score to this one.
@@ -66,7 +68,7 @@ impl Amount {
             0 => Self::Integer(reader.u64()?.cast_signed()),
             1 => Self::Decimal(Val::from_slice(reader.bytes()?)),
             2 => Self::Score(f64::from_bits(reader.u64()?)),
-            3 => Self::Registers(united::Raised::from_bytes(reader.bytes()?)?),
+            3 => Self::Registers(hyperloglog::Raised::from_bytes(reader.bytes()?)?),
             4 => Self::AtLeast(read_bound(reader)?),
             5 => Self::AtMost(read_bound(reader)?),
             _ => return None,
@@ -87,7 +89,7 @@ impl Amount {
         match self {
             Self::Integer(_) | Self::Decimal(_) => Val::from_slice(b"0"),
             Self::Score(_) => Val::from_slice(&0f64.to_le_bytes()),
-            Self::Registers(_) => Val::from_vec(united::empty()),
+            Self::Registers(_) => Val::from_vec(hyperloglog::empty()),
             Self::AtLeast(bound) | Self::AtMost(bound) => Val::from_slice(&bound.to_le_bytes()),
         }
     }

@@ -7,9 +7,9 @@
 use super::A_COPY;
 use super::batch::Batch;
 use super::dot::{Dot, ReplicaId, VersionVector};
-use crate::checked::CheckedTable;
-use crate::disk::BACKLOG_PREFIX;
 use crate::keyspace::Keyspace;
+use crate::keyspace::checked_table::CheckedTable;
+use crate::keyspace::flush::BACKLOG_PREFIX;
 use crate::table::{TableError, TableOp};
 use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Index, Millis};

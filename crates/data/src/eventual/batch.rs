@@ -6,19 +6,19 @@
 //! context  count varint │ count × dot           the last batch that the author had of each copy
 //! ```
 //!
-//! The operations are those of [`effects`](crate::effects), with these differences: what precedes a
+//! The operations are those of [`effects`](crate::keyspace::effects), with these differences: what precedes a
 //! SET or PUT may say what it is meant to be, the change of a part of a string is a SET of the whole,
 //! and a RENAME is a DELETE and the whole value under the other name.
 
 use super::amount::Amount;
 use super::conflicts::Conflict;
 use super::dot::{Dot, ReplicaId, VersionVector};
-use crate::commands::merged::is_derived;
-use crate::commands::stored::is_element;
-use crate::effects::{self as op, has_flag};
-use crate::entry::Kind;
-use crate::requests::read_outcome;
-use crate::sorted::Val;
+use crate::keyspace::effects::{self as op, has_flag};
+use crate::keyspace::requests::read_outcome;
+use crate::types::merge::is_derived;
+use crate::types::validate::is_element;
+use crate::value::entry::Kind;
+use crate::value::sorted::Val;
 use quorate_base::Millis;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 

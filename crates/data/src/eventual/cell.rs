@@ -17,9 +17,9 @@
 use super::amount::Amount;
 use super::batch::{Batch, Format, Sum};
 use super::dot::{Dot, VersionVector};
-use crate::commands::united::Raised;
 use crate::parse;
-use crate::sorted::Val;
+use crate::types::hyperloglog::Raised;
+use crate::value::sorted::Val;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use smallvec::SmallVec;
 

@@ -2,11 +2,11 @@
 
 use super::Eventual;
 use super::dot::VersionVector;
-use crate::commands::merged;
-use crate::entry::Kind;
 use crate::keyspace::{Expiry, Keyspace};
-use crate::sorted::{Sub, Val};
 use crate::table::TableError;
+use crate::types::merge;
+use crate::value::entry::Kind;
+use crate::value::sorted::{Sub, Val};
 use quorate_base::Index;
 
 /// The progress of a replica's compaction.
@@ -69,7 +69,7 @@ impl Keyspace {
                     self.set_string(place, key, sum, Expiry::Keep, false)?;
                 }
                 Some(shown) if shown != *sum => {
-                    merged::place(&mut self.open(place, key, *kind)?, sub, Some(sum));
+                    merge::place(&mut self.open(place, key, *kind)?, sub, Some(sum));
                 }
                 _ => {}
             }

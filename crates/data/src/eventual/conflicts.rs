@@ -7,8 +7,8 @@
 //! ```
 
 use super::dot::Dot;
-use crate::commands::score_of;
-use crate::entry::Kind;
+use crate::types::zset::score_of;
+use crate::value::entry::Kind;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_resp::reply::format_double;
 use std::collections::VecDeque;

@@ -14,11 +14,11 @@
 use super::A_COPY;
 use super::batch::{Batch, Operation};
 use super::dot::VersionVector;
-use crate::entry::Entry;
-use crate::keys::group_start;
 use crate::keyspace::Keyspace;
+use crate::place::group_start;
 use crate::place::{PLACES, place_hash};
 use crate::table::TableError;
+use crate::value::entry::Entry;
 use quorate_base::Index;
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::hash::hash64;

@@ -6,9 +6,9 @@
 use super::batch::Format;
 use super::dot::{Dot, VersionVector};
 use super::history::History;
-use crate::disk::HISTORY_PREFIX;
-use crate::index::bucket_hash;
 use crate::keyspace::Keyspace;
+use crate::keyspace::flush::HISTORY_PREFIX;
+use crate::keyspace::index::bucket_hash;
 use crate::table::{TableError, TableOp};
 use hashbrown::HashTable;
 use quorate_base::codec::{Reader, put_bytes};

@@ -10,8 +10,8 @@ use super::batch::{Batch, Change, Operation, Sum};
 use super::cell::Cell;
 use super::dot::{Dot, VersionVector};
 use super::lifetime::Lifetime;
-use crate::entry::Kind;
-use crate::sorted::{Sub, Val};
+use crate::value::entry::Kind;
+use crate::value::sorted::{Sub, Val};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,13 +6,13 @@ use super::conflicts::{Conflict, Conflicts};
 use super::dot::{Dot, VersionVector};
 use super::histories::Histories;
 use super::history::History;
-use crate::commands::merged;
-use crate::effects::Hindrance;
-use crate::entry::{Entry, Kind};
+use crate::keyspace::effects::Hindrance;
 use crate::keyspace::{Expiry, Keyspace};
 use crate::place::place_hash;
-use crate::sorted::Val;
 use crate::table::TableError;
+use crate::types::merge;
+use crate::value::entry::{Entry, Kind};
+use crate::value::sorted::Val;
 use quorate_base::Millis;
 
 impl Keyspace {
@@ -209,7 +209,7 @@ impl Merging<'_> {
                     (other, None)
                 }
             };
-            merged::place(&mut coll, sub, other.as_deref().or(val));
+            merge::place(&mut coll, sub, other.as_deref().or(val));
         }
         if !coll.is_empty() {
             let encoding = coll.encoding().max(encoding);
@@ -267,7 +267,7 @@ impl Merging<'_> {
         keyspace.delete(place, key)?;
         let mut coll = keyspace.open(place, key, kind)?;
         for (_, sub, cell) in self.history.values().filter(|(other, ..)| *other == kind) {
-            merged::place(&mut coll, sub, cell.value().as_deref());
+            merge::place(&mut coll, sub, cell.value().as_deref());
         }
         Ok(())
     }

@@ -16,12 +16,12 @@ use super::conflicts::Conflict;
 use super::dot::Dot;
 use super::timestamps::{Record, WriteKind};
 use super::{A_COPY, Eventual};
-use crate::commands::merged::is_derived;
-use crate::effects::{CONFLICT, Recorder};
-use crate::entry::{Coll, Entry, Kind};
 use crate::keyspace::Keyspace;
+use crate::keyspace::effects::{CONFLICT, Recorder};
 use crate::place::place_hash;
 use crate::table::TableError;
+use crate::types::merge::is_derived;
+use crate::value::entry::{Coll, Entry, Kind};
 use quorate_base::Millis;
 
 /// The size up to which an adopted batch grows by conflicts and by the elements that a `DEL` removes.

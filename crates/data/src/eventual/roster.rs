@@ -118,7 +118,8 @@ impl Roster {
         };
         author.seen.clone_from(batch.context());
         author.seen.add(batch.dot);
-        (author.epoch, author.now) = (epoch, crate::clock::advance(author.now, batch.now));
+        (author.epoch, author.now) =
+            (epoch, crate::keyspace::clock::advance(author.now, batch.now));
     }
 
     /// What every copy is known to have applied, where `me` has applied `seen`.

@@ -4,18 +4,18 @@
 
 mod adoption;
 mod commands;
-mod copies;
 mod growth;
 mod lifetimes;
 mod members;
 mod model;
+mod replicas;
 mod rules;
 
 use super::Arrival;
-use crate::effects::HEADER_BYTES;
+use crate::keyspace::effects::HEADER_BYTES;
 use crate::testing::Harness;
 use commands::Mix;
-use copies::{Bug, Copy, run};
+use replicas::{Bug, Copy, run};
 
 fn count(usual: u64) -> u64 {
     let wanted = std::env::var("HISTORIES").ok().and_then(|count| count.parse().ok());

@@ -15,12 +15,12 @@
 use super::batch::{Batch, Change, Operation};
 use super::dot::Dot;
 use super::lifetime::Lifetime;
-use crate::checked::CheckedTable;
-use crate::disk::TIMESTAMPS_PREFIX;
-use crate::entry::Kind;
 use crate::keyspace::Keyspace;
+use crate::keyspace::checked_table::CheckedTable;
+use crate::keyspace::flush::TIMESTAMPS_PREFIX;
 use crate::place::place_hash;
 use crate::table::{TableError, TableOp};
+use crate::value::entry::Kind;
 use quorate_base::Index;
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::hash::hash64;

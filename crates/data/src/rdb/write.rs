@@ -2,8 +2,8 @@
 
 use super::shape::opcode;
 use crate::commands::dump::{CRC, put_len, put_string, write};
-use crate::database;
-use crate::entry::Entry;
+use crate::place::database;
+use crate::value::entry::Entry;
 use crc::{Digest, Table};
 use quorate_base::Millis;
 

@@ -1,7 +1,7 @@
 //! Stored bytes that are wrong become errors, whatever is wrong with them.
 
 use super::{Harness, MemoryTable, dump, open};
-use crate::effects::ReplayError;
+use crate::keyspace::effects::ReplayError;
 use crate::table::TableOp;
 use quorate_base::Prng;
 

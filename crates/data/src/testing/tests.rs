@@ -6,7 +6,7 @@
 //! other times. Replies and batches must be the same, and at the end memory and tables.
 
 use super::*;
-use crate::effects::ReplayError;
+use crate::keyspace::effects::ReplayError;
 use proptest::prelude::*;
 use quorate_base::Index;
 

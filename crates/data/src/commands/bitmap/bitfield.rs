@@ -3,7 +3,7 @@
 use crate::command::{Ctx, KeyUse, Keys, Spec};
 use crate::commands::bitmap::bit_offset;
 use crate::error::Error;
-use crate::events::Classes;
+use crate::keyspace::events::Classes;
 use crate::parse::{int, integer, is_word};
 use smallvec::SmallVec;
 

@@ -5,12 +5,13 @@
 use super::packed::{self, Element, signed};
 use super::stream::{self, Layout};
 use super::{kind, listpack, lzf, ziplist};
-use crate::commands::stream::portable::PortableStream;
-use crate::commands::{hash, list, set, zset};
-use crate::db::Value;
+use crate::commands::{hash, list, set};
 use crate::parse;
 use crate::settings::Settings;
-use crate::sorted::{Sub, Val};
+use crate::types::stream::portable::PortableStream;
+use crate::types::zset;
+use crate::value::Value;
+use crate::value::sorted::{Sub, Val};
 use quorate_base::codec::Reader;
 use quorate_base::limits::VALUE_BYTES_MAX;
 use std::borrow::Cow;
@@ -121,7 +122,7 @@ fn into_value(content: Content, settings: &Settings) -> Option<Value> {
         Content::Zset(mut pairs) => {
             let numbers = pairs.iter().all(|(_, score)| !score.is_nan());
             let unique = sort_unique(&mut pairs, |(member, _)| member);
-            (numbers && unique).then(|| zset::element::value(settings, &pairs))
+            (numbers && unique).then(|| zset::value(settings, &pairs))
         }
         Content::Stream(stream) => stream.into_value(),
     }

@@ -4,10 +4,10 @@
 
 use super::kind;
 use super::stream;
-use crate::commands::stream::portable::PortableStream;
 use crate::commands::zset::Members;
-use crate::entry::{Coll, Entry, Kind};
 use crate::parse;
+use crate::types::stream::portable::PortableStream;
+use crate::value::entry::{Coll, Entry, Kind};
 
 /// The longest text that may be a 32-bit number.
 const NUMBER_TEXT_MAX: usize = 11;

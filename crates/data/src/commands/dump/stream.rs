@@ -23,7 +23,7 @@ use super::listpack::{self, Builder};
 use super::packed::Element;
 use super::rdb_read::Source;
 use super::rdb_write::{put_len, put_string};
-use crate::commands::stream::portable::{
+use crate::types::stream::portable::{
     PortableConsumer, PortableGroup, PortablePending, PortableStream, fields, strings,
 };
 use std::borrow::Cow;

@@ -1,7 +1,7 @@
 use super::*;
-use crate::db::Value;
-use crate::entry::Kind;
 use crate::testing::Harness;
+use crate::value::Value;
+use crate::value::entry::Kind;
 use proptest::prelude::*;
 
 pub(crate) fn bytes(hex: &str) -> Vec<u8> {

@@ -4,9 +4,9 @@ use super::geohash::{Form, Point, Shape};
 use super::{distance_reply, point, point_reply, unit_m};
 use crate::command::{Ctx, KeyPositions, KeyUse, Keys, Spec};
 use crate::commands::zset::{self, Members};
-use crate::entry::{Entry, Kind};
 use crate::error::Error;
 use crate::parse::{self, is_word};
+use crate::value::entry::{Entry, Kind};
 
 /// Which command is parsed.
 #[derive(Clone, Copy, PartialEq, Eq)]

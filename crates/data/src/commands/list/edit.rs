@@ -6,15 +6,16 @@
 //! zero bytes. Redis wants its quicklist to be down to one node before it turns back; here the
 //! size alone decides.
 
-use super::{End, position};
-use crate::coll_mut::CollMut;
-use crate::db::{Db, Value};
-use crate::entry::{Coll, Kind};
+use super::End;
+use crate::db::Db;
 use crate::error::Error;
-use crate::eventual::ReplicaId;
-use crate::parse;
+use crate::keyspace::coll_mut::CollMut;
 use crate::settings::Settings;
-use crate::sorted::{Sorted, Sub, Val};
+use crate::types::list::position;
+use crate::types::list::{packed_bytes, packed_len, set_packed_bytes, trim};
+use crate::value::Value;
+use crate::value::entry::{Coll, Kind};
+use crate::value::sorted::{Sub, Val};
 use std::ops::Deref;
 
 /// The encoding number of a list that Redis would keep in a listpack.
@@ -156,79 +157,11 @@ pub(crate) fn value(settings: &Settings, elements: &[Val]) -> Value {
     }
 }
 
-/// The elements of a list, as if copy number `copy` had pushed them.
-pub(in crate::commands) fn own(elements: &Sorted, copy: ReplicaId) -> Sorted {
-    let mut last: Option<Sub> = None;
-    let name = |(_, element): (&[u8], &[u8])| {
-        let sub = match &last {
-            None => position::first_of_run(&position::only(), copy),
-            Some(last) => position::next_of_run(last, false),
-        };
-        last = Some(sub.clone());
-        (sub, Val::from_slice(element))
-    };
-    elements.iter().map(name).collect()
-}
-
-/// Gives a list the element `val` at position `sub`, or none there.
-pub(in crate::commands) fn place(list: &mut CollMut<'_>, sub: &[u8], val: Option<&[u8]>) {
-    let old = match val {
-        Some(val) => list.put(sub, val),
-        None => list.remove(sub),
-    };
-    let [added, removed] = [val, old.as_deref()].map(|element| element.map_or(0, packed_len));
-    let bytes = packed_bytes(list) + added - removed;
-    set_packed_bytes(list, bytes);
-}
-
-fn packed_bytes(list: &Coll) -> usize {
-    let mut packed = [0; 8];
-    packed[..list.aux().len()].copy_from_slice(list.aux());
-    u64::from_le_bytes(packed) as usize
-}
-
-fn set_packed_bytes(list: &mut CollMut<'_>, bytes: usize) {
-    list.set_aux(trim(&(bytes as u64).to_le_bytes()));
-}
-
-/// A little-endian integer without its high zero bytes.
-fn trim(number: &[u8; 8]) -> &[u8] {
-    let len = number.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
-    &number[..len]
-}
-
 /// True if a listpack of `bytes` with `entries` is larger than `list-max-listpack-size` allows.
 fn exceeds(settings: &Settings, bytes: usize, entries: usize) -> bool {
     match settings.list_max_listpack_size {
         0 => bytes > SAFETY_BYTES_MAX || entries > 1,
         limit if limit > 0 => bytes > SAFETY_BYTES_MAX || entries as u64 > limit.unsigned_abs(),
         level => bytes > 4096 << (level.unsigned_abs() - 1).min(4),
-    }
-}
-
-/// How many bytes an element takes in a listpack: the value, its head and its length again.
-fn packed_len(element: &[u8]) -> usize {
-    let data = match parse::integer(element) {
-        Some(0..=127) => 1,
-        Some(-4096..=4095) => 2,
-        Some(n) if i16::try_from(n).is_ok() => 3,
-        Some(-0x80_0000..=0x7f_ffff) => 4,
-        Some(n) if i32::try_from(n).is_ok() => 5,
-        Some(_) => 9,
-        None => {
-            element.len()
-                + match element.len() {
-                    0..64 => 1,
-                    64..4096 => 2,
-                    _ => 5,
-                }
-        }
-    };
-    data + match data {
-        0..=127 => 1,
-        128..16_383 => 2,
-        16_383..2_097_151 => 3,
-        2_097_151..268_435_455 => 4,
-        _ => 5,
     }
 }

@@ -1,7 +1,7 @@
 use super::edit::{LISTPACK, QUICKLIST};
 use crate::commands::twins::Twins;
-use crate::db::Value;
-use crate::sorted::Sorted;
+use crate::value::Value;
+use crate::value::sorted::Sorted;
 use quorate_base::Prng;
 
 fn encoding(twins: &mut Twins, key: &str) -> Option<u8> {

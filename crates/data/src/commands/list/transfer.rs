@@ -2,14 +2,14 @@
 
 use super::edit::{ListMut, Shrink};
 use super::{End, reply_and_drop};
-use crate::apart::Halves;
+use crate::command::Halves;
 use crate::command::{Ctx, KeyUse, Keys, OnTimeout, Spec, Timeout, Wait, Wanted};
-use crate::database;
-use crate::entry::Kind;
 use crate::error::Error;
-use crate::events::Classes;
+use crate::keyspace::events::Classes;
 use crate::parse;
-use crate::sorted::Val;
+use crate::place::database;
+use crate::value::entry::Kind;
+use crate::value::sorted::Val;
 
 pub(super) const LMOVE: Spec = Spec::grow("lmove", 5, Keys::FIRST_TWO, lmove)
     .needs_agreement()

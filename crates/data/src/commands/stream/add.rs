@@ -5,14 +5,14 @@
 //! Redis also closes a node at `stream-node-max-bytes`, so it may trim large entries a little
 //! further.
 
-use super::id::{Id, NewId};
-use super::store::{ENTRY_SUB_BYTES, Editor, View};
 use crate::command::{Ctx, KeyUse, Keys, Spec};
+use crate::db::effect_size::element_bytes;
 use crate::error::Error;
-use crate::events::Classes;
-use crate::logged::element_bytes;
+use crate::keyspace::events::Classes;
 use crate::parse;
 use crate::settings::Settings;
+use crate::types::stream::id::{Id, NewId};
+use crate::types::stream::{ENTRY_SUB_BYTES, Editor, View};
 
 /// The most entries that trimming with `~` removes at once, whatever the node size.
 const LIMIT_MAX: u64 = 1_000_000;

@@ -1,15 +1,15 @@
 //! XGROUP and XACK.
 
 use super::add::parse_ids;
-use super::id::Id;
-use super::store::{Editor, PENDING_BYTES, View};
 use super::{help, subcommand_syntax};
 use crate::command::{Ctx, KeyUse, Keys, Spec, flag};
-use crate::database;
 use crate::db::Db;
 use crate::error::Error;
-use crate::events::Classes;
+use crate::keyspace::events::Classes;
 use crate::parse;
+use crate::place::database;
+use crate::types::stream::id::Id;
+use crate::types::stream::{Editor, PENDING_BYTES, View};
 
 /// The event of a new consumer, also of one that comes by itself.
 pub(super) const CONSUMER_CREATED: &str = "xgroup-createconsumer";

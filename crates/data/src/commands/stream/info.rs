@@ -1,15 +1,15 @@
 //! XINFO.
 
 use super::group::no_group_for_key;
-use super::id::Id;
-use super::progress::Progress;
-use super::store::{Group, View, reply_entry};
 use super::{help, subcommand_syntax};
 use crate::command::{Ctx, Keys, Spec, flag};
 use crate::db::Db;
 use crate::error::Error;
 use crate::parse;
 use crate::settings::Settings;
+use crate::types::stream::id::Id;
+use crate::types::stream::progress::Progress;
+use crate::types::stream::{Group, View, reply_entry};
 use quorate_resp::Reply;
 
 const HELP: &[&str] = &[

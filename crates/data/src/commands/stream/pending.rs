@@ -1,13 +1,13 @@
 //! Commands on entries that were delivered and not acknowledged: XPENDING, XCLAIM, XAUTOCLAIM.
 
 use super::group::CONSUMER_CREATED;
-use super::id::Id;
-use super::store::{Editor, Group, PENDING_BYTES, Pending, View, reply_entry};
 use crate::command::{Ctx, KeyUse, Keys, Spec};
-use crate::database;
 use crate::error::Error;
-use crate::events::Classes;
+use crate::keyspace::events::Classes;
 use crate::parse;
+use crate::place::database;
+use crate::types::stream::id::Id;
+use crate::types::stream::{Editor, Group, PENDING_BYTES, Pending, View, reply_entry};
 use quorate_base::Millis;
 use quorate_resp::Reply;
 

@@ -1,14 +1,14 @@
 //! XREAD and XREADGROUP.
 
 use super::group::CONSUMER_CREATED;
-use super::id::Id;
-use super::progress::Progress;
-use super::store::{Consumer, Editor, Group, PENDING_BYTES, View, reply_entry};
 use crate::command::{Ctx, KeyPositions, KeyUse, Keys, OnTimeout, Spec, Wait, Wanted};
-use crate::database;
 use crate::error::Error;
-use crate::events::Classes;
+use crate::keyspace::events::Classes;
 use crate::parse;
+use crate::place::database;
+use crate::types::stream::id::Id;
+use crate::types::stream::progress::Progress;
+use crate::types::stream::{Consumer, Editor, Group, PENDING_BYTES, View, reply_entry};
 use quorate_resp::{Proto, Reply};
 
 /// What was asked for.

@@ -1,7 +1,7 @@
 use super::read;
 use crate::command::KeyPositions;
 use crate::commands::twins::Twins;
-use crate::db::Value;
+use crate::value::Value;
 use quorate_base::Prng;
 
 const ENTRY_5: &str = "*1|*2|$1|s|*1|*2|$3|5-0|*2|$1|f|$1|v|";

@@ -1,13 +1,13 @@
 //! Unions, intersections and differences of sorted sets and plain sets.
 
-use super::element::{Members, sortable};
 use super::pairs_reply;
 use super::range::store;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
 use crate::db::Db;
-use crate::entry::{Coll, Entry, Kind};
 use crate::error::Error;
 use crate::parse::{self, is_word};
+use crate::types::zset::{Members, sortable};
+use crate::value::entry::{Coll, Entry, Kind};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry as Slot;
 

@@ -1,12 +1,12 @@
 //! Taking the members with the lowest or highest scores, blocking or not.
 
-use super::element::{Members, check_ranks, remove_ranks};
 use crate::command::{Ctx, KeyUse, Keys, OnTimeout, Spec, Timeout, Wait, Wanted};
-use crate::database;
-use crate::entry::Kind;
 use crate::error::Error;
-use crate::events::Classes;
+use crate::keyspace::events::Classes;
 use crate::parse::{self, is_word};
+use crate::place::database;
+use crate::types::zset::{Members, check_ranks, remove_ranks};
+use crate::value::entry::Kind;
 use quorate_resp::Proto;
 
 /// Which end is popped.

@@ -1,12 +1,12 @@
 //! Ranges of members by rank, score or name: reading, counting, storing and removing them.
 
-use super::element::{Members, check_ranks, remove_ranks, sortable, value};
 use super::pairs_reply;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
-use crate::entry::Kind;
 use crate::error::Error;
-use crate::events::{Classes, Stored};
+use crate::keyspace::events::{Classes, Stored};
 use crate::parse::{self, is_word};
+use crate::types::zset::{Members, check_ranks, remove_ranks, sortable, value};
+use crate::value::entry::Kind;
 
 /// What the ends of a range are.
 #[derive(Clone, Copy, PartialEq, Eq)]

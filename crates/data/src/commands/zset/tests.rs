@@ -1,8 +1,8 @@
-use super::element::{Members, sortable};
 use crate::command::OnTimeout;
 use crate::commands::twins::Twins;
-use crate::entry::Kind;
 use crate::testing::Harness;
+use crate::types::zset::{Members, sortable};
+use crate::value::entry::Kind;
 use quorate_base::Prng;
 use quorate_resp::Proto;
 use std::collections::BTreeSet;

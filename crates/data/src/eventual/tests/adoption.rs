@@ -2,11 +2,11 @@
 
 use super::super::Unshared;
 use super::commands::{Mix, random};
-use super::copies::Copy;
 use super::count;
 use super::members::{catch_up, conflicts};
-use crate::disk::TIMESTAMPS_PREFIX;
-use crate::eviction::Eviction;
+use super::replicas::Copy;
+use crate::keyspace::eviction::Eviction;
+use crate::keyspace::flush::TIMESTAMPS_PREFIX;
 use crate::table::read_pairs;
 use quorate_base::{Millis, Prng};
 

@@ -3,8 +3,8 @@
 use super::super::BatchFormat;
 use super::model::{Intent, NEVER, Part, View, integer, score};
 use super::rules::EXAMPLES;
-use crate::entry::Kind;
-use crate::long_double::LongDouble;
+use crate::value::entry::Kind;
+use crate::value::long_double::LongDouble;
 use quorate_base::{Millis, Prng};
 
 /// What a command means to do, key by key.

@@ -2,9 +2,9 @@
 
 use super::super::Comparison;
 use super::super::amount::ADDITIONS;
-use super::copies::Copy;
 use super::members::{catch_up, write};
-use crate::disk::HISTORY_PREFIX;
+use super::replicas::Copy;
+use crate::keyspace::flush::HISTORY_PREFIX;
 use crate::table::TableOp;
 
 #[test]

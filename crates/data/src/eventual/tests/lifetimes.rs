@@ -1,7 +1,7 @@
 //! TTLs under concurrent writes.
 
-use super::copies::Copy;
 use super::members::{catch_up, write};
+use super::replicas::Copy;
 use super::{concurrently, exchange};
 
 #[test]

@@ -1,7 +1,7 @@
 //! Copies that are away, come and go; what is kept for them, and what is told of conflicts.
 
 use super::super::{Comparison, Dot, Unshared, VersionVector};
-use super::copies::Copy;
+use super::replicas::Copy;
 use super::{concurrently, exchange};
 use quorate_base::Index;
 

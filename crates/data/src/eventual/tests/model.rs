@@ -2,8 +2,8 @@
 //! and of which had seen which. It knows nothing of effects, cells or settling.
 
 use super::super::dot::{Dot, VersionVector};
-use crate::entry::Kind;
-use crate::long_double::LongDouble;
+use crate::value::entry::Kind;
+use crate::value::long_double::LongDouble;
 use quorate_base::Millis;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,7 +2,8 @@
 //! it says is what copies do: to write its table anew, `QUORATE_BLESS=1 cargo test -p quorate-data rules`.
 
 use super::{Copy, concurrently};
-use crate::command::{Merging, Spec, all, flag};
+use crate::command::{Merging, Spec, flag};
+use crate::commands::all;
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 

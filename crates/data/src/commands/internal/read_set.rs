@@ -1,0 +1,400 @@
+//! Commands that need keys of several shards together execute on copies of these keys.
+//!
+//! ```text
+//! keys|copy   at each shard: its keys, with all that belongs to them
+//! Db::of_copies, a command, Db::into_effects     the effects are those that any leader records
+//! keys|adopt  at each shard: makes its effects true
+//! keys|try    at each shard: the same as `keys|copy` for a key that may be big, see `commands/internal/remote_key.rs`
+//! keys|await  at each shard: waits until a key is not what it was
+//!
+//! copied      time u64, ms │ items, see `db/migration.rs`
+//! ```
+//!
+//! The effects fit a shard only while its keys are as they were copied. Whoever brings all this
+//! together sees to that (`node/src/distributed_txn/read_set.rs`).
+
+use crate::command::{Ctx, Keys, OnTimeout, Spec, Wanted, flag};
+use crate::commands::generic::type_name;
+use crate::db::Db;
+use crate::db::{COPIED_BYTES_MAX, TOO_MUCH};
+use crate::error::Error;
+use crate::keyspace::Keyspace;
+use crate::keyspace::effects::{HEADER_BYTES, adopted, event_effect};
+use crate::keyspace::prepared::TransactionId;
+use crate::keyspace::requests::RequestId;
+use crate::place::SpaceMap;
+use crate::table::{NoTable, TableError};
+use crate::value::entry::{Entry, Kind};
+use quorate_base::hash::hash64;
+use quorate_base::{Millis, ShardId};
+use std::collections::BTreeMap;
+
+pub(crate) const MALFORMED: Error = Error::text("ERR invalid effects from another node");
+
+/// What nodes ask the shards of a command for. Scripts must not: these commands trust their caller.
+pub const COMMANDS: &[Spec] =
+    &[COPY, PROBE, ADOPT, AWAIT, crate::commands::internal::remote_key::TRY];
+
+pub(crate) const OF_NODES: u32 = flag::NOSCRIPT | flag::INTERNAL;
+
+/// `keys|type key`: as `TYPE`, but no client has looked for the key, so it is no miss.
+pub const PROBE: Spec = Spec::read("keys|type", 2, Keys::FIRST, type_name).with(OF_NODES);
+
+/// The shard to which the node has confined these commands.
+pub(crate) fn only(ctx: &Ctx<'_>) -> ShardId {
+    ctx.db.only().expect("nodes ask single shards")
+}
+
+/// `keys|copy key …`
+pub const COPY: Spec = Spec::read("keys|copy", -2, Keys::EVERY, copy).with(OF_NODES);
+
+fn copy(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
+    let shard = only(ctx);
+    let mut copied = ctx.now.to_le_bytes().to_vec();
+    for key in &args[1..] {
+        let bytes = ctx.db.entry(key)?.map_or(0, Entry::logged_bytes);
+        if copied.len() + bytes > COPIED_BYTES_MAX {
+            return Err(Error::text(TOO_MUCH));
+        }
+        ctx.db.migrate_key(shard, key, &mut copied)?;
+    }
+    ctx.reply.bulk(&copied);
+    Ok(())
+}
+
+/// `keys|adopt effects`. Its keys are those that were seen to be unchanged before.
+pub const ADOPT: Spec = Spec::write("keys|adopt", 2, Keys::None, adopt)
+    .with(OF_NODES)
+    .foreseen(Keyspace::foresee_adoption);
+
+fn adopt(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
+    let shard = only(ctx);
+    let effects = adopted(args[1], ctx.now).ok_or(MALFORMED)?;
+    ctx.db.shard(shard).adopt(effects)?;
+    ctx.reply.ok();
+    Ok(())
+}
+
+/// `keys|await list|zset|any (key exists token) …`: replies with a number as soon as one of the
+/// keys is not what it was, and is of this type.
+pub const AWAIT: Spec =
+    Spec::read("keys|await", -5, Keys::Range { first: 2, last: -1, step: 3 }, wait)
+        .with(OF_NODES | flag::BLOCKING);
+
+fn wait(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
+    let shard = only(ctx);
+    let kind = match args[1] {
+        b"list" => Some(Kind::List),
+        b"zset" => Some(Kind::Zset),
+        _ => None,
+    };
+    let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u64>().ok();
+    for seen in args[2..].chunks_exact(3) {
+        let (live, token) = ctx.db.shard(shard).token(seen[0])?;
+        let same = (Some(u64::from(live)), Some(token)) == (number(seen[1]), number(seen[2]));
+        let fits = match kind.map(|kind| ctx.db.coll(seen[0], kind)) {
+            None => true,
+            Some(Err(Error::WrongType)) => false,
+            Some(found) => found?.is_some(),
+        };
+        if !same && fits {
+            ctx.reply.int(1);
+            return Ok(());
+        }
+    }
+    // Whoever asked ends it.
+    ctx.block(0, OnTimeout::Null, Wanted::Change, None);
+    Ok(())
+}
+
+impl Db {
+    /// The time that commands see on what shards have copied: none of these is ahead of it.
+    pub fn time_of_read_set(copied: &BTreeMap<ShardId, Vec<u8>>, now: Millis) -> Millis {
+        let times = copied.values().filter_map(|copied| copied.first_chunk());
+        times.map(|time| Millis::from_le_bytes(*time)).fold(now, Millis::max)
+    }
+
+    /// A database of what shards have copied, where it is `now`. `None` if the copies make no sense.
+    pub fn of_read_set(
+        map: &SpaceMap,
+        copied: &BTreeMap<ShardId, Vec<u8>>,
+        now: Millis,
+    ) -> Option<Self> {
+        let mut db = Self::new(map.clone());
+        for (&shard, copied) in copied {
+            let (_, items) = copied.split_first_chunk::<8>()?;
+            let mut keyspace = Keyspace::new(shard, map.seed(), Box::new(NoTable));
+            // Before any time: what expires meanwhile does so when a command finds it, and that is
+            // an effect as well.
+            keyspace.begin_batch(1, 0);
+            db.insert(Box::new(keyspace));
+            db.take_in(shard, items).ok()??;
+        }
+        db.note_referred();
+        for keyspace in db.iter_mut() {
+            keyspace.take_batch();
+            keyspace.begin_batch(2, now);
+        }
+        Some(db)
+    }
+
+    /// Has copies of keys of this shard as well: none yet.
+    pub fn add_read_set_shard(&mut self, shard: ShardId, now: Millis) {
+        if self.get(shard).is_none() {
+            let mut keyspace = Keyspace::new(shard, self.map().seed(), Box::new(NoTable));
+            keyspace.begin_batch(2, now);
+            self.insert(Box::new(keyspace));
+        }
+    }
+
+    /// What commands have changed in a database of copies, by shard.
+    pub fn into_effects(mut self) -> BTreeMap<ShardId, Vec<u8>> {
+        let effects = |keyspace: &mut Keyspace| {
+            let mut batch = keyspace.take_batch();
+            batch.drain(..HEADER_BYTES.min(batch.len()));
+            keyspace.take_events().iter().for_each(|event| event_effect(&mut batch, event));
+            (keyspace.shard(), batch)
+        };
+        self.iter_mut().map(effects).filter(|(_, effects)| !effects.is_empty()).collect()
+    }
+}
+
+impl Keyspace {
+    /// What was changed on copies of its keys, which are as they were copied, is changed here.
+    fn adopt(&mut self, effects: Vec<u8>) -> Result<(), TableError> {
+        // A transaction that is settled in the entry that prepares it: replicas know how.
+        let request = RequestId { session: 0, number: 0 };
+        let id = TransactionId { coordinator: self.shard(), request };
+        self.hold(id, Vec::new(), effects);
+        self.settle_transaction(id, true).map(|_| ())
+    }
+
+    /// As [`Keyspace::watch_token`], but no two shards have the same tokens: a watch of a key that
+    /// moves is broken.
+    pub fn token(&mut self, key: &[u8]) -> Result<(bool, u64), TableError> {
+        let (live, token) = self.watch_token(key)?;
+        Ok((live, token ^ hash64(0, &self.shard().to_le_bytes())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::all;
+    use crate::settings::Settings;
+    use crate::testing::{Harness, dump};
+    use quorate_base::Prng;
+    use quorate_resp::{Proto, Reply};
+
+    const SHARDS: u32 = 4;
+
+    fn run_in(db: &mut Db, now: Millis, args: &[&[u8]]) -> Vec<u8> {
+        let name = args[0].to_ascii_lowercase();
+        let spec = all().find(|spec| spec.name.as_bytes() == name).unwrap();
+        let (mut reply, mut prng) = (Vec::new(), Prng::new(1));
+        let mut ctx = Ctx {
+            db,
+            prng: &mut prng,
+            reply: Reply::new(&mut reply, Proto::Resp2),
+            settings: &Settings::default(),
+            now,
+            in_transaction: false,
+            retried: false,
+            blocked: None,
+        };
+        if let Err(error) = (spec.run)(&mut ctx, args) {
+            reply.clear();
+            Reply::new(&mut reply, Proto::Resp2).error(error.to_string().as_bytes());
+        }
+        reply
+    }
+
+    /// Executes a command on copies of `keys`, and has their shards adopt what it changed.
+    fn run_apart(h: &mut Harness, keys: &[&str], line: &str) -> String {
+        let mut by_shard: BTreeMap<ShardId, Vec<&[u8]>> = BTreeMap::new();
+        for key in keys {
+            let shard = h.db.map().place(key.as_bytes()).shard;
+            by_shard.entry(shard).or_insert_with(|| vec![b"keys|copy"]).push(key.as_bytes());
+        }
+        let mut copied = BTreeMap::new();
+        for (shard, args) in by_shard {
+            h.db.pin(Some(shard));
+            let reply = h.run_args(&args);
+            let start = reply.iter().position(|&byte| byte == b'\n').unwrap() + 1;
+            copied.insert(shard, reply[start..reply.len() - 2].to_vec());
+        }
+        h.db.pin(None);
+        let now = Db::time_of_read_set(&copied, h.now);
+        let mut db = Db::of_read_set(h.db.map(), &copied, now).unwrap();
+        let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        let reply = run_in(&mut db, now, &args);
+        for (shard, effects) in db.into_effects() {
+            h.db.pin(Some(shard));
+            h.run_args(&[b"keys|adopt", &effects]);
+        }
+        h.db.pin(None);
+        String::from_utf8_lossy(&reply).replace("\r\n", "|")
+    }
+
+    /// The commands, with their keys, on what [`fill`] makes.
+    const APART: &[(&[&str], &str)] = &[
+        (&["s", "to"], "RENAME s to"),
+        (&["h", "to"], "RENAMENX h to"),
+        (&["z", "to"], "COPY z to"),
+        (&["set1", "set2"], "SMOVE set1 set2 b"),
+        (&["list1", "list2"], "LMOVE list1 list2 LEFT RIGHT"),
+        (&["list1", "gone"], "LMOVE list1 gone LEFT RIGHT"),
+        (&["to", "set1", "set2"], "SUNIONSTORE to set1 set2"),
+        (&["set1", "set2"], "SDIFFSTORE set1 set1 set2"),
+        (&["to", "z", "z2"], "ZUNIONSTORE to 2 z z2 WEIGHTS 2 1"),
+        (&["z2", "z"], "ZRANGESTORE z2 z 0 0"),
+        (&["to", "s", "bits"], "BITOP XOR to s bits"),
+        (&["hll1", "hll2"], "PFMERGE hll1 hll2"),
+        (&["to", "list1"], "SORT list1 ALPHA STORE to"),
+        (&["soon", "list1"], "RENAME soon list1"),
+        (&["late", "list1"], "LMOVE list1 late LEFT LEFT"),
+        (&["late", "x"], "RENAME x late"),
+        (&["gone", "x"], "RENAME gone x"),
+    ];
+
+    fn fill(h: &mut Harness) {
+        for line in [
+            "SET s value",
+            "APPEND s s",
+            "HSET h f v",
+            "ZADD z 1 a 2 b",
+            "ZADD z2 5 b",
+            "SADD set1 a b c",
+            "SADD set2 c d",
+            "RPUSH list1 x y z",
+            "RPUSH list2 w",
+            "SETBIT bits 7 1",
+            "PFADD hll1 a b",
+            "PFADD hll2 c d",
+            "XADD x 1-1 f v",
+            "SET soon v PX 100",
+            "SET late v PX 10",
+        ] {
+            h.run(line);
+        }
+        h.now += 50;
+    }
+
+    #[test]
+    fn what_is_done_to_copies_is_done_to_the_keys_and_on_replicas() {
+        for (keys, line) in APART {
+            let (mut at_once, mut apart) = (Harness::new(SHARDS), Harness::with_replica(SHARDS));
+            fill(&mut at_once);
+            fill(&mut apart);
+            assert_eq!(run_apart(&mut apart, keys, line), at_once.run(line), "{line}");
+            for shard in 0..SHARDS {
+                let live = |h: &mut Harness| {
+                    let now = h.now;
+                    let mut entries = dump(h.db.shard(shard)).entries;
+                    entries.retain(|entry| entry.expiry.is_none_or(|at| at > now));
+                    for entry in &mut entries {
+                        entry.version = 0;
+                        if let Some(coll) = &mut entry.coll {
+                            coll.0 = 0;
+                        }
+                    }
+                    entries
+                };
+                assert_eq!(live(&mut apart), live(&mut at_once), "{line} in {shard}");
+            }
+            apart.check_replica();
+        }
+    }
+
+    /// What a script does on copies is made true a moment later.
+    #[test]
+    fn an_expiry_that_passes_before_effects_count_takes_nothing_else_with_it() {
+        for (lines, expected) in [
+            (&["PEXPIRE h 1", "HSET h g w"][..], None),
+            (&["PEXPIRE h 1", "HSET h g w", "PERSIST h"][..], Some(2)),
+            (&["PEXPIRE h 1", "HDEL h f", "HSET h g w"][..], Some(1)),
+            (&["PEXPIRE h 1", "HDEL h f"][..], None),
+            (&["PEXPIRE h 1", "RENAME h i", "HSET i g w", "PERSIST i", "RENAME i h"][..], Some(2)),
+            (&["PEXPIRE h 1", "RENAME h i", "HSET i g w", "RENAME i h"][..], None),
+            (&["PEXPIRE h 1", "DEL h", "HSET h g w"][..], Some(1)),
+            (&["PEXPIRE h 1", "SET h v", "DEL h", "HSET h g w"][..], Some(1)),
+        ] {
+            let mut h = Harness::with_replica(1);
+            h.run("HSET h f v");
+            h.db.pin(Some(0));
+            let reply = h.run_args(&[b"keys|copy", b"h"]);
+            let start = reply.iter().position(|&byte| byte == b'\n').unwrap() + 1;
+            let copied = BTreeMap::from([(0, reply[start..reply.len() - 2].to_vec())]);
+            let now = Db::time_of_read_set(&copied, h.now);
+            let mut db = Db::of_read_set(h.db.map(), &copied, now).unwrap();
+            for line in lines {
+                let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+                run_in(&mut db, now, &args);
+            }
+            h.now += 10;
+            for (_, effects) in db.into_effects() {
+                h.run_args(&[b"keys|adopt", &effects]);
+            }
+            h.db.pin(None);
+            let reply = h.run("HLEN h");
+            assert_eq!(reply, format!(":{}|", expected.unwrap_or(0)), "{lines:?}");
+            h.check_replica();
+        }
+    }
+
+    #[test]
+    fn waiting_ends_when_a_key_has_become_something_of_the_type() {
+        let mut h = Harness::new(1);
+        h.check("SET a 1", "+OK|");
+        let ask = |h: &mut Harness, kind: &str| {
+            let mut asked = vec![b"keys|await".to_vec(), kind.as_bytes().to_vec()];
+            for key in ["a", "b"] {
+                let (live, token) = h.db.shard(0).token(key.as_bytes()).unwrap();
+                asked.push(key.as_bytes().to_vec());
+                asked.extend([u64::from(live), token].map(|n| n.to_string().into_bytes()));
+            }
+            asked
+        };
+        let (list, any) = (ask(&mut h, "list"), ask(&mut h, "any"));
+        let check = |h: &mut Harness, asked: &[Vec<u8>], reply: &[u8]| {
+            let args: Vec<&[u8]> = asked.iter().map(Vec::as_slice).collect();
+            h.db.pin(Some(0));
+            assert_eq!(h.run_args(&args), reply);
+            h.db.pin(None);
+            assert_eq!(h.blocked.take().is_some(), reply.is_empty());
+        };
+        check(&mut h, &list, b"");
+        check(&mut h, &any, b"");
+        h.check("ZADD b 1 m", ":1|");
+        check(&mut h, &list, b"");
+        check(&mut h, &any, b":1\r\n");
+        h.check("DEL b", ":1|");
+        h.check("RPUSH b x", ":1|");
+        check(&mut h, &list, b":1\r\n");
+        let seen = ask(&mut h, "list");
+        check(&mut h, &seen, b"");
+    }
+
+    #[test]
+    fn too_much_is_not_copied() {
+        let mut h = Harness::new(1);
+        h.check(
+            &format!("SETRANGE a {COPIED_BYTES_MAX} x"),
+            &format!(":{}|", COPIED_BYTES_MAX + 1),
+        );
+        h.db.pin(Some(0));
+        let reply = h.run_args(&[b"keys|copy", b"b", b"a"]);
+        assert!(reply.starts_with(b"-ERR The keys of this command"), "{reply:?}");
+    }
+
+    #[test]
+    fn effects_that_make_no_sense_are_refused() {
+        let mut h = Harness::new(1);
+        h.db.pin(Some(0));
+        for effects in [&b"x"[..], &[1, 0, 1], &[5, 0, 0, 1, b'k', 6], &[10]] {
+            let reply = h.run_args(&[b"keys|adopt", effects]);
+            assert!(reply.starts_with(b"-ERR invalid effects"), "{reply:?}");
+        }
+        assert!(h.batches[0].is_empty());
+    }
+}

@@ -1,0 +1,265 @@
+//! Keys that are too big to copy: commands on them execute where they are, and are taken back.
+//!
+//! ```text
+//! keys|try key max                        a key that has no more than `max` bytes, or a preview of it
+//! keys|try key max time seed command …    what these commands reply and change, and a preview of what
+//!                                         they leave
+//!
+//! command  protocol u8 │ argument …
+//! reply    time u64 │ 0 whole u8 │ item
+//!          time u64 │ 1 apart u8 │ item │ effects │ reply …
+//! ```
+//!
+//! Items are those of `db/migration.rs`, byte strings carry a varint length. A preview is a list with some
+//! elements of both ends, or nothing: whoever tries something on it has a fair guess.
+//!
+//! The key is lent to a keyspace of its own, which nobody watches or logs. There the commands execute,
+//! what they change is noted (`keyspace/undo.rs`), and the very entry that was lent comes back. So neither the
+//! shard nor its replicas learn of it. The effects fit the key while it has the same version.
+
+use crate::command::{Ctx, KeyPositions, Keys, Spec, flag};
+use crate::commands::all;
+use crate::commands::internal::read_set::{MALFORMED, OF_NODES, only};
+use crate::db::Db;
+use crate::db::migration::put_item;
+use crate::db::{COPIED_BYTES_MAX, TOO_MUCH};
+use crate::error::Error;
+use crate::keyspace::Keyspace;
+use crate::keyspace::effects::{HEADER_BYTES, event_effect};
+use crate::place::place_hash;
+use crate::settings::Settings;
+use crate::table::NoTable;
+use crate::value::Value;
+use crate::value::entry::{Coll, Entry, Kind};
+use quorate_base::codec::{Reader, put_bytes};
+use quorate_base::{Millis, Prng};
+use quorate_resp::{Proto, Reply};
+
+/// Elements of each end of a list that a preview shows.
+const PREVIEW_ELEMENTS: usize = 32;
+
+/// Bytes that they may have, but for the first.
+const PREVIEW_BYTES: usize = 2 << 10;
+
+/// The item that follows is the whole value.
+pub const WHOLE: u8 = 0;
+/// It is a preview; effects and replies follow.
+pub const APART: u8 = 1;
+
+/// `keys|try key max [time seed command …]`
+pub const TRY: Spec = Spec::read("keys|try", -3, Keys::FIRST, try_out).with(OF_NODES);
+
+fn try_out(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
+    let shard = only(ctx);
+    let (key, max) = (args[1], number(args[2])?);
+    let mut out = ctx.now.to_le_bytes().to_vec();
+    let bytes = ctx.db.entry(key)?.map_or(0, Entry::bytes);
+    let [now, seed, commands @ ..] = &args[3..] else {
+        let is_whole = bytes as u64 <= max;
+        out.push(if is_whole { WHOLE } else { APART });
+        if is_whole {
+            ctx.db.migrate_key(shard, key, &mut out)?;
+        } else {
+            put_bytes(&mut out, &ctx.db.preview(key)?);
+            put_bytes(&mut out, b"");
+        }
+        ctx.reply.bulk(&out);
+        return Ok(());
+    };
+    let (now, mut prng) = (number(now)?, Prng::new(number(seed)?));
+    let mut replies = Vec::new();
+    let settings = ctx.settings;
+    let (effects, preview) = ctx.db.on_its_own(key, now, |db| {
+        for command in commands {
+            put_bytes(&mut replies, &execute(db, (now, &mut prng, settings), key, command)?);
+            if replies.len() > COPIED_BYTES_MAX {
+                return Err(Error::text(TOO_MUCH));
+            }
+        }
+        db.preview(key)
+    })?;
+    out.push(APART);
+    put_bytes(&mut out, &preview);
+    put_bytes(&mut out, &effects);
+    out.extend(replies);
+    ctx.reply.bulk(&out);
+    Ok(())
+}
+
+fn number(text: &[u8]) -> Result<u64, Error> {
+    std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).ok_or(MALFORMED)
+}
+
+/// What is asked of the shard: a command with the protocol of its reply.
+pub fn encode(args: &[&[u8]], proto: Proto) -> Vec<u8> {
+    let mut out = vec![if proto == Proto::Resp3 { 3 } else { 2 }];
+    args.iter().for_each(|arg| put_bytes(&mut out, arg));
+    out
+}
+
+/// Whether a command can be tried: it uses one key and nothing else.
+pub fn is_on_one_key(spec: &Spec, args: &[&[u8]]) -> bool {
+    let mut positions = KeyPositions::new();
+    let shows_all = spec.key_positions(args, &mut positions);
+    let mut keys = positions.iter().map(|&at| args.get(at));
+    let first = keys.next().flatten();
+    shows_all && first.is_some() && keys.all(|key| key == first) && !spec.is(flag::NOSCRIPT)
+}
+
+/// The reply to a command on `key`, the only one that there is.
+fn execute(
+    db: &mut Db,
+    (now, prng, settings): (Millis, &mut Prng, &Settings),
+    key: &[u8],
+    command: &[u8],
+) -> Result<Vec<u8>, Error> {
+    let mut reader = Reader::new(command);
+    let proto = if reader.u8() == Some(3) { Proto::Resp3 } else { Proto::Resp2 };
+    let args: Vec<&[u8]> = std::iter::from_fn(|| reader.bytes()).collect();
+    let name = args.first().ok_or(MALFORMED)?.to_ascii_lowercase();
+    let spec = all().find(|spec| spec.name.as_bytes() == name).ok_or(MALFORMED)?;
+    let mut positions = KeyPositions::new();
+    spec.key_positions(&args, &mut positions);
+    let is_its = positions.first().is_some_and(|&at| args.get(at) == Some(&key));
+    if !is_its || !is_on_one_key(spec, &args) {
+        return Err(MALFORMED);
+    }
+    let mut reply = Vec::new();
+    let mut ctx = Ctx {
+        db,
+        prng,
+        reply: Reply::new(&mut reply, proto),
+        settings,
+        now,
+        in_transaction: true,
+        retried: false,
+        blocked: None,
+    };
+    if let Err(error) = (spec.run)(&mut ctx, &args) {
+        reply.clear();
+        Reply::new(&mut reply, proto).error(error.to_string().as_bytes());
+    }
+    Ok(reply)
+}
+
+impl Db {
+    /// Has `act` change `key`, the only one that it sees, and takes that back: the effects that it had,
+    /// and what it returns.
+    fn on_its_own<T>(
+        &mut self,
+        key: &[u8],
+        now: Millis,
+        act: impl FnOnce(&mut Self) -> Result<T, Error>,
+    ) -> Result<(Vec<u8>, T), Error> {
+        let shard = self.only().expect("nodes ask single shards");
+        let place = place_hash(self.map().seed(), key);
+        // Loads it, and notes what was seen.
+        let is_there = self.entry(key)?.is_some();
+        let wanted_events = self.wanted_events();
+        let keyspace = self.shard(shard);
+        let mut own = Keyspace::new(shard, keyspace.index.seed(), Box::new(NoTable));
+        own.cycle = keyspace.cycle;
+        own.want_events(wanted_events);
+        own.begin_batch(1, now);
+        let lent = is_there.then(|| keyspace.lend(place, key));
+        let facts = lent.as_ref().map(Facts::of);
+        if let Some(entry) = lent {
+            own.insert_lent(place, entry);
+        }
+        own.prepare_exact_undo();
+        let rest = self.swap_shard(Box::new(own));
+        let result = act(self);
+        let mut own = self.swap_shard(rest);
+        let mut effects = own.take_batch();
+        effects.drain(..HEADER_BYTES.min(effects.len()));
+        let touched = !effects.is_empty();
+        own.take_events().iter().for_each(|event| event_effect(&mut effects, event));
+        let restored = own.undo_exactly();
+        if let Some(facts) = facts {
+            let entry = own.index.remove(place, key).expect("what was lent was given back");
+            self.shard(shard).take_back(place, entry, &facts, touched);
+        }
+        restored?;
+        Ok((effects, result?))
+    }
+
+    /// A list with some elements of both ends, or nothing.
+    fn preview(&mut self, key: &[u8]) -> Result<Vec<u8>, Error> {
+        let mut item = Vec::new();
+        let entry = self.entry(key)?;
+        let value = entry.and_then(Entry::coll).filter(|coll| coll.kind() == Kind::List);
+        let value = value.map(|list| Value::Coll {
+            kind: Kind::List,
+            encoding: list.encoding(),
+            aux: list.aux().to_vec(),
+            elements: ends_of(list),
+        });
+        put_item(&mut item, key, value.map(|value| (value, None)));
+        Ok(item)
+    }
+}
+
+fn ends_of(list: &Coll) -> crate::value::sorted::Sorted {
+    let fits = |bytes: &mut usize, element: &[u8]| {
+        let fits = *bytes == 0 || *bytes + element.len() <= PREVIEW_BYTES;
+        *bytes += element.len();
+        Some(fits)
+    };
+    let half = PREVIEW_ELEMENTS.min(list.len().div_ceil(2));
+    let first = list.elements().iter().take(half);
+    let last = list.elements().iter().rev().take(half);
+    let first = first.scan(0, |bytes, element| fits(bytes, element.1).map(|fits| (fits, element)));
+    let last = last.scan(0, |bytes, element| fits(bytes, element.1).map(|fits| (fits, element)));
+    let some = first.take_while(|(fits, _)| *fits).chain(last.take_while(|(fits, _)| *fits));
+    some.map(|(_, (sub, val))| (sub.into(), val.into())).collect()
+}
+
+/// What is the same of an entry before and after it was lent.
+struct Facts {
+    flags: u8,
+    version: u64,
+    accessed: u32,
+    bytes: usize,
+}
+
+impl Facts {
+    fn of(entry: &Entry) -> Self {
+        let (flags, version) = (entry.flags(), entry.version());
+        Self { flags, version, accessed: entry.accessed(), bytes: entry.bytes() }
+    }
+}
+
+impl Keyspace {
+    /// Takes an entry out that is in memory, and leaves a placeholder.
+    fn lend(&mut self, place: u64, key: &[u8]) -> Entry {
+        // Where it is, changes do not reach the cut under way.
+        self.settle_whole(place, key);
+        let entry = self.index.get_mut(place, key).expect("the caller loaded the key");
+        std::mem::replace(entry, Entry::placeholder())
+    }
+
+    /// Has an entry of another keyspace, as its only one.
+    pub(crate) fn insert_lent(&mut self, place: u64, entry: Entry) {
+        self.keys = 1;
+        self.entry_bytes += entry.bytes();
+        self.move_expiry(place, None, entry.expiry());
+        self.index.insert(place, entry);
+    }
+
+    /// Puts it back. If it was changed and restored, its elements are marked as changed.
+    fn take_back(&mut self, place: u64, mut entry: Entry, facts: &Facts, touched: bool) {
+        let dirty = self.cycle.dirty();
+        entry.set_flags(facts.flags | if touched { dirty } else { 0 });
+        entry.set_version(facts.version);
+        entry.set_accessed(facts.accessed);
+        self.entry_bytes = self.entry_bytes + entry.bytes() - facts.bytes;
+        if touched && facts.flags & dirty == 0 {
+            self.dirty.push(place);
+            self.dirty_bytes += size_of::<Entry>();
+        }
+        *self.index.placeholder_mut(place) = entry;
+    }
+}
+
+#[cfg(test)]
+mod tests;

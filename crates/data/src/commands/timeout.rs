@@ -1,0 +1,120 @@
+//! Commands that wait (BLPOP and its like), for those who send one again: what is left of its timeout, and
+//! whether it would wait for something else.
+
+use crate::command::{Spec, Timeout, Wait};
+use crate::commands::stream::{block_option, waits_from_end};
+use crate::parse;
+use quorate_base::Millis;
+
+/// Where a command that waits says how long, and in which unit.
+enum Place {
+    /// In seconds.
+    Seconds(usize),
+    /// In milliseconds.
+    Ms(usize),
+}
+
+fn find(spec: &Spec, args: &[&[u8]]) -> Option<Place> {
+    match spec.wait? {
+        Wait::ToTake(_, Timeout::First) => Some(Place::Seconds(1)),
+        Wait::ToTake(_, Timeout::Last) | Wait::ToMove => Some(Place::Seconds(args.len() - 1)),
+        Wait::ToRead => block_option(args).map(Place::Ms),
+    }
+}
+
+/// Where the timeout of a command is, and what is left of it when `waited` have passed; `None` if it
+/// waits for ever, or not at all. Something is always left, because 0 stands for ever.
+pub fn left(spec: &Spec, args: &[&[u8]], waited: Millis) -> Option<(usize, Vec<u8>)> {
+    let left = |ms: Millis| (ms > 0).then(|| ms.saturating_sub(waited).max(1));
+    match find(spec, args)? {
+        Place::Seconds(at) => {
+            let ms = left(parse::timeout_seconds(args[at]).ok()?)?;
+            Some((at, format!("{}.{:03}", ms / 1_000, ms % 1_000).into_bytes()))
+        }
+        Place::Ms(at) => {
+            let ms = left(u64::try_from(parse::integer(args[at])?).ok()?)?;
+            Some((at, ms.to_string().into_bytes()))
+        }
+    }
+}
+
+/// Whether a command that need not wait is told to.
+pub fn has_block_option(spec: &Spec, args: &[&[u8]]) -> bool {
+    spec.wait == Some(Wait::ToRead) && block_option(args).is_some()
+}
+
+/// Whether a command waits for what comes after the moment at which it began. Begun again, it would miss
+/// what has come meanwhile.
+pub fn is_from_now(spec: &Spec, args: &[&[u8]]) -> bool {
+    spec.wait == Some(Wait::ToRead) && waits_from_end(args)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::flag;
+    use crate::commands::all;
+
+    /// What is left of these commands after 1,500 ms.
+    const LEFT: &[(&str, &str)] = &[
+        ("blpop a b 2", "blpop a b 0.500"),
+        ("brpop a 1.6", "brpop a 0.100"),
+        ("blmove a b left left 61.5", "blmove a b left left 60.000"),
+        ("brpoplpush a b 1.5", "brpoplpush a b 0.001"),
+        ("blmpop 2 1 a left", "blmpop 0.500 1 a left"),
+        ("bzpopmin a 1", "bzpopmin a 0.001"),
+        ("bzpopmax a 2", "bzpopmax a 0.500"),
+        ("bzmpop 2 1 a min", "bzmpop 0.500 1 a min"),
+        (
+            "xread count 9 block 2000 streams block 3000",
+            "xread count 9 block 500 streams block 3000",
+        ),
+        (
+            "xreadgroup group block 2 noack block 9 BLOCK 1501 streams a >",
+            "xreadgroup group block 2 noack block 9 BLOCK 1 streams a >",
+        ),
+    ];
+
+    fn shorten(line: &str) -> Option<String> {
+        let mut args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        let spec = all().find(|spec| spec.name.as_bytes() == args[0]).unwrap();
+        let (at, timeout) = left(spec, &args, 1_500)?;
+        args[at] = &timeout;
+        Some(String::from_utf8(args.join(&b' ')).unwrap())
+    }
+
+    #[test]
+    fn every_command_that_waits_can_wait_for_what_is_left() {
+        for (line, expected) in LEFT {
+            assert_eq!(shorten(line).as_deref(), Some(*expected));
+        }
+        let waits = |spec: &Spec| spec.is(flag::BLOCKING) && !spec.is(flag::INTERNAL);
+        for spec in all().filter(|spec| waits(spec)) {
+            assert!(LEFT.iter().any(|(line, _)| line.starts_with(spec.name)), "{}", spec.name);
+        }
+    }
+
+    #[test]
+    fn only_what_reads_from_the_end_of_a_stream_depends_on_when_it_began() {
+        for (line, expected) in [
+            ("xread block 0 streams a b 1 $", true),
+            ("xread count 1 block 0 streams a $", true),
+            ("xread streams a $", false),
+            ("xread block 0 streams $ 1", false),
+            ("xreadgroup group $ $ block 0 streams a >", false),
+            ("blpop $ 0", false),
+        ] {
+            let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            let spec = all().find(|spec| spec.name.as_bytes() == args[0]).unwrap();
+            assert_eq!(is_from_now(spec, &args), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn what_waits_for_ever_or_not_at_all_stays_as_it_is() {
+        for line in ["blpop a 0", "blpop a soon", "blpop a -1", "get a", "xread streams a 1"] {
+            assert_eq!(shorten(line), None, "{line}");
+        }
+        assert_eq!(shorten("xread block 0 streams a 1"), None);
+    }
+}

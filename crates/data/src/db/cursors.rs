@@ -1,0 +1,58 @@
+//! The elements that recent HSCAN, SSCAN and ZSCAN cursors point at; see `commands/element_scan.rs`.
+
+use crate::value::sorted::Sub;
+use std::collections::{BTreeMap, VecDeque};
+
+/// The most places that are remembered.
+/// At the bound: a forgotten one costs a pass over the collection.
+const CURSORS_MAX: usize = 4096;
+/// The most bytes of elements that are remembered.
+/// At the bound: a forgotten one costs a pass over the collection.
+const CURSOR_BYTES_MAX: usize = 1 << 20;
+
+/// The places that cursors name, the latest of them: forgetting one costs a pass, not correctness.
+#[derive(Debug, Default)]
+pub(crate) struct Cursors {
+    places: BTreeMap<u64, Sub>,
+    by_age: VecDeque<u64>,
+    bytes: usize,
+}
+
+impl Cursors {
+    pub(crate) fn get(&self, cursor: u64) -> Option<&Sub> {
+        self.places.get(&cursor)
+    }
+
+    pub(crate) fn remember(&mut self, cursor: u64, sub: Sub) {
+        if sub.len() > CURSOR_BYTES_MAX || self.places.contains_key(&cursor) {
+            return;
+        }
+        self.bytes += sub.len();
+        self.places.insert(cursor, sub);
+        self.by_age.push_back(cursor);
+        while self.by_age.len() > CURSORS_MAX || self.bytes > CURSOR_BYTES_MAX {
+            let oldest = self.by_age.pop_front().expect("the bounds are above nothing");
+            let sub = self.places.remove(&oldest).expect("every remembered cursor has a place");
+            self.bytes -= sub.len();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_memory_of_cursors_is_bounded() {
+        let mut cursors = Cursors::default();
+        for n in 0..10_000u64 {
+            cursors.remember(n, Sub::from_slice(&n.to_be_bytes()));
+        }
+        assert_eq!(cursors.places.len(), CURSORS_MAX);
+        for n in 0..10u64 {
+            cursors.remember(20_000 + n, Sub::from_slice(&vec![0; CURSOR_BYTES_MAX / 4]));
+        }
+        assert!(cursors.bytes <= CURSOR_BYTES_MAX && cursors.get(20_009).is_some());
+        assert_eq!(cursors.places.len(), cursors.by_age.len());
+    }
+}

@@ -1,0 +1,550 @@
+//! Keys on their way from one shard to another: with everything that belongs to them, whole values
+//! or, of big ones, pieces.
+//!
+//! ```text
+//! items   ( key │ kind u8 │ … ) …
+//! kind    0 it does not exist
+//!         1 a string: raw u8 │ expiry u64, 0 for none │ value
+//!         n a collection (tag + 1): encoding u8 │ expiry u64 │ aux │ count │ count × ( sub │ val )
+//!         255 a part of a value, see `keyspace/change_tracker.rs`
+//! ```
+//!
+//! Numbers without a type are varints; byte strings carry a varint length.
+
+use crate::db::Db;
+use crate::error::Error;
+use crate::keyspace::Expiry;
+use crate::keyspace::change_tracker::{self, Trail};
+use crate::place::group;
+use crate::place::{Part, place_hash};
+use crate::value::Value;
+use crate::value::entry::{Entry, Kind};
+use crate::value::sorted::Sorted;
+use quorate_base::Millis;
+use quorate_base::ShardId;
+use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_base::limits::VALUE_BYTES_MAX;
+
+/// Keys that are looked at in one go.
+const KEYS_MAX: usize = 512;
+
+/// The kind of an item that is a part of a value.
+const PART: u8 = 255;
+
+/// How much goes into one piece.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// About so many bytes.
+    pub bytes: usize,
+    /// Elements of one value that are loaded for it at once; see [`crate::Keyspace::want`].
+    pub loads: usize,
+}
+
+/// Appends a key with its value and expiry, or that it does not exist.
+pub(crate) fn put_item(items: &mut Vec<u8>, key: &[u8], found: Option<(Value, Option<Millis>)>) {
+    put_bytes(items, key);
+    let Some((value, expiry)) = found else { return items.push(0) };
+    let expiry = expiry.unwrap_or(0).to_le_bytes();
+    match value {
+        Value::String(bytes, raw) => {
+            items.extend([1, u8::from(raw)]);
+            items.extend(expiry);
+            put_bytes(items, &bytes);
+        }
+        Value::Coll { kind, encoding, aux, elements } => {
+            items.extend([kind as u8 + 1, encoding]);
+            items.extend(expiry);
+            put_bytes(items, &aux);
+            put_varint(items, elements.len() as u64);
+            for (sub, val) in elements.iter() {
+                put_bytes(items, sub);
+                put_bytes(items, val);
+            }
+        }
+    }
+}
+
+impl Db {
+    /// Runs a step of a migration, which includes expired keys: no shard has sent their `expired` event
+    /// yet, and in an eventual space the clock of one replica does not decide that a key is gone.
+    fn migrating<T>(&mut self, shard: ShardId, step: impl FnOnce(&mut Self) -> T) -> T {
+        let keeps = self.shard(shard).keep_expired(true);
+        let result = step(self);
+        self.shard(shard).keep_expired(keeps);
+        result
+    }
+
+    /// Appends what is next of `part`, which is being copied out of `shard`, to `items`, until
+    /// these have about as much as `limits` say: what changed since it was copied, and more keys,
+    /// from the place `from` on, which moves. True if nothing is left, unless something changes
+    /// again. What takes long to load is wanted from then on, and stays for later pieces. The
+    /// shard's trail was begun before the first piece.
+    pub fn migrate_piece(
+        &mut self,
+        shard: ShardId,
+        part: &Part,
+        from: &mut Option<u64>,
+        limits: Limits,
+        items: &mut Vec<u8>,
+    ) -> Result<bool, Error> {
+        self.migrating(shard, |db| db.fill_piece(shard, part, from, limits, items))
+    }
+
+    fn fill_piece(
+        &mut self,
+        shard: ShardId,
+        part: &Part,
+        from: &mut Option<u64>,
+        limits: Limits,
+        items: &mut Vec<u8>,
+    ) -> Result<bool, Error> {
+        let bytes_max = limits.bytes;
+        let mut far = Vec::new();
+        let Some(trail) = self.shard(shard).interest().trail() else { return Ok(false) };
+        let mut later = std::mem::take(&mut trail.changed);
+        // However much changes, what was not copied yet gets its share.
+        let is_copying = from.is_some() || trail.is_unfinished();
+        let changes_max = if is_copying { bytes_max / 2 } else { bytes_max };
+        while items.len() < changes_max
+            && let Some(key) = later.pop_first()
+        {
+            let place = self.map().place(&key).hash;
+            let was_copied = from.is_none_or(|from| place < from);
+            if !was_copied || !part.contains(place, &key) {
+                continue;
+            } else if !self.shard(shard).want(&key, limits.loads)? {
+                far.push(key);
+            } else if !self.migrate_changed(shard, &key, changes_max, items)? {
+                later.insert(key);
+            }
+        }
+        later.extend(far);
+        self.migrate_more(shard, limits, items)?;
+        if let Some(place) = from.filter(|_| items.len() < bytes_max) {
+            *from = self.migrate_some(shard, part, place, limits, items)?;
+            self.migrate_more(shard, limits, items)?;
+        }
+        let Some(trail) = self.shard(shard).interest().trail() else { return Ok(false) };
+        if from.is_none() {
+            trail.note_all_copied();
+        }
+        let is_all = from.is_none() && later.is_empty() && !trail.is_unfinished();
+        trail.changed.append(&mut later);
+        Ok(is_all)
+    }
+
+    /// Appends the keys of `part` that `shard` serves, from the place `from` on, to `items` until
+    /// these are full or a big value is begun: [`Db::migrate_more`] goes on with that. Returns the
+    /// place to go on from unless that was all.
+    fn migrate_some(
+        &mut self,
+        shard: ShardId,
+        part: &Part,
+        from: u64,
+        limits: Limits,
+        items: &mut Vec<u8>,
+    ) -> Result<Option<u64>, Error> {
+        let end = part.places().end;
+        let seed = self.map().seed();
+        let mut names: Vec<(u64, Vec<u8>)> = Vec::new();
+        let keyspace = self.get(shard).expect("the caller holds the shard");
+        let (_, next) = keyspace.walk(from, KEYS_MAX, &mut |name, _| {
+            let place = place_hash(seed, name);
+            if place < end && part.contains(place, name) {
+                names.push((place, name.to_vec()));
+            }
+        })?;
+        // Whole groups, in which a walk begins: what is deleted of a copied one is noted.
+        for (nth, keys) in names.chunk_by(|a, b| group(a.0) == group(b.0)).enumerate() {
+            let start = keys[0].0;
+            let trail = self.shard(shard).interest().trail();
+            let is_full = items.len() >= limits.bytes || trail.is_some_and(|t| t.is_unfinished());
+            let mut goes = !is_full || nth == 0;
+            for (_, name) in keys {
+                goes = goes && self.shard(shard).want(name, limits.loads)?;
+            }
+            if !goes {
+                return Ok(Some(start));
+            }
+            for (_, name) in keys {
+                self.migrate_changed(shard, name, limits.bytes, items)?;
+            }
+        }
+        Ok(next.filter(|next| *next < end))
+    }
+
+    /// Appends a key of `shard` that was not copied yet, or has changed since. Of a big value that
+    /// is what changed behind its copy, until `items` have `bytes_max`: false if there is more.
+    fn migrate_changed(
+        &mut self,
+        shard: ShardId,
+        key: &[u8],
+        bytes_max: usize,
+        items: &mut Vec<u8>,
+    ) -> Result<bool, Error> {
+        let big = self.big_value(shard, key, |trail, entry| {
+            trail.takes(key, entry).then(|| {
+                let before = items.len();
+                put_bytes(items, key);
+                items.push(PART);
+                let head = items.len();
+                let is_all = trail.put_changes(key, entry, bytes_max, items);
+                if items.len() == head {
+                    items.truncate(before);
+                }
+                is_all
+            })
+        })?;
+        match big.flatten() {
+            Some(is_all) => Ok(is_all),
+            None => self.migrate_key(shard, key, items).map(|()| true),
+        }
+    }
+
+    /// Goes on with the big values that were begun, until `items` are full.
+    fn migrate_more(
+        &mut self,
+        shard: ShardId,
+        limits: Limits,
+        items: &mut Vec<u8>,
+    ) -> Result<(), Error> {
+        let bytes_max = limits.bytes;
+        while items.len() < bytes_max
+            && let Some(key) = self.shard(shard).interest().trail().and_then(Trail::next_unfinished)
+            && self.shard(shard).want(&key, limits.loads)?
+        {
+            let found = self.big_value(shard, &key, |trail, entry| {
+                put_bytes(items, &key);
+                items.push(PART);
+                trail.put_more(&key, entry, bytes_max, items);
+            })?;
+            if found.is_none() {
+                self.migrate_key(shard, &key, items)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Has `f` look at a value for whoever copies the shard; none if there is none any more.
+    fn big_value<T>(
+        &mut self,
+        shard: ShardId,
+        key: &[u8],
+        f: impl FnOnce(&mut Trail, &Entry) -> T,
+    ) -> Result<Option<T>, Error> {
+        let place = place_hash(self.map().seed(), key);
+        let keyspace = self.shard(shard);
+        keyspace.load(place, key)?;
+        let now = keyspace.expired_until();
+        let entry = keyspace.index.get(place, key).filter(|entry| entry.is_live(now));
+        let Some(trail) = keyspace.interest.trail() else { return Ok(None) };
+        if entry.is_none() {
+            trail.forget(key);
+        }
+        Ok(entry.map(|entry| f(trail, entry)))
+    }
+
+    /// Appends one key of `shard` as it is now.
+    pub fn migrate_key(
+        &mut self,
+        shard: ShardId,
+        key: &[u8],
+        items: &mut Vec<u8>,
+    ) -> Result<(), Error> {
+        let before = self.pin(Some(shard));
+        let found = self.value(key);
+        self.pin(before);
+        put_item(items, key, found?);
+        Ok(())
+    }
+
+    /// Puts what was carried into `shard`, in place of what it has of these keys; none if it makes
+    /// no sense.
+    pub fn take_in(&mut self, shard: ShardId, items: &[u8]) -> Result<Option<()>, Error> {
+        let before = self.pin(Some(shard));
+        let events = self.shard(shard).noted.len();
+        let mut reader = Reader::new(items);
+        let mut result = Ok(Some(()));
+        while !reader.is_empty() && matches!(result, Ok(Some(()))) {
+            result = self.migrating(shard, |db| match item(&mut reader) {
+                None => Ok(None),
+                Some((key, Item::Absent)) => db.delete(key).map(|_| Some(())),
+                Some((key, Item::Whole(value, expiry))) => {
+                    db.put_value(key, value, expiry).map(Some)
+                }
+                Some((key, Item::Part(part))) => db.take_part(key, &part),
+            });
+        }
+        // A key that moves is not new to clients.
+        self.shard(shard).noted.take_back(events);
+        self.pin(before);
+        result
+    }
+
+    fn take_part(&mut self, key: &[u8], part: &ValuePart<'_>) -> Result<Option<()>, Error> {
+        if part.replaces {
+            self.delete(key)?;
+        }
+        if part.kind == Kind::String {
+            if part.replaces {
+                self.set_string(key, b"", Expiry::Never, true)?;
+            } else if !self.exists(key)? {
+                // It got its expiry before, and that has passed.
+                return Ok(Some(()));
+            }
+            for (name, bytes) in &part.changes {
+                let offset = change_tracker::block_offset(name);
+                let end = offset.and_then(|at| at.checked_add(bytes.map_or(0, <[u8]>::len)));
+                let (Some(offset), Some(bytes), true) =
+                    (offset, bytes, end.is_some_and(|end| end <= VALUE_BYTES_MAX))
+                else {
+                    return Ok(None);
+                };
+                self.patch_string(key, offset, bytes)?;
+            }
+        } else {
+            let mut coll = match self.open(key, part.kind) {
+                Err(Error::WrongType) => return Ok(None),
+                opened => opened?,
+            };
+            coll.touch();
+            for (sub, val) in &part.changes {
+                match val {
+                    Some(val) => drop(coll.put(sub, val)),
+                    None => drop(coll.remove(sub)),
+                }
+            }
+            coll.set_encoding(part.encoding);
+            coll.set_aux(part.aux);
+        }
+        if self.entry_untouched(key)?.is_some_and(|entry| entry.expiry() != part.expiry) {
+            self.set_expiry(key, part.expiry)?;
+        }
+        Ok(Some(()))
+    }
+
+    /// Deletes up to `limit` keys of `part` from `shard`, whoever they belong to, from the place
+    /// `from` on. Returns how many, and the place to go on from unless that was all.
+    pub fn drop_some(
+        &mut self,
+        shard: ShardId,
+        part: &Part,
+        from: u64,
+        limit: usize,
+    ) -> Result<(usize, Option<u64>), Error> {
+        let end = part.places().end;
+        let seed = self.map().seed();
+        let mut names: Vec<Vec<u8>> = Vec::new();
+        let (_, next) = self.migrating(shard, |db| {
+            db.shard(shard).walk_hidden(from, limit, &mut |name, _| {
+                if part.contains(place_hash(seed, name), name) {
+                    names.push(name.to_vec());
+                }
+            })
+        })?;
+        let before = self.pin(Some(shard));
+        let mut dropped = Ok(0);
+        for name in &names {
+            dropped = self.migrating(shard, |db| db.delete(name)).map(|_| names.len());
+            if dropped.is_err() {
+                break;
+            }
+        }
+        self.pin(before);
+        Ok((dropped?, next.filter(|next| *next < end)))
+    }
+}
+
+impl Db {
+    /// Drops all keys of `shard`, whoever they belong to.
+    pub fn drop_all(&mut self, shard: ShardId) {
+        self.shard(shard).clear();
+    }
+}
+
+/// The keys of which `items` bring more: their values are needed where they go.
+pub fn continued_keys(items: &[u8]) -> Vec<Vec<u8>> {
+    let mut reader = Reader::new(items);
+    let mut keys = Vec::new();
+    while let Some((key, item)) = item(&mut reader) {
+        if matches!(item, Item::Part(part) if !part.replaces) {
+            keys.push(key.to_vec());
+        }
+    }
+    keys
+}
+
+/// The first stream among `items`: no eventual space can take it.
+pub fn first_stream(items: &[u8]) -> Option<&[u8]> {
+    let mut reader = Reader::new(items);
+    std::iter::from_fn(|| item(&mut reader)).find_map(|(key, item)| match item {
+        Item::Whole(Value::Coll { kind: Kind::Stream, .. }, _)
+        | Item::Part(ValuePart { kind: Kind::Stream, .. }) => Some(key),
+        _ => None,
+    })
+}
+
+enum Item<'a> {
+    Absent,
+    Whole(Value, Option<Millis>),
+    Part(ValuePart<'a>),
+}
+
+/// A piece of a big value.
+struct ValuePart<'a> {
+    /// It is the first one.
+    replaces: bool,
+    kind: Kind,
+    encoding: u8,
+    expiry: Option<Millis>,
+    aux: &'a [u8],
+    /// Elements with their values, or without if they are gone.
+    changes: Vec<(&'a [u8], Option<&'a [u8]>)>,
+}
+
+fn item<'a>(reader: &mut Reader<'a>) -> Option<(&'a [u8], Item<'a>)> {
+    let (key, tag) = (reader.bytes()?, reader.u8()?);
+    match tag {
+        0 => return Some((key, Item::Absent)),
+        PART => return Some((key, Item::Part(value_part(reader)?))),
+        _ => {}
+    }
+    let (encoding, expiry) = (reader.u8()?, reader.u64()?);
+    let expiry = (expiry != 0).then_some(expiry);
+    if tag == 1 {
+        let value = Value::String(reader.bytes()?.to_vec(), encoding == 1);
+        return Some((key, Item::Whole(value, expiry)));
+    }
+    let (kind, aux) = (Kind::from_tag(tag - 1)?, reader.bytes()?.to_vec());
+    let mut elements = Sorted::default();
+    for _ in 0..reader.varint()? {
+        elements.put(reader.bytes()?, reader.bytes()?, 0);
+    }
+    Some((key, Item::Whole(Value::Coll { kind, encoding, aux, elements }, expiry)))
+}
+
+fn value_part<'a>(reader: &mut Reader<'a>) -> Option<ValuePart<'a>> {
+    let (replaces, tag) = (reader.u8()? != 0, reader.u8()?);
+    let (kind, encoding) = (Kind::from_tag(tag.checked_sub(1)?)?, reader.u8()?);
+    let (expiry, aux) = (Some(reader.u64()?).filter(|at| *at != 0), reader.bytes()?);
+    let mut changes = Vec::new();
+    loop {
+        changes.push(match reader.u8()? {
+            0 => break,
+            change_tracker::PUT => (reader.bytes()?, Some(reader.bytes()?)),
+            change_tracker::REMOVE => (reader.bytes()?, None),
+            _ => return None,
+        });
+    }
+    Some(ValuePart { replaces, kind, encoding, expiry, aux, changes })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Harness, KeyDump, MemoryTable, dump, open};
+    use quorate_base::Prng;
+
+    /// Changes one of a few keys, to something longer or shorter.
+    fn change(h: &mut Harness, prng: &mut Prng) {
+        let key = format!("k{}", prng.below(6));
+        let (sub, at) = (prng.below(200), prng.below(900));
+        let text = "x".repeat(1 + prng.below(40) as usize);
+        let command = match prng.below(40) {
+            0 => format!("DEL {key}"),
+            1 => format!("SET {key} {}", text.repeat(20)),
+            2 => format!("SET {key} {text}"),
+            3 => format!("RENAME {key} k{}", prng.below(6)),
+            4 => format!("PEXPIRE {key} {}", 1 + prng.below(2_000)),
+            5 => format!("PERSIST {key}"),
+            6..12 => format!("SETRANGE {key} {at} {text}"),
+            12..15 => format!("APPEND {key} {text}"),
+            15..22 => format!("HSET {key} {sub} {text} {} {text}", sub + 1),
+            22..25 => format!("HDEL {key} {sub} {} {}", sub + 1, sub + 2),
+            25..28 => format!("RPUSH {key} {text} {sub}"),
+            28 => format!("LPOP {key} 3"),
+            29..33 => format!("ZADD {key} {at} {sub} {sub} {at}"),
+            33..36 => format!("SADD {key} {text} {sub}"),
+            36 => format!("SPOP {key}"),
+            _ => format!("XADD {key} * {sub} {text}"),
+        };
+        h.run(&command);
+        h.now += prng.below(30);
+    }
+
+    /// What counts of the keys that are there at `now`.
+    fn live(db: &mut Db, now: Millis) -> Vec<KeyDump> {
+        let mut entries = dump(db.shard(0)).entries;
+        entries.retain(|entry| entry.expiry.is_none_or(|at| at > now));
+        for entry in &mut entries {
+            entry.version = 0;
+            if let Some(coll) = &mut entry.coll {
+                coll.0 = 0;
+            }
+            if let Some(string) = &mut entry.string {
+                string.1 = false;
+            }
+        }
+        entries
+    }
+
+    /// Leaves a shard in its table only.
+    fn unload(h: &mut Harness) {
+        let keyspace = h.db.shard(0);
+        let flush = keyspace.cut(h.index - 1, 1);
+        h.tables[0].apply(&flush);
+        keyspace.flushed(flush.mark);
+        keyspace.unload();
+    }
+
+    #[test]
+    #[ignore = "long"]
+    fn copies_in_pieces_are_like_the_keys_whatever_changes_meanwhile() {
+        for seed in 0..400 {
+            let mut prng = Prng::new(seed);
+            let mut giver = Harness::new(1);
+            let mut takers = [0, 1].map(|_| open(&[MemoryTable::default()]));
+            (0..300).for_each(|_| change(&mut giver, &mut prng));
+            let bytes_max = 1 + prng.below(600) as usize;
+            let loads = if prng.below(2) == 0 { usize::MAX } else { prng.below(40) as usize };
+            let ahead = prng.below(2) * 500;
+            let part = Part { prefix: Vec::new(), first: 0, last: 16_383 };
+            giver.db.shard(0).interest().begin_trail(bytes_max);
+            let (mut from, mut index) = (Some(0), 0);
+            loop {
+                index += 1;
+                assert!(index < 20_000, "seed {seed} does not end");
+                match index {
+                    0..200 => (0..prng.below(5)).for_each(|_| change(&mut giver, &mut prng)),
+                    200 => giver.db.shard(0).interest().trail().unwrap().finish(),
+                    _ => {}
+                }
+                giver.expire_due(0, 10);
+                if loads < usize::MAX && prng.below(8) == 0 {
+                    unload(&mut giver);
+                }
+                giver.db.shard(0).load_wanted(1 + prng.below(60) as usize).unwrap();
+                let mut items = Vec::new();
+                let limits = Limits { bytes: bytes_max, loads };
+                let is_all =
+                    giver.db.migrate_piece(0, &part, &mut from, limits, &mut items).unwrap();
+                assert!(items.len() < 2 * bytes_max + 1_000, "seed {seed}: {} bytes", items.len());
+                let [leader, follower] = &mut takers;
+                leader.shard(0).begin_batch(index, giver.now + ahead);
+                assert_eq!(leader.take_in(0, &items), Ok(Some(())), "seed {seed}");
+                leader.shard(0).expire_due(10);
+                let batch = leader.shard(0).take_batch();
+                follower.shard(0).replay(index, &batch).unwrap();
+                if is_all && index > 200 {
+                    break;
+                }
+            }
+            let now = giver.now + ahead;
+            let expected = live(&mut giver.db, now);
+            assert!(!expected.is_empty(), "seed {seed}");
+            for taker in &mut takers {
+                assert_eq!(live(taker, now), expected, "seed {seed}");
+            }
+        }
+    }
+}

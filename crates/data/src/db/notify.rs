@@ -1,0 +1,125 @@
+//! Records the keyspace events of commands, and orders them across shards.
+
+use crate::db::Db;
+use crate::keyspace::events::{Classes, Event, MISS, Stored};
+
+impl Db {
+    /// Which events are noted from now on.
+    pub fn want_events(&mut self, wanted: Classes) {
+        self.wanted_events = wanted;
+        self.iter_mut().for_each(|keyspace| keyspace.want_events(wanted));
+    }
+
+    /// Which events are noted.
+    pub fn wanted_events(&self) -> Classes {
+        self.wanted_events
+    }
+
+    /// Notes what a command has done to `key`.
+    #[inline]
+    pub fn notify(&mut self, class: Classes, name: &'static str, key: &[u8]) {
+        if !self.wanted_events.is_empty() {
+            self.note_event(class, name, key);
+        }
+    }
+
+    /// Notes what a command that writes has looked for to read it, if it `found` nothing.
+    #[inline]
+    pub(crate) fn notify_read(&mut self, key: &[u8], found: bool) {
+        if !found && !self.wanted_events.is_empty() && !self.reading {
+            self.note_event(Classes::MISS, MISS, key);
+        }
+    }
+
+    /// It has ended.
+    pub fn end_reading(&mut self, args: &[&[u8]]) {
+        if !self.reading {
+            return;
+        }
+        self.set_reading(false);
+        let before = self.last_event;
+        self.last_event += args.len() as u64;
+        for keyspace in self.iter_mut() {
+            let missed = keyspace.noted.events.iter_mut().filter(|event| event.order == 0);
+            for event in missed.filter(|event| *event.name == *MISS.as_bytes()) {
+                let at = args.iter().position(|arg| *arg == event.key);
+                event.order = before + at.unwrap_or_default() as u64;
+            }
+        }
+    }
+
+    pub(crate) fn set_reading(&mut self, reading: bool) {
+        self.reading = reading;
+        self.iter_mut().for_each(|keyspace| keyspace.noted.reading = reading);
+    }
+
+    /// The same for a command that may have left nothing of `key`, which is then deleted.
+    #[inline]
+    pub fn notify_taken(&mut self, class: Classes, name: &'static str, key: &[u8]) {
+        if !self.wanted_events.is_empty() {
+            self.note_event(class, name, key);
+            if self.loaded(key).is_none() {
+                self.note_event(Classes::GENERIC, "del", key);
+            }
+        }
+    }
+
+    /// The same for one that has set when `key` expires: if that was in the past, it is gone.
+    #[inline]
+    pub fn notify_expiry(&mut self, key: &[u8]) {
+        if !self.wanted_events.is_empty() {
+            let name = if self.loaded(key).is_some() { "expire" } else { "del" };
+            self.note_event(Classes::GENERIC, name, key);
+        }
+    }
+
+    /// The same for one that has stored a result there, or has deleted `key` if there was none.
+    #[inline]
+    pub fn notify_stored(
+        &mut self,
+        class: Classes,
+        name: &'static str,
+        key: &[u8],
+        stored: Stored,
+    ) {
+        match stored {
+            Stored::Value => self.notify(class, name, key),
+            Stored::Deleted => self.notify(Classes::GENERIC, "del", key),
+            Stored::Nothing => {}
+        }
+    }
+
+    /// What was noted of `key` so far came before whatever is noted of other keys from now on.
+    #[inline]
+    pub(crate) fn place_events(&mut self, key: &[u8]) {
+        if !self.wanted_events.is_empty() {
+            self.last_event += 1;
+            let order = self.last_event;
+            let (_, keyspace) = self.at(key);
+            let unplaced = keyspace.noted.events.iter_mut().filter(|event| event.order == 0);
+            unplaced.for_each(|event| event.order = order);
+        }
+    }
+
+    /// Deletes what `key` holds before it gets another value: it is not new then.
+    pub(crate) fn replace(&mut self, key: &[u8]) -> Result<bool, crate::Error> {
+        let existed = self.delete(key)?;
+        if existed && self.wanted_events.has(Classes::NEW) {
+            let (_, keyspace) = self.at(key);
+            keyspace.noted.replaced = Some(key.into());
+        }
+        Ok(existed)
+    }
+
+    #[cold]
+    fn note_event(&mut self, class: Classes, name: &'static str, key: &[u8]) {
+        let is_wanted = self.wanted_events.has(class);
+        self.last_event += 1;
+        let order = self.last_event;
+        let (_, keyspace) = self.at(key);
+        keyspace.noted.replaced = None;
+        if is_wanted {
+            keyspace.noted.push(Event { order, ..Event::new(name.as_bytes(), key) });
+        }
+    }
+}

@@ -1,0 +1,500 @@
+//! Walking the keys of shards in place order, for SCAN, KEYS and RANDOMKEY.
+//!
+//! ```text
+//! cursor u64 = 0 (1 bit) │ 255 (8) │ slot (14) │ high bits of the hash (31) │ 0 (10)
+//! ```
+//!
+//! A cursor is a place hash without its low bits, in front of which the walk has returned every key
+//! of every space. All keys of one cursor (a *group*) come in the same call. A key has its place
+//! for ever, whichever space and shard it lies in. So one that exists during the whole walk is
+//! returned, however shards split memory and table, and wherever keys go meanwhile. The cursor says
+//! everything: any node can go on with it.
+//!
+//! Clients keep cursors as they like: the highest bit is 0 for those that take them for signed
+//! numbers. The low ones are 0 for those that take them for 64-bit floats, as JavaScript does,
+//! which have 53 bits: whatever decimal digits such a client writes are rounded to the cursor. A
+//! number that is no such cursor, like those that earlier releases gave (`db/legacy_cursor.rs`), begins the
+//! walk anew.
+
+use crate::db::Db;
+use crate::error::Error;
+use crate::keyspace::Keyspace;
+use crate::keyspace::index::SEGMENT_KEYS_MAX;
+use crate::place::{GROUP_BITS, group, group_start};
+use crate::place::{HASH_BITS, PLACES, place_hash};
+use crate::table::TableError;
+use crate::value::entry::Kind;
+use quorate_base::slot::slot_of;
+use quorate_base::{Prng, ShardId};
+use smallvec::smallvec;
+use std::ops::{ControlFlow, Range};
+
+/// Bits of a cursor that are 0.
+const CLEAR_BITS: u32 = 10;
+/// What every cursor has in its high bits: no earlier release gave one like that.
+const MARK: u64 = 0xff << 55;
+/// Keys that one step of a whole walk looks at: all of a segment, which is sorted at a time.
+const STEP_KEYS: usize = SEGMENT_KEYS_MAX;
+/// How often RANDOMKEY draws before it looks for any live key.
+const DRAWS_MAX: usize = 16;
+
+/// Called with each live key and its type.
+pub(crate) type VisitKey<'a> = dyn FnMut(&[u8], Kind) + 'a;
+
+/// The cursor of a walk that has come to the group of `place`; 0 at the end.
+pub fn cursor_at(place: u64) -> u64 {
+    if place < PLACES { MARK | group(place) << CLEAR_BITS } else { 0 }
+}
+
+/// Where a walk goes on with a cursor of [`cursor_at`]; none if it is no such cursor.
+pub fn place_at(cursor: u64) -> Option<u64> {
+    let nearest = cursor as f64 as u64;
+    (nearest & MARK == MARK && nearest < PLACES)
+        .then_some((nearest ^ MARK) << (GROUP_BITS - CLEAR_BITS))
+}
+
+impl Keyspace {
+    /// Hands the live keys from the group of `from` on to `visit`, looking at about `limit` keys,
+    /// at least 1, and at whole groups. Returns the number looked at, and a place in the group to
+    /// go on from unless none is left. Keys that are handed over are left out.
+    pub(crate) fn walk(
+        &self,
+        from: u64,
+        limit: usize,
+        visit: &mut VisitKey<'_>,
+    ) -> Result<(usize, Option<u64>), TableError> {
+        if self.ownership.is_plain() {
+            return self.walk_hidden(from, limit, visit);
+        }
+        self.walk_hidden(from, limit, &mut |name, kind| {
+            if !self.ownership.hides(place_hash(self.index.seed(), name), name) {
+                visit(name, kind);
+            }
+        })
+    }
+
+    /// The same with all keys that are here.
+    pub(crate) fn walk_hidden(
+        &self,
+        from: u64,
+        limit: usize,
+        visit: &mut VisitKey<'_>,
+    ) -> Result<(usize, Option<u64>), TableError> {
+        let from = group(from) << GROUP_BITS;
+        let now = self.expired_until();
+        let (stored, stored_next) =
+            if self.resident { (Vec::new(), None) } else { self.table_keys(from, limit)? };
+        let (mut held, mut held_next) = (Vec::new(), Some(from));
+        while let Some(start) = held_next {
+            let open = held.last().map_or(group(from), |&(place, _)| group(place));
+            if held.len() > limit && group(start) > open {
+                break;
+            }
+            held_next = self.index.some_from(start, limit, GROUP_BITS, &mut held);
+        }
+        // Below this group everything is known.
+        let known = [stored_next, held_next].into_iter().flatten().min();
+        let mut keys: Vec<(u64, &[u8], Option<Kind>)> = Vec::with_capacity(held.len());
+        keys.extend(
+            held.iter().map(|&(place, entry)| {
+                (place, entry.key(), entry.is_live(now).then(|| entry.kind()))
+            }),
+        );
+        for key in &stored {
+            // Memory wins: it holds a newer value or a tombstone.
+            if self.index.get(key.place, &key.name).is_none() {
+                let live = key.expiry.is_none_or(|at| at > now);
+                keys.push((key.place, &key.name, live.then_some(key.kind)));
+            }
+        }
+        if !stored.is_empty() {
+            keys.sort_unstable_by_key(|&(place, ..)| place);
+        }
+        let mut looked = 0;
+        let mut last = None;
+        for (place, name, kind) in keys {
+            if known.is_some_and(|known| group(place) >= group(known)) {
+                break;
+            }
+            if looked >= limit && last.is_some_and(|last| group(last) < group(place)) {
+                return Ok((looked, Some(place)));
+            }
+            (looked, last) = (looked + 1, Some(place));
+            if let Some(kind) = kind {
+                visit(name, kind);
+            }
+        }
+        Ok((looked, known))
+    }
+
+    fn walk_all(&self, visit: &mut VisitKey<'_>) -> Result<(), TableError> {
+        let mut from = Some(0);
+        while let Some(place) = from {
+            (_, from) = self.walk(place, STEP_KEYS, visit)?;
+        }
+        Ok(())
+    }
+
+    /// A live key at or behind a random place of `from..to`, else one before it.
+    fn key_near(&self, from: u64, to: u64, prng: &mut Prng) -> Result<Option<Vec<u8>>, TableError> {
+        let start = from + prng.below(to - from);
+        let mut keys = Vec::new();
+        for (mut place, until) in [(start, u64::MAX), (from, start)] {
+            while keys.is_empty() && place < until {
+                let (_, next) = self.walk(place, 1, &mut |name, _| keys.push(name.to_vec()))?;
+                place = next.unwrap_or(u64::MAX);
+            }
+        }
+        let nth = prng.below(keys.len().max(1) as u64) as usize;
+        Ok(keys.into_iter().nth(nth))
+    }
+}
+
+impl Db {
+    /// The number of keys of a database, expired ones included until they are removed.
+    pub fn keys(&self, database: u8) -> u64 {
+        self.seen(database).inspect(|k| k.observe_all()).map(Keyspace::keys).sum()
+    }
+
+    /// One step of SCAN: hands live keys of a database from `cursor` on to `visit`, looking at about
+    /// `count` keys, or as many of each space. Returns the next cursor, 0 at the end. Every shard that is
+    /// seen must be here.
+    pub(crate) fn scan(
+        &self,
+        database: u8,
+        cursor: u64,
+        count: usize,
+        visit: &mut VisitKey<'_>,
+    ) -> Result<u64, Error> {
+        let mut from = place_at(cursor).unwrap_or(0);
+        let mut left = count;
+        while from < PLACES && left > 0 {
+            let (shards, end) = match self.only() {
+                Some(only) => (smallvec![only], PLACES),
+                None => self.map().holders(database, from),
+            };
+            let (looked, next) = match shards[..] {
+                [shard] => self.here(shard).walk(from, left, visit)?,
+                _ => self.walk_side_by_side(&shards, from..end, left, visit)?,
+            };
+            if let Some(next) = next.filter(|next| *next < end) {
+                return Ok(cursor_at(next));
+            }
+            left = left.saturating_sub(looked);
+            from = end;
+        }
+        Ok(cursor_at(from))
+    }
+
+    /// The same as [`Keyspace::walk`] for shards that all have keys at these places.
+    fn walk_side_by_side(
+        &self,
+        shards: &[ShardId],
+        places: Range<u64>,
+        limit: usize,
+        visit: &mut VisitKey<'_>,
+    ) -> Result<(usize, Option<u64>), Error> {
+        let (mut looked, mut end, mut found) = (0, places.end, Vec::new());
+        for &shard in shards {
+            let mut collect = |name: &[u8], kind| found.push((name.to_vec(), kind));
+            let (some, next) = self.here(shard).walk(places.start, limit, &mut collect)?;
+            looked += some;
+            end = next.map_or(end, |next| end.min(group_start(next)));
+        }
+        // Behind that some shards have not looked yet.
+        for (name, kind) in found {
+            if place_hash(self.map().seed(), &name) < end {
+                visit(&name, kind);
+            }
+        }
+        Ok((looked, Some(end)))
+    }
+
+    fn here(&self, shard: ShardId) -> &Keyspace {
+        let keyspace = self.get(shard).expect("SCAN has every shard that it sees");
+        keyspace.observe_all();
+        keyspace
+    }
+
+    /// Hands every live key of a database to `visit`, in order of shards and places.
+    pub(crate) fn each_key(&self, database: u8, visit: &mut VisitKey<'_>) -> Result<(), Error> {
+        for keyspace in self.seen(database) {
+            keyspace.observe_all();
+            keyspace.walk_all(visit)?;
+        }
+        Ok(())
+    }
+
+    /// Hands the live keys of a slot in database 0 to `visit`, in order of shards and places, until it says that
+    /// it has enough.
+    pub(crate) fn each_in_slot(
+        &self,
+        slot: u16,
+        visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
+    ) -> Result<(), Error> {
+        let end = (u64::from(slot) + 1) << HASH_BITS;
+        for keyspace in self.seen(0) {
+            keyspace.observe_all();
+            let mut flow = ControlFlow::Continue(());
+            let mut from = Some(u64::from(slot) << HASH_BITS);
+            while let Some(place) = from.filter(|place| *place < end && flow.is_continue()) {
+                (_, from) = keyspace.walk(place, STEP_KEYS, &mut |key, _| {
+                    let name = crate::place::database::name_in(0, key);
+                    if flow.is_continue() && slot_of(name) == slot {
+                        flow = visit(name);
+                    }
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A random live key of a database, each about as likely as any other.
+    pub(crate) fn random_key(
+        &self,
+        database: u8,
+        prng: &mut Prng,
+    ) -> Result<Option<Vec<u8>>, Error> {
+        let total = self.keys(database);
+        if total == 0 {
+            return Ok(None);
+        }
+        for _ in 0..DRAWS_MAX {
+            let mut nth = prng.below(total);
+            let drawn = self.seen(database).find(|k| {
+                let here = nth < k.keys();
+                nth = nth.saturating_sub(k.keys());
+                here
+            });
+            let keyspace = drawn.expect("the shards hold the total together");
+            let key = if keyspace.resident() {
+                keyspace.random_key(prng)
+            } else {
+                let places = self.map().places(keyspace.shard());
+                keyspace.key_near(places.start, places.end, prng)?
+            };
+            if key.is_some() {
+                return Ok(key);
+            }
+        }
+        let mut any = None;
+        self.each_key(database, &mut |name, _| any = any.take().or_else(|| Some(name.to_vec())))?;
+        Ok(any)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Expiry;
+    use crate::place::{SpaceMap, SpaceShards};
+    use crate::testing::MemoryTable;
+    use std::collections::BTreeSet;
+
+    const SEED: u64 = 7;
+
+    fn db() -> (Db, Vec<MemoryTable>) {
+        let space = SpaceShards::equal;
+        let map = SpaceMap::new(vec![space(0, "", 0, 3), space(5, "s:", 3, 2)], SEED);
+        let mut db = Db::new(map);
+        let tables: Vec<_> = (0..5).map(|_| MemoryTable::default()).collect();
+        for (shard, table) in tables.iter().enumerate() {
+            db.insert(Box::new(Keyspace::new(shard as u32, SEED, Box::new(table.clone()))));
+        }
+        (db, tables)
+    }
+
+    fn change(db: &mut Db, index: u64, f: impl FnOnce(&mut Db)) {
+        db.iter_mut().for_each(|k| k.begin_batch(index, 1000));
+        f(db);
+        db.iter_mut().for_each(|k| drop(k.take_batch()));
+    }
+
+    fn set(db: &mut Db, key: &str, expiry: crate::Expiry) {
+        db.set_string(key.as_bytes(), b"v", expiry, false).expect("no table fails");
+    }
+
+    fn flush_and_unload(db: &mut Db, tables: &[MemoryTable], applied: u64) {
+        for (keyspace, table) in db.iter_mut().zip(tables) {
+            let flush = keyspace.cut(applied, 1);
+            table.apply(&flush);
+            keyspace.flushed(flush.mark);
+            keyspace.unload();
+        }
+    }
+
+    fn scan_all(db: &Db, count: usize) -> Vec<String> {
+        let (mut cursor, mut keys) = (0, Vec::new());
+        loop {
+            let seen = keys.len();
+            let next = db
+                .scan(0, cursor, count, &mut |k, _| {
+                    keys.push(String::from_utf8(k.to_vec()).expect("text"));
+                })
+                .expect("no table fails");
+            assert!(keys.len() - seen <= 2 * count + 8, "{} keys at once", keys.len() - seen);
+            assert!(next == 0 || next > cursor, "the cursor goes back from {cursor} to {next}");
+            cursor = next;
+            if cursor == 0 {
+                return keys;
+            }
+        }
+    }
+
+    #[test]
+    #[ignore = "long"]
+    fn a_scan_meets_each_key_once_wherever_it_lies() {
+        let (mut db, tables) = db();
+        let name = |n: u32| if n.is_multiple_of(3) { format!("s:{n}") } else { format!("k{n}") };
+        change(&mut db, 1, |db| (0..6000).for_each(|n| set(db, &name(n), crate::Expiry::Never)));
+        let mut want: BTreeSet<String> = (0..6000).map(name).collect();
+        for count in [1, 10, 333, 100_000] {
+            let got = scan_all(&db, count);
+            assert_eq!(got.len(), want.len(), "COUNT {count}");
+            assert_eq!(got.into_iter().collect::<BTreeSet<_>>(), want);
+        }
+        // Now most of it only in tables, with deletions and additions in memory alone.
+        flush_and_unload(&mut db, &tables, 1);
+        change(&mut db, 2, |db| {
+            for n in 0..500 {
+                db.delete(name(n).as_bytes()).expect("no table fails");
+                want.remove(&name(n));
+                set(db, &name(10_000 + n), crate::Expiry::Never);
+                want.insert(name(10_000 + n));
+                set(db, &name(20_000 + n), crate::Expiry::At(999));
+            }
+        });
+        for count in [1, 10, 333, 100_000] {
+            let got = scan_all(&db, count);
+            assert_eq!(got.len(), want.len(), "COUNT {count}");
+            assert_eq!(got.into_iter().collect::<BTreeSet<_>>(), want);
+        }
+        let mut every = BTreeSet::new();
+        db.each_key(0, &mut |k, _| {
+            every.insert(String::from_utf8(k.to_vec()).expect("text"));
+        })
+        .expect("no table fails");
+        assert_eq!(every, want);
+        let mut prng = Prng::new(3);
+        let drawn: BTreeSet<_> =
+            (0..200).map(|_| db.random_key(0, &mut prng).expect("no table fails")).collect();
+        assert!(drawn.len() > 100, "{} different keys in 200 draws", drawn.len());
+        let live = |k: &Option<Vec<u8>>| {
+            k.as_ref().is_some_and(|k| want.contains(std::str::from_utf8(k).expect("text")))
+        };
+        assert!(drawn.iter().all(live));
+    }
+
+    #[test]
+    fn what_stays_is_returned_whatever_comes_and_goes() {
+        for seed in 0..20 {
+            let ((mut db, tables), mut prng) = (db(), Prng::new(seed));
+            let name = |n: u64| if n % 4 == 1 { format!("s:{n}") } else { format!("{{t}}{n}") };
+            change(&mut db, 1, |db| {
+                (0..3000).for_each(|n| set(db, &name(n), crate::Expiry::Never));
+            });
+            let mut missing: BTreeSet<String> = (0..3000).step_by(5).map(name).collect();
+            let (mut cursor, mut index) = (0, 1);
+            loop {
+                let count = 1 + prng.below(100) as usize;
+                let mut visit = |key: &[u8], _| {
+                    missing.remove(std::str::from_utf8(key).expect("text"));
+                };
+                cursor = db.scan(0, cursor, count, &mut visit).expect("no table fails");
+                if cursor == 0 {
+                    break;
+                }
+                index += 1;
+                change(&mut db, index, |db| {
+                    for _ in 0..prng.below(40) {
+                        let (n, add) = (prng.below(3000), prng.below(2) == 0);
+                        if n % 5 == 0 || add {
+                            set(db, &name(n), crate::Expiry::Never);
+                        } else {
+                            db.delete(name(n).as_bytes()).expect("no table fails");
+                        }
+                    }
+                });
+                match prng.below(8) {
+                    0 => flush_and_unload(&mut db, &tables, index),
+                    1 => db.iter_mut().for_each(|keyspace| {
+                        keyspace.load_some(500).expect("no table fails");
+                    }),
+                    _ => {}
+                }
+            }
+            assert!(missing.is_empty(), "seed {seed} missed {missing:?}");
+        }
+    }
+
+    #[test]
+    fn groups_of_one_slot_are_walked_too() {
+        let (mut db, _) = db();
+        change(&mut db, 1, |db| {
+            (0..5000).for_each(|n| set(db, &format!("{{t}}{n}"), crate::Expiry::Never));
+        });
+        assert_eq!(scan_all(&db, 7).len(), 5000);
+        assert_ne!(group(place_hash(SEED, b"{t}1")), group(place_hash(SEED, b"{t}2")));
+    }
+
+    #[test]
+    fn only_expired_keys_make_no_random_key() {
+        let (mut db, _) = db();
+        change(&mut db, 1, |db| set(db, "a", crate::Expiry::At(2000)));
+        db.iter_mut().for_each(|k| k.begin_batch(2, 3000));
+        assert_eq!(db.random_key(0, &mut Prng::new(1)), Ok(None));
+        assert_eq!((db.keys(0), db.scan(0, 0, 10, &mut |_, _| panic!("expired"))), (1, Ok(0)));
+    }
+
+    #[test]
+    fn a_walk_goes_on_where_keys_lie_in_other_spaces_and_shards() {
+        let space = SpaceShards::equal;
+        let maps = [
+            vec![space(0, "", 0, 3), space(5, "s:", 3, 2)],
+            vec![space(0, "", 0, 1)],
+            vec![space(0, "", 0, 2), space(1, "s:1", 2, 1), space(2, "k", 3, 2)],
+        ];
+        let name = |n: u32| if n.is_multiple_of(3) { format!("s:{n}") } else { format!("k{n}") };
+        let dbs = maps.map(|spaces| {
+            let mut db = Db::new(SpaceMap::new(spaces, SEED));
+            for shard in 0..db.map().shards() {
+                db.insert(Box::new(Keyspace::new(shard, SEED, Box::<MemoryTable>::default())));
+            }
+            change(&mut db, 1, |db| (0..900).for_each(|n| set(db, &name(n), Expiry::Never)));
+            db
+        });
+        for count in [1, 10, 70] {
+            let (mut cursor, mut seen, mut step) = (0, Vec::new(), 0);
+            loop {
+                let mut visit = |key: &[u8], _| seen.push(key.to_vec());
+                cursor = dbs[step % 3].scan(0, cursor, count, &mut visit).expect("no table fails");
+                step += 1;
+                if cursor == 0 {
+                    break;
+                }
+            }
+            assert_eq!(seen.len(), 900, "each key once");
+            assert_eq!(seen.into_iter().collect::<BTreeSet<_>>().len(), 900);
+        }
+    }
+
+    #[test]
+    fn clients_may_keep_cursors_as_numbers_of_javascript() {
+        let mut prng = Prng::new(1);
+        let places = (0..1000).map(|_| prng.below(PLACES)).chain([0, PLACES - 1]);
+        for place in places {
+            let cursor = cursor_at(place);
+            assert!(i64::try_from(cursor).is_ok());
+            assert_eq!(place_at(cursor), Some(group_start(place)));
+            // As JavaScript writes it: the fewest digits that tell it from others, and zeros.
+            let shown = format!("{:e}", cursor as f64);
+            let (digits, exponent) = shown.split_once('e').expect("an exponent");
+            let width = 1 + exponent.parse::<usize>().expect("a number");
+            let text = format!("{:0<width$}", digits.replace('.', ""));
+            assert_eq!(place_at(text.parse().expect("a number")), Some(group_start(place)));
+        }
+        for other in [0, 1, 199 << 55, (200 << 55) - 1, 1 << 63, u64::MAX] {
+            assert_eq!(place_at(other), None, "{other}");
+        }
+    }
+}

@@ -1,0 +1,533 @@
+//! Copies of a shard, each a real keyspace behind the real commands: they execute, send each other
+//! batches with delays, flush, crash, settle, and after every step show what the model says.
+
+use super::super::{Arrival, Batch, Comparison, Dot, Eventual, ReplicaId, VersionVector};
+use super::commands::{Mix, intents, random};
+use super::model::{Done, Intent, Part, View, Views, view, views};
+use crate::keyspace::Keyspace;
+use crate::table::Flush;
+use crate::testing::{Harness, KeyDump, dump, open};
+use crate::value::entry::Kind;
+use quorate_base::{Millis, Prng};
+use std::collections::BTreeMap;
+
+/// Deliberate mistakes, to see that the model finds them.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Bug {
+    None,
+    /// Batches are merged before what their authors had seen.
+    IgnoresOrder,
+    /// One copy is not asked when something settles.
+    SettlesWithoutOne,
+    /// What another copy has applied is taken from it out of order with its batches.
+    HearsEarly,
+    /// To add what is there already says nothing.
+    ForgetsRepetitions,
+    /// Expired keys go by the clock of the copy that removes them.
+    ExpiresEarly,
+    /// After a crash, what was known of unsettled changes is gone.
+    ForgetsOnCrash,
+}
+
+pub(super) struct Copy {
+    pub(super) harness: Harness,
+    me: ReplicaId,
+    count: u64,
+    /// Its log: its own batches and those of others. The first is at index 1.
+    log: Vec<Vec<u8>>,
+}
+
+impl Copy {
+    pub(super) fn new(me: ReplicaId, count: u64) -> Self {
+        let mut copy = Self::before_upgrade(me, count);
+        copy.keyspace().upgrade_batch_format();
+        copy
+    }
+
+    /// A replica that makes batches of format 2.
+    pub(super) fn before_upgrade(me: ReplicaId, count: u64) -> Self {
+        let mut harness = Harness::new(1);
+        harness.now = 1000;
+        let mut copy = Self { harness, me, count, log: Vec::new() };
+        copy.begin();
+        copy
+    }
+
+    /// All copies know each other from the beginning.
+    fn begin(&mut self) {
+        let (me, copies) = (self.me, Vec::from_iter(0..self.count as ReplicaId));
+        self.keyspace().become_eventual(me);
+        self.eventual().roster.follow(1, &copies, &[]);
+        self.keyspace().begin_for_copies(0);
+    }
+
+    pub(super) fn keyspace(&mut self) -> &mut Keyspace {
+        self.harness.db.shard(0)
+    }
+
+    pub(super) fn eventual(&mut self) -> &mut Eventual {
+        self.keyspace().eventual.as_mut().expect("it is a copy")
+    }
+
+    /// Executes commands as one transaction, or has them taken back; the batch to send.
+    pub(super) fn execute(&mut self, lines: &[&str], is_undone: bool) -> Option<Vec<u8>> {
+        let words: Vec<Vec<&[u8]>> =
+            lines.iter().map(|line| line.split(' ').map(str::as_bytes).collect()).collect();
+        let words: Vec<&[&[u8]]> = words.iter().map(Vec::as_slice).collect();
+        if is_undone {
+            self.harness.run_and_undo(&words);
+        } else {
+            self.harness.run_transaction(&words);
+        }
+        self.take_batch()
+    }
+
+    /// Tells the others what it has applied.
+    pub(super) fn acknowledge(&mut self) -> Vec<u8> {
+        self.harness.change(0, Keyspace::acknowledge);
+        self.take_batch().expect("that is a batch of its own")
+    }
+
+    pub(super) fn take_batch(&mut self) -> Option<Vec<u8>> {
+        let batch = std::mem::take(&mut self.harness.batches[0]);
+        self.log.push(batch.clone());
+        (!batch.is_empty()).then_some(batch)
+    }
+
+    /// Merges a batch if it is its turn.
+    pub(super) fn receive(&mut self, batch: &[u8]) -> bool {
+        let arrival = self.keyspace().arrival(batch).expect("it can be read");
+        if arrival == Arrival::Next {
+            self.merge(batch);
+        }
+        arrival == Arrival::Next
+    }
+
+    fn merge(&mut self, batch: &[u8]) {
+        let index = self.harness.index;
+        self.keyspace().replay(index, batch).expect("it can be merged");
+        assert!(self.keyspace().take_batch().is_empty(), "merging records nothing");
+        self.harness.index += 1;
+        self.log.push(batch.to_vec());
+    }
+
+    /// Adopts a batch of a former replica; the batch to send.
+    pub(super) fn adopt(&mut self, batch: &[u8]) -> Option<Vec<u8>> {
+        let (index, now) = (self.harness.index, self.harness.now);
+        let own = self.keyspace().adopt_batch(index, now, batch).expect("it can be adopted")?;
+        self.harness.index += 1;
+        self.log.push(own.clone());
+        Some(own)
+    }
+
+    fn merge_too_early(&mut self, payload: &[u8]) {
+        let index = self.harness.index;
+        let mut eventual = self.keyspace().eventual.take().expect("it is a copy");
+        let batch = Batch::parse(payload).expect("it can be read");
+        self.keyspace().merge_next(index, &mut eventual, &batch).expect("it can be merged");
+        self.keyspace().eventual = Some(eventual);
+        self.harness.index += 1;
+        self.log.push(payload.to_vec());
+    }
+
+    /// Writes all changes to the table, and forgets what is in memory.
+    pub(super) fn flush(&mut self) -> Flush {
+        let applied = self.harness.index - 1;
+        let flush = self.keyspace().cut(applied, 1);
+        self.harness.tables[0].apply(&flush);
+        self.keyspace().flushed(flush.mark);
+        self.keyspace().unload();
+        flush
+    }
+
+    /// Starts again with what its table and log have.
+    pub(super) fn crash(&mut self) {
+        self.harness.db = open(&self.harness.tables);
+        let log = std::mem::take(&mut self.log);
+        self.keyspace().load_requests().expect("the table can be read");
+        self.begin();
+        let keyspace = self.keyspace();
+        let applied = keyspace.durable().applied as usize;
+        for (at, batch) in log.iter().enumerate().skip(applied) {
+            keyspace.replay(at as u64 + 1, batch).expect("a batch can be merged again");
+        }
+        self.log = log;
+    }
+
+    /// What it shows, expired keys included.
+    pub(super) fn views(&mut self) -> Views {
+        let entries = dump(self.keyspace()).entries;
+        entries.iter().map(|entry| (text(&entry.key), view_of(entry))).collect()
+    }
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+fn view_of(entry: &KeyDump) -> View {
+    let mut values: BTreeMap<String, Vec<u8>> = match (&entry.string, entry.kind) {
+        (Some((value, _)), _) => [(String::new(), value.clone())].into(),
+        (None, Kind::List) => entry.elements.iter().map(|(_, e)| (text(e), Vec::new())).collect(),
+        _ => entry.elements.iter().map(|(sub, val)| (text(sub), val.clone())).collect(),
+    };
+    if entry.kind == Kind::Zset {
+        let members = entry.elements.iter().filter(|(sub, _)| sub[0] == b'm');
+        values = members.map(|(sub, val)| (text(&sub[1..]), val.clone())).collect();
+        assert_eq!(2 * values.len(), entry.elements.len(), "each member has a place in the order");
+    }
+    View { kind: entry.kind, expiry: entry.expiry, values }
+}
+
+/// The keys of all lists, with positions and elements.
+type Lists = BTreeMap<Vec<u8>, Vec<(Vec<u8>, Vec<u8>)>>;
+
+/// When all copies have everything.
+const AT_REST: &str = "at rest";
+
+/// What happened in a history.
+#[derive(Debug, Default)]
+pub(super) struct Outcome {
+    pub(super) wrong: Option<String>,
+    pub(super) commands: usize,
+    /// What happened, step by step, if that was wanted.
+    pub(super) trace: Vec<String>,
+}
+
+struct World {
+    prng: Prng,
+    mix: Mix,
+    bug: Bug,
+    copies: Vec<Copy>,
+    /// What each copy has made.
+    sent: Vec<Vec<Vec<u8>>>,
+    /// What the author's clock showed, of all batches.
+    clocks: Vec<(Dot, Millis)>,
+    done: Vec<Done>,
+    /// What one command pushed to a list.
+    runs: Vec<Vec<String>>,
+    next: usize,
+    traces: bool,
+    outcome: Outcome,
+}
+
+/// Runs the history that follows from `seed`.
+pub(super) fn run(seed: u64, mix: Mix, bug: Bug, traces: bool) -> Outcome {
+    let mut prng = Prng::new(seed);
+    let count = 2 + prng.below(3);
+    let steps = 15 + prng.below(60);
+    let mut world = World {
+        prng,
+        mix,
+        bug,
+        copies: (0..count).map(|me| Copy::before_upgrade(me as ReplicaId, count)).collect(),
+        sent: vec![Vec::new(); count as usize],
+        clocks: Vec::new(),
+        done: Vec::new(),
+        runs: Vec::new(),
+        next: 0,
+        traces,
+        outcome: Outcome::default(),
+    };
+    // Some clocks are so far ahead that the others do not follow them.
+    if seed % 5 == 4 {
+        world.copies[1].harness.now += 3_600_000;
+    }
+    // A quarter of the histories begin with the older format, and some of those end with it.
+    let upgrades_at = if seed % 8 >= 6 { world.prng.below(2 * steps) } else { 0 };
+    for step in 0..steps {
+        if step >= upgrades_at {
+            let upgraded = if upgrades_at == 0 { count } else { 1 + (step - upgrades_at) / 8 };
+            let copies = world.copies.iter_mut().take(upgraded as usize);
+            copies.for_each(|copy| copy.keyspace().upgrade_batch_format());
+        }
+        world.step();
+    }
+    if world.outcome.wrong.is_none() {
+        world.come_to_rest();
+    }
+    world.outcome
+}
+
+impl World {
+    fn step(&mut self) {
+        let me = self.prng.below(self.copies.len() as u64) as usize;
+        self.copies[me].harness.now += self.prng.below(6);
+        match self.prng.below(16) {
+            0 | 1 => {
+                self.trace(|| format!("{me} flushes"));
+                self.copies[me].flush();
+            }
+            2 => {
+                self.trace(|| format!("{me} crashes"));
+                self.copies[me].crash();
+                if self.bug == Bug::ForgetsOnCrash {
+                    self.copies[me].eventual().histories = Default::default();
+                }
+            }
+            _ => {}
+        }
+        match self.prng.below(100) {
+            0..45 => self.execute(me),
+            45..82 => {
+                let from = self.prng.below(self.copies.len() as u64) as usize;
+                self.deliver(from, me);
+            }
+            82..87 => self.expire(me),
+            87..92 => {
+                let batch = self.copies[me].acknowledge();
+                self.send(me, batch);
+            }
+            _ => self.settle(me),
+        }
+        self.check(me, "on the way");
+        self.compare(me);
+    }
+
+    /// Whatever two copies have applied, a comparison finds nothing.
+    fn compare(&mut self, me: usize) {
+        let digests = self.copies[0].keyspace().digests(0, 0, 100).expect("the table can be read");
+        if self.copies[me].keyspace().compare(&digests) == Ok(Comparison::Different) {
+            self.fail(&format!("copy {me} differs from copy 0 by its digests"));
+        }
+    }
+
+    /// One command, or a transaction of several, or a script that is taken back.
+    fn execute(&mut self, me: usize) {
+        let count = 1 + self.prng.below(5).saturating_sub(2);
+        let lines: Vec<String> = (0..count).map(|_| self.draw()).collect();
+        let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
+        let is_undone =
+            self.prng.below(12) == 0 && !lines.iter().any(|line| line.starts_with("FLUSH"));
+        let now = self.copies[me].harness.now;
+        self.outcome.commands += lines.len();
+        let context = self.copies[me].eventual().seen().clone();
+        if self.bug == Bug::ForgetsRepetitions && lines.iter().all(|line| self.repeats(me, line)) {
+            // As if it had recorded nothing.
+            let batch = self.copies[me].acknowledge();
+            let dot = self.send(me, batch);
+            return self.note(&lines, dot, &context, now);
+        }
+        let batch = self.copies[me].execute(&lines, is_undone);
+        self.trace(|| format!("{me} at {now}, undone: {is_undone}: {lines:?}"));
+        if is_undone {
+            let recorded = batch.is_some();
+            if recorded {
+                self.fail("a script that was taken back left something to send");
+            }
+        } else if let Some(batch) = batch {
+            let dot = self.send(me, batch);
+            self.note(&lines, dot, &context, now);
+        }
+    }
+
+    fn draw(&mut self) -> String {
+        loop {
+            let line = random(&mut self.prng, self.mix, &mut self.next);
+            // Only those show this mistake.
+            if self.bug != Bug::ForgetsRepetitions || ["SADD", "SREM"].contains(&&line[..4]) {
+                return line;
+            }
+        }
+    }
+
+    fn repeats(&mut self, me: usize, line: &str) -> bool {
+        let words: Vec<&str> = line.split(' ').collect();
+        let view = self.copies[me].views().remove(*words.get(1).unwrap_or(&""));
+        words[0] == "SADD"
+            && view.is_some_and(|view| {
+                view.expiry.is_none() && words[2..].iter().all(|it| view.values.contains_key(*it))
+            })
+    }
+
+    /// Tells the model what commands mean.
+    fn note(&mut self, lines: &[&str], dot: Dot, context: &VersionVector, now: Millis) {
+        if self.mix == Mix::Every {
+            return;
+        }
+        for line in lines {
+            let seen: Vec<&Done> =
+                self.done.iter().filter(|it| it.dot == dot || context.has(it.dot)).collect();
+            let intents = intents(line, |key| view(&seen, key), now, self.last_batch(dot).format);
+            if line.contains("PUSH") && !intents.is_empty() {
+                let mut run: Vec<String> = line.split(' ').skip(2).map(str::to_owned).collect();
+                if line.starts_with('L') {
+                    run.reverse();
+                }
+                self.runs.push(run);
+            }
+            for (key, part, intent) in intents {
+                let number = self.done.len();
+                let (depth, context) = (self.last_batch(dot).depth, context.clone());
+                self.done.push(Done { dot, depth, number, context, key, part, intent });
+            }
+        }
+    }
+
+    /// The last batch of its author.
+    fn last_batch(&self, dot: Dot) -> Batch<'_> {
+        Batch::own(self.sent[usize::from(dot.copy)].last().expect("it was sent"))
+    }
+
+    fn send(&mut self, me: usize, batch: Vec<u8>) -> Dot {
+        let dot = Batch::own(&batch).dot;
+        self.clocks.push((dot, self.copies[me].harness.now));
+        self.sent[me].push(batch);
+        dot
+    }
+
+    /// Copy `me` gets the next batch that copy `from` has made.
+    fn deliver(&mut self, from: usize, me: usize) -> bool {
+        if from == me {
+            return false;
+        }
+        let seen = self.copies[me].eventual().seen().clone();
+        let dot_of = |batch: &Vec<u8>| Batch::own(batch).dot;
+        let Some(batch) = self.sent[from].iter().find(|batch| !seen.has(dot_of(batch))) else {
+            return false;
+        };
+        let merged = if self.bug == Bug::IgnoresOrder {
+            self.copies[me].merge_too_early(batch);
+            true
+        } else {
+            self.copies[me].receive(batch)
+        };
+        let dot = dot_of(batch);
+        self.trace(|| format!("{me} gets {dot:?}: {merged}"));
+        merged
+    }
+
+    /// The first copy removes what has expired for everyone.
+    fn expire(&mut self, me: usize) {
+        let copy = &mut self.copies[me];
+        let (context, now) = (copy.eventual().seen().clone(), copy.harness.now);
+        let known = |id: usize| {
+            let of_copy =
+                |(dot, _): &&(Dot, Millis)| dot.copy == id as ReplicaId && context.has(*dot);
+            self.clocks.iter().filter(of_copy).map(|(_, now)| *now).max().unwrap_or(0)
+        };
+        let passed = (1..self.sent.len()).map(known).fold(now, Millis::min);
+        if self.bug == Bug::ExpiresEarly {
+            copy.eventual().roster.copies.iter_mut().for_each(|copy| copy.now = now);
+        }
+        let views = copy.views();
+        let due = views.iter().filter(|(_, view)| view.expiry.is_some_and(|at| at <= passed));
+        let due: Vec<&String> = due.map(|(key, _)| key).filter(|_| me == 0).collect();
+        copy.harness.expire_due(0, 1000);
+        let batch = copy.take_batch();
+        self.trace(|| format!("{me} removes {due:?}"));
+        if let Some(batch) = batch {
+            let dot = self.send(me, batch);
+            for key in due {
+                let (number, context, key) = (self.done.len(), context.clone(), key.clone());
+                let (part, intent) = (Part::All, Intent::Remove);
+                let depth = self.last_batch(dot).depth;
+                self.done.push(Done { dot, depth, number, context, key, part, intent });
+            }
+        }
+    }
+
+    fn settle(&mut self, me: usize) {
+        if self.bug == Bug::HearsEarly {
+            let from = self.prng.below(self.copies.len() as u64) as usize;
+            let seen = self.copies[from].eventual().seen().clone();
+            let copies = &mut self.copies[me].eventual().roster.copies;
+            let known = copies.iter_mut().find(|copy| copy.id == from as ReplicaId);
+            known.expect("it knows all").seen = seen;
+        }
+        let eventual = self.copies[me].eventual();
+        if self.bug == Bug::SettlesWithoutOne {
+            let seen = eventual.seen().clone();
+            eventual.roster.copies.last_mut().expect("there are others").seen = seen;
+        }
+        self.copies[me].keyspace().compact_stable(usize::MAX);
+        self.trace(|| format!("{me} settles"));
+    }
+
+    /// Everything is delivered, and everyone hears what everyone has applied.
+    fn come_to_rest(&mut self) {
+        let count = self.copies.len();
+        for round in 0..3 {
+            while (0..count * count)
+                .fold(false, |any, at| self.deliver(at % count, at / count) | any)
+            {}
+            for me in 0..count {
+                self.settle(me);
+                if round < 2 {
+                    let batch = self.copies[me].acknowledge();
+                    self.send(me, batch);
+                }
+            }
+        }
+        let mut lists: Vec<Lists> = Vec::new();
+        for me in 0..count {
+            self.check(me, AT_REST);
+            let left = self.copies[me].eventual().unsettled_keys();
+            if left > 0 {
+                self.fail(&format!("copy {me} remembers {left} keys at rest"));
+            }
+            let kept = self.copies[me].eventual().backlog().changes();
+            if kept > 0 {
+                self.fail(&format!("copy {me} keeps {kept} changes for others at rest"));
+            }
+            let entries = dump(self.copies[me].keyspace()).entries.into_iter();
+            let of_copy = entries.filter(|entry| entry.kind == Kind::List);
+            lists.push(of_copy.map(|entry| (entry.key, entry.elements)).collect());
+        }
+        if lists.iter().any(|list| *list != lists[0]) {
+            self.fail("lists have other orders");
+        }
+        self.check_runs(&lists[0]);
+    }
+
+    /// What one command pushed stays together.
+    fn check_runs(&mut self, lists: &Lists) {
+        let pushed: Vec<String> = self.runs.iter().flatten().cloned().collect();
+        for elements in lists.values() {
+            // Others were inserted, maybe in between.
+            let order: Vec<String> = elements.iter().map(|(_, element)| text(element)).collect();
+            let order: Vec<&String> = order.iter().filter(|it| pushed.contains(it)).collect();
+            for run in &self.runs {
+                let left: Vec<&String> = run.iter().filter(|it| order.contains(it)).collect();
+                if !left.is_empty() && !order.windows(left.len()).any(|part| part == left) {
+                    let what = format!("{run:?} is torn in {order:?}");
+                    return self.fail(&what);
+                }
+            }
+        }
+    }
+
+    fn check(&mut self, me: usize, when: &str) {
+        let seen = self.copies[me].eventual().seen().clone();
+        let known: Vec<&Done> = self.done.iter().filter(|it| seen.has(it.dot)).collect();
+        let found = self.copies[me].views();
+        let wanted = match self.mix {
+            Mix::Every if when == AT_REST => self.copies[0].views(),
+            Mix::Every => return,
+            Mix::Apart | Mix::Together => views(&known),
+        };
+        if found != wanted {
+            let keys = found.keys().chain(wanted.keys());
+            let key = keys.into_iter().find(|key| found.get(*key) != wanted.get(*key));
+            let key = key.expect("they differ in a key");
+            let of_key: Vec<&&Done> = known.iter().filter(|it| it.key == *key).collect();
+            let (found, wanted) = (found.get(key), view(&known, key));
+            let what = format!(
+                "{when}, copy {me} has at {key}\n  {found:?}\nand not\n  {wanted:?}\nof\n  {of_key:?}"
+            );
+            self.fail(&what);
+        }
+    }
+
+    /// Notes what went wrong first.
+    fn fail(&mut self, what: &str) {
+        self.trace(|| what.to_owned());
+        self.outcome.wrong.get_or_insert_with(|| what.to_owned());
+    }
+
+    fn trace(&mut self, what: impl FnOnce() -> String) {
+        if self.traces {
+            self.outcome.trace.push(what());
+        }
+    }
+}

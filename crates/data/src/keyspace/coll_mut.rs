@@ -1,0 +1,400 @@
+//! A collection opened for changes.
+
+use crate::eventual::{Amount, ReplicaId};
+use crate::keyspace::loading::GONE_MAX;
+use crate::keyspace::undo::{Note, Opened};
+use crate::keyspace::{Keyspace, generation, new_coll};
+use crate::types::merge;
+use crate::value::entry::{Coll, Entry, Kind, STORED};
+use crate::value::sorted::{Sorted, Sub, Val};
+use std::ops::Deref;
+
+/// Changes one collection. Reads go to the [`Coll`] it dereferences to. The first change records
+/// the key, each change its element, and dropping the guard the rest; without a change nothing is
+/// recorded and an absent key stays absent. A collection left without elements is deleted, except
+/// a stream.
+pub struct CollMut<'a> {
+    keyspace: &'a mut Keyspace,
+    place: u64,
+    /// Until it is put back.
+    coll: Option<Box<Coll>>,
+    state: State,
+    existed: bool,
+    /// The index may have an expired entry of the key, which the first change removes.
+    shadows_expired: bool,
+    /// WATCH does not see what changes.
+    quiet: bool,
+    /// A quiet change wakes blocked commands.
+    wakes: bool,
+    /// Whoever copies the shard must know which elements change.
+    followed: bool,
+    /// What the log says of whether it is left empty.
+    doomed: bool,
+    bytes_before: usize,
+}
+
+/// Why the collection is there.
+const OPEN: &str = "a collection is put back only when its guard is dropped";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Untouched,
+    Changed,
+}
+
+impl Deref for CollMut<'_> {
+    type Target = Coll;
+    #[inline]
+    fn deref(&self) -> &Coll {
+        self.coll.as_deref().expect(OPEN)
+    }
+}
+
+impl<'a> CollMut<'a> {
+    pub(crate) fn open(keyspace: &'a mut Keyspace, place: u64, key: &[u8], kind: Kind) -> Self {
+        keyspace.settle(place, key);
+        let mut existed = false;
+        let mut bytes_before = 0;
+        let mut coll = None;
+        if let Some(entry) = keyspace.index.get_mut(place, key)
+            && matches!(entry, Entry::Coll(_))
+        {
+            bytes_before = entry.bytes();
+            let Entry::Coll(found) = std::mem::replace(entry, Entry::placeholder()) else {
+                unreachable!("the entry was just seen to be a collection")
+            };
+            assert!(found.kind == kind, "opened a {:?} as {kind:?}", found.kind);
+            existed = true;
+            coll = Some(found);
+        }
+        let mut opened = Self::new(keyspace, place, coll.unwrap_or_else(|| new_coll(key, kind)));
+        (opened.existed, opened.bytes_before) = (existed, bytes_before);
+        opened
+    }
+
+    /// Opens a key that is absent or has expired. Another replica of an eventual shard may have
+    /// extended its TTL, so there a command that changes nothing must not remove it.
+    pub(crate) fn open_absent(
+        keyspace: &'a mut Keyspace,
+        place: u64,
+        key: &[u8],
+        kind: Kind,
+    ) -> Self {
+        if keyspace.recorder.copy().is_none() {
+            keyspace.purge(place, key);
+            return Self::open(keyspace, place, key, kind);
+        }
+        keyspace.settle(place, key);
+        let mut opened = Self::new(keyspace, place, new_coll(key, kind));
+        opened.shadows_expired = true;
+        opened
+    }
+
+    #[inline]
+    fn new(keyspace: &'a mut Keyspace, place: u64, coll: Box<Coll>) -> Self {
+        Self {
+            keyspace,
+            place,
+            coll: Some(coll),
+            state: State::Untouched,
+            existed: false,
+            shadows_expired: false,
+            quiet: false,
+            wakes: true,
+            followed: false,
+            doomed: false,
+            bytes_before: 0,
+        }
+    }
+
+    /// Sets an element; returns its previous value.
+    pub fn put(&mut self, sub: &[u8], val: &[u8]) -> Option<Val> {
+        self.begin();
+        self.settle_near(sub);
+        self.follow(sub);
+        self.keyspace.recorder.put(sub, val);
+        let mark = self.keyspace.cycle.dirty();
+        let old = self.coll().elements.put(sub, val, mark);
+        self.keyspace.note(|| Note::Element { sub: Sub::from_slice(sub), val: old.clone() });
+        old
+    }
+
+    /// Gives a collection that has no elements all of these at once.
+    pub fn fill(&mut self, mut elements: Sorted) {
+        assert!(!self.existed && self.is_empty(), "a collection with elements was filled");
+        self.begin();
+        if let Some(copy) = self.copy() {
+            elements = merge::own(self.kind, elements, copy);
+        }
+        self.keyspace.recorder.put_all(&elements);
+        // They may be marked as they were elsewhere.
+        elements.change_all(self.keyspace.cycle.dirty());
+        self.coll().elements = elements;
+    }
+
+    /// Adds an element that is absent; false, and no change, if it is there.
+    pub fn insert(&mut self, sub: &[u8], val: &[u8]) -> bool {
+        self.settle_near(sub);
+        let mark = self.keyspace.cycle.dirty();
+        let inserted = self.coll().elements.insert_new(sub, val, mark);
+        if inserted {
+            self.begin();
+            self.follow(sub);
+            self.keyspace.recorder.put(sub, val);
+            self.keyspace.note(|| Note::Element { sub: Sub::from_slice(sub), val: None });
+        } else {
+            self.repeat(sub);
+        }
+        inserted
+    }
+
+    /// Says that an element is there which a command adds again: no change, but at another copy of an
+    /// eventual space it may be removed at the same time, and has to stay.
+    pub(crate) fn repeat(&mut self, sub: &[u8]) {
+        if self.copy().is_some() {
+            self.begin();
+            let val = self.coll.as_deref().expect(OPEN).get(sub).expect("the element is there");
+            self.keyspace.recorder.put(sub, val);
+        }
+    }
+
+    /// Tells other copies of an eventual space that what is put next into `sub` is a sum.
+    pub(crate) fn note_sum(&mut self, sub: &[u8], by: impl FnOnce() -> Amount) {
+        if self.copy().is_some() {
+            self.begin();
+            let before = self.coll.as_deref().expect(OPEN).get(sub);
+            self.keyspace.recorder.added(&by(), before);
+        }
+    }
+
+    /// Whether the other replicas of an eventual shard can merge a score as a maximum or minimum.
+    pub(crate) fn merges_bounds(&self) -> bool {
+        self.keyspace.recorder.is_v3()
+    }
+
+    /// Which copy of an eventual space this is.
+    #[inline]
+    pub(crate) fn copy(&self) -> Option<ReplicaId> {
+        self.keyspace.recorder.copy()
+    }
+
+    /// Removes an element; returns its value. An absent element is no change.
+    pub fn remove(&mut self, sub: &[u8]) -> Option<Val> {
+        self.settle_near(sub);
+        let coll = self.coll();
+        let old = coll.elements.remove(sub);
+        let rest = coll.rest.as_deref_mut().filter(|rest| sub >= rest.from.as_slice());
+        if let Some(rest) = rest {
+            rest.gone.insert(Sub::from_slice(sub));
+        } else if old.is_none() {
+            return None;
+        }
+        self.begin();
+        self.follow(sub);
+        self.keyspace.recorder.remove(sub);
+        self.keyspace.note(|| Note::Element { sub: Sub::from_slice(sub), val: old.clone() });
+        if self.flags & STORED != 0 {
+            self.coll().removed.push(Sub::from_slice(sub));
+        }
+        old
+    }
+
+    /// What the log says of whether it is left empty: a replica may not have all elements in memory.
+    pub(crate) fn note_doomed(&mut self, doomed: bool) {
+        self.doomed = doomed;
+    }
+
+    /// Replaces what the family keeps beside the elements.
+    pub fn set_aux(&mut self, aux: &[u8]) {
+        if self.aux != aux {
+            self.begin();
+            let own = &mut self.coll().aux;
+            own.clear();
+            own.extend_from_slice(aux);
+        }
+    }
+
+    /// Replaces the encoding number.
+    pub fn set_encoding(&mut self, encoding: u8) {
+        if self.encoding != encoding {
+            self.begin();
+            self.coll().encoding = encoding;
+        }
+    }
+
+    /// From now on WATCH does not see what changes, unless the key is created. Whoever waits for
+    /// the key does.
+    pub fn be_quiet(&mut self) {
+        self.quiet = self.existed;
+    }
+
+    /// From now on quiet changes do not wake blocked commands either.
+    pub fn wake_nobody(&mut self) {
+        self.wakes = false;
+    }
+
+    /// Counts as a change even if nothing else does, so that an empty stream can be created.
+    pub fn touch(&mut self) {
+        self.begin();
+    }
+
+    /// Before an element changes.
+    #[inline]
+    fn settle_near(&mut self, sub: &[u8]) {
+        let (cycle, coll) = (self.keyspace.cycle, self.coll.as_deref_mut().expect(OPEN));
+        if let Some(cutting) = &mut self.keyspace.cutting {
+            cutting.settle_near(cycle, self.place, coll, sub);
+        }
+    }
+
+    #[inline]
+    fn coll(&mut self) -> &mut Coll {
+        self.coll.as_deref_mut().expect(OPEN)
+    }
+
+    fn begin(&mut self) {
+        if self.state == State::Changed {
+            return;
+        }
+        self.state = State::Changed;
+        let (coll, existed) = (self.coll.as_deref_mut().expect(OPEN), self.existed);
+        if self.shadows_expired {
+            self.keyspace.purge(self.place, &coll.key);
+        }
+        self.keyspace.note(|| match existed {
+            false => Note::Absent(coll.key.clone()),
+            true => Note::Opened(Box::new(Opened {
+                key: coll.key.clone(),
+                kind: coll.kind,
+                encoding: coll.encoding,
+                aux: coll.aux.clone(),
+                expiry: (coll.expiry != 0).then_some(coll.expiry),
+            })),
+        });
+        self.keyspace.recorder.inherits((coll.expiry != 0).then_some(coll.expiry));
+        self.keyspace.recorder.open(&coll.key, coll.kind, !existed);
+        let version = match (self.quiet, existed) {
+            (true, _) => self.keyspace.bump_quietly(&coll.key, self.wakes),
+            (_, true) => self.keyspace.bump_within(&coll.key),
+            (_, false) => self.keyspace.bump(&coll.key),
+        };
+        let trail = self.keyspace.interest.trail();
+        self.followed = trail.is_some_and(|trail| trail.follows(&coll.key));
+        coll.version = version;
+        if !existed {
+            coll.generation = version;
+            self.keyspace.note_new(&coll.key);
+        }
+    }
+
+    /// An element changes, or goes.
+    #[inline]
+    fn follow(&mut self, sub: &[u8]) {
+        if self.followed
+            && let Some(trail) = self.keyspace.interest.trail()
+        {
+            trail.note_element(&self.coll.as_deref().expect(OPEN).key, sub);
+        }
+    }
+
+    fn finish_changed(&mut self) {
+        let coll = self.coll.as_deref_mut().expect(OPEN);
+        let is_whole = coll.rest.is_none();
+        let doomed = if is_whole { coll.is_empty() } else { self.doomed };
+        let doomed = doomed && coll.kind != Kind::Stream;
+        self.keyspace.recorder.close(doomed, coll.encoding, &coll.aux);
+        let now = self.keyspace.recorder.now();
+        coll.accessed = self.keyspace.uses.changed(now, coll.accessed);
+        if !self.existed {
+            self.keyspace.keys += 1;
+        }
+        let lags = coll.rest.as_ref().is_some_and(|rest| rest.gone.len() >= GONE_MAX);
+        let lagging = lags.then(|| coll.key.clone());
+        let doomed = doomed.then(|| coll.key.clone());
+        self.put_back();
+        if let Some(key) = lagging {
+            self.keyspace.catch_up(self.place, &key);
+        }
+        if let Some(key) = doomed {
+            let place = self.place;
+            let entry = self.keyspace.index.get(place, &key).expect("it was just put back");
+            let dead = generation(entry);
+            self.keyspace.place_delete(place, &key, false, dead);
+        }
+    }
+
+    /// Returns the collection to the index, in the place it was taken from if there is one.
+    fn put_back(&mut self) {
+        let mut coll = self.coll.take().expect(OPEN);
+        let keyspace = &mut *self.keyspace;
+        let changed = self.state == State::Changed;
+        if !self.existed {
+            if !changed {
+                return;
+            }
+            let stored = keyspace.remove_tomb(self.place, &coll.key);
+            coll.flags = stored | keyspace.cycle.dirty();
+            keyspace.dirty.push(self.place);
+            let entry = Entry::Coll(coll);
+            keyspace.entry_bytes += entry.bytes();
+            keyspace.dirty_bytes += entry.bytes();
+            keyspace.index.insert(self.place, entry);
+            return;
+        }
+        let dirty = keyspace.cycle.dirty();
+        if changed && coll.flags & dirty == 0 {
+            coll.flags |= dirty;
+            keyspace.dirty.push(self.place);
+        }
+        let slot = keyspace.index.placeholder_mut(self.place);
+        *slot = Entry::Coll(coll);
+        let bytes = slot.bytes();
+        keyspace.entry_bytes = keyspace.entry_bytes + bytes - self.bytes_before;
+        if !slot.is_whole() {
+            keyspace.parts.bytes = keyspace.parts.bytes + bytes - self.bytes_before;
+        }
+        keyspace.dirty_bytes += bytes.saturating_sub(self.bytes_before) + usize::from(changed) * 64;
+    }
+}
+
+impl Drop for CollMut<'_> {
+    fn drop(&mut self) {
+        match self.state {
+            State::Untouched => self.put_back(),
+            State::Changed => self.finish_changed(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{Harness, dump, open};
+
+    /// Elements are marked as they were where they came from: as written, or not, by other flushes.
+    #[test]
+    fn what_came_from_another_shard_is_written_whole() {
+        const SHARDS: u32 = 4;
+        for flushes in 0..4 {
+            let mut h = Harness::with_replica(SHARDS);
+            let shard_of = |h: &Harness, key: &str| h.db.map().place(key.as_bytes()).shard;
+            let (from, to) = (shard_of(&h, "from"), shard_of(&h, "to"));
+            assert_ne!(from, to);
+            let fields: Vec<String> = (0..300).map(|n| format!("f{n} v{n}")).collect();
+            h.run(&format!("HSET from {}", fields.join(" ")));
+            let flush = |h: &mut Harness, shard| {
+                let flush = h.db.shard(shard).cut(h.index - 1, 1);
+                h.tables[shard as usize].apply(&flush);
+                h.db.shard(shard).flushed(flush.mark);
+            };
+            (0..flushes).for_each(|_| flush(&mut h, from));
+            h.check("RENAME from to", "+OK|");
+            h.check("HLEN to", ":300|");
+            h.check_replica();
+            [from, to].into_iter().for_each(|shard| flush(&mut h, shard));
+            let mut stored = open(&h.tables);
+            for shard in [from, to] {
+                assert_eq!(dump(stored.shard(shard)), dump(h.db.shard(shard)), "{flushes}");
+            }
+        }
+    }
+}

@@ -1,0 +1,853 @@
+//! Effects: what a shard's log entries say, and how they are replayed.
+//!
+//! A leader executes a command once, on arrival, and logs what it changed. Replaying needs no
+//! clock, no randomness and, for plain sets and deletes, no read of the table. The payload of an
+//! entry:
+//!
+//! ```text
+//! format u8 = 1 │ time u64, ms │ operations …
+//! 1 SET     flags u8 (1 raw, 2 expires, 4 created, 8 dead) │ [expiry u64] │ [dead varint] │ key │ value
+//! 2 PATCH   key │ offset varint │ bytes
+//! 3 DELETE  flags u8 (1 because expired, 8 dead) │ [dead varint] │ key
+//! 4 EXPIRE  key │ expiry u64, 0 for none
+//! 5 OPEN    kind u8 │ created u8 │ key          followed by any number of
+//! 6   PUT     sub │ val
+//! 7   REMOVE  sub                               and then one
+//! 8   CLOSE   doomed u8 │ encoding u8 │ aux
+//! 9 RENAME  from │ to
+//! 10 CLEAR
+//! 11 SESSION session u64                       a session of requests begins
+//! 12 DONE    session u64 │ number varint │ floor varint │ outcome
+//! 13 PREPARED  transaction │ keys │ effects       a part of a transaction over several shards
+//! 14 SETTLED   transaction │ committed u8
+//! 15 DECIDED   session u64 │ number varint │ shards
+//! 16 FORGOTTEN count varint │ count × ( session u64 │ number varint )
+//! 17 VERSIONS  count varint │ count × ( key │ version varint )   nothing has happened to these keys
+//! 18 TENURE    record                          how handovers stand, see `keyspace/slot_ownership.rs`
+//! 19 EVENT     name │ key                      what whoever leads tells when it makes this true
+//! 20 ADDED     amount │ before                 the SET or PUT that follows is a sum
+//! 21 KEEPS                                     the SET that follows leaves the expiry as it is
+//! 22 ROSTER    epoch varint │ count varint │ count × copy varint   the copies of the shard
+//! 23 ASK                                       every copy is to say what it has
+//! 24 ADOPTED   dot                             what follows is what a former copy did
+//! 25 INHERITS  expiry u64                      the key of the OPEN that follows had this expiry
+//! 26 RETIRED   count varint │ count × copy varint   the retired replicas of the ROSTER before it
+//! 27 CONFLICT  see `eventual/conflicts.rs`     a value lost when a batch was adopted
+//! 32 KEEP    bytes                             what the node keeps here, see `keyspace/metadata.rs`
+//! ```
+//!
+//! What 11 and 12 say, and what an outcome looks like, is explained in `keyspace/requests.rs`; the rest in
+//! `keyspace/prepared.rs`. The effects of a part are operations, which SETTLED replays: a SET and a DELETE
+//! among them say nothing of what they replace, since that may have been written anew.
+//!
+//! What 20 to 27 say only copies of an eventual space have to know: batches elsewhere are without them.
+//! Those of such a space have format 2 or 3 and begin with more, see `eventual/batch.rs`.
+//!
+//! Byte strings carry a varint length. *dead* is the generation of a replaced or deleted
+//! collection, whose elements must leave the table of each replica that has flushed any. Nothing
+//! in a batch depends on how its author splits the shard between memory and table.
+
+use crate::eventual::{Amount, BatchFormat, ReplicaId};
+use crate::keyspace::coll_mut::CollMut;
+use crate::keyspace::events::Event;
+use crate::keyspace::prepared::{self, TransactionId};
+use crate::keyspace::requests::{Outcome, RequestId, put_outcome, read_outcome};
+use crate::keyspace::slot_ownership::SlotOwnership;
+use crate::keyspace::{Expiry, Keyspace, version};
+use crate::place::place_hash;
+use crate::table::TableError;
+use crate::types::validate::{is_aux, is_element};
+use crate::value::entry::{Entry, Kind};
+use crate::value::sorted::Sorted;
+use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_base::limits::VALUE_BYTES_MAX;
+use quorate_base::{Index, Millis, ShardId};
+use std::collections::BTreeMap;
+
+const FORMAT: u8 = 1;
+
+/// Room behind a string for what usually follows it in a batch: above all, that its request was
+/// executed.
+const FOLLOWS_BYTES: usize = 128;
+
+/// Format and time.
+pub(crate) const HEADER_BYTES: usize = 9;
+
+pub(crate) const SET: u8 = 1;
+const PATCH: u8 = 2;
+pub(crate) const DELETE: u8 = 3;
+pub(crate) const EXPIRE: u8 = 4;
+pub(crate) const OPEN: u8 = 5;
+pub(crate) const PUT: u8 = 6;
+pub(crate) const REMOVE: u8 = 7;
+pub(crate) const CLOSE: u8 = 8;
+const RENAME: u8 = 9;
+pub(crate) const CLEAR: u8 = 10;
+pub(crate) const SESSION: u8 = 11;
+pub(crate) const DONE: u8 = 12;
+const PREPARED: u8 = 13;
+const SETTLED: u8 = 14;
+const DECIDED: u8 = 15;
+const FORGOTTEN: u8 = 16;
+const VERSIONS: u8 = 17;
+pub(crate) const TENURE: u8 = 18;
+const EVENT: u8 = 19;
+pub(crate) const ADDED: u8 = 20;
+pub(crate) const KEEPS: u8 = 21;
+pub(crate) const ROSTER: u8 = 22;
+pub(crate) const ASK: u8 = 23;
+pub(crate) const ADOPTED: u8 = 24;
+pub(crate) const INHERITS: u8 = 25;
+pub(crate) const RETIRED: u8 = 26;
+pub(crate) const CONFLICT: u8 = 27;
+pub(crate) const KEEP: u8 = 32;
+
+pub(crate) const FLAG_RAW: u8 = 1;
+pub(crate) const FLAG_BECAUSE_EXPIRED: u8 = 1;
+pub(crate) const FLAG_EXPIRES: u8 = 2;
+pub(crate) const FLAG_CREATED: u8 = 4;
+pub(crate) const FLAG_DEAD: u8 = 8;
+
+/// Why a log entry could not be replayed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReplayError {
+    /// The payload is not one this version writes: the offset at which it stops making sense.
+    Malformed(usize),
+    /// The entry makes sense, but not on top of what the shard holds: at this offset it does
+    /// something that cannot be done.
+    Unfit(usize, &'static str),
+    /// The table could not be read.
+    Table(TableError),
+}
+
+impl ReplayError {
+    /// Whether a newer release wrote it.
+    pub fn is_newer(&self) -> bool {
+        *self == Self::Malformed(0)
+    }
+}
+
+impl std::fmt::Display for ReplayError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Malformed(at) => write!(
+                f,
+                "invalid log entry at byte {at}: it was written by a newer version, \
+                 or it is damaged"
+            ),
+            Self::Unfit(at, what) => write!(
+                f,
+                "the log entry {what}, which it says at byte {at}: log and table do not fit together"
+            ),
+            Self::Table(error) => write!(f, "the table could not be read: {error}"),
+        }
+    }
+}
+
+impl std::error::Error for ReplayError {}
+
+/// Why an operation that is well formed cannot be replayed.
+pub(crate) enum Hindrance {
+    Unfit(&'static str),
+    Table(TableError),
+}
+
+impl From<TableError> for Hindrance {
+    fn from(error: TableError) -> Self {
+        Self::Table(error)
+    }
+}
+
+pub(crate) fn has_flag(flags: u8, flag: u8) -> bool {
+    flags & flag != 0
+}
+
+/// `flag` if `condition` holds, else no flag.
+fn when(condition: bool, flag: u8) -> u8 {
+    if condition { flag } else { 0 }
+}
+
+/// The batch of effects under construction, and the numbering of changes.
+#[derive(Debug, Default)]
+pub(crate) struct Recorder {
+    batch: Vec<u8>,
+    index: Index,
+    operation: u32,
+    now: Millis,
+    replaying: bool,
+    /// What is replayed was not executed on what is there now, but on its like.
+    settling: bool,
+    /// Another replica has executed it.
+    following: bool,
+    /// Which copy of an eventual space this is: others merge what is recorded, and must learn what was
+    /// meant.
+    copy: Option<ReplicaId>,
+    /// What a batch begins with there.
+    header: Vec<u8>,
+}
+
+impl Recorder {
+    pub(crate) fn begin(&mut self, index: Index, now: Millis) {
+        assert!(self.batch.is_empty(), "the batch for entry {} was not taken", self.index);
+        if index != self.index {
+            (self.index, self.operation) = (index, 0);
+        }
+        self.now = now;
+    }
+
+    pub(crate) fn now(&self) -> Millis {
+        self.now
+    }
+
+    pub(crate) fn index(&self) -> Index {
+        self.index
+    }
+
+    pub(crate) fn batch(&self) -> &[u8] {
+        &self.batch
+    }
+
+    pub(crate) fn is_replaying(&self) -> bool {
+        self.replaying
+    }
+
+    pub(crate) fn take(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.batch)
+    }
+
+    /// Which copy of an eventual space this is.
+    #[inline]
+    pub(crate) fn copy(&self) -> Option<ReplicaId> {
+        self.copy
+    }
+
+    /// Whether batches have the format [`BatchFormat::V3`].
+    pub(crate) fn is_v3(&self) -> bool {
+        self.header.first() == Some(&(BatchFormat::V3 as u8))
+    }
+
+    /// Batches are those of a copy from now on, and begin with what `put_header` writes.
+    pub(crate) fn record_for_copies(
+        &mut self,
+        copy: ReplicaId,
+        put_header: impl FnOnce(&mut Vec<u8>),
+    ) {
+        self.copy = Some(copy);
+        self.header.clear();
+        put_header(&mut self.header);
+    }
+
+    /// Has a batch for other copies even if nothing changes.
+    pub(crate) fn begin_for_copies(&mut self) {
+        if self.batch.is_empty() {
+            self.batch.extend_from_slice(&self.header);
+        }
+    }
+
+    /// Forgets what was recorded after the first `bytes`.
+    pub(crate) fn cut(&mut self, bytes: usize) {
+        self.batch.truncate(bytes);
+    }
+
+    /// Has nothing recorded, or everything again; what was before.
+    pub(crate) fn silence(&mut self, silent: bool) -> bool {
+        std::mem::replace(&mut self.replaying, silent)
+    }
+
+    /// Numbers one change: the version its key gets.
+    #[inline]
+    pub(crate) fn bump(&mut self) -> u64 {
+        self.operation += 1;
+        version(self.index, self.operation)
+    }
+
+    #[inline]
+    fn start(&mut self, operation: u8) -> Option<&mut Vec<u8>> {
+        if self.replaying {
+            return None;
+        }
+        if self.batch.is_empty() {
+            if self.copy.is_some() {
+                self.begin_for_copies();
+            } else {
+                self.batch.push(FORMAT);
+                self.batch.extend_from_slice(&self.now.to_le_bytes());
+            }
+        }
+        self.batch.push(operation);
+        Some(&mut self.batch)
+    }
+
+    #[inline]
+    pub(crate) fn set(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        expiry: Option<Millis>,
+        raw: bool,
+        created: bool,
+        dead: u64,
+    ) {
+        let Some(out) = self.start(SET) else { return };
+        // More follows: a long value must not be copied for it.
+        out.reserve(key.len() + value.len() + FOLLOWS_BYTES);
+        out.push(
+            when(raw, FLAG_RAW)
+                | when(expiry.is_some(), FLAG_EXPIRES)
+                | when(created, FLAG_CREATED)
+                | when(dead != 0, FLAG_DEAD),
+        );
+        if let Some(at) = expiry {
+            out.extend_from_slice(&at.to_le_bytes());
+        }
+        if dead != 0 {
+            put_varint(out, dead);
+        }
+        put_bytes(out, key);
+        put_bytes(out, value);
+    }
+
+    /// Tells other copies that what is set or put next is a sum, and what was there before.
+    pub(crate) fn added(&mut self, by: &Amount, before: Option<&[u8]>) {
+        let Some(out) = self.start(ADDED) else { return };
+        by.encode(out);
+        put_bytes(out, before.unwrap_or_default());
+    }
+
+    /// Tells other copies that what is set next leaves the expiry as it is.
+    #[inline]
+    pub(crate) fn keeps_expiry(&mut self) {
+        if self.copy.is_some() {
+            self.start(KEEPS);
+        }
+    }
+
+    /// Records the expiry of the collection that is opened next, for other replicas.
+    #[inline]
+    pub(crate) fn inherits(&mut self, expiry: Option<Millis>) {
+        if let Some(at) = expiry.filter(|_| self.is_v3())
+            && let Some(out) = self.start(INHERITS)
+        {
+            out.extend_from_slice(&at.to_le_bytes());
+        }
+    }
+
+    pub(crate) fn roster(&mut self, epoch: u64, copies: &[ReplicaId], retired: &[ReplicaId]) {
+        let put_ids = |out: &mut Vec<u8>, ids: &[ReplicaId]| {
+            put_varint(out, ids.len() as u64);
+            ids.iter().for_each(|id| put_varint(out, u64::from(*id)));
+        };
+        let lists_retired = self.is_v3();
+        let Some(out) = self.start(ROSTER) else { return };
+        put_varint(out, epoch);
+        put_ids(out, copies);
+        if lists_retired {
+            out.push(RETIRED);
+            put_ids(out, retired);
+        }
+    }
+
+    pub(crate) fn ask(&mut self) {
+        self.start(ASK);
+    }
+
+    pub(crate) fn patch(&mut self, key: &[u8], offset: usize, data: &[u8]) {
+        let Some(out) = self.start(PATCH) else { return };
+        out.reserve(key.len() + data.len() + FOLLOWS_BYTES);
+        put_bytes(out, key);
+        put_varint(out, offset as u64);
+        put_bytes(out, data);
+    }
+
+    pub(crate) fn delete(&mut self, key: &[u8], because_expired: bool, dead: u64) {
+        let Some(out) = self.start(DELETE) else { return };
+        out.push(when(because_expired, FLAG_BECAUSE_EXPIRED) | when(dead != 0, FLAG_DEAD));
+        if dead != 0 {
+            put_varint(out, dead);
+        }
+        put_bytes(out, key);
+    }
+
+    pub(crate) fn expire(&mut self, key: &[u8], expiry: Option<Millis>) {
+        let Some(out) = self.start(EXPIRE) else { return };
+        put_bytes(out, key);
+        out.extend_from_slice(&expiry.unwrap_or(0).to_le_bytes());
+    }
+
+    pub(crate) fn open(&mut self, key: &[u8], kind: Kind, created: bool) {
+        let Some(out) = self.start(OPEN) else { return };
+        out.extend_from_slice(&[kind as u8, u8::from(created)]);
+        put_bytes(out, key);
+    }
+
+    pub(crate) fn put(&mut self, sub: &[u8], val: &[u8]) {
+        let Some(out) = self.start(PUT) else { return };
+        out.reserve(sub.len() + val.len() + FOLLOWS_BYTES);
+        put_bytes(out, sub);
+        put_bytes(out, val);
+    }
+
+    pub(crate) fn put_all(&mut self, elements: &Sorted) {
+        if !self.replaying {
+            // In memory they take more than here.
+            self.batch.reserve(elements.bytes() + FOLLOWS_BYTES);
+        }
+        for (sub, val) in elements.iter() {
+            let Some(out) = self.start(PUT) else { return };
+            put_bytes(out, sub);
+            put_bytes(out, val);
+        }
+    }
+
+    pub(crate) fn remove(&mut self, sub: &[u8]) {
+        let Some(out) = self.start(REMOVE) else { return };
+        put_bytes(out, sub);
+    }
+
+    pub(crate) fn close(&mut self, doomed: bool, encoding: u8, aux: &[u8]) {
+        let Some(out) = self.start(CLOSE) else { return };
+        out.extend_from_slice(&[u8::from(doomed), encoding]);
+        put_bytes(out, aux);
+    }
+
+    pub(crate) fn rename(&mut self, from: &[u8], to: &[u8]) {
+        let Some(out) = self.start(RENAME) else { return };
+        put_bytes(out, from);
+        put_bytes(out, to);
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.start(CLEAR);
+    }
+
+    pub(crate) fn session(&mut self, session: u64) {
+        let Some(out) = self.start(SESSION) else { return };
+        out.extend_from_slice(&session.to_le_bytes());
+    }
+
+    pub(crate) fn done(&mut self, id: RequestId, floor: u64, outcome: &Outcome) {
+        let Some(out) = self.start(DONE) else { return };
+        out.extend_from_slice(&id.session.to_le_bytes());
+        put_varint(out, id.number);
+        put_varint(out, floor);
+        put_outcome(out, outcome);
+    }
+
+    pub(crate) fn ownership(&mut self, record: &[u8]) {
+        let Some(out) = self.start(TENURE) else { return };
+        put_bytes(out, record);
+    }
+
+    pub(crate) fn keep(&mut self, bytes: &[u8]) {
+        let Some(out) = self.start(KEEP) else { return };
+        put_bytes(out, bytes);
+    }
+
+    pub(crate) fn prepared(&mut self, id: TransactionId, keys: &[Vec<u8>], effects: &[u8]) {
+        let Some(out) = self.start(PREPARED) else { return };
+        prepared::put_transaction(out, id);
+        prepared::put_keys(out, keys);
+        put_bytes(out, effects);
+    }
+
+    pub(crate) fn settled(&mut self, id: TransactionId, committed: bool) {
+        let Some(out) = self.start(SETTLED) else { return };
+        prepared::put_transaction(out, id);
+        out.push(u8::from(committed));
+    }
+
+    pub(crate) fn decided(&mut self, id: RequestId, shards: &[ShardId]) {
+        let Some(out) = self.start(DECIDED) else { return };
+        prepared::put_request(out, id);
+        prepared::put_shards(out, shards);
+    }
+
+    pub(crate) fn forgotten(&mut self, ids: &[RequestId]) {
+        let Some(out) = self.start(FORGOTTEN) else { return };
+        put_varint(out, ids.len() as u64);
+        ids.iter().for_each(|id| prepared::put_request(out, *id));
+    }
+
+    pub(crate) fn versions(&mut self, versions: &[(Vec<u8>, u64)]) {
+        if self.copy.is_some() {
+            // Each copy has its own.
+            return;
+        }
+        let Some(out) = self.start(VERSIONS) else { return };
+        put_varint(out, versions.len() as u64);
+        for (key, version) in versions {
+            put_bytes(out, key);
+            put_varint(out, *version);
+        }
+    }
+}
+
+/// The effect of setting a string, whatever the key holds when it is made true.
+pub(crate) fn set_effect(out: &mut Vec<u8>, key: &[u8], value: &[u8]) {
+    out.extend([SET, 0]);
+    put_bytes(out, key);
+    put_bytes(out, value);
+}
+
+/// The effect of deleting a key, whatever it holds when that is made true.
+pub(crate) fn delete_effect(out: &mut Vec<u8>, key: &[u8]) {
+    out.extend([DELETE, 0]);
+    put_bytes(out, key);
+}
+
+/// What tells an event when the effects around it are made true.
+pub(crate) fn event_effect(out: &mut Vec<u8>, event: &Event) {
+    out.push(EVENT);
+    put_bytes(out, &event.name);
+    put_bytes(out, &event.key);
+}
+
+/// The effects that commands had on copies, as a shard takes them over where it is `now`; `None` if
+/// these are not whole operations on keys. An expiry that has passed meanwhile comes last: where it
+/// was, what follows would find the key gone.
+pub(crate) fn adopted(effects: &[u8], now: Millis) -> Option<Vec<u8>> {
+    let (mut out, mut passed) = (Vec::with_capacity(effects.len()), BTreeMap::new());
+    let mut reader = Reader::new(effects);
+    while !reader.is_empty() {
+        let rest = reader.rest();
+        match pass_operation(&mut reader)? {
+            Lifetime::Until(key, at) if (1..=now).contains(&at) => {
+                passed.insert(key, at);
+                continue;
+            }
+            Lifetime::Until(key, _) | Lifetime::Anew(key) => {
+                passed.remove(key);
+            }
+            Lifetime::Renamed(from, to) => {
+                let at = passed.remove(from);
+                passed.remove(to);
+                passed.extend(at.map(|at| (to, at)));
+            }
+            Lifetime::Same => {}
+        }
+        out.extend_from_slice(&rest[..rest.len() - reader.rest().len()]);
+    }
+    for (key, at) in passed {
+        out.push(EXPIRE);
+        put_bytes(&mut out, key);
+        out.extend_from_slice(&at.to_le_bytes());
+    }
+    Some(out)
+}
+
+/// What an operation says of how long a key is there.
+enum Lifetime<'a> {
+    /// Until then; 0: for ever.
+    Until(&'a [u8], Millis),
+    /// What was said before does not count: the key is written anew, or gone.
+    Anew(&'a [u8]),
+    /// That of the first goes to the second.
+    Renamed(&'a [u8], &'a [u8]),
+    Same,
+}
+
+fn pass_operation<'a>(reader: &mut Reader<'a>) -> Option<Lifetime<'a>> {
+    Some(match reader.u8()? {
+        SET => {
+            let flags = reader.u8()?;
+            if flags & FLAG_EXPIRES != 0 {
+                reader.u64()?;
+            }
+            if flags & FLAG_DEAD != 0 {
+                reader.varint()?;
+            }
+            let key = reader.bytes()?;
+            reader.bytes()?;
+            Lifetime::Anew(key)
+        }
+        PATCH => {
+            reader.bytes()?;
+            reader.varint()?;
+            reader.bytes()?;
+            Lifetime::Same
+        }
+        DELETE => {
+            if reader.u8()? & FLAG_DEAD != 0 {
+                reader.varint()?;
+            }
+            Lifetime::Anew(reader.bytes()?)
+        }
+        EXPIRE => Lifetime::Until(reader.bytes()?, reader.u64()?),
+        OPEN => {
+            Kind::from_tag(reader.u8()?)?;
+            let (created, key) = (reader.u8()? != 0, reader.bytes()?);
+            loop {
+                match reader.u8()? {
+                    PUT => (reader.bytes()?, reader.bytes()?),
+                    REMOVE => (reader.bytes()?, &[][..]),
+                    CLOSE => break,
+                    _ => return None,
+                };
+            }
+            let doomed = reader.u8()? != 0;
+            reader.u8()?;
+            reader.bytes()?;
+            if created || doomed { Lifetime::Anew(key) } else { Lifetime::Same }
+        }
+        RENAME => Lifetime::Renamed(reader.bytes()?, reader.bytes()?),
+        EVENT => {
+            reader.bytes()?;
+            reader.bytes()?;
+            Lifetime::Same
+        }
+        _ => return None,
+    })
+}
+
+impl Keyspace {
+    /// Replays the entry at `index`. An empty payload changes nothing.
+    pub fn replay(&mut self, index: Index, payload: &[u8]) -> Result<(), ReplayError> {
+        if payload.is_empty() {
+            return Ok(());
+        }
+        if BatchFormat::from_tag(payload[0]).is_some() {
+            return self.merge_batch(index, payload);
+        }
+        let mut reader = Reader::new(payload);
+        let at = |reader: &Reader<'_>| payload.len() - reader.rest().len();
+        if reader.u8() != Some(FORMAT) {
+            return Err(ReplayError::Malformed(0));
+        }
+        let now = reader.u64().ok_or(ReplayError::Malformed(1))?;
+        self.recorder.begin(index, now);
+        (self.recorder.replaying, self.recorder.following) = (true, true);
+        let mut result = Ok(());
+        while result.is_ok() && !reader.is_empty() {
+            result = match self.replay_operation(&mut reader) {
+                Some(Ok(())) => Ok(()),
+                Some(Err(Hindrance::Unfit(what))) => Err(ReplayError::Unfit(at(&reader), what)),
+                Some(Err(Hindrance::Table(error))) => Err(ReplayError::Table(error)),
+                None => Err(ReplayError::Malformed(at(&reader))),
+            };
+        }
+        (self.recorder.replaying, self.recorder.following) = (false, false);
+        // Whoever leads has told it.
+        self.interest.take_changes();
+        result
+    }
+
+    /// Replays one effect.
+    pub(crate) fn replay_effect(&mut self, effect: &[u8]) -> Result<(), Hindrance> {
+        let result = self.replay_operation(&mut Reader::new(effect));
+        result.unwrap_or(Err(Hindrance::Unfit("says what makes no sense")))
+    }
+
+    /// Replays what a part of a transaction changed when it was tried, at the time it saw then. All
+    /// replicas do this alike, so nothing of it is recorded.
+    pub(crate) fn make_true(&mut self, effects: &[u8], at: Millis) -> Result<(), TableError> {
+        let recorder = &mut self.recorder;
+        let (now, replaying) = (recorder.now, recorder.replaying);
+        (recorder.now, recorder.replaying, recorder.settling) = (at, true, true);
+        let mut reader = Reader::new(effects);
+        let mut result = Ok(());
+        while result.is_ok() && !reader.is_empty() {
+            result = match self.replay_operation(&mut reader) {
+                Some(Ok(())) => Ok(()),
+                Some(Err(Hindrance::Table(error))) => Err(error),
+                Some(Err(Hindrance::Unfit(_))) | None => Err(self.fail("a prepared transaction")),
+            };
+        }
+        let recorder = &mut self.recorder;
+        (recorder.now, recorder.replaying, recorder.settling) = (now, replaying, false);
+        result
+    }
+
+    /// Replays one operation; `None` if it is malformed. What it takes for granted is looked at
+    /// first: log and table are stored bytes, and their faults must not end the process.
+    fn replay_operation(&mut self, reader: &mut Reader<'_>) -> Option<Result<(), Hindrance>> {
+        let seed = self.index.seed();
+        let place = |key: &[u8]| place_hash(seed, key);
+        match reader.u8()? {
+            SET => {
+                let flags = reader.u8()?;
+                let expiry = if flags & FLAG_EXPIRES != 0 { Some(reader.u64()?) } else { None };
+                let dead = if flags & FLAG_DEAD != 0 { reader.varint()? } else { 0 };
+                let (key, value) = (reader.bytes()?, reader.bytes()?);
+                let (raw, created) = (flags & FLAG_RAW != 0, flags & FLAG_CREATED != 0);
+                if self.recorder.settling {
+                    let expiry = expiry.map_or(Expiry::Never, Expiry::At);
+                    let set = self.set_string(place(key), key, value, expiry, raw);
+                    return Some(set.map_err(Hindrance::Table));
+                }
+                let accessed = self.uses.changed(self.recorder.now(), 0);
+                self.place_string(place(key), key, value, expiry, raw, created, dead, accessed);
+                Some(Ok(()))
+            }
+            PATCH => {
+                let (key, offset) = (reader.bytes()?, usize::try_from(reader.varint()?).ok()?);
+                let data = reader.bytes()?;
+                Some(self.replay_patch(place(key), key, offset, data))
+            }
+            DELETE => {
+                let flags = reader.u8()?;
+                let dead = if flags & FLAG_DEAD != 0 { reader.varint()? } else { 0 };
+                let key = reader.bytes()?;
+                if self.recorder.settling {
+                    return Some(self.delete(place(key), key).map(drop).map_err(Hindrance::Table));
+                }
+                if self.keys == 0 || self.resident && self.index.get(place(key), key).is_none() {
+                    return Some(Err(Hindrance::Unfit("deletes a key that is not there")));
+                }
+                self.place_delete(place(key), key, flags & FLAG_BECAUSE_EXPIRED != 0, dead);
+                Some(Ok(()))
+            }
+            EXPIRE => {
+                let (key, at) = (reader.bytes()?, reader.u64()?);
+                if let Err(error) = self.load_head(place(key), key) {
+                    return Some(Err(error.into()));
+                }
+                if self.index.get(place(key), key).is_none() {
+                    return Some(Err(Hindrance::Unfit("has a key expire that is not there")));
+                }
+                self.place_expiry(place(key), key, (at != 0).then_some(at));
+                Some(Ok(()))
+            }
+            OPEN => self.replay_collection(reader),
+            RENAME => {
+                let (from, to) = (reader.bytes()?, reader.bytes()?);
+                Some(self.replay_rename((place(from), from), (place(to), to)))
+            }
+            EVENT => {
+                let event = Event::new(reader.bytes()?.to_vec(), reader.bytes()?);
+                if !self.recorder.following {
+                    self.noted.push(event);
+                }
+                Some(Ok(()))
+            }
+            CLEAR => {
+                self.place_clear();
+                Some(Ok(()))
+            }
+            SESSION => {
+                self.requests.open(reader.u64()?, self.recorder.now());
+                Some(Ok(()))
+            }
+            DONE => {
+                let id = RequestId { session: reader.u64()?, number: reader.varint()? };
+                let (floor, outcome) = (reader.varint()?, read_outcome(reader)?);
+                let (index, now) = (self.recorder.index(), self.recorder.now());
+                self.requests.done(id, floor, index, outcome, now);
+                Some(Ok(()))
+            }
+            TENURE => {
+                self.place_ownership(SlotOwnership::decode(reader.bytes()?)?);
+                Some(Ok(()))
+            }
+            KEEP => {
+                self.place_kept(reader.bytes()?);
+                Some(Ok(()))
+            }
+            PREPARED => {
+                let (id, keys) =
+                    (prepared::read_transaction(reader)?, prepared::read_keys(reader)?);
+                let (effects, now) = (reader.bytes()?.to_vec(), self.recorder.now());
+                self.transactions.prepare(id, now, keys, effects);
+                Some(Ok(()))
+            }
+            SETTLED => {
+                let (id, committed) = (prepared::read_transaction(reader)?, reader.u8()? != 0);
+                match self.settle_transaction(id, committed) {
+                    Ok(true) => Some(Ok(())),
+                    Ok(false) => {
+                        Some(Err(Hindrance::Unfit("settles a transaction that is not prepared")))
+                    }
+                    Err(error) => Some(Err(error.into())),
+                }
+            }
+            DECIDED => {
+                let (id, shards) =
+                    (prepared::read_request(reader)?, prepared::read_shards(reader)?);
+                self.transactions.decide(id, self.recorder.index(), shards);
+                Some(Ok(()))
+            }
+            VERSIONS => {
+                for _ in 0..reader.varint()? {
+                    let (key, version) = (reader.bytes()?, reader.varint()?);
+                    self.set_version(place(key), key, version);
+                }
+                Some(Ok(()))
+            }
+            FORGOTTEN => {
+                for _ in 0..reader.varint()? {
+                    self.transactions.forget(prepared::read_request(reader)?);
+                }
+                Some(Ok(()))
+            }
+            _ => None,
+        }
+    }
+
+    fn replay_patch(
+        &mut self,
+        place: u64,
+        key: &[u8],
+        offset: usize,
+        data: &[u8],
+    ) -> Result<(), Hindrance> {
+        self.load(place, key)?;
+        let is_string = self.index.get(place, key).and_then(Entry::value).is_some();
+        if !is_string || offset.saturating_add(data.len()) > VALUE_BYTES_MAX {
+            return Err(Hindrance::Unfit("changes a string that is not there"));
+        }
+        self.place_patch(place, key, offset, data);
+        Ok(())
+    }
+
+    fn replay_rename(&mut self, from: (u64, &[u8]), to: (u64, &[u8])) -> Result<(), Hindrance> {
+        self.load(from.0, from.1)?;
+        self.load_head(to.0, to.1)?;
+        let is_there =
+            |(place, key): (u64, &[u8])| self.index.get(place, key).is_some_and(|e| !e.is_tomb());
+        if !is_there(from) || is_there(to) {
+            return Err(Hindrance::Unfit("renames a key that is not there, or to one that is"));
+        }
+        self.place_rename(from, to);
+        Ok(())
+    }
+
+    fn replay_collection(&mut self, reader: &mut Reader<'_>) -> Option<Result<(), Hindrance>> {
+        let kind = Kind::from_tag(reader.u8()?).filter(|kind| *kind != Kind::String)?;
+        let _created = reader.u8()?;
+        let key = reader.bytes()?;
+        let place = place_hash(self.index.seed(), key);
+        if let Err(error) = self.load_head(place, key) {
+            return Some(Err(error.into()));
+        }
+        self.purge(place, key);
+        if self.index.get(place, key).is_some_and(|e| !e.is_tomb() && e.kind() != kind) {
+            return Some(Err(Hindrance::Unfit("changes a key of another type")));
+        }
+        let mut coll = CollMut::open(self, place, key, kind);
+        coll.touch();
+        loop {
+            match reader.u8()? {
+                PUT => {
+                    let (sub, val) = (reader.bytes()?, reader.bytes()?);
+                    if !is_element(kind, sub, val) {
+                        return None;
+                    }
+                    coll.put(sub, val);
+                }
+                REMOVE => {
+                    coll.remove(reader.bytes()?);
+                }
+                CLOSE => {
+                    let (doomed, encoding, aux) = (reader.u8()?, reader.u8()?, reader.bytes()?);
+                    if !is_aux(kind, aux) {
+                        return None;
+                    }
+                    coll.note_doomed(doomed != 0);
+                    coll.set_encoding(encoding);
+                    coll.set_aux(aux);
+                    return Some(Ok(()));
+                }
+                _ => return None,
+            }
+        }
+    }
+}

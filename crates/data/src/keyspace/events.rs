@@ -1,0 +1,355 @@
+//! Keyspace events: what happened to keys, in Redis' words (`notify-keyspace-events`).
+//!
+//! A command says what it has done where it does it ([`crate::Db::notify`]); that a key is new or has
+//! expired the keyspace says itself. What was said belongs to the batch of effects under way: it is
+//! taken with it ([`Keyspace::take_events`]), taken back with it, and goes with the effects of a
+//! transaction over several shards, so that the shard tells it when it makes them true. Nothing is
+//! noted that nobody asked for.
+
+use crate::keyspace::Keyspace;
+use std::borrow::Cow;
+
+/// Classes of events, as a set of Redis' letters; with the channels that events are sent to.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Classes(u16);
+
+/// Each class with its letter, in the order in which Redis names them.
+const LETTERS: [(u8, Classes); 14] = [
+    (b'g', Classes::GENERIC),
+    (b'$', Classes::STRING),
+    (b'l', Classes::LIST),
+    (b's', Classes::SET),
+    (b'h', Classes::HASH),
+    (b'z', Classes::ZSET),
+    (b'x', Classes::EXPIRED),
+    (b'e', Classes::EVICTED),
+    (b't', Classes::STREAM),
+    (b'd', Classes::MODULE),
+    (b'n', Classes::NEW),
+    (b'K', Classes::KEYSPACE),
+    (b'E', Classes::KEYEVENT),
+    (b'm', Classes::MISS),
+];
+
+impl Classes {
+    /// Of keys of any type.
+    pub const GENERIC: Self = Self(1);
+    /// Of strings.
+    pub const STRING: Self = Self(1 << 1);
+    /// Of lists.
+    pub const LIST: Self = Self(1 << 2);
+    /// Of sets.
+    pub const SET: Self = Self(1 << 3);
+    /// Of hashes.
+    pub const HASH: Self = Self(1 << 4);
+    /// Of sorted sets.
+    pub const ZSET: Self = Self(1 << 5);
+    /// A key has expired.
+    pub const EXPIRED: Self = Self(1 << 6);
+    /// A key was evicted from a full space.
+    pub const EVICTED: Self = Self(1 << 7);
+    /// Of streams.
+    pub const STREAM: Self = Self(1 << 8);
+    /// Of types that modules add, of which there are none here.
+    pub const MODULE: Self = Self(1 << 9);
+    /// A key was created.
+    pub const NEW: Self = Self(1 << 10);
+    /// Somebody looked for a key in vain.
+    pub const MISS: Self = Self(1 << 11);
+    /// To the channel of the key.
+    pub const KEYSPACE: Self = Self(1 << 12);
+    /// To the channel of the event.
+    pub const KEYEVENT: Self = Self(1 << 13);
+    /// What the letter `A` means: all but new keys and misses.
+    const ALL: Self = Self((1 << 10) - 1);
+
+    /// Reads Redis' letters in any order; `None` if one is unknown.
+    pub fn parse(letters: &[u8]) -> Option<Self> {
+        let of = |letter: &u8| match letter {
+            b'A' => Some(Self::ALL),
+            letter => LETTERS.iter().find(|(own, _)| own == letter).map(|(_, class)| *class),
+        };
+        letters.iter().try_fold(Self::default(), |all, letter| Some(Self(all.0 | of(letter)?.0)))
+    }
+
+    /// The letters as Redis shows them: behind `A` it names no other class but misses.
+    pub fn letters(self) -> String {
+        if !self.has(Self::ALL) {
+            return self.all_letters();
+        }
+        let rest = Self(self.0 & !(Self::ALL.0 | Self::NEW.0));
+        format!("A{}", rest.all_letters())
+    }
+
+    /// All letters, from which [`Classes::parse`] makes the same set.
+    pub fn all_letters(self) -> String {
+        let named = LETTERS.iter().filter(|(_, class)| self.has(*class));
+        named.map(|(letter, _)| char::from(*letter)).collect()
+    }
+
+    /// Whether all of `classes` are in the set.
+    #[inline]
+    pub fn has(self, classes: Self) -> bool {
+        self.0 & classes.0 == classes.0
+    }
+
+    /// What is to be noted: nothing where events are sent to no channel.
+    pub fn noted(self) -> Self {
+        let channels = Self::KEYSPACE.0 | Self::KEYEVENT.0;
+        if self.0 & channels == 0 { Self::default() } else { Self(self.0 & !channels) }
+    }
+
+    /// Whether there are none.
+    #[inline]
+    pub fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+}
+
+/// What happened to a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Event {
+    /// In Redis' words.
+    pub name: Cow<'static, [u8]>,
+    /// The key.
+    pub key: Vec<u8>,
+    /// Greater than those of earlier events, also of other shards at the same worker; 0 if only the
+    /// shard knows of it.
+    pub(crate) order: u64,
+}
+
+impl Event {
+    pub(crate) fn new(name: impl Into<Cow<'static, [u8]>>, key: &[u8]) -> Self {
+        Self { name: name.into(), key: key.to_vec(), order: 0 }
+    }
+}
+
+const EXPIRED: &str = "expired";
+pub(crate) const MISS: &str = "keymiss";
+
+/// The events of a shard's batch.
+#[derive(Debug, Default)]
+pub(crate) struct Noted {
+    wanted: Classes,
+    pub(crate) events: Vec<Event>,
+    /// Whoever looks for a key now reads, and hears of it if there is none.
+    pub(crate) reading: bool,
+    /// The key that is about to get another value, which does not make it a new one.
+    pub(crate) replaced: Option<Box<[u8]>>,
+}
+
+impl Noted {
+    #[inline]
+    pub(crate) fn wants(&self, class: Classes) -> bool {
+        self.wanted.has(class)
+    }
+
+    /// How many there are.
+    pub(crate) fn len(&self) -> usize {
+        self.events.len()
+    }
+
+    /// Takes those back that came after the first `len`. What has expired stays so.
+    pub(crate) fn take_back(&mut self, len: usize) -> Vec<Event> {
+        if self.events.len() <= len {
+            return Vec::new();
+        }
+        self.events.extract_if(len.., |event| *event.name != *EXPIRED.as_bytes()).collect()
+    }
+
+    pub(crate) fn push(&mut self, event: Event) {
+        self.events.push(event);
+    }
+
+    /// A key was looked for in vain.
+    #[inline]
+    pub(crate) fn note_miss(&mut self, key: &[u8]) {
+        if self.reading {
+            self.push(Event::new(MISS.as_bytes(), key));
+        }
+    }
+}
+
+impl Keyspace {
+    /// Whether it matters that a key is new.
+    pub(crate) fn notes_new_keys(&self) -> bool {
+        self.noted.wants(Classes::NEW)
+    }
+
+    /// Notes that `key` was created.
+    #[inline]
+    pub(crate) fn note_new(&mut self, key: &[u8]) {
+        if self.noted.wants(Classes::NEW) && !self.recorder.is_replaying() {
+            let replaced = self.noted.replaced.take();
+            if replaced.as_deref() != Some(key) {
+                self.noted.push(Event::new(b"new".as_slice(), key));
+            }
+        }
+    }
+
+    /// Notes that `key` has expired.
+    #[inline]
+    pub(crate) fn note_expired(&mut self, key: &[u8]) {
+        if self.noted.wants(Classes::EXPIRED) && !self.recorder.is_replaying() {
+            self.noted.push(Event::new(EXPIRED.as_bytes(), key));
+        }
+    }
+
+    /// Notes that `key` was evicted.
+    pub(crate) fn note_evicted(&mut self, key: &[u8]) {
+        if self.noted.wants(Classes::EVICTED) {
+            self.noted.push(Event::new(b"evicted".as_slice(), key));
+        }
+    }
+
+    /// Adds an event to effects, which tell it when they are made true.
+    pub(crate) fn foresee_event(
+        &self,
+        class: Classes,
+        name: &'static str,
+        key: &[u8],
+        effects: &mut Vec<u8>,
+    ) {
+        if self.noted.wants(class) {
+            crate::keyspace::effects::event_effect(effects, &Event::new(name.as_bytes(), key));
+        }
+    }
+
+    /// Takes the events of the batch, in order.
+    pub fn take_events(&mut self) -> Vec<Event> {
+        let mut events = std::mem::take(&mut self.noted.events);
+        // Among those of other shards, one without a number has the place of the next one here.
+        let mut next = u64::MAX;
+        for event in events.iter_mut().rev() {
+            event.order = if event.order == 0 { next } else { event.order };
+            next = event.order;
+        }
+        events
+    }
+
+    /// Which events are noted from now on.
+    pub(crate) fn want_events(&mut self, wanted: Classes) {
+        self.noted.wanted = wanted;
+    }
+}
+
+/// What became of the destination of a command that stores its result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stored {
+    /// It has the result.
+    Value,
+    /// The result is empty, and there was something before.
+    Deleted,
+    /// The result is empty, and there was nothing.
+    Nothing,
+}
+
+impl Stored {
+    /// Of an empty result.
+    pub(crate) fn nothing(existed: bool) -> Self {
+        if existed { Self::Deleted } else { Self::Nothing }
+    }
+}
+
+/// Puts the events of several shards in the order in which they happened.
+pub fn in_order(mut events: Vec<Event>) -> Vec<Event> {
+    events.sort_by_key(|event| event.order);
+    events
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{Spec, flag};
+    use crate::commands::all;
+    use crate::testing::{Harness, events_of_redis};
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn letters_are_read_in_any_order_and_written_as_by_redis() {
+        for (given, written) in [
+            ("", ""),
+            ("A", "A"),
+            ("KEA", "AKE"),
+            ("gxE", "gxE"),
+            ("Ex", "xE"),
+            ("KEn", "nKE"),
+            ("AKEnm", "AKEm"),
+            ("KEg$lshzxetdn", "AKE"),
+            ("KEmn", "nKEm"),
+        ] {
+            let classes = Classes::parse(given.as_bytes()).unwrap();
+            assert_eq!(classes.letters(), written, "{given}");
+            assert_eq!(Classes::parse(classes.all_letters().as_bytes()), Some(classes));
+        }
+        assert_eq!(Classes::parse(b"KQ"), None);
+        assert!(Classes::parse(b"A").unwrap().noted().is_empty());
+    }
+
+    fn events(h: &mut Harness) -> Vec<String> {
+        let text = |event: Event| {
+            String::from_utf8_lossy(&[&event.name, &b" "[..], &event.key].concat()).into_owned()
+        };
+        let all = h.db.iter_mut().flat_map(Keyspace::take_events).collect();
+        in_order(all).into_iter().map(text).collect()
+    }
+
+    /// The same commands are sent to a real Redis in `quorate/tests/differential`.
+    #[test]
+    fn events_are_those_of_redis_and_every_command_that_writes_is_looked_at() {
+        let (mut h, mut seen) = (Harness::new(16), BTreeSet::new());
+        h.db.want_events(Classes::parse(b"KEAnm").unwrap().noted());
+        let mut wrong = Vec::new();
+        for (words, expected) in events_of_redis() {
+            let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+            h.run_args(&args);
+            let told = events(&mut h);
+            let line = String::from_utf8_lossy(&words.join(&b' ')).into_owned();
+            if told != expected {
+                wrong.push(format!("{line}: {told:?} instead of {expected:?}"));
+            }
+            let word = |at: usize| {
+                String::from_utf8_lossy(args.get(at).unwrap_or(&&b""[..])).to_lowercase()
+            };
+            seen.extend([word(0), format!("{}|{}", word(0), word(1))]);
+        }
+        assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+        for spec in all().filter(|spec| spec.is(flag::WRITE)) {
+            let named = |sub: &Spec| match sub.name {
+                name if spec.subs.is_empty() => name.to_owned(),
+                name => format!("{}|{name}", spec.name),
+            };
+            let each = if spec.subs.is_empty() { std::slice::from_ref(spec) } else { spec.subs };
+            for sub in each.iter().filter(|sub| sub.name != "help") {
+                assert!(seen.contains(&named(sub)), "events/redis_7_2.txt lacks {}", named(sub));
+            }
+        }
+    }
+
+    #[test]
+    fn events_of_several_shards_keep_their_order_and_nothing_unwanted_is_noted() {
+        let mut h = Harness::new(16);
+        h.run("MSET a 1 b 2 c 3 d 4");
+        assert!(events(&mut h).is_empty());
+        h.db.want_events(Classes::parse(b"KEAn").unwrap().noted());
+        h.run("PEXPIRE c 10");
+        h.now += 10;
+        h.run("MSET d 1 c 2 b 3 e 4");
+        let expected =
+            ["expire c", "set d", "expired c", "new c", "set c", "set b", "new e", "set e"];
+        assert_eq!(events(&mut h), expected);
+        h.db.want_events(Classes::parse(b"Kg").unwrap().noted());
+        h.run("RENAME a b");
+        assert_eq!(events(&mut h), ["rename_from a", "rename_to b"]);
+    }
+
+    #[test]
+    fn what_is_taken_back_is_not_told() {
+        let mut h = Harness::new(2);
+        h.db.want_events(Classes::parse(b"KEAn").unwrap().noted());
+        h.run("HSET h f v");
+        events(&mut h);
+        h.run_and_undo(&[&[b"DEL", b"h"], &[b"SET", b"h", b"1"], &[b"LPUSH", b"l", b"1"]]);
+        assert_eq!(events(&mut h), [""; 0]);
+    }
+}

@@ -1,0 +1,589 @@
+//! A shard between memory and its table: records, flushing, forgetting. Loading is in `keyspace/loading.rs`.
+//!
+//! ```text
+//! table key                                    value
+//! place u64 BE │ 0 │ key                       kind u8 │ flags u8 (1 raw, 2 expires) │ version u64
+//!                                              │ [expiry u64] │ string value
+//!                                              … or for a collection
+//!                                              │ encoding u8 │ generation u64 │ aux
+//! place u64 BE │ 1 │ generation u64 BE │ sub   val
+//! 0x80                                         the requests executed (`keyspace/requests.rs`)
+//! 0x81                                         transactions over several shards (`keyspace/prepared.rs`)
+//! 0x82                                         how handovers stand (`keyspace/slot_ownership.rs`)
+//! 0x83 to 0x87                                 what copies of an eventual space know (`eventual.rs`)
+//! 0x90                                         what the node keeps here (`keyspace/metadata.rs`)
+//! ```
+//!
+//! Place hashes are below 2^63, so keys that start with 0x80 and more are free: 0xff is the table's
+//! own.
+
+use crate::eventual::Eventual;
+use crate::keyspace::index::Index as KeyIndex;
+use crate::keyspace::loading::Parts;
+use crate::keyspace::size_estimate::Sample;
+use crate::keyspace::slot_ownership::SlotOwnership;
+use crate::keyspace::{Keyspace, PLACE_BYTES, Tombs};
+use crate::place::group;
+use crate::table::{Checkpoint, Flush, Run, TableError, TableOp};
+use crate::value::WARM_MAX;
+use crate::value::entry::{Coll, Cycle, EXPIRES, Entry, Kind, RAW, STORED, TOMB};
+use crate::value::sorted::{Sorted, Sub};
+use quorate_base::codec::Reader;
+use quorate_base::{Index, Millis, Term};
+
+pub(crate) const RECORD: u8 = 0;
+pub(crate) const ELEMENT: u8 = 1;
+
+/// Where the table keeps which requests were executed.
+pub const REQUESTS_KEY: &[u8] = &[0x80];
+
+/// Where the table keeps which transactions over several shards are under way.
+pub const TRANSACTIONS_KEY: &[u8] = &[0x81];
+
+/// Where the table keeps how handovers stand.
+pub(crate) const OWNERSHIP_KEY: &[u8] = &[0x82];
+
+/// Where the table keeps what a copy of an eventual space knows of the others.
+pub(crate) const EVENTUAL_KEY: &[u8] = &[0x83];
+
+/// What the keys of its batches for the others begin with, and those of its histories.
+pub(crate) const BACKLOG_PREFIX: &[u8] = &[0x84];
+pub(crate) const HISTORY_PREFIX: &[u8] = &[0x85];
+
+/// Where the table keeps its conflicts.
+pub(crate) const CONFLICTS_KEY: &[u8] = &[0x86];
+
+/// The prefix of the timestamps that it keeps while another replica is retired.
+pub(crate) const TIMESTAMPS_PREFIX: &[u8] = &[0x87];
+
+/// Where the table has what the node keeps with a shard.
+pub(crate) const KEPT_KEY: &[u8] = &[0x90];
+
+/// The most elements of a collection that are written in one go.
+const WHOLE_MAX: usize = 128;
+
+/// A longer string is not packed with others: it would be copied again whenever they need more room.
+const PACKED_BYTES_MAX: usize = 4 << 10;
+
+/// Removed keys that one look at the table's keys passes over.
+const REMOVED_MAX: usize = 2_000;
+
+/// A flush under way: what it still has to look at, and what it has written.
+///
+/// An entry that it has not written yet and that is about to change is written first
+/// ([`Cutting::settle`]), so the flush shows the shard as it was when it was begun. Big collections
+/// are written little by little; what is about to change in them, and its neighbours, first
+/// ([`Cutting::settle_near`]).
+#[derive(Debug)]
+pub(crate) struct Cutting {
+    /// Where the entries are that changed before it was begun; ascending.
+    places: Vec<u64>,
+    /// The first place it has not looked at.
+    next: usize,
+    /// Big collections with elements that it has not written.
+    begun: Vec<(u64, Box<[u8]>)>,
+    /// What begins the keys of a collection's elements, and elements that were removed.
+    removed: Vec<(Vec<u8>, Vec<Sub>)>,
+    ops: Vec<TableOp>,
+    /// The records of short strings that it wrote in the order of `places`, and the last such place.
+    packed: Run,
+    packed_until: Option<u64>,
+    /// Room to put a record together in.
+    record: Vec<u8>,
+    /// Tombstones that it makes unnecessary.
+    tombs: Vec<u64>,
+    mark: Checkpoint,
+    clear: bool,
+}
+
+impl Cutting {
+    /// Writes `entry` if this flush still has to, but for the elements of a big collection.
+    #[inline]
+    pub(crate) fn settle(&mut self, cycle: Cycle, place: u64, entry: &mut Entry) {
+        let flags = entry.flags();
+        if flags & cycle.due() == 0 {
+            return;
+        }
+        entry.set_flags(flags & !cycle.due() | STORED);
+        if flags & TOMB != 0 {
+            if !self.clear {
+                self.ops.push(TableOp::Delete(record_key(place, entry.key())));
+            }
+            self.tombs.push(place);
+        } else {
+            self.write(cycle, place, entry);
+        }
+    }
+
+    /// Writes all of `entry` that this flush still has to.
+    pub(crate) fn settle_whole(&mut self, cycle: Cycle, place: u64, entry: &mut Entry) {
+        self.settle(cycle, place, entry);
+        if let Entry::Coll(coll) = entry {
+            self.write_elements(cycle, place, coll, &mut { usize::MAX });
+        }
+    }
+
+    /// Writes what this flush still has to of the elements that a change of `sub` could touch.
+    #[inline]
+    pub(crate) fn settle_near(&mut self, cycle: Cycle, place: u64, coll: &mut Coll, sub: &[u8]) {
+        let mut run = None;
+        let prefix = || Run::new(element_key(place, coll.generation, b""));
+        coll.elements.take_near(sub, cycle.due(), |sub, val| {
+            run.get_or_insert_with(prefix).put(sub, val);
+        });
+        self.ops.extend(run.map(TableOp::Run));
+    }
+
+    fn write(&mut self, cycle: Cycle, place: u64, entry: &mut Entry) {
+        let is_next = self.places.get(self.next) == Some(&place) && self.packed_until < Some(place);
+        if let Some(value) = entry.value()
+            && is_next
+            && entry.bytes() <= PACKED_BYTES_MAX
+        {
+            return self.pack(place, entry, value);
+        }
+        let key = record_key(place, entry.key());
+        let mut value = Vec::new();
+        put_head(&mut value, entry);
+        match entry {
+            Entry::Flat(_) => value.extend_from_slice(entry.value().expect("no tombstone here")),
+            Entry::Coll(coll) => {
+                value.push(coll.encoding);
+                value.extend_from_slice(&coll.generation.to_le_bytes());
+                value.extend_from_slice(&coll.aux);
+                let removed = std::mem::take(&mut coll.removed);
+                if !removed.is_empty() {
+                    self.removed.push((element_key(place, coll.generation, b""), removed));
+                }
+                if coll.len() > WHOLE_MAX {
+                    self.begun.push((place, coll.key.clone()));
+                } else {
+                    self.write_elements(cycle, place, coll, &mut { usize::MAX });
+                }
+            }
+        }
+        self.ops.push(TableOp::Put(key, value));
+    }
+
+    /// Writes a string without an allocation of its own, which another thread would have to free.
+    fn pack(&mut self, place: u64, entry: &Entry, value: &[u8]) {
+        self.record.clear();
+        put_record_key(&mut self.record, place, entry.key());
+        let key_len = self.record.len();
+        put_head(&mut self.record, entry);
+        self.record.extend_from_slice(value);
+        let (key, value) = self.record.split_at(key_len);
+        self.packed.put(key, value);
+        self.packed_until = Some(place);
+    }
+
+    /// Writes elements of a collection that this flush still has to, about `limit` of them, which
+    /// is lowered by their number. True if none is left.
+    fn write_elements(
+        &mut self,
+        cycle: Cycle,
+        place: u64,
+        coll: &mut Coll,
+        limit: &mut usize,
+    ) -> bool {
+        let mut run = Run::new(element_key(place, coll.generation, b""));
+        let is_all = coll.elements.take_changed(cycle.due(), limit, |sub, val| run.put(sub, val));
+        if !run.is_empty() {
+            self.ops.push(TableOp::Run(run));
+        }
+        is_all
+    }
+
+    /// Goes on with a collection whose elements are not all written, for about `limit` of them.
+    fn go_on(&mut self, cycle: Cycle, index: &mut KeyIndex, limit: &mut usize) {
+        let Some((place, key)) = self.begun.pop() else { return };
+        // Whoever deleted it had the rest written, and of another one that has the key nothing is
+        // due.
+        if let Some(Entry::Coll(coll)) = index.get_mut(place, &key)
+            && !self.write_elements(cycle, place, coll, limit)
+        {
+            self.begun.push((place, key));
+        }
+    }
+
+    /// Writes that elements were removed, about `limit` of them, which is lowered by their number.
+    fn remove_some(&mut self, limit: &mut usize) {
+        let Some((prefix, mut removed)) = self.removed.pop() else { return };
+        let mut some = removed.split_off(removed.len().saturating_sub(*limit));
+        *limit -= some.len();
+        some.sort_unstable();
+        some.dedup();
+        let mut run = Run::new(prefix.clone());
+        some.iter().for_each(|sub| run.delete(sub));
+        self.ops.push(TableOp::Run(run));
+        if !removed.is_empty() {
+            self.removed.push((prefix, removed));
+        }
+    }
+
+    /// Writes about `limit` entries, elements and removals; true if nothing is left.
+    fn write_some(&mut self, cycle: Cycle, index: &mut KeyIndex, mut limit: usize) -> bool {
+        loop {
+            let is_all = self.next == self.places.len();
+            if is_all && self.begun.is_empty() && self.removed.is_empty() {
+                return true;
+            } else if limit == 0 {
+                return false;
+            } else if !self.begun.is_empty() {
+                self.go_on(cycle, index, &mut limit);
+            } else if !self.removed.is_empty() {
+                self.remove_some(&mut limit);
+            } else {
+                if self.next.is_multiple_of(WARM_MAX) {
+                    index
+                        .warm(&self.places[self.next..self.places.len().min(self.next + WARM_MAX)]);
+                }
+                let place = self.places[self.next];
+                index.at_place_mut(place).for_each(|entry| self.settle(cycle, place, entry));
+                self.next += 1;
+                limit -= 1;
+            }
+        }
+    }
+}
+
+/// A key that only a table holds.
+#[derive(Debug)]
+pub(crate) struct StoredKey {
+    pub(crate) place: u64,
+    pub(crate) name: Vec<u8>,
+    pub(crate) kind: Kind,
+    pub(crate) expiry: Option<Millis>,
+}
+
+impl Keyspace {
+    /// About how many bytes the next flush would write.
+    pub fn dirty_bytes(&self) -> usize {
+        self.dirty_bytes + self.eventual().map_or(0, Eventual::unstored_bytes)
+    }
+
+    /// How much of the log the table contains.
+    pub fn durable(&self) -> Checkpoint {
+        self.durable
+    }
+
+    /// True between [`Keyspace::begin_cut`] and [`Keyspace::flushed`].
+    pub fn is_flushing(&self) -> bool {
+        self.flushing.is_some()
+    }
+
+    /// True if no key is left and the table still has some, or what hides them: the next flush
+    /// drops all that at once, which needs no room.
+    pub fn is_emptied(&self) -> bool {
+        self.keys == 0 && (self.durable.keys > 0 || self.is_table_used())
+    }
+
+    /// Whether the table has any pair of a key. It reads the first one, which may be a long value.
+    fn is_table_used(&self) -> bool {
+        let mut has_some = false;
+        let read = self.table.scan(&[], Some(REQUESTS_KEY), &mut |_, _| {
+            has_some = true;
+            false
+        });
+        // One that cannot be read has nothing that counts.
+        read.is_err() || has_some
+    }
+
+    /// Begins a flush of everything that changed since the last one was begun. `applied` and
+    /// `term` are of the last entry whose effects memory holds. Only one flush runs at a time.
+    pub fn begin_cut(&mut self, applied: Index, term: Term) {
+        assert!(self.flushing.is_none(), "shard {} is being flushed already", self.shard);
+        let mut places = std::mem::take(&mut self.dirty);
+        // In order, the entries of one segment follow each other, and so do the pairs written.
+        places.sort_unstable();
+        places.dedup();
+        let clear = self.is_emptied() | std::mem::take(&mut self.cleared);
+        let mut ops = Vec::new();
+        for (place, generation) in self.dead.drain(..).filter(|_| !clear) {
+            ops.push(TableOp::DeletePrefix(element_key(place, generation, b"")));
+        }
+        self.cycle.swap();
+        self.dirty_bytes = 0;
+        self.flushing = Some(Vec::new());
+        let mark = Checkpoint { applied, term, keys: self.keys };
+        if let Some(record) = self.requests.record(clear) {
+            ops.push(TableOp::Put(REQUESTS_KEY.to_vec(), record));
+        }
+        if let Some(record) = self.transactions.record(clear) {
+            ops.push(TableOp::Put(TRANSACTIONS_KEY.to_vec(), record));
+        }
+        if std::mem::take(&mut self.ownership_changed)
+            || clear && self.ownership != SlotOwnership::default()
+        {
+            ops.push(TableOp::Put(OWNERSHIP_KEY.to_vec(), self.ownership.encode()));
+        }
+        ops.extend(self.flush_kept(clear));
+        self.flush_eventual(clear, &mut ops);
+        self.cutting = Some(Cutting {
+            places,
+            next: 0,
+            begun: Vec::new(),
+            removed: Vec::new(),
+            ops,
+            packed: Run::new(Vec::new()),
+            packed_until: None,
+            record: Vec::new(),
+            tombs: Vec::new(),
+            mark,
+            clear,
+        });
+    }
+
+    /// Goes on with a begun flush for about `limit` entries and elements. Returns it once it is
+    /// complete: the state as of [`Keyspace::begin_cut`], as one atomic change of the table.
+    pub fn cut_some(&mut self, limit: usize) -> Option<Flush> {
+        let cutting = self.cutting.as_mut()?;
+        if !cutting.write_some(self.cycle, &mut self.index, limit) {
+            return None;
+        }
+        let Cutting { mut ops, packed, tombs, mark, clear, .. } = self.cutting.take()?;
+        if !packed.is_empty() {
+            ops.push(TableOp::Run(packed));
+        }
+        // A clear may have come in between: then nothing of these is left.
+        self.flushing = Some(tombs);
+        Some(Flush { shard: self.shard, mark, clear, durable: false, ops })
+    }
+
+    /// Gives up a flush that was begun and not handed on. The shard must be dropped: what that
+    /// flush would have written does not count as changed any more.
+    pub fn drop_cut(&mut self) {
+        (self.cutting, self.flushing) = (None, None);
+    }
+
+    /// True while a begun flush is not complete.
+    pub fn is_cutting(&self) -> bool {
+        self.cutting.is_some()
+    }
+
+    /// Begins and completes a flush at once.
+    pub fn cut(&mut self, applied: Index, term: Term) -> Flush {
+        self.begin_cut(applied, term);
+        self.cut_some(usize::MAX).expect("a cut without a limit completes")
+    }
+
+    /// Writes all that the cut under way still has to, before everything is dropped.
+    pub(crate) fn cut_rest(&mut self) {
+        let Some(cutting) = &mut self.cutting else { return };
+        cutting.write_some(self.cycle, &mut self.index, usize::MAX);
+        cutting.tombs.clear();
+    }
+
+    /// The flush that was cut is durable with this mark.
+    pub fn flushed(&mut self, mark: Checkpoint) {
+        assert!(self.cutting.is_none(), "shard {} was flushed before it was cut", self.shard);
+        let tombs = self.flushing.take().expect("a flush was cut before it completed");
+        let dirty = self.cycle.dirty();
+        for place in tombs {
+            let gone: Vec<Vec<u8>> = self
+                .index
+                .at_place_mut(place)
+                .filter(|e| e.flags() & (TOMB | dirty) == TOMB)
+                .map(|e| e.key().to_vec())
+                .collect();
+            for key in gone {
+                self.remove_tomb(place, &key);
+            }
+        }
+        self.durable = mark;
+        self.note_backlog_flushed();
+    }
+
+    /// Forgets every entry that equals its record; what remains is dirty. The shard is served
+    /// from its table from now on. Does nothing while a flush runs.
+    pub fn unload(&mut self) {
+        if self.flushing.is_some() || self.cleared {
+            return;
+        }
+        let (mut freed, mut parts, mut tombs) = (0, Parts::default(), Tombs::default());
+        let (mut live, mut live_bytes) = (0, 0);
+        let wanted = &self.wanted;
+        let (expiries, interest) = (&mut self.expiries, &mut self.interest);
+        let seed = self.index.seed();
+        let dirty = self.cycle.dirty();
+        self.index.retain(|entry| {
+            if entry.is_whole() && !entry.is_tomb() {
+                live += 1;
+                live_bytes += (entry.bytes() + PLACE_BYTES) as u64;
+            }
+            let place = || crate::place::place_hash(seed, entry.key());
+            // What somebody waits for would never come.
+            let keep = entry.flags() & dirty != 0
+                || !wanted.is_empty() && wanted.contains(&(place(), entry.key().into()));
+            if keep {
+                parts.add(entry);
+                tombs.add(entry);
+            } else {
+                freed += entry.bytes();
+                if let Some(at) = entry.expiry() {
+                    expiries.remove(&(at, place()));
+                    interest.unloaded(entry.key(), at);
+                }
+            }
+            keep
+        });
+        self.entry_bytes -= freed;
+        (self.parts, self.tombs) = (parts, tombs);
+        if self.resident && live > 0 {
+            self.sample = Sample::all(live, live_bytes);
+        }
+        if self.keys > 0 || !self.index.is_empty() {
+            (self.resident, self.load_from) = (false, Some(Vec::new()));
+            // What stays may have been created while everything was in memory.
+            let places: Vec<u64> = self.dirty.clone();
+            for place in places {
+                for entry in self.index.at_place_mut(place) {
+                    entry.set_flags(entry.flags() | STORED);
+                }
+            }
+        }
+    }
+
+    /// The keys of the table from place `from` on, at most about `limit` of them, whole groups only
+    /// (see `db/scan.rs`), and the place to go on from.
+    pub(crate) fn table_keys(
+        &self,
+        from: u64,
+        limit: usize,
+    ) -> Result<(Vec<StoredKey>, Option<u64>), TableError> {
+        let mut keys: Vec<StoredKey> = Vec::new();
+        let mut start = from.to_be_bytes().to_vec();
+        let (mut removed, mut last) = (0, None);
+        loop {
+            let (mut skip, mut next, mut damaged) = (None, None, None);
+            self.table.scan(&start, None, &mut |key, record| match split_key(key) {
+                Some((place, RECORD, name)) => {
+                    let another = last.replace(place).is_some_and(|l| group(l) != group(place));
+                    if another && (keys.len() >= limit || removed >= REMOVED_MAX) {
+                        next = Some(place);
+                        return false;
+                    }
+                    let Some(record) = record else {
+                        removed += 1;
+                        return true;
+                    };
+                    match decode_head(record) {
+                        Some((kind, expiry)) => {
+                            keys.push(StoredKey { place, name: name.to_vec(), kind, expiry });
+                        }
+                        None => damaged = Some(self.damaged(name)),
+                    }
+                    damaged.is_none()
+                }
+                Some((place, _, _)) => {
+                    skip = Some((place + 1).to_be_bytes().to_vec());
+                    false
+                }
+                None => false,
+            })?;
+            match (damaged, skip) {
+                (Some(error), _) => return Err(error),
+                (None, Some(behind)) => start = behind,
+                (None, None) => return Ok((keys, next)),
+            }
+        }
+    }
+
+    pub(crate) fn damaged(&self, key: &[u8]) -> TableError {
+        self.fail(&format!("the record of key {:?}", String::from_utf8_lossy(key)))
+    }
+}
+
+pub(crate) fn record_key(place: u64, key: &[u8]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(9 + key.len());
+    put_record_key(&mut out, place, key);
+    out
+}
+
+fn put_record_key(out: &mut Vec<u8>, place: u64, key: &[u8]) {
+    out.extend_from_slice(&place.to_be_bytes());
+    out.push(RECORD);
+    out.extend_from_slice(key);
+}
+
+/// What the records of all types begin with.
+fn put_head(out: &mut Vec<u8>, entry: &Entry) {
+    out.extend_from_slice(&[entry.kind() as u8, entry.flags() & (RAW | EXPIRES)]);
+    out.extend_from_slice(&entry.version().to_le_bytes());
+    if let Some(at) = entry.expiry() {
+        out.extend_from_slice(&at.to_le_bytes());
+    }
+}
+
+pub(crate) fn element_key(place: u64, generation: u64, sub: &[u8]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(17 + sub.len());
+    out.extend_from_slice(&place.to_be_bytes());
+    out.push(ELEMENT);
+    out.extend_from_slice(&generation.to_be_bytes());
+    out.extend_from_slice(sub);
+    out
+}
+
+pub(crate) fn split_key(key: &[u8]) -> Option<(u64, u8, &[u8])> {
+    let (place, rest) = key.split_first_chunk::<8>()?;
+    let (tag, name) = rest.split_first()?;
+    let place = u64::from_be_bytes(*place);
+    (place >> 63 == 0).then_some((place, *tag, name))
+}
+
+/// The type and expiry in a record.
+fn decode_head(record: &[u8]) -> Option<(Kind, Option<Millis>)> {
+    let mut reader = Reader::new(record);
+    let (kind, flags, _version) = (Kind::from_tag(reader.u8()?)?, reader.u8()?, reader.u64()?);
+    Some((kind, if flags & EXPIRES != 0 { Some(reader.u64()?) } else { None }))
+}
+
+/// The expiry in a record's value.
+pub(crate) fn decode_expiry(record: &[u8]) -> Option<Millis> {
+    let mut reader = Reader::new(record);
+    let (_kind, flags, _version) = (reader.u8()?, reader.u8()?, reader.u64()?);
+    if flags & EXPIRES != 0 { reader.u64() } else { None }
+}
+
+pub(crate) fn decode_record(key: &[u8], record: &[u8]) -> Option<Entry> {
+    let mut reader = Reader::new(record);
+    let (kind, flags) = (Kind::from_tag(reader.u8()?)?, reader.u8()?);
+    let version = reader.u64()?;
+    let expiry: Option<Millis> = if flags & EXPIRES != 0 { Some(reader.u64()?) } else { None };
+    if kind == Kind::String {
+        return Some(Entry::string(key, reader.rest(), version, expiry, flags & RAW != 0, 0));
+    }
+    let (encoding, generation) = (reader.u8()?, reader.u64()?);
+    Some(Entry::Coll(Box::new(Coll {
+        key: key.into(),
+        kind,
+        flags: flags & EXPIRES,
+        encoding,
+        accessed: 0,
+        version,
+        generation,
+        expiry: expiry.unwrap_or(0),
+        aux: reader.rest().to_vec(),
+        elements: Sorted::default(),
+        removed: Vec::new(),
+        rest: Some(Box::default()),
+    })))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::Harness;
+
+    #[test]
+    fn what_is_dropped_is_not_read() {
+        let mut h = Harness::new(1);
+        h.run("SET long value");
+        let flush = h.db.shard(0).cut(h.index - 1, 1);
+        h.tables[0].apply(&flush);
+        h.db.shard(0).flushed(flush.mark);
+        h.check("DEL long", ":1|");
+        h.tables[0].damage();
+        assert!(h.db.shard(0).cut(h.index - 1, 1).clear);
+        assert_eq!(h.db.shard(0).take_damage(), None);
+    }
+}

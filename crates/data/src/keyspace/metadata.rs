@@ -1,0 +1,92 @@
+//! What a node keeps with a shard besides the keys of clients: one text of bytes, which no command
+//! of theirs reaches or removes. It is part of the shard's state like everything else: logged,
+//! replayed, flushed, and copied with a snapshot.
+//!
+//! ```text
+//! table record   index u64 of the entry that changed it last │ bytes
+//! ```
+
+use crate::keyspace::Keyspace;
+use crate::keyspace::flush::KEPT_KEY;
+use crate::table::{TableError, TableOp};
+use quorate_base::Index;
+
+#[derive(Debug, Default)]
+pub(crate) struct Kept {
+    index: Index,
+    bytes: Vec<u8>,
+    /// The table has something else.
+    changed: bool,
+}
+
+impl Keyspace {
+    /// What is kept, and the index of the entry that changed it last: 0 if nothing ever was.
+    pub fn kept(&self) -> (Index, &[u8]) {
+        (self.kept.index, &self.kept.bytes)
+    }
+
+    /// Keeps something else.
+    pub fn set_kept(&mut self, bytes: &[u8]) {
+        self.recorder.keep(bytes);
+        self.place_kept(bytes);
+    }
+
+    pub(crate) fn place_kept(&mut self, bytes: &[u8]) {
+        self.kept = Kept { index: self.recorder.index(), bytes: bytes.to_vec(), changed: true };
+    }
+
+    /// Reads from the table what is kept. Call it once, before anything is replayed.
+    pub fn load_kept(&mut self) -> Result<(), TableError> {
+        let Some(record) = self.table.get(KEPT_KEY)? else { return Ok(()) };
+        let Some((index, bytes)) = record.split_first_chunk::<8>() else {
+            return Err(self.fail("the record of what the node keeps"));
+        };
+        let (index, bytes) = (Index::from_le_bytes(*index), bytes.to_vec());
+        self.kept = Kept { index, bytes, changed: false };
+        Ok(())
+    }
+
+    /// What a flush writes of it; `cleared`: after dropping everything.
+    pub(crate) fn flush_kept(&mut self, cleared: bool) -> Option<TableOp> {
+        let kept = &mut self.kept;
+        let wanted = std::mem::take(&mut kept.changed) || cleared && kept.index > 0;
+        let record = || [&kept.index.to_le_bytes()[..], &kept.bytes].concat();
+        wanted.then(|| TableOp::Put(KEPT_KEY.to_vec(), record()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::MemoryTable;
+
+    #[test]
+    fn it_survives_replay_flush_and_clear() {
+        let table = MemoryTable::default();
+        let fresh = || Keyspace::new(0, 1, Box::new(table.clone()));
+        let mut keyspace = fresh();
+        assert_eq!(keyspace.kept(), (0, &b""[..]));
+        keyspace.begin_batch(3, 1_000);
+        keyspace.set_kept(b"this");
+        assert_eq!(keyspace.kept(), (3, &b"this"[..]));
+        let batch = keyspace.take_batch();
+        let mut follower = fresh();
+        follower.replay(3, &batch).unwrap();
+        assert_eq!(follower.kept(), keyspace.kept());
+        assert_eq!(follower.keys(), 0);
+        for index in 3..6 {
+            // Once with a change, once without, once after everything was dropped.
+            if index == 5 {
+                keyspace.begin_batch(index, 1_000);
+                keyspace.clear();
+                drop(keyspace.take_batch());
+            }
+            let flush = keyspace.cut(index, 1);
+            table.apply(&flush);
+            keyspace.flushed(flush.mark);
+            let mut restarted = fresh();
+            restarted.load_kept().unwrap();
+            assert_eq!(restarted.kept(), (3, &b"this"[..]), "after the flush at {index}");
+        }
+    }
+}

@@ -1,0 +1,466 @@
+//! Transactions over several shards, as one of their shards remembers them.
+//!
+//! Such a transaction is named by the request that decides it, in the log of one of its shards: its
+//! *coordinator*. The others *prepare* it: each executes its part, takes it back, and keeps what it
+//! had changed, ready to be made true, with all keys that the part touched locked. The
+//! coordinator's entry that holds the request holds the decision, too, with the shards that wait
+//! for it. Each of them then *settles* the transaction, by making its part true or by dropping it;
+//! when all have, the coordinator forgets it. What the coordinator does not know to be decided was
+//! not committed.
+//!
+//! All of this is part of a shard's state: replayed, flushed, and copied with a snapshot. How it is
+//! driven, and why it is right, is in `node/src/distributed_txn.rs`.
+//!
+//! ```text
+//! table record   format u8 = 1 │ count │ count × ( transaction │ time u64, ms │ keys │ effects )
+//!                │ count │ count × ( session u64 │ number │ index │ shards )
+//! transaction    coordinator │ session u64 │ number
+//! keys, shards   count │ count × …
+//! ```
+//!
+//! Numbers without a type are varints; byte strings carry a varint length. Effects are operations
+//! as in `keyspace/effects.rs`.
+//!
+//! Locked keys do not expire: what is kept of a part fits the shard only as it was.
+
+use crate::keyspace::Keyspace;
+use crate::keyspace::effects::{HEADER_BYTES, adopted, delete_effect, event_effect, set_effect};
+use crate::keyspace::events::Classes;
+use crate::keyspace::requests::RequestId;
+use crate::place::place_hash;
+use crate::table::TableError;
+use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_base::{Index, Millis, ShardId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+const FORMAT: u8 = 1;
+
+/// What a shard keeps of prepared transactions, in bytes; more is refused.
+/// At the bound: `TRYAGAIN`.
+pub const PREPARED_BYTES_MAX: usize = 64 << 20;
+
+/// The name of a transaction over several shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TransactionId {
+    /// The shard whose log decides it.
+    pub coordinator: ShardId,
+    /// The request that decides it there.
+    pub request: RequestId,
+}
+
+/// The reply to a command that was not executed yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Foreseen {
+    /// `OK`
+    Done,
+    /// A number.
+    Count(i64),
+}
+
+/// The reply to a command, and the effects that it would have; `None` if it has to be tried.
+pub type Foresight = Result<Option<(Foreseen, Vec<u8>)>, TableError>;
+
+/// Tells what a command would change, without changing anything.
+pub type Foresee = fn(&mut Keyspace, &[&[u8]]) -> Foresight;
+
+/// Commands that are executed to see what they do.
+#[derive(Debug)]
+pub struct Trial {
+    /// The keys, with the versions that they had.
+    versions: Vec<(Vec<u8>, u64)>,
+    /// Where its effects begin in the batch.
+    from: usize,
+}
+
+impl Trial {
+    /// Takes back what was changed since the trial began, and keeps it as the part of a transaction
+    /// that has the keys locked.
+    pub fn hold(self, keyspace: &mut Keyspace, id: TransactionId) -> Result<(), TableError> {
+        let mut effects = keyspace.recorder.batch().get(self.from..).unwrap_or_default().to_vec();
+        keyspace.take_tried_events().iter().for_each(|event| event_effect(&mut effects, event));
+        keyspace.undo()?;
+        if !effects.is_empty() {
+            // Nobody saw it: neither who waits for a key, nor who watches it.
+            keyspace.interest().take_ready();
+            keyspace.restore_versions(&self.versions);
+        }
+        keyspace.hold(id, self.versions.into_iter().map(|(key, _)| key).collect(), effects);
+        Ok(())
+    }
+}
+
+/// What is kept of a transaction until it is settled.
+#[derive(Debug, PartialEq, Eq)]
+struct Prepared {
+    /// The time that its commands saw.
+    at: Millis,
+    keys: Vec<Vec<u8>>,
+    effects: Vec<u8>,
+}
+
+/// The shards that have not settled a committed transaction, and the entry that committed it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Decided {
+    /// The entry of the decision.
+    pub index: Index,
+    /// Those that prepared it.
+    pub shards: Vec<ShardId>,
+}
+
+/// The transactions over several shards that a shard has to do with.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct ShardTransactions {
+    prepared: BTreeMap<TransactionId, Prepared>,
+    /// The keys of all of them.
+    locks: BTreeMap<Vec<u8>, TransactionId>,
+    bytes: usize,
+    decided: BTreeMap<RequestId, Decided>,
+    /// Something changed since the last record was written.
+    changed: bool,
+}
+
+impl ShardTransactions {
+    pub(crate) fn prepare(
+        &mut self,
+        id: TransactionId,
+        at: Millis,
+        keys: Vec<Vec<u8>>,
+        effects: Vec<u8>,
+    ) {
+        // What is prepared anew fits the keys as they were when they were locked.
+        let at = self.release(id).map_or(at, |before| before.at);
+        self.changed = true;
+        self.locks.extend(keys.iter().map(|key| (key.clone(), id)));
+        let prepared = Prepared { at, keys, effects };
+        self.bytes += prepared.bytes();
+        self.prepared.insert(id, prepared);
+    }
+
+    fn release(&mut self, id: TransactionId) -> Option<Prepared> {
+        let prepared = self.prepared.remove(&id)?;
+        self.changed = true;
+        self.bytes -= prepared.bytes();
+        prepared.keys.iter().for_each(|key| {
+            self.locks.remove(key);
+        });
+        Some(prepared)
+    }
+
+    pub(crate) fn decide(&mut self, id: RequestId, index: Index, shards: Vec<ShardId>) {
+        self.changed = true;
+        self.decided.insert(id, Decided { index, shards });
+    }
+
+    pub(crate) fn forget(&mut self, id: RequestId) {
+        self.changed |= self.decided.remove(&id).is_some();
+    }
+
+    /// Whether a transaction holds this key.
+    #[inline]
+    pub(crate) fn locks(&self, key: &[u8]) -> bool {
+        !self.locks.is_empty() && self.locks.contains_key(key)
+    }
+
+    /// The record for the table, if it must be written anew.
+    pub(crate) fn record(&mut self, cleared: bool) -> Option<Vec<u8>> {
+        let holds = !self.prepared.is_empty() || !self.decided.is_empty();
+        let wanted = self.changed || cleared && holds;
+        self.changed = false;
+        wanted.then(|| self.encode())
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut out = vec![FORMAT];
+        put_varint(&mut out, self.prepared.len() as u64);
+        for (id, prepared) in &self.prepared {
+            put_transaction(&mut out, *id);
+            out.extend_from_slice(&prepared.at.to_le_bytes());
+            put_keys(&mut out, &prepared.keys);
+            put_bytes(&mut out, &prepared.effects);
+        }
+        put_varint(&mut out, self.decided.len() as u64);
+        for (id, decided) in &self.decided {
+            put_request(&mut out, *id);
+            put_varint(&mut out, decided.index);
+            put_shards(&mut out, &decided.shards);
+        }
+        out
+    }
+
+    /// Reads a table's record; `None` if it makes no sense.
+    pub(crate) fn decode(record: &[u8]) -> Option<Self> {
+        let mut reader = Reader::new(record);
+        if reader.u8()? != FORMAT {
+            return None;
+        }
+        let mut transactions = Self::default();
+        for _ in 0..reader.varint()? {
+            let (id, at) = (read_transaction(&mut reader)?, reader.u64()?);
+            let (keys, effects) = (read_keys(&mut reader)?, reader.bytes()?.to_vec());
+            transactions.prepare(id, at, keys, effects);
+        }
+        for _ in 0..reader.varint()? {
+            let (id, index) = (read_request(&mut reader)?, reader.varint()?);
+            transactions.decide(id, index, read_shards(&mut reader)?);
+        }
+        transactions.changed = false;
+        reader.is_empty().then_some(transactions)
+    }
+}
+
+impl Prepared {
+    fn bytes(&self) -> usize {
+        self.effects.len() + self.keys.iter().map(Vec::len).sum::<usize>()
+    }
+}
+
+impl Keyspace {
+    // --- a part that is prepared here --------------------------------------------------------
+
+    /// Executes nothing for good from now on, until [`Trial::hold`]: commands that touch `keys`,
+    /// and no others.
+    pub fn begin_trial(&mut self, mut keys: Vec<Vec<u8>>) -> Result<Trial, TableError> {
+        keys.sort_unstable();
+        keys.dedup();
+        let mut versions = Vec::with_capacity(keys.len());
+        for key in keys {
+            let (_, version) = self.watch_token(&key)?;
+            versions.push((key, version));
+        }
+        self.prepare_undo();
+        Ok(Trial { versions, from: self.recorder.batch().len().max(HEADER_BYTES) })
+    }
+
+    /// DEL and UNLINK.
+    pub(crate) fn foresee_deletion(&mut self, args: &[&[u8]]) -> Foresight {
+        let (mut effects, mut count) = (Vec::new(), 0);
+        for key in args[1..].iter().copied().collect::<BTreeSet<_>>() {
+            if self.is_there(key)? {
+                delete_effect(&mut effects, key);
+                self.foresee_event(Classes::GENERIC, "del", key, &mut effects);
+                count += 1;
+            }
+        }
+        Ok(Some((Foreseen::Count(count), effects)))
+    }
+
+    /// MSET.
+    pub(crate) fn foresee_sets(&mut self, args: &[&[u8]]) -> Foresight {
+        let mut effects = Vec::new();
+        for pair in args[1..].chunks_exact(2) {
+            let is_new = self.notes_new_keys() && !self.is_there(pair[0])?;
+            set_effect(&mut effects, pair[0], pair[1]);
+            if is_new {
+                self.foresee_event(Classes::NEW, "new", pair[0], &mut effects);
+            }
+            self.foresee_event(Classes::STRING, "set", pair[0], &mut effects);
+        }
+        Ok(Some((Foreseen::Done, effects)))
+    }
+
+    /// MSETNX.
+    pub(crate) fn foresee_new_sets(&mut self, args: &[&[u8]]) -> Foresight {
+        for pair in args[1..].chunks_exact(2) {
+            if self.is_there(pair[0])? {
+                return Ok(Some((Foreseen::Count(0), Vec::new())));
+            }
+        }
+        let sets = self.foresee_sets(args)?;
+        Ok(sets.map(|(_, effects)| (Foreseen::Count(1), effects)))
+    }
+
+    /// What adopts effects, if they make sense.
+    pub(crate) fn foresee_adoption(&mut self, args: &[&[u8]]) -> Foresight {
+        let effects = adopted(args[1], self.recorder.now());
+        Ok(effects.map(|effects| (Foreseen::Done, effects)))
+    }
+
+    fn is_there(&mut self, key: &[u8]) -> Result<bool, TableError> {
+        let place = place_hash(self.index.seed(), key);
+        Ok(self.fetch(place, key)?.is_some())
+    }
+
+    /// Keeps `effects` as the part of a transaction that `keys` are locked for.
+    pub fn hold(&mut self, id: TransactionId, mut keys: Vec<Vec<u8>>, effects: Vec<u8>) {
+        keys.sort_unstable();
+        keys.dedup();
+        self.recorder.prepared(id, &keys, &effects);
+        self.transactions.prepare(id, self.recorder.now(), keys, effects);
+    }
+
+    /// Keeps `effects` of a part whose keys are locked already, instead of what was kept of it.
+    pub fn amend(&mut self, id: TransactionId, effects: Vec<u8>) {
+        if let Some(prepared) = self.transactions.prepared.get(&id) {
+            let keys = prepared.keys.clone();
+            self.hold(id, keys, effects);
+        }
+    }
+
+    /// Makes the part of a prepared transaction true, or drops it; false if there is none.
+    pub fn settle_transaction(
+        &mut self,
+        id: TransactionId,
+        committed: bool,
+    ) -> Result<bool, TableError> {
+        let Some(prepared) = self.transactions.release(id) else { return Ok(false) };
+        self.recorder.settled(id, committed);
+        if committed {
+            self.make_true(&prepared.effects, prepared.at)?;
+        }
+        Ok(true)
+    }
+
+    /// Whether a transaction over several shards holds any key.
+    #[inline]
+    pub fn has_locks(&self) -> bool {
+        !self.transactions.locks.is_empty()
+    }
+
+    /// Whether a transaction over several shards holds `key`.
+    #[inline]
+    pub fn is_locked(&self, key: &[u8]) -> bool {
+        self.transactions.locks(key)
+    }
+
+    /// The transaction over several shards that holds `key`.
+    pub fn holder(&self, key: &[u8]) -> Option<TransactionId> {
+        self.transactions.locks.get(key).copied()
+    }
+
+    /// Whether a transaction over several shards holds a key whose place hash is in this range.
+    /// Until that is so no more, the range must not leave the shard.
+    pub fn is_locked_within(&self, places: &RangeInclusive<u64>) -> bool {
+        let seed = self.index.seed();
+        self.transactions.locks.keys().any(|key| places.contains(&place_hash(seed, key)))
+    }
+
+    /// True if so many more bytes may be prepared.
+    pub fn may_prepare(&self, bytes: usize) -> bool {
+        self.transactions.bytes + bytes <= PREPARED_BYTES_MAX
+    }
+
+    /// The transactions that are prepared and not settled, in order.
+    pub fn prepared(&self) -> impl Iterator<Item = TransactionId> {
+        self.transactions.prepared.keys().copied()
+    }
+
+    /// Whether this transaction is prepared and not settled.
+    pub fn is_prepared(&self, id: TransactionId) -> bool {
+        self.transactions.prepared.contains_key(&id)
+    }
+
+    // --- decisions, at the coordinator ------------------------------------------------------------
+
+    /// Notes that the transaction named `id` is committed, by the changes recorded last and those
+    /// that `shards` have prepared.
+    pub fn decide(&mut self, id: RequestId, shards: Vec<ShardId>) {
+        self.recorder.decided(id, &shards);
+        self.transactions.decide(id, self.recorder.index(), shards);
+    }
+
+    /// What became of the transaction named `id`, if it was committed and some shard has not
+    /// settled it.
+    pub fn decision(&self, id: RequestId) -> Option<&Decided> {
+        self.transactions.decided.get(&id)
+    }
+
+    /// All decisions that some shard has not settled.
+    pub fn decisions(&self) -> impl Iterator<Item = (RequestId, &Decided)> {
+        self.transactions.decided.iter().map(|(id, decided)| (*id, decided))
+    }
+
+    /// Notes that all shards have settled these transactions.
+    pub fn forget_decisions(&mut self, ids: &[RequestId]) {
+        self.recorder.forgotten(ids);
+        ids.iter().for_each(|id| self.transactions.forget(*id));
+    }
+}
+
+pub(crate) fn put_transaction(out: &mut Vec<u8>, id: TransactionId) {
+    put_varint(out, u64::from(id.coordinator));
+    put_request(out, id.request);
+}
+
+pub(crate) fn read_transaction(reader: &mut Reader<'_>) -> Option<TransactionId> {
+    let coordinator = reader.varint()?.try_into().ok()?;
+    Some(TransactionId { coordinator, request: read_request(reader)? })
+}
+
+pub(crate) fn put_request(out: &mut Vec<u8>, id: RequestId) {
+    out.extend_from_slice(&id.session.to_le_bytes());
+    put_varint(out, id.number);
+}
+
+pub(crate) fn read_request(reader: &mut Reader<'_>) -> Option<RequestId> {
+    Some(RequestId { session: reader.u64()?, number: reader.varint()? })
+}
+
+pub(crate) fn put_keys(out: &mut Vec<u8>, keys: &[Vec<u8>]) {
+    put_varint(out, keys.len() as u64);
+    keys.iter().for_each(|key| put_bytes(out, key));
+}
+
+pub(crate) fn read_keys(reader: &mut Reader<'_>) -> Option<Vec<Vec<u8>>> {
+    (0..reader.varint()?).map(|_| reader.bytes().map(<[u8]>::to_vec)).collect()
+}
+
+pub(crate) fn put_shards(out: &mut Vec<u8>, shards: &[ShardId]) {
+    put_varint(out, shards.len() as u64);
+    shards.iter().for_each(|shard| put_varint(out, u64::from(*shard)));
+}
+
+pub(crate) fn read_shards(reader: &mut Reader<'_>) -> Option<Vec<ShardId>> {
+    (0..reader.varint()?).map(|_| reader.varint()?.try_into().ok()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Harness;
+
+    const REQUEST: RequestId = RequestId { session: 7, number: 3 };
+    const ID: TransactionId = TransactionId { coordinator: 300, request: REQUEST };
+
+    fn begin(h: &mut Harness, index: Index) -> &mut Keyspace {
+        let now = h.now;
+        let keyspace = h.db.shard(0);
+        keyspace.begin_batch(index, now);
+        keyspace
+    }
+
+    #[test]
+    fn keys_are_locked_until_the_transaction_is_settled_and_do_not_expire() {
+        let mut h = Harness::new(1);
+        h.check("SET a 1 PX 5", "+OK|");
+        let keyspace = begin(&mut h, 2);
+        let (reply, effects) =
+            keyspace.foresee_deletion(&[b"DEL", b"a", b"a", b"b"]).unwrap().unwrap();
+        assert_eq!(reply, Foreseen::Count(1));
+        keyspace.hold(ID, vec![b"b".to_vec(), b"a".to_vec()], effects);
+        assert!(keyspace.is_locked(b"a") && keyspace.is_locked(b"b") && !keyspace.is_locked(b"c"));
+        assert!(keyspace.is_locked_within(&(0..=u64::MAX)) && !keyspace.is_locked_within(&(0..=0)));
+        keyspace.take_batch();
+        h.now += 10;
+        let keyspace = begin(&mut h, 3);
+        assert_eq!((keyspace.expire_due(10), keyspace.keys()), (0, 1));
+        assert_eq!(keyspace.settle_transaction(ID, true), Ok(true));
+        assert_eq!(keyspace.settle_transaction(ID, true), Ok(false));
+        assert_eq!((keyspace.keys(), keyspace.has_locks()), (0, false));
+    }
+
+    #[test]
+    fn a_record_reads_back_the_same_and_a_cut_one_is_refused() {
+        let mut transactions = ShardTransactions::default();
+        assert_eq!(transactions.record(true), None);
+        transactions.prepare(ID, 5, vec![b"k".to_vec(), Vec::new()], b"effects".to_vec());
+        transactions.decide(REQUEST, 9, vec![1, 300]);
+        let record = transactions.record(false).unwrap();
+        assert_eq!(transactions.record(false), None);
+        assert!(transactions.record(true).is_some());
+        for len in 0..record.len() {
+            assert_eq!(ShardTransactions::decode(&record[..len]), None);
+        }
+        assert_eq!(ShardTransactions::decode(&record), Some(transactions));
+    }
+}

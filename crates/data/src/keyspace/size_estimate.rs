@@ -1,0 +1,147 @@
+//! How much data a shard has of which only its table knows.
+//!
+//! The number of keys is known; what they take is that of a sample. Keys lie in a table in random
+//! order, so those at its beginning are like the others, whereas those in memory are the ones that
+//! were used lately, and may be of another kind.
+
+use crate::keyspace::flush::{RECORD, decode_record, split_key};
+use crate::keyspace::{Keyspace, PLACE_BYTES};
+use crate::table::Stretch;
+
+/// So many keys are enough.
+const KEYS: u64 = if cfg!(test) { 50 } else { 5_000 };
+
+/// As many are if they take so many bytes.
+const BIG_KEYS: u64 = 100;
+const BIG_BYTES: u64 = 256 << 20;
+
+/// Of a collection at most about so many stretches count: one is not worth reading gigabytes, nor are the
+/// others to be taken for as big.
+const STRETCHES_MAX: u32 = 16;
+
+/// Keys at the beginning of a table.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Sample {
+    keys: u64,
+    bytes: u64,
+    /// How many the shard had.
+    of: u64,
+    /// Where the sample ends; none at the end of the table.
+    until: Option<Vec<u8>>,
+    /// The last stretches in which no key begins.
+    inside: u32,
+}
+
+impl Sample {
+    /// A sample of all.
+    pub(crate) fn all(keys: u64, bytes: u64) -> Self {
+        Self { keys, bytes, of: keys, ..Self::default() }
+    }
+
+    /// Bytes of a key in the mean, if the sample says anything of a shard with so many.
+    pub(crate) fn mean(&self, keys: u64) -> Option<u64> {
+        let is_big = self.keys >= BIG_KEYS && self.bytes >= BIG_BYTES;
+        let is_enough = self.until.is_none() || self.keys >= KEYS || is_big;
+        self.bytes.checked_div(self.keys).filter(|_| is_enough && self.is_like(keys))
+    }
+
+    /// Whether a shard with so many keys is like the one that the sample was taken of.
+    fn is_like(&self, keys: u64) -> bool {
+        keys <= 2 * self.of && self.of <= 2 * keys
+    }
+}
+
+/// What a pair of a table takes in memory, and whether it is a key of its own.
+pub(crate) fn weigh(key: &[u8], value: &[u8]) -> (bool, usize) {
+    match split_key(key) {
+        Some((_, RECORD, name)) => {
+            let entry = decode_record(name, value);
+            (true, PLACE_BYTES + entry.map_or(value.len(), |entry| entry.bytes()))
+        }
+        Some((_, _, element)) => (false, element.len() + value.len()),
+        None => (false, 0),
+    }
+}
+
+impl Keyspace {
+    /// The key of the table from which on a sample is to be read, by [`crate::table::read_stretch`] and for
+    /// [`Keyspace::note_sample`]; none if it is known how much there is.
+    pub fn samples_from(&mut self) -> Option<Vec<u8>> {
+        if self.data_bytes().is_some() {
+            return None;
+        }
+        if !self.sample.is_like(self.keys) {
+            self.sample = Sample { of: self.keys, ..Sample::default() };
+        }
+        Some(self.sample.until.clone().unwrap_or_default())
+    }
+
+    /// More of the sample was read.
+    pub fn note_sample(&mut self, stretch: &Stretch) {
+        let sample = &mut self.sample;
+        (sample.keys, sample.bytes) = (sample.keys + stretch.keys, sample.bytes + stretch.bytes);
+        sample.inside = if stretch.keys == 0 { sample.inside + 1 } else { 0 };
+        sample.until.clone_from(&stretch.until);
+        let place = stretch.until.as_deref().and_then(split_key).map(|(place, ..)| place);
+        if let Some(place) = place.filter(|_| sample.inside >= STRETCHES_MAX) {
+            sample.until = Some((place + 1).to_be_bytes().to_vec());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::table::read_stretch;
+    use crate::testing::{Harness, MemoryTable, open};
+
+    #[test]
+    fn a_stretch_of_the_table_tells_how_much_there_is() {
+        let mut h = Harness::new(1);
+        for n in 0..400 {
+            h.run(&format!("SET big:{n} {}", "x".repeat(1_000)));
+        }
+        for n in 0..100 {
+            h.run(&format!("RPUSH list:{n}{}", " element".repeat(50)));
+        }
+        let all = h.db.shard(0).data_bytes().unwrap();
+        let table = MemoryTable::default();
+        table.apply(&h.db.shard(0).cut(h.index - 1, 1));
+        let mut keyspace = *open(&[table]).remove(0).expect("it was just opened");
+        // What is in memory is of another kind.
+        for n in 0..60 {
+            h.run(&format!("SET small:{n} x"));
+            keyspace.replay(h.index - 1, &h.batches[0]).unwrap();
+        }
+        let mut stretches = 0;
+        while let Some(from) = keyspace.samples_from() {
+            assert_eq!(keyspace.data_bytes(), None);
+            let stretch = read_stretch(&*keyspace.table_snapshot(), &from, 300).unwrap();
+            keyspace.note_sample(&stretch);
+            stretches += 1;
+        }
+        assert!((2..10).contains(&stretches), "{stretches}");
+        let told = keyspace.data_bytes().unwrap();
+        assert!(told * 10 > all * 8 && told * 10 < all * 12, "{told} of {all}");
+    }
+
+    #[test]
+    fn a_huge_collection_is_not_read_whole_and_others_are_not_taken_for_as_big() {
+        let mut h = Harness::new(1);
+        let elements = " element".repeat(1_000);
+        (0..50).for_each(|_| drop(h.run(&format!("RPUSH huge{elements}"))));
+        for n in 0..500 {
+            h.run(&format!("SET small:{n} x"));
+        }
+        let table = MemoryTable::default();
+        table.apply(&h.db.shard(0).cut(h.index - 1, 1));
+        let mut keyspace = *open(&[table]).remove(0).expect("it was just opened");
+        let mut pairs = 0;
+        while let Some(from) = keyspace.samples_from() {
+            let stretch = read_stretch(&*keyspace.table_snapshot(), &from, 20).unwrap();
+            keyspace.note_sample(&stretch);
+            pairs += 20;
+        }
+        assert!(pairs <= 20 * 40, "{pairs}");
+        assert!(keyspace.data_bytes().unwrap() < 500_000);
+    }
+}

@@ -1,0 +1,20 @@
+//! Strings: a counter is stored as its decimal digits.
+
+/// The decimal digits of `value`, written to the end of `room`.
+pub(crate) fn decimal(value: i64, room: &mut [u8; 20]) -> &[u8] {
+    let mut rest = value.unsigned_abs();
+    let mut at = room.len();
+    loop {
+        at -= 1;
+        room[at] = b'0' + (rest % 10) as u8;
+        rest /= 10;
+        if rest == 0 {
+            break;
+        }
+    }
+    if value < 0 {
+        at -= 1;
+        room[at] = b'-';
+    }
+    &room[at..]
+}
