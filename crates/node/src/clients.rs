@@ -1,6 +1,7 @@
 //! Clients of a worker, and their commands until they execute.
 //!
 //! ```text
+//! registry.rs     all clients of a worker   job.rs      commands that cannot execute at once
 //! conn.rs         a connection              output.rs   its replies in order, held until committed
 //! acquire.rs      commands over several shards, and shards of other workers
 //! blocked.rs      commands that wait for a key
@@ -25,6 +26,7 @@ pub(crate) mod key_names;
 pub(crate) mod long_input;
 pub(crate) mod memory;
 pub(crate) mod output;
+pub(crate) mod registry;
 pub(crate) mod scan;
 pub(crate) mod swap;
 pub(crate) mod timed;

@@ -374,4 +374,9 @@ impl ClusterMap {
     pub fn link_id(&self) -> u64 {
         hash64(self.seed, &self.id.to_le_bytes())
     }
+
+    /// Returns the kind of `shard`: eventual while the map lists a replica set for it.
+    pub(crate) fn shard_kind(&self, shard: ShardId) -> SpaceKind {
+        if self.copies.contains_key(&shard) { SpaceKind::Eventual } else { SpaceKind::Strong }
+    }
 }

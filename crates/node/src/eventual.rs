@@ -29,6 +29,7 @@
 //! | | `eventual/handler/refusals.rs` | commands that need agreement |
 //! | | `report.rs` | lag, conflicts, WAIT |
 
+mod access;
 pub(crate) mod cache;
 pub(crate) mod delivery;
 pub(crate) mod handler;

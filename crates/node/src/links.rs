@@ -15,6 +15,7 @@ use crate::config::Config;
 use crate::protocol::event::Effect;
 use crate::protocol::ids::WorkerId;
 use crate::protocol::peer::message::PeerMessage;
+use crate::protocol::peer::scope::Scope;
 use crate::protocol::peer::{self, Address, BUSY_MS};
 use crate::status::{PeerAbout, PeerFacts};
 use crate::turn::Turn;
@@ -209,9 +210,19 @@ impl Links {
 
     // --- messages leave ----------------------------------------------------------------------
 
+    /// Returns whether `message` may pass between this node and a peer, in either direction.
+    /// No scope is restricted.
+    #[inline]
+    pub(crate) fn permits(&self, _peer: NodeId, _address: Address, message: &PeerMessage) -> bool {
+        match message.scope() {
+            Scope::Control | Scope::OneShard | Scope::AnyShard => true,
+        }
+    }
+
     /// Puts a message into this turn's message batch for `to`.
     pub(crate) fn post(&mut self, to: NodeId, address: Address, message: &PeerMessage) {
-        if let Some(link) = self.links.get_mut(&to)
+        if self.permits(to, address, message)
+            && let Some(link) = self.links.get_mut(&to)
             && link.session != 0
         {
             peer::put_message(&mut link.message_batch, address, message);
@@ -220,7 +231,9 @@ impl Links {
 
     /// Sends a message that may be long, behind what was sent so to the same receiver before.
     pub(crate) fn post_in_order(&mut self, to: NodeId, address: Address, message: PeerMessage) {
-        if let Some(link) = self.links.get_mut(&to).filter(|link| link.session != 0) {
+        if self.permits(to, address, &message)
+            && let Some(link) = self.links.get_mut(&to).filter(|link| link.session != 0)
+        {
             link.post_in_order(self.worker, self.long_bytes, address, message);
         }
     }

@@ -5,15 +5,20 @@ pub(crate) mod read_ahead;
 
 use crate::clients::conn::Conn;
 use crate::config::Config;
-use crate::eventual::handler::is_evictor;
+use crate::disk::Disk;
 use crate::executor::keys_of;
+use crate::journal::Journal;
 use crate::maintenance::read_ahead::Reader;
 use crate::protocol::event::Effect;
-use crate::protocol::ids::{JobId, home};
-use crate::protocol::replies;
+use crate::protocol::ids::{JobId, WorkerId, home};
+use crate::redis_sync::RedisSync;
+use crate::shards::Shards;
+use crate::stats::Stats;
+use crate::topology::Topology;
+use crate::turn::Turn;
 use crate::worker::Worker;
 use crate::worker::command::Command;
-use crate::worker::dispatch::{RESERVE_COMMAND_BYTES_MAX, STOPPING};
+use crate::worker::dispatch::RESERVE_COMMAND_BYTES_MAX;
 use quorate_base::limits::COMMAND_BYTES_MAX;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
@@ -59,6 +64,8 @@ const LOADED_PART: u64 = 20;
 /// The maintenance of a worker.
 #[derive(Debug, Default)]
 pub(crate) struct Maintenance {
+    pub(crate) sizes: eviction::SpaceSizes,
+    pub(crate) ahead: read_ahead::Ahead,
     /// When it runs next.
     next: Millis,
     /// There is more to do than fits one interval.
@@ -89,7 +96,7 @@ pub(crate) struct Maintenance {
     /// Flushes that ended while their shard was lent.
     flushed_late: Vec<(ShardId, Checkpoint)>,
     /// When the node was told to stop.
-    stopping_since: Option<Millis>,
+    pub(crate) stopping_since: Option<Millis>,
 }
 
 /// Whether a command looks at more than which keys there are.
@@ -136,21 +143,17 @@ impl Worker {
         }
         let expires = |k: &Keyspace| k.keys_with_expiry() > 0 && self.shards.is_primary(k.shard());
         let wanted = self.maintenance.excess
-            || self.sizes.has_news()
+            || self.maintenance.sizes.has_news()
             || self.maintenance.looked != self.journal.last_ticket()
             || !self.maintenance.aside.is_empty()
             || self.shards.db.iter().any(|k| expires(k) || !k.resident());
         wanted.then_some(self.maintenance.next)
     }
 
-    pub(crate) fn on_tick(&mut self) {
-        self.time_out_jobs();
-        self.check_unread();
-        if self.in_cluster() {
-            self.tick_replicas();
-        }
-        if self.is_impatient() {
-            self.give_up_flushes();
+    /// Runs the maintenance tasks that are due.
+    pub(crate) fn tick_maintenance(&mut self) {
+        if self.flush_view().is_impatient() {
+            self.maintainer().give_up_flushes();
         }
         if self.turn.now.mono < self.maintenance.next && !self.maintenance.hurry {
             return;
@@ -160,7 +163,7 @@ impl Worker {
         self.expire();
         if interval_over {
             self.maintenance.next = self.turn.now.mono + INTERVAL_MS;
-            self.sizes.try_again();
+            self.maintenance.sizes.try_again();
             self.set_goals();
         }
         self.evict();
@@ -168,10 +171,10 @@ impl Worker {
             self.sweep();
         }
         if interval_over || self.maintenance.has_loaded_much(&self.config) {
-            self.keep_to_memory();
+            self.maintainer().keep_to_memory();
         }
         if interval_over {
-            self.sample();
+            self.maintainer().sample();
             // What was read without a command.
             for shard in self.shards.ids() {
                 self.check_damage(shard);
@@ -179,16 +182,16 @@ impl Worker {
             }
         }
         if !self.load_wanted(interval_over) {
-            self.load();
+            self.maintainer().load();
         }
     }
 
     /// Whether expired keys may be removed. On a full disk that makes room, as long as the reserve
     /// lasts.
     fn may_expire(&self) -> bool {
-        let has_room = !self.disk_full || !self.reserve_used && !self.journal.is_behind();
+        let has_room = !self.disk.is_full || !self.disk.reserve_used && !self.journal.is_behind();
         let is_own = self.redis_sync.source().is_none();
-        has_room && is_own && !self.throttled && self.pause.is_none() && !self.stopping
+        has_room && is_own && !self.disk.throttled && self.clients.pause.is_none() && !self.stopping
     }
 
     /// Removes keys that have expired.
@@ -211,7 +214,7 @@ impl Worker {
             self.shards.touch(&mut self.turn, shard);
             let before = self.shards.batch_bytes(shard);
             let removed = self.shards.db.shard(shard).expire_due(EXPIRE_KEYS_MAX);
-            self.stats.expired += removed as u64;
+            self.metrics.stats.expired += removed as u64;
             self.maintenance.hurry |= removed >= EXPIRE_KEYS_MAX;
             self.shards.trace(&mut self.turn, shard, before);
             self.wake_waiters(shard);
@@ -231,22 +234,22 @@ impl Worker {
                 self.shards.db.get(*shard).is_some_and(|keyspace| !keyspace.resident());
             is_partial
                 && self.shards.is_free(*shard)
-                && (self.shards.is_primary(*shard) || is_evictor(self, *shard))
+                && (self.shards.is_primary(*shard) || self.eventual_view().is_evictor(*shard))
         };
         let Some(shard) = { shards }.find(is_next) else { return };
         self.maintenance.sweeping = shard as usize;
         let from = self.shards.db.shard(shard).sweeps_from().to_vec();
-        let Some(until) = self.read_until(shard, Reader::Sweep, &from) else { return };
+        let Some(until) = self.maintainer().read_until(shard, Reader::Sweep, &from) else { return };
         self.maintenance.sweeping += 1;
         self.bound_turn();
         self.shards.touch(&mut self.turn, shard);
         let before = self.shards.batch_bytes(shard);
-        let goal = self.sizes.goal_on_disk(shard);
+        let goal = self.maintenance.sizes.goal_on_disk(shard);
         // A table that cannot be read says so to the command that needs it.
         let keyspace = self.shards.db.shard(shard);
         let swept = keyspace.sweep(SWEEP_PAIRS_MAX, until.as_deref(), goal).unwrap_or_default();
-        self.stats.expired += swept.expired as u64;
-        self.stats.evicted += swept.evicted as u64;
+        self.metrics.stats.expired += swept.expired as u64;
+        self.metrics.stats.evicted += swept.evicted as u64;
         self.maintenance.sweeps_on = swept.evicted > 0;
         self.maintenance.hurry |= self.maintenance.sweeps_on;
         self.shards.trace(&mut self.turn, shard, before);
@@ -255,19 +258,164 @@ impl Worker {
 
     // --- flushing ----------------------------------------------------------------------------
 
+    pub(crate) fn on_flushed(&mut self, shard: ShardId, mark: Checkpoint) {
+        if self.on_chunk_written(shard) {
+            return;
+        }
+        let Some(slot) = self.shards.get_mut(shard) else {
+            self.maintenance.flushed_late.push((shard, mark));
+            return;
+        };
+        let (unload, is_cut) = (std::mem::take(&mut slot.unload), std::mem::take(&mut slot.is_cut));
+        self.shards.db.shard(shard).flushed(mark);
+        self.maintenance.flushes -= 1;
+        if is_cut {
+            self.hand_out_table(shard);
+        }
+        let keyspace = self.shards.db.shard(shard);
+        if unload {
+            keyspace.unload();
+        }
+        if !self.shards.is_serving(shard) {
+            self.resume_after_flush(shard);
+        }
+        self.maintainer().flush_more();
+    }
+
+    /// Notes flushes that ended while their shards were away.
+    pub(crate) fn note_late_flushes(&mut self) {
+        for (shard, mark) in std::mem::take(&mut self.maintenance.flushed_late) {
+            self.on_flushed(shard, mark);
+        }
+    }
+
+    pub(crate) fn on_flush_wanted(&mut self, shard: ShardId) {
+        self.forget_archivers(shard);
+        if self.flush_view().is_contained(shard) {
+            self.write_rest_again(shard);
+        }
+        self.maintenance.wanted.insert(shard);
+        self.maintainer().flush_more();
+    }
+
+    /// The table of a shard has all that is committed, and still its log keeps old segments of the
+    /// journal: what is not committed goes to the newest.
+    fn write_rest_again(&mut self, shard: ShardId) {
+        let Some(durable) = self.shards.db.get(shard).map(|keyspace| keyspace.durable().applied)
+        else {
+            return;
+        };
+        // One at a time: all that a turn writes is one frame.
+        if let Some(slot) = self.shards.get_mut(shard)
+            && slot.persists == 0
+            && slot.log.last_index() > durable
+            && self.maintenance.written_again != Some(self.turn.now.mono)
+        {
+            self.maintenance.written_again = Some(self.turn.now.mono);
+            slot.log.write_again(durable);
+            self.turn.mark(RarePath::WrittenAgain);
+            if self.topology.in_cluster() {
+                self.shards.mark_ready(shard);
+            } else {
+                self.persist_alone(shard);
+                self.journal.submit(&mut self.turn);
+            }
+        }
+    }
+
+    // --- room --------------------------------------------------------------------------------
+
+    /// While the disk is full, what makes room may record little, and reads record nothing.
+    pub(crate) fn on_disk_full(&mut self, full: bool) {
+        self.disk.is_full = full;
+        // Only now: where all disks are full, leading would go round and round.
+        if full && self.topology.in_cluster() {
+            self.scheduler().lead_nothing();
+        }
+        self.settings.records_counts = !full;
+        self.settings.command_bytes_max =
+            if full { RESERVE_COMMAND_BYTES_MAX } else { COMMAND_BYTES_MAX };
+        // Writes that wait for the tables are refused now.
+        self.clients.release_held();
+        self.maintainer().flush_more();
+    }
+
+    /// Lets writes wait until the tables have caught up with the journal, or go on. Nothing that
+    /// a flush needs waits with them.
+    pub(crate) fn on_throttled(&mut self, on: bool) {
+        self.disk.throttled = on && !self.stopping;
+        self.clients.release_held();
+    }
+
+    // --- memory ------------------------------------------------------------------------------
+
+    /// Loads a little more of what somebody waits for; false if nobody does.
+    fn load_wanted(&mut self, interval_over: bool) -> bool {
+        // While another node is asked to lead, nothing goes on.
+        let is_here = |k: &&Keyspace| k.has_wanted() && self.shards.may_execute(k.shard());
+        let wanted: Vec<ShardId> =
+            self.shards.db.iter().filter(is_here).map(Keyspace::shard).collect();
+        let count = wanted.len();
+        let mut has_come = interval_over;
+        for shard in wanted {
+            self.maintenance.hurry = true;
+            let limit = (self.config.load_pairs / count).max(1);
+            let loaded = self.shards.db.shard(shard).load_wanted(limit);
+            has_come |= loaded != Ok(false);
+            if !self.topology.in_cluster() || !self.shards.may_execute(shard) {
+                continue;
+            } else if loaded != Ok(false) {
+                self.admit_waiters(shard);
+                self.migrator().hurry(shard);
+            } else if interval_over {
+                self.refuse_late(shard);
+            }
+        }
+        if has_come {
+            // What another worker loads for them, they look for from time to time.
+            let jobs = std::mem::take(&mut self.maintenance.aside);
+            self.start_again(jobs);
+        }
+        count > 0
+    }
+}
+
+/// Flushes shards, loads values from tables and enforces the memory budget.
+pub(crate) struct Maintainer<'a> {
+    pub(crate) id: WorkerId,
+    pub(crate) stopping: bool,
+    pub(crate) config: &'a Config,
+    pub(crate) topology: &'a Topology,
+    pub(crate) disk: &'a Disk,
+    pub(crate) journal: &'a Journal,
+    pub(crate) redis_sync: &'a RedisSync,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) shards: &'a mut Shards,
+    pub(crate) maintenance: &'a mut Maintenance,
+    pub(crate) stats: &'a mut Stats,
+}
+
+impl Maintainer<'_> {
+    // --- flushing ----------------------------------------------------------------------------
+
     /// Flushes a shard if enough of it has changed, or if this is the last opportunity.
     #[inline]
     pub(crate) fn flush_if_due(&mut self, shard: ShardId) {
         if self.stopping {
             return self.flush_rest(shard);
         }
-        if self.shards.db.get(shard).is_some_and(|keyspace| self.sizes.is_full(keyspace)) {
+        if self
+            .shards
+            .db
+            .get(shard)
+            .is_some_and(|keyspace| self.maintenance.sizes.is_full(keyspace))
+        {
             self.maintenance.hurry();
         }
         let due = self.shards.db.get(shard).is_some_and(|k| {
             // What is removed gives its room back once the table knows.
-            let parts = if self.disk_full { FULL_FLUSH_PARTS } else { 1 };
-            let is_dropped = || self.disk_full && (k.is_cleared() || k.is_emptied());
+            let parts = if self.disk.is_full { FULL_FLUSH_PARTS } else { 1 };
+            let is_dropped = || self.disk.is_full && (k.is_cleared() || k.is_emptied());
             let is_wanted = || {
                 let slot = self.shards.get(shard);
                 slot.is_some_and(|it| it.unload || it.archived.wants_flush(k.durable().applied))
@@ -285,7 +433,7 @@ impl Worker {
         if home(shard, self.config.workers) != self.id || !self.shards.is_serving(shard) {
             return;
         }
-        let (is_impatient, may_flush) = (self.is_impatient(), self.may_flush());
+        let (is_impatient, may_flush) = (self.flush_view().is_impatient(), self.may_flush());
         let Some(slot) = self.shards.logs.get_mut(shard) else { return };
         if is_impatient && slot.applied().0 > self.shards.commits[shard as usize] {
             return;
@@ -349,39 +497,6 @@ impl Worker {
         }
     }
 
-    pub(crate) fn on_flushed(&mut self, shard: ShardId, mark: Checkpoint) {
-        if self.on_chunk_written(shard) {
-            return;
-        }
-        let Some(slot) = self.shards.get_mut(shard) else {
-            self.maintenance.flushed_late.push((shard, mark));
-            return;
-        };
-        let (unload, is_cut) = (std::mem::take(&mut slot.unload), std::mem::take(&mut slot.is_cut));
-        self.shards.db.shard(shard).flushed(mark);
-        self.maintenance.flushes -= 1;
-        if is_cut {
-            self.hand_out_table(shard);
-        }
-        let keyspace = self.shards.db.shard(shard);
-        if unload {
-            keyspace.unload();
-        }
-        if !self.shards.is_serving(shard) {
-            self.resume_after_flush(shard);
-        }
-        self.flush_more();
-    }
-
-    /// Whether a node that stops has waited long enough for others.
-    fn is_impatient(&self) -> bool {
-        self.in_cluster() && self.stops_for(STOP_PATIENCE)
-    }
-
-    fn stops_for(&self, time: Millis) -> bool {
-        self.maintenance.stopping_since.is_some_and(|since| self.turn.now.mono >= since + time)
-    }
-
     /// Gives up flushes of what others have not committed, and lets others go first that can be
     /// written.
     fn give_up_flushes(&mut self) {
@@ -425,140 +540,21 @@ impl Worker {
         }
     }
 
-    /// Notes flushes that ended while their shards were away.
-    pub(crate) fn note_late_flushes(&mut self) {
-        for (shard, mark) in std::mem::take(&mut self.maintenance.flushed_late) {
-            self.on_flushed(shard, mark);
-        }
-    }
-
-    pub(crate) fn on_flush_wanted(&mut self, shard: ShardId) {
-        self.forget_archivers(shard);
-        if self.is_contained(shard) {
-            self.write_rest_again(shard);
-        }
-        self.maintenance.wanted.insert(shard);
-        self.flush_more();
-    }
-
-    /// The table of a shard has all that is committed, and still its log keeps old segments of the
-    /// journal: what is not committed goes to the newest.
-    fn write_rest_again(&mut self, shard: ShardId) {
-        let Some(durable) = self.shards.db.get(shard).map(|keyspace| keyspace.durable().applied)
-        else {
-            return;
-        };
-        // One at a time: all that a turn writes is one frame.
-        if let Some(slot) = self.shards.get_mut(shard)
-            && slot.persists == 0
-            && slot.log.last_index() > durable
-            && self.maintenance.written_again != Some(self.turn.now.mono)
-        {
-            self.maintenance.written_again = Some(self.turn.now.mono);
-            slot.log.write_again(durable);
-            self.turn.mark(RarePath::WrittenAgain);
-            if self.in_cluster() {
-                self.mark_ready(shard);
-            } else {
-                self.persist_alone(shard);
-                self.journal.submit(&mut self.turn);
-            }
-        }
-    }
-
-    pub(crate) fn on_shutdown(&mut self) {
-        if self.in_cluster() {
-            self.hand_over(RarePath::StopHandedOver);
-            for slot in self.shards.iter_mut() {
-                let commit = slot.log.commit();
-                if let Some(replica) = &mut slot.replica {
-                    replica.stop_at = commit;
-                }
-            }
-            let reply = replies::error(STOPPING);
-            self.end_transactions(|what| what.in_vain.is_some(), Some(&reply));
-        }
-        self.maintenance.stopping_since = Some(self.turn.now.mono);
-        self.stopping = true;
-        self.on_throttled(false);
-        self.flush_more();
-    }
-
     // --- room --------------------------------------------------------------------------------
-
-    /// While the disk is full, what makes room may record little, and reads record nothing.
-    pub(crate) fn on_disk_full(&mut self, full: bool) {
-        self.disk_full = full;
-        // Only now: where all disks are full, leading would go round and round.
-        if full && self.in_cluster() {
-            self.lead_nothing();
-        }
-        self.settings.records_counts = !full;
-        self.settings.command_bytes_max =
-            if full { RESERVE_COMMAND_BYTES_MAX } else { COMMAND_BYTES_MAX };
-        // Writes that wait for the tables are refused now.
-        self.release_held();
-        self.flush_more();
-    }
-
-    /// Lets writes wait until the tables have caught up with the journal, or go on. Nothing that
-    /// a flush needs waits with them.
-    pub(crate) fn on_throttled(&mut self, on: bool) {
-        self.throttled = on && !self.stopping;
-        self.release_held();
-    }
-
-    /// Lets held clients look again whether they may go on.
-    pub(crate) fn release_held(&mut self) {
-        if let Some(pause) = self.pause {
-            self.end_pause();
-            self.pause = Some(pause);
-        } else {
-            self.end_pause();
-        }
-    }
 
     /// Flushes a shard if its table lacks anything.
     fn flush_rest(&mut self, shard: ShardId) {
-        if !self.is_contained(shard) {
+        if !self.flush_view().is_contained(shard) {
             self.flush(shard);
         }
     }
 
-    /// True if the table of `shard` contains everything.
-    fn is_contained(&self, shard: ShardId) -> bool {
-        match (self.shards.get(shard), self.shards.db.get(shard)) {
-            // Its table gets nothing more.
-            (Some(slot), _) if slot.damage.is_unserved() && !self.in_cluster() => true,
-            (Some(slot), Some(keyspace)) => {
-                if let Some(replica) = slot.replica.as_ref().filter(|_| self.stopping) {
-                    let waits_for_others = !self.shards.is_serving(shard)
-                        || slot.applied().0 > self.shards.commits[shard as usize];
-                    return keyspace.durable().applied >= replica.stop_at
-                        || self.is_impatient() && waits_for_others;
-                }
-                keyspace.batch().is_empty()
-                    && !keyspace.is_flushing()
-                    && keyspace.durable().applied == slot.applied().0
-            }
-            _ => self.in_cluster() || home(shard, self.config.workers) != self.id,
-        }
-    }
-
-    /// Whether the tables have everything, or have had the time for it.
-    pub(crate) fn is_flushed(&self) -> bool {
-        self.stops_for(FLUSH_PATIENCE) || self.shards.ids().all(|shard| self.is_contained(shard))
-    }
-
     // --- memory ------------------------------------------------------------------------------
-
-    fn memory_bytes(&self) -> u64 {
-        self.shards.db.iter().map(|k| k.memory_bytes() as u64).sum()
-    }
 
     /// Drops the coldest shards from memory while there is too much in it.
     fn keep_to_memory(&mut self) {
-        let mut excess = self.memory_bytes().saturating_sub(self.config.worker_memory_bytes());
+        let mut excess =
+            self.shards.memory_bytes().saturating_sub(self.config.worker_memory_bytes());
         (self.maintenance.excess, self.maintenance.loaded_bytes) = (excess > 0, 0);
         self.maintenance.looked = self.journal.last_ticket();
         let mut by_use: Vec<(bool, u64, ShardId)> = Vec::new();
@@ -627,38 +623,8 @@ impl Worker {
         }
         self.maintenance.hurry |= !is_near;
         self.maintenance.loaded_bytes += keyspace.memory_bytes().saturating_sub(before) as u64;
-        self.maintenance.hurry |= self.maintenance.has_loaded_much(&self.config);
+        self.maintenance.hurry |= self.maintenance.has_loaded_much(self.config);
         is_near
-    }
-
-    /// Loads a little more of what somebody waits for; false if nobody does.
-    fn load_wanted(&mut self, interval_over: bool) -> bool {
-        // While another node is asked to lead, nothing goes on.
-        let is_here = |k: &&Keyspace| k.has_wanted() && self.shards.may_execute(k.shard());
-        let wanted: Vec<ShardId> =
-            self.shards.db.iter().filter(is_here).map(Keyspace::shard).collect();
-        let count = wanted.len();
-        let mut has_come = interval_over;
-        for shard in wanted {
-            self.maintenance.hurry = true;
-            let limit = (self.config.load_pairs / count).max(1);
-            let loaded = self.shards.db.shard(shard).load_wanted(limit);
-            has_come |= loaded != Ok(false);
-            if !self.in_cluster() || !self.shards.may_execute(shard) {
-                continue;
-            } else if loaded != Ok(false) {
-                self.admit_waiters(shard);
-                self.hurry(shard);
-            } else if interval_over {
-                self.refuse_late(shard);
-            }
-        }
-        if has_come {
-            // What another worker loads for them, they look for from time to time.
-            let jobs = std::mem::take(&mut self.maintenance.aside);
-            self.start_again(jobs);
-        }
-        count > 0
     }
 
     /// Finds out how much data there is where that is not known.
@@ -678,7 +644,8 @@ impl Worker {
     /// it: of one that has to leave again, only what is used is worth loading.
     fn load(&mut self) {
         let count = self.shards.len();
-        let room = (self.config.worker_memory_bytes() / 10 * 9).checked_sub(self.memory_bytes());
+        let room =
+            (self.config.worker_memory_bytes() / 10 * 9).checked_sub(self.shards.memory_bytes());
         let Some(room) = room.filter(|_| !self.stopping) else { return };
         for step in 0..count {
             let shard = (self.maintenance.loading + step) % count;
@@ -697,5 +664,52 @@ impl Worker {
             }
             return;
         }
+    }
+}
+
+/// Answers whether shards still need a flush, and whether a shutdown still waits for it.
+pub(crate) struct FlushView<'a> {
+    pub(crate) id: WorkerId,
+    pub(crate) stopping: bool,
+    pub(crate) config: &'a Config,
+    pub(crate) topology: &'a Topology,
+    pub(crate) turn: &'a Turn,
+    pub(crate) shards: &'a Shards,
+    pub(crate) maintenance: &'a Maintenance,
+}
+
+impl FlushView<'_> {
+    /// Whether a node that stops has waited long enough for others.
+    fn is_impatient(&self) -> bool {
+        self.topology.in_cluster() && self.stops_for(STOP_PATIENCE)
+    }
+
+    fn stops_for(&self, time: Millis) -> bool {
+        self.maintenance.stopping_since.is_some_and(|since| self.turn.now.mono >= since + time)
+    }
+
+    /// True if the table of `shard` contains everything.
+    fn is_contained(&self, shard: ShardId) -> bool {
+        match (self.shards.get(shard), self.shards.db.get(shard)) {
+            // Its table gets nothing more.
+            (Some(slot), _) if slot.damage.is_unserved() && !self.topology.in_cluster() => true,
+            (Some(slot), Some(keyspace)) => {
+                if let Some(replica) = slot.replica.as_ref().filter(|_| self.stopping) {
+                    let waits_for_others = !self.shards.is_serving(shard)
+                        || slot.applied().0 > self.shards.commits[shard as usize];
+                    return keyspace.durable().applied >= replica.stop_at
+                        || self.is_impatient() && waits_for_others;
+                }
+                keyspace.batch().is_empty()
+                    && !keyspace.is_flushing()
+                    && keyspace.durable().applied == slot.applied().0
+            }
+            _ => self.topology.in_cluster() || home(shard, self.config.workers) != self.id,
+        }
+    }
+
+    /// Whether the tables have everything, or have had the time for it.
+    pub(crate) fn is_flushed(&self) -> bool {
+        self.stops_for(FLUSH_PATIENCE) || self.shards.ids().all(|shard| self.is_contained(shard))
     }
 }

@@ -14,3 +14,22 @@ pub(crate) mod hosting;
 pub(crate) mod map_repair;
 pub(crate) mod members;
 pub(crate) mod recovery;
+
+use crate::config::Config;
+use crate::links::Links;
+use crate::membership::members::Dynamic;
+use crate::protocol::ids::WorkerId;
+use crate::shards::Shards;
+use crate::topology::Topology;
+use crate::turn::Turn;
+
+/// Reads and changes the cluster map, creates replicas and announces their leaders.
+pub(crate) struct Membership<'a> {
+    pub(crate) id: WorkerId,
+    pub(crate) config: &'a Config,
+    pub(crate) topology: &'a Topology,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) shards: &'a mut Shards,
+    pub(crate) links: &'a mut Links,
+    pub(crate) dynamic: &'a mut Option<Box<Dynamic>>,
+}

@@ -6,3 +6,38 @@ pub(crate) mod listeners;
 pub(crate) mod pubsub;
 pub(crate) mod subscribers;
 pub(crate) mod tracking;
+
+use crate::clients::registry::Clients;
+use crate::config::Config;
+use crate::links::Links;
+use crate::notify::subscribers::Surveys;
+use crate::protocol::ids::WorkerId;
+use crate::protocol::message::Route;
+use crate::shards::Shards;
+use crate::topology::Topology;
+use crate::turn::Turn;
+use quorate_base::ShardId;
+use std::collections::BTreeMap;
+
+/// The subscriptions of a worker's clients, and the notifications that wait to be sent.
+#[derive(Default)]
+pub(crate) struct Notifications {
+    pub(crate) pubsub: pubsub::PubSub,
+    pub(crate) events: events::Events,
+    pub(crate) tracking: tracking::Tracking,
+    pub(crate) listeners: listeners::Listeners,
+}
+
+/// Manages subscriptions and key tracking, and announces them to other workers and nodes.
+pub(crate) struct Notifier<'a> {
+    pub(crate) id: WorkerId,
+    pub(crate) config: &'a Config,
+    pub(crate) topology: &'a Topology,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) shards: &'a mut Shards,
+    pub(crate) links: &'a mut Links,
+    pub(crate) clients: &'a mut Clients,
+    pub(crate) notifications: &'a mut Notifications,
+    pub(crate) routes: &'a BTreeMap<ShardId, Route>,
+    pub(crate) surveys: &'a mut Surveys,
+}

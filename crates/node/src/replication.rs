@@ -9,5 +9,6 @@
 //! ```
 
 pub(crate) mod held;
+pub(crate) mod proposer;
 pub(crate) mod replica;
 pub(crate) mod snapshot;

@@ -18,33 +18,40 @@
 //! durable: who takes over the meta group gets reports, and plans anew.
 
 mod eventual;
+mod input;
 pub(crate) mod leader_balance;
 pub(crate) mod sizing;
 pub(crate) mod slow_node;
 pub(crate) mod split_point;
 
+pub(crate) use input::{Reports, state};
+
 use crate::cluster::known::KnownMap;
 use crate::cluster::replica_sets::Listed;
-use crate::cluster::{CUT_LEVEL, Change, ClusterMap, META_VOTERS};
-use crate::executor::{Done, keys_of};
+use crate::cluster::{CUT_LEVEL, Change, ClusterMap, META_VOTERS, SpaceKind};
+use crate::config::Config;
+use crate::disk::Disk;
+use crate::executor::Done;
+use crate::links::Links;
+use crate::membership::members::Dynamic;
 use crate::protocol::event::Effect;
+use crate::protocol::ids::WorkerId;
 use crate::protocol::message::Message;
 use crate::protocol::peer::Address;
 use crate::protocol::peer::message::PeerMessage;
 use crate::protocol::peer::placement::{Order, Report};
-use crate::scheduler::leader_balance::Wary;
+use crate::scheduler::leader_balance::{Balance, Wary};
 use crate::scheduler::sizing::{Calm, limits};
+use crate::scheduler::slow_node::Slowness;
+use crate::shards::Shards;
 use crate::status::{PlacementStatus, ReplicaSetStatus, StuckCause, StuckStatus};
+use crate::topology::Topology;
+use crate::turn::Turn;
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
-use quorate_base::slot::slot_of;
-use quorate_base::{Index, Millis, ShardId, SpaceId};
-use quorate_data::Spec;
+use quorate_base::{Index, Millis, ShardId};
 use quorate_log::{Follower, Log, Members};
-use quorate_placement::{
-    Action, Cause, Explanation, Health, LeaderPreference, Node, Role, Space, State, Stuck, explain,
-    plan,
-};
+use quorate_placement::{Action, Cause, Explanation, Stuck, explain, plan};
 use quorate_resp::{Proto, Reply};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -72,9 +79,6 @@ const REPORT_MS: Millis = 10_000;
 
 /// A replica that lacks no more entries than this has caught up.
 const NEAR: Index = 256;
-
-/// The room on a disk that nobody told of. Writes are refused there when it is full.
-const UNTOLD_BYTES: u64 = u64::MAX >> 8;
 
 /// A size or load is reported again when it changed by more than an eighth.
 const CHANGE_SHARE: u64 = 8;
@@ -237,117 +241,7 @@ fn is_under_way(order: &Order, since: Millis, now: Millis, map: &KnownMap) -> bo
 }
 
 impl Worker {
-    /// The members of a shard at home here, as far as known.
-    pub(crate) fn members_of(&self, shard: ShardId) -> Vec<NodeId> {
-        let slot = self.shards.get(shard);
-        let replica = slot.and_then(|slot| slot.replica.as_ref());
-        replica.map_or(Vec::new(), |replica| replica.locations.all().collect())
-    }
-
     // --- at a shard's leader -----------------------------------------------------------------
-
-    /// Looks now and then at what is asked of a shard.
-    #[inline]
-    pub(crate) fn sample_keys(&mut self, shard: ShardId, spec: &Spec, args: &[&[u8]]) {
-        let slot = &mut self.shards[shard];
-        if slot.commands.is_multiple_of(split_point::COMMANDS_PER_LOOK)
-            && let Some(replica) = &mut slot.replica
-            && let Some(key) = keys_of(spec, args).first()
-        {
-            replica.meter.look(slot_of(quorate_data::database::unescape(key)));
-        }
-    }
-
-    /// Where a shard had better be cut that has too much. Young tables do not tell where their data
-    /// lies; then it is taken to be where requests go.
-    fn best_cut(&self, shard: ShardId, bytes: u64, load: u64) -> Option<u16> {
-        let map = self.cluster_map().filter(|map| map.level >= CUT_LEVEL)?;
-        let limits = limits(map);
-        let (is_big, is_hot) = (bytes > limits.split_bytes, load > limits.split_load);
-        let by_bytes = || {
-            let ((first, last), keyspace) = (map.slots(shard)?, self.shards.db.get(shard)?);
-            split_point::cut_by_bytes(first, last, |slot| {
-                keyspace.table_bytes_below(slot, last + 1)
-            })
-        };
-        let by_requests = || self.shards.get(shard)?.replica.as_ref()?.meter.cut();
-        let by_bytes = is_big.then(by_bytes).flatten();
-        by_bytes.or_else(|| (is_big || is_hot).then(by_requests).flatten())
-    }
-
-    /// Tells the meta group's leader of a shard that this node leads, if there is something new.
-    pub(crate) fn report(&mut self, shard: ShardId) {
-        let now = self.turn.now.mono;
-        let Some((meta, meta_home)) = self.meta_home() else { return };
-        let Some(to) = self.cluster.dynamic.as_ref().and_then(|d| d.meta_leader) else { return };
-        let of_read_set = self.copies_to_report(shard);
-        let Some(slot) = self.shards.logs.get_mut(shard).filter(|_| shard != meta) else {
-            return;
-        };
-        let commands = slot.commands;
-        let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
-        let reported = &mut replica.reported;
-        if !slot.log.is_leader() && of_read_set.is_none() {
-            replica.meter.restart(commands, now);
-            return *reported = None;
-        }
-        let load = replica.meter.load(commands, now, self.config.load_window_ms);
-        let near = near(&*slot.log).into_iter().chain([self.links.node]).collect();
-        // Without what is on its way out.
-        let bytes = self.shards.db.get(shard).and_then(|keyspace| {
-            let (keys, held) = (keyspace.keys(), keyspace.keys_held().max(1));
-            let all = u128::from(keyspace.data_bytes()?);
-            Some((all * u128::from(keys) / u128::from(held)).max(1) as u64)
-        });
-        let bytes = bytes.unwrap_or(0);
-        let (term, epoch, members) = match of_read_set {
-            Some((epoch, members)) => (epoch, epoch, members),
-            None => (slot.log.term(), slot.log.members_index(), slot.log.members()),
-        };
-        let mut report = Report {
-            shard,
-            leader: self.links.node,
-            term,
-            epoch,
-            members,
-            near,
-            bytes,
-            load,
-            cut: None,
-        };
-        let known = reported.as_ref().filter(|(known_to, at, known)| {
-            let close = |a: u64, b: u64| a.abs_diff(b) <= a.max(b) / CHANGE_SHARE;
-            let same = Report { bytes, load, cut: None, ..known.clone() } == report;
-            let like = close(known.bytes, bytes) && close(known.load, load);
-            *known_to == to && now < at + REPORT_MS && same && like
-        });
-        if known.is_some() {
-            return;
-        }
-        report.cut = self.best_cut(shard, bytes, load);
-        let slot = &mut self.shards[shard];
-        let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
-        replica.reported = Some((to, now, report.clone()));
-        if to != self.links.node {
-            self.links.post(to, Address::Shard(meta), &PeerMessage::Report(Box::new(report)));
-        } else if meta_home == self.id {
-            self.on_report(report);
-        } else {
-            self.tell(meta_home, Message::Report(Box::new(report)));
-        }
-    }
-
-    /// The epoch and the copies of an eventual shard, if the first one in reach is here: that one reports.
-    fn copies_to_report(&self, shard: ShardId) -> Option<(u64, Members)> {
-        let (copies, node) = (&self.eventual(shard)?.copies, self.links.node);
-        let in_reach = |other: &NodeId| *other == node || self.links.is_up(*other);
-        let (serving, joining): (Vec<_>, Vec<_>) =
-            copies.members().partition(|copy| copy.state.writes());
-        let nodes = |all: Vec<&Listed>| Vec::from_iter(all.iter().map(|copy| copy.node));
-        let (voters, learners) = (nodes(serving), nodes(joining));
-        let is_first = voters.iter().copied().find(in_reach) == Some(node) && self.hosts(shard);
-        is_first.then_some((copies.epoch, Members { voters, learners, outgoing: Vec::new() }))
-    }
 
     /// Does a step, if nothing has changed since it was planned.
     pub(crate) fn on_order(&mut self, order: Order) {
@@ -357,7 +251,7 @@ impl Worker {
     /// The same; until that time what follows is looked at often.
     fn carry_out_order(&mut self, order: Order, until: Millis) {
         let Order { shard, epoch, action } = order;
-        self.propose_one(shard);
+        self.proposer().propose_one(shard);
         let Some(slot) = self.shards.get_mut(shard) else { return };
         if !slot.log.is_leader() || slot.log.members_index() != epoch {
             return;
@@ -423,21 +317,11 @@ impl Worker {
                 self.carry_out_order(order, until);
             }
             self.tick_hosting(shard);
-            self.report(shard);
+            self.scheduler().report(shard);
         }
     }
 
     // --- at the meta group's leader ----------------------------------------------------------
-
-    pub(crate) fn on_report(&mut self, report: Report) {
-        // Replicas of a shard that is over stay for a while, and keep no node from leaving.
-        if let Some(dynamic) = &mut self.cluster.dynamic
-            && dynamic.map.is_in_use(report.shard)
-        {
-            let has_leader = !dynamic.map.copies.contains_key(&report.shard);
-            dynamic.moving.on_report(report, has_leader, self.turn.now.mono);
-        }
-    }
 
     /// Plans what to move, and has it done.
     pub(crate) fn plan_moves(&mut self, meta: ShardId) {
@@ -445,7 +329,7 @@ impl Worker {
         let leads = self.shards.is_primary(meta);
         let linked: Vec<NodeId> = self.links.in_reach().collect();
         let node = self.links.node;
-        let disks_free = self.links.disks_free(self.disk_free_bytes);
+        let disks_free = self.links.disks_free(self.disk.free_bytes);
         let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
         let moving = &mut dynamic.moving;
         if !leads {
@@ -455,19 +339,20 @@ impl Worker {
             return;
         }
         let since = *moving.since.get_or_insert(now);
-        for &other in dynamic.map.nodes.keys().filter(|other| **other != node) {
+        for &other in self.topology.dynamic_map().nodes.keys().filter(|other| **other != node) {
             if linked.contains(&other) {
                 moving.gone.remove(&other);
             } else {
                 moving.gone.entry(other).or_insert(now);
             }
         }
-        let is_gathering = now < since + GATHER_MS && !moving.may_plan_early(&dynamic.map);
-        if dynamic.map.version == 0 || is_gathering || now < moving.next {
+        let is_gathering =
+            now < since + GATHER_MS && !moving.may_plan_early(self.topology.dynamic_map());
+        if self.topology.dynamic_map().version == 0 || is_gathering || now < moving.next {
             return;
         }
         (moving.next, moving.soon) = (now + PLAN_MS, None);
-        let map = Arc::clone(&dynamic.map);
+        let map = Arc::clone(self.topology.dynamic_map());
         moving.give_up_steps(&map, now);
         for (&shard, report) in &moving.reports {
             moving.calm.note(&map, shard, (report.bytes, report.load), now);
@@ -476,7 +361,8 @@ impl Worker {
         let reports = &moving.reports;
         let has = |shard| reports.get(&shard).map(|report| (report.bytes, report.load));
         moving.calm.judge_splits(&map, has, now, window);
-        let state = moving.state(&map, &disks_free, now, window);
+        let reports = Reports { moving, disks_free: &disks_free, load_window: window };
+        let state = state(&map, &reports, now);
         let moves = match plan(&state, &limits(&map)) {
             Ok(plan) => {
                 moving.failure = None;
@@ -530,7 +416,7 @@ impl Worker {
         if worker == self.id {
             self.on_order(order);
         } else {
-            self.tell(worker, Message::Order(order));
+            self.turn.send(worker, Message::Order(order));
         }
     }
 
@@ -538,7 +424,7 @@ impl Worker {
     /// in as many zones as can be.
     fn plan_meta(&mut self, meta: ShardId, map: &ClusterMap) {
         // What follows may end the leadership under which this turn has changed the map.
-        self.propose_one(meta);
+        self.proposer().propose_one(meta);
         let slot = &self.shards[meta];
         let members = slot.log.members();
         if !members.outgoing.is_empty() {
@@ -601,11 +487,13 @@ impl Worker {
     /// Where replicas are and which cannot leave, if this worker decides on that and has planned.
     pub(crate) fn placement_status(&self) -> Option<PlacementStatus> {
         let dynamic = self.cluster.dynamic.as_ref()?;
-        let (map, moving) = (&dynamic.map, &dynamic.moving);
+        let (map, moving) = (self.topology.dynamic_map(), &dynamic.moving);
         let version = moving.planned_by.filter(|_| moving.unknown_shards(map) == 0)?;
         let mut copies: BTreeMap<NodeId, usize> = BTreeMap::new();
         let members = moving.reports.values().flat_map(|report| all(&report.members));
-        members.chain(self.members_of(map.meta)).for_each(|n| *copies.entry(n).or_default() += 1);
+        members
+            .chain(self.shards.members_of(map.meta))
+            .for_each(|n| *copies.entry(n).or_default() += 1);
         let copies = copies.into_iter().map(|(node, copies)| ReplicaSetStatus { node, copies });
         let stuck = moving.stuck.iter().filter_map(|stuck| {
             let space = map.spaces.iter().find(|space| space.id == stuck.space)?;
@@ -629,9 +517,12 @@ impl Worker {
     pub(crate) fn explain_shard(&self, shard: ShardId) -> Result<Option<Explanation>, String> {
         let Some(dynamic) = &self.cluster.dynamic else { return Ok(None) };
         let window = self.config.load_window_ms;
-        let disks_free = self.links.disks_free(self.disk_free_bytes);
-        let state = dynamic.moving.state(&dynamic.map, &disks_free, self.turn.now.mono, window);
-        explain(&state, &limits(&dynamic.map), shard).map_err(|invalid| invalid.to_string())
+        let disks_free = self.links.disks_free(self.disk.free_bytes);
+        let reports =
+            Reports { moving: &dynamic.moving, disks_free: &disks_free, load_window: window };
+        let state = state(self.topology.dynamic_map(), &reports, self.turn.now.mono);
+        explain(&state, &limits(self.topology.dynamic_map()), shard)
+            .map_err(|invalid| invalid.to_string())
     }
 
     /// The same in words; none where the meta group is not led.
@@ -642,37 +533,161 @@ impl Worker {
         }
     }
 
-    fn explain_copies(&self, shard: ShardId) -> String {
-        let mut text = format!(
-            "shard {shard} is eventual: each copy serves, and they are spread over regions and zones"
-        );
-        let Some(map) = self.cluster_map() else { return text };
-        for copy in map.copies.get(&shard).into_iter().flat_map(|copies| &copies.all) {
-            let name = map.nodes.get(&copy.node).map_or("?", |member| &member.name);
-            text += &format!("\n  copy {} on {name}: {}", copy.name.id, copy.state.name());
-        }
-        text
-    }
-
     /// The same for a client, at the leader of the meta group.
     pub(crate) fn explain(&mut self, meta: ShardId, shard: ShardId) -> Done {
         self.shards.touch(&mut self.turn, meta);
         let mut done = Done { reply: Vec::new(), changed: false, observed: 0 };
         let mut reply = Reply::new(&mut done.reply, Proto::Resp2);
-        match self.explain_shard(shard) {
-            Ok(Some(explanation)) => reply.bulk(explanation.to_string().as_bytes()),
-            Ok(None) if self.is_eventual(shard) => reply.bulk(self.explain_copies(shard).as_bytes()),
-            Ok(None) if Some(shard) == self.shards.db.map().meta() => reply.error(
+        match (self.explain_shard(shard), self.topology.kind(shard)) {
+            (Ok(Some(explanation)), _) => reply.bulk(explanation.to_string().as_bytes()),
+            (Ok(None), SpaceKind::Eventual) => {
+                reply.bulk(self.scheduler().explain_copies(shard).as_bytes());
+            }
+            (Ok(None), SpaceKind::Strong) if Some(shard) == self.shards.db.map().meta() => reply.error(
                 b"ERR The meta group is not placed like other shards: it has up to five voters, \
                   on nodes that hold data, in as many zones as there are",
             ),
-            Ok(None) => reply.error(
+            (Ok(None), SpaceKind::Strong) => reply.error(
                 b"ERR No leader of this shard has reported yet, or there is no such shard; `quorate \
                   status --shards` lists them",
             ),
-            Err(error) => reply.error(format!("ERR {error}").as_bytes()),
+            (Err(error), _) => reply.error(format!("ERR {error}").as_bytes()),
         }
         done
+    }
+}
+
+/// Reports shards to the meta group, balances leaders and detects that this node is slow.
+pub(crate) struct Scheduler<'a> {
+    pub(crate) id: WorkerId,
+    pub(crate) stopping: bool,
+    pub(crate) config: &'a Config,
+    pub(crate) topology: &'a Topology,
+    pub(crate) disk: &'a Disk,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) shards: &'a mut Shards,
+    pub(crate) links: &'a mut Links,
+    pub(crate) dynamic: &'a mut Option<Box<Dynamic>>,
+    pub(crate) balance: &'a mut Balance,
+    pub(crate) slowness: &'a mut Slowness,
+}
+
+impl Scheduler<'_> {
+    /// Where a shard had better be cut that has too much. Young tables do not tell where their data
+    /// lies; then it is taken to be where requests go.
+    fn best_cut(&self, shard: ShardId, bytes: u64, load: u64) -> Option<u16> {
+        let map = self.topology.cluster_map().filter(|map| map.level >= CUT_LEVEL)?;
+        let limits = limits(map);
+        let (is_big, is_hot) = (bytes > limits.split_bytes, load > limits.split_load);
+        let by_bytes = || {
+            let ((first, last), keyspace) = (map.slots(shard)?, self.shards.db.get(shard)?);
+            split_point::cut_by_bytes(first, last, |slot| {
+                keyspace.table_bytes_below(slot, last + 1)
+            })
+        };
+        let by_requests = || self.shards.get(shard)?.replica.as_ref()?.meter.cut();
+        let by_bytes = is_big.then(by_bytes).flatten();
+        by_bytes.or_else(|| (is_big || is_hot).then(by_requests).flatten())
+    }
+
+    /// Tells the meta group's leader of a shard that this node leads, if there is something new.
+    pub(crate) fn report(&mut self, shard: ShardId) {
+        let now = self.turn.now.mono;
+        let Some((meta, meta_home)) = self.shards.meta_home() else { return };
+        let Some(to) = self.dynamic.as_ref().and_then(|d| d.meta_leader) else { return };
+        let replica_set = self.copies_to_report(shard);
+        let Some(slot) = self.shards.logs.get_mut(shard).filter(|_| shard != meta) else {
+            return;
+        };
+        let commands = slot.commands;
+        let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
+        let reported = &mut replica.reported;
+        if !slot.log.is_leader() && replica_set.is_none() {
+            replica.meter.restart(commands, now);
+            return *reported = None;
+        }
+        let load = replica.meter.load(commands, now, self.config.load_window_ms);
+        let near = near(&*slot.log).into_iter().chain([self.links.node]).collect();
+        // Without what is on its way out.
+        let bytes = self.shards.db.get(shard).and_then(|keyspace| {
+            let (keys, held) = (keyspace.keys(), keyspace.keys_held().max(1));
+            let all = u128::from(keyspace.data_bytes()?);
+            Some((all * u128::from(keys) / u128::from(held)).max(1) as u64)
+        });
+        let bytes = bytes.unwrap_or(0);
+        let (term, epoch, members) = match replica_set {
+            Some((epoch, members)) => (epoch, epoch, members),
+            None => (slot.log.term(), slot.log.members_index(), slot.log.members()),
+        };
+        let mut report = Report {
+            shard,
+            leader: self.links.node,
+            term,
+            epoch,
+            members,
+            near,
+            bytes,
+            load,
+            cut: None,
+        };
+        let known = reported.as_ref().filter(|(known_to, at, known)| {
+            let close = |a: u64, b: u64| a.abs_diff(b) <= a.max(b) / CHANGE_SHARE;
+            let same = Report { bytes, load, cut: None, ..known.clone() } == report;
+            let like = close(known.bytes, bytes) && close(known.load, load);
+            *known_to == to && now < at + REPORT_MS && same && like
+        });
+        if known.is_some() {
+            return;
+        }
+        report.cut = self.best_cut(shard, bytes, load);
+        let slot = &mut self.shards[shard];
+        let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
+        replica.reported = Some((to, now, report.clone()));
+        if to != self.links.node {
+            self.links.post(to, Address::Shard(meta), &PeerMessage::Report(Box::new(report)));
+        } else if meta_home == self.id {
+            self.on_report(report);
+        } else {
+            self.turn.send(meta_home, Message::Report(Box::new(report)));
+        }
+    }
+
+    /// The epoch and the copies of an eventual shard, if the first one in reach is here: that one reports.
+    fn copies_to_report(&self, shard: ShardId) -> Option<(u64, Members)> {
+        let (copies, node) = (&self.shards.eventual(shard)?.copies, self.links.node);
+        let in_reach = |other: &NodeId| *other == node || self.links.is_up(*other);
+        let (serving, joining): (Vec<_>, Vec<_>) =
+            copies.members().partition(|copy| copy.state.writes());
+        let nodes = |all: Vec<&Listed>| Vec::from_iter(all.iter().map(|copy| copy.node));
+        let (voters, learners) = (nodes(serving), nodes(joining));
+        let is_first =
+            voters.iter().copied().find(in_reach) == Some(node) && self.shards.hosts(shard);
+        is_first.then_some((copies.epoch, Members { voters, learners, outgoing: Vec::new() }))
+    }
+
+    pub(crate) fn on_report(&mut self, report: Report) {
+        // Replicas of a shard that is over stay for a while, and keep no node from leaving.
+        if let Some(dynamic) = self.dynamic.as_mut()
+            && self.topology.dynamic_map().is_in_use(report.shard)
+        {
+            let has_leader = match self.topology.dynamic_map().shard_kind(report.shard) {
+                SpaceKind::Strong => true,
+                SpaceKind::Eventual => false,
+            };
+            dynamic.moving.on_report(report, has_leader, self.turn.now.mono);
+        }
+    }
+
+    fn explain_copies(&self, shard: ShardId) -> String {
+        let mut text = format!(
+            "shard {shard} is eventual: each copy serves, and they are spread over regions and zones"
+        );
+        let Some(map) = self.topology.cluster_map() else { return text };
+        for copy in map.copies.get(&shard).into_iter().flat_map(|copies| &copies.all) {
+            let name = map.nodes.get(&copy.node).map_or("?", |member| &member.name);
+            text += &format!("\n  copy {} on {name}: {}", copy.name.id, copy.state.name());
+        }
+        text
     }
 }
 
@@ -741,97 +756,4 @@ fn next_members(
     }
     let changed = (&next.voters, &next.learners) != (&members.voters, &members.learners);
     (changed && alive * 2 > next.voters.len()).then_some(next)
-}
-
-impl Moving {
-    /// What is observed, for the planner.
-    fn state(
-        &self,
-        map: &KnownMap,
-        disks_free: &BTreeMap<NodeId, u64>,
-        now: Millis,
-        load_window: Millis,
-    ) -> State {
-        let mut used: BTreeMap<NodeId, u64> = BTreeMap::new();
-        for report in self.reports.values() {
-            for node in all(&report.members) {
-                *used.entry(node).or_default() += report.bytes;
-            }
-        }
-        let nodes = map.nodes.iter().filter(|(_, member)| member.weight > 0);
-        let nodes = nodes.map(|(&id, member)| Node {
-            id,
-            name: member.name.as_str().into(),
-            region: member.region.as_str().into(),
-            zone: member.zone.as_str().into(),
-            health: self.gone.get(&id).map_or(Health::Alive, |&since| Health::Gone { since }),
-            draining: member.draining,
-            resigned: self.resigned.get(&id).is_some_and(|wary| !wary.is_over(now)),
-            weight: member.weight,
-            used_bytes: used.get(&id).copied().unwrap_or(0),
-            available_bytes: disks_free.get(&id).copied().unwrap_or(UNTOLD_BYTES),
-        });
-        let spaces = map.spaces.iter().map(|space| Space {
-            id: space.id,
-            name: space.name.as_str().into(),
-            replicas: space.replicas,
-            regions: space.regions.iter().map(|region| region.as_str().into()).collect(),
-            leader: LeaderPreference::Anywhere,
-            shards_min: space.shards,
-        });
-        let shards = self.reports.values();
-        let shards = shards.filter_map(|report| self.shard(map, report, now, load_window));
-        State { now, nodes: nodes.collect(), spaces: spaces.collect(), shards: shards.collect() }
-    }
-
-    fn shard(
-        &self,
-        map: &KnownMap,
-        report: &Report,
-        now: Millis,
-        load_window: Millis,
-    ) -> Option<quorate_placement::Shard> {
-        let shard = report.shard;
-        let space = map.space_of(shard)?;
-        let replica = |node: NodeId, role| quorate_placement::Replica {
-            node,
-            role,
-            caught_up: report.near.contains(&node),
-        };
-        let Members { voters, learners, .. } = &report.members;
-        let voters = voters.iter().map(|node| replica(*node, Role::Voter));
-        let learners = learners.iter().map(|node| {
-            let instead_of = self.seats.get(&(shard, *node)).copied();
-            let instead_of = instead_of.filter(|old| report.members.voters.contains(old));
-            replica(*node, Role::Learner { instead_of })
-        });
-        if map.copies.contains_key(&shard) {
-            // Its copies go by other rules.
-            return None;
-        } else if map.founders.contains_key(&shard) {
-            // Its members stay as they are until everybody knows that there is one.
-            return None;
-        }
-        let slots = map.slots(shard)?;
-        let leads = report.members.voters.contains(&report.leader);
-        Some(quorate_placement::Shard {
-            id: shard,
-            space: space.id as SpaceId,
-            first: slots.0,
-            last: slots.1,
-            epoch: report.epoch,
-            replicas: voters.chain(learners).collect(),
-            leader: (leads && !self.gone.contains_key(&report.leader)).then_some(report.leader),
-            bytes: report.bytes,
-            load: report.load,
-            origin: None,
-            cut: report.cut,
-            unsettled: map.is_moving(shard) || !self.calm.is_known(shard, now, load_window),
-            lumped: self.calm.is_lumped(map, shard, (report.bytes, report.load)),
-            may_merge: self.calm.may_merge(map, shard, now, load_window),
-            under_way: self.steps.get(&shard).map(|(order, _)| order.action),
-            handing_over: map.is_giving(shard),
-            awaited: space.preparing,
-        })
-    }
 }

@@ -48,23 +48,27 @@ impl Config {
         restored: Restored,
         seed: u64,
     ) -> Result<Box<dyn Log>, RestoreError> {
-        let mut log = if self.is_copy(shard, &restored) {
-            let name = if restored.lost { ReplicaName::NONE } else { ReplicaName::FIRST };
-            Box::new(LocalLog::open(shard, name, restored)?)
-        } else {
-            self.open_agreed_log(shard, restored, seed)?
+        let mut log = match self.replica_kind(shard, &restored) {
+            SpaceKind::Strong => self.open_agreed_log(shard, restored, seed)?,
+            SpaceKind::Eventual => {
+                let name = if restored.lost { ReplicaName::NONE } else { ReplicaName::FIRST };
+                Box::new(LocalLog::open(shard, name, restored)?)
+            }
         };
         log.retain(self.retained_bytes);
         Ok(log)
     }
 
-    /// Whether a replica is a copy of an eventual shard. The map does not say that of one that is over.
-    fn is_copy(&self, shard: ShardId, restored: &Restored) -> bool {
+    /// Returns the kind of log to open. The stored state decides, as the map omits dropped shards.
+    fn replica_kind(&self, shard: ShardId, restored: &Restored) -> SpaceKind {
         let map = self.cluster.as_ref().and_then(|cluster| cluster.map.as_ref());
         match &restored.state {
-            Some(state) => LocalLog::has_written(state),
-            None if map.is_some_and(|map| map.copies.contains_key(&shard)) => true,
-            None => self.kind_of(shard) == SpaceKind::Eventual,
+            Some(state) if LocalLog::has_written(state) => SpaceKind::Eventual,
+            Some(_) => SpaceKind::Strong,
+            None => match map.map(|map| map.shard_kind(shard)) {
+                Some(SpaceKind::Eventual) => SpaceKind::Eventual,
+                Some(SpaceKind::Strong) | None => self.kind_of(shard),
+            },
         }
     }
 

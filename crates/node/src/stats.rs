@@ -1,6 +1,7 @@
 //! Counters of one worker, for INFO and for whoever watches the node.
 
 pub(crate) mod calls;
+pub(crate) mod metrics;
 pub(crate) mod spikes;
 
 use crate::histogram::Histogram;

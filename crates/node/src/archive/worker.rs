@@ -5,6 +5,7 @@ use crate::clients::conn::Conn;
 use crate::clients::job::Work;
 use crate::cluster::SpaceKind;
 use crate::executor::Done;
+use crate::maintenance::Maintainer;
 use crate::maintenance::read_ahead::Reader;
 use crate::protocol::ids::{WorkerId, home};
 use crate::protocol::marker::Moment;
@@ -13,6 +14,7 @@ use crate::protocol::peer::Address;
 use crate::protocol::peer::message::{Body, PeerMessage};
 use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin};
+use crate::shards::shard::log_kind;
 use crate::worker::Worker;
 use quorate_archive::{
     About, Checkpoint, Entry, History, LogAnswer, SpaceAbout, TableAnswer, UnsharedAnswer,
@@ -50,7 +52,7 @@ impl Worker {
             return;
         }
         // What was done so far belongs before it.
-        if self.in_cluster() {
+        if self.topology.in_cluster() {
             self.divide_turn();
         } else {
             self.propose_changes();
@@ -61,7 +63,7 @@ impl Worker {
         self.note_moment();
         let this = self.id;
         for worker in (0..self.config.workers).filter(|&other| other != this) {
-            self.tell(worker, Message::Moment(self.moment));
+            self.turn.send(worker, Message::Moment(self.moment));
         }
         let linked: Vec<NodeId> = self.links.in_reach().filter(|_| passes_on).collect();
         linked.into_iter().for_each(|node| self.tell_moment(node));
@@ -86,7 +88,7 @@ impl Worker {
     /// Asks whoever leads a shard, on behalf of an archiver.
     pub(crate) fn ask_for_archive(&mut self, conn: &mut Conn, shard: ShardId, args: &[&[u8]]) {
         let args = Args::new(&[&[ARCHIVE], args].concat());
-        if self.in_cluster() {
+        if self.topology.in_cluster() {
             return self.ask_shard(conn, shard, Body::Command(args), false);
         }
         let worker = home(shard, self.config.workers);
@@ -98,7 +100,7 @@ impl Worker {
             conn.forwarded.push(worker);
         }
         let forwarded = Forwarded { conn: conn.id, slot, args, proto: conn.proto };
-        self.tell(worker, Message::Forward(forwarded));
+        self.turn.send(worker, Message::Forward(forwarded));
     }
 
     /// The same, asked by a client of another worker of a node that stands alone.
@@ -111,7 +113,7 @@ impl Worker {
 
     /// Whoever has borrowed the shard gives it back first.
     fn start_archive(&mut self, origin: Origin, shard: ShardId, question: Args) {
-        let job = self.new_job(origin, Proto::Resp2, Work::Archive(question), &[shard]);
+        let job = self.jobs.new_job(origin, Proto::Resp2, Work::Archive(question), &[shard]);
         self.start(job);
     }
 
@@ -159,7 +161,10 @@ impl Worker {
         let (now, commit) = (self.turn.now.mono, self.shards.commits[shard as usize]);
         let slot = &mut self.shards[shard];
         // Indexes say nothing of which copy's log they are of.
-        let is_of_any = after.is_some_and(|(_, term)| term == 0) && slot.log.copy().is_some();
+        let is_of_any = match log_kind(&*slot.log) {
+            SpaceKind::Strong => false,
+            SpaceKind::Eventual => after.is_some_and(|(_, term)| term == 0),
+        };
         if is_of_any && !slot.archived.is_followed_by(archiver) {
             return LogAnswer::Other;
         }
@@ -191,7 +196,11 @@ impl Worker {
         from: &[u8],
     ) -> Result<TableAnswer, TableError> {
         let (now, slot) = (self.turn.now.mono, &self.shards[shard]);
-        if slot.log.copy().is_some() && !slot.archived.is_followed_by(archiver) {
+        let must_wait = match log_kind(&*slot.log) {
+            SpaceKind::Strong => false,
+            SpaceKind::Eventual => !slot.archived.is_followed_by(archiver),
+        };
+        if must_wait {
             // It may have the log of another copy.
             return Ok(TableAnswer::Later);
         }
@@ -199,7 +208,7 @@ impl Worker {
         if from.is_empty() {
             if self.shards.db.shard(shard).durable().applied < since {
                 self.shards[shard].archived.table_since = since;
-                self.flush_if_due(shard);
+                self.maintainer().flush_if_due(shard);
                 return Ok(TableAnswer::Later);
             }
             let table = self.shards.db.shard(shard).table_snapshot();
@@ -208,8 +217,11 @@ impl Worker {
                 archiver.commands = commands;
             }
         }
-        let Some(table) = self.table_for(shard, archiver) else { return Ok(TableAnswer::Gone) };
-        let Some(until) = self.read_until(shard, Reader::Archive(archiver), from) else {
+        let Some(table) = self.maintainer().table_for(shard, archiver) else {
+            return Ok(TableAnswer::Gone);
+        };
+        let Some(until) = self.maintainer().read_until(shard, Reader::Archive(archiver), from)
+        else {
             return Ok(TableAnswer::Later);
         };
         let archiver = self.shards[shard].archived.archiver(archiver, now);
@@ -237,20 +249,10 @@ impl Worker {
         Ok(UnsharedAnswer { copy, has_more: stretch.upto < commit, batches }.encode())
     }
 
-    /// The table that an archiver copies.
-    pub(crate) fn table_for(
-        &self,
-        shard: ShardId,
-        archiver: u64,
-    ) -> Option<Box<dyn quorate_data::table::Table>> {
-        let mut archivers = self.shards.get(shard)?.archived.archivers.iter();
-        Some(archivers.find(|one| one.id == archiver)?.table.as_ref()?.snapshot())
-    }
-
     /// What the leader of the meta group knows of the cluster.
     fn about_cluster(&mut self, meta: ShardId) -> (Result<Vec<u8>, String>, Index) {
         self.shards.touch(&mut self.turn, meta);
-        let map = self.read_map();
+        let map = self.membership().read_map();
         let observed = self.shards.db.shard(meta).observed();
         let about = map.and_then(|map| {
             let map = map.ok_or("the cluster has no map yet")?;
@@ -284,7 +286,10 @@ impl Worker {
             prefix: space.prefix.to_vec(),
             first_shard: space.shards().min().unwrap_or(0),
             shards: space.shards().count() as u32,
-            eventual: self.config.spaces[usize::from(space.id)].kind == SpaceKind::Eventual,
+            eventual: match self.config.spaces[usize::from(space.id)].kind {
+                SpaceKind::Strong => false,
+                SpaceKind::Eventual => true,
+            },
         });
         About {
             cluster: self.config.about.origin,
@@ -308,5 +313,17 @@ impl Worker {
         {
             slot.log.keep_for_archive(slot.archived.needed_after());
         }
+    }
+}
+
+impl Maintainer<'_> {
+    /// The table that an archiver copies.
+    pub(crate) fn table_for(
+        &self,
+        shard: ShardId,
+        archiver: u64,
+    ) -> Option<Box<dyn quorate_data::table::Table>> {
+        let mut archivers = self.shards.get(shard)?.archived.archivers.iter();
+        Some(archivers.find(|one| one.id == archiver)?.table.as_ref()?.snapshot())
     }
 }

@@ -7,9 +7,8 @@
 use crate::archive::ARCHIVE;
 use crate::clients::conn::{Client, Conn, Parked};
 use crate::clients::job::{Job, State, Work};
-use crate::clients::output::Output;
 use crate::executor::{Mode, keys_of, owned};
-use crate::protocol::ids::{ConnId, JobId, Owner, WorkerId, home};
+use crate::protocol::ids::{ConnId, JobId, WorkerId, home};
 use crate::protocol::message::{Forwarded, Message, Travelling};
 use crate::protocol::request::Origin;
 use crate::shards::lending::Claim;
@@ -17,59 +16,26 @@ use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::worker::dispatch::ShardList;
 use quorate_base::ShardId;
-use quorate_data::command::OnTimeout;
-use quorate_resp::Proto;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 /// How often a job is set aside until its values are loaded. If the first are dropped from memory
 /// before the last have come, all others wait for once.
 const ASIDES_MAX: u32 = 10;
 
 impl Worker {
-    /// A job that needs `shards`, not yet in the map.
-    pub(crate) fn new_job(
-        &mut self,
-        origin: Origin,
-        proto: Proto,
-        work: Work,
-        shards: &[ShardId],
-    ) -> Job {
-        let id = self.next_job_id();
-        let is_remote = matches!(origin, Origin::Remote { .. });
-        let output = is_remote.then(|| Output::new(Owner::Job(id), origin.client()));
-        Job {
-            id,
-            origin,
-            work,
-            state: State::Acquiring,
-            proto,
-            shards: shards.to_vec(),
-            need: VecDeque::new(),
-            claimed: false,
-            retried: false,
-            asides: 0,
-            keys: Vec::new(),
-            deadline: None,
-            on_timeout: OnTimeout::Null,
-            late: false,
-            cancelled: false,
-            output,
-        }
-    }
-
     /// Parks a client until `work` is done with all `shards`.
     pub(crate) fn park(&mut self, conn: &mut Conn, work: Work, shards: &[ShardId]) {
         if let Some(refusal) = self.refuse_unserved(shards) {
             return self.refuse_work(conn, &work, &refusal);
         }
-        let job = self.new_job(Origin::Local(conn.id), conn.proto, work, shards);
+        let job = self.jobs.new_job(Origin::Local(conn.id), conn.proto, work, shards);
         conn.parked = Some(Parked::Job(job.id));
         self.start(job);
     }
 
     /// Parks a client until the values that `work` needs are loaded.
     pub(crate) fn park_aside(&mut self, conn: &mut Conn, work: Work, shards: &[ShardId]) {
-        let job = self.new_job(Origin::Local(conn.id), conn.proto, work, shards);
+        let job = self.jobs.new_job(Origin::Local(conn.id), conn.proto, work, shards);
         conn.parked = Some(Parked::Job(job.id));
         self.set_aside(job);
     }
@@ -82,13 +48,13 @@ impl Worker {
         }
         job.need = by_home.into_iter().collect();
         (job.state, job.claimed) = (State::Acquiring, false);
-        self.runnable.push_back(job.id);
-        self.jobs.insert(job.id, job);
+        self.jobs.runnable.push_back(job.id);
+        self.jobs.by_id.insert(job.id, job);
     }
 
     /// Goes on with a job: gets the next shards, or executes it.
     pub(crate) fn advance(&mut self, id: JobId) {
-        let Some(job) = self.jobs.get_mut(&id) else { return };
+        let Some(job) = self.jobs.by_id.get_mut(&id) else { return };
         if job.state != State::Acquiring {
             return;
         }
@@ -102,7 +68,7 @@ impl Worker {
                 if !self.shards.are_held_by(id, &shards) {
                     return;
                 }
-                let job = self.jobs.get_mut(&id).expect("it was just here");
+                let job = self.jobs.by_id.get_mut(&id).expect("it was just here");
                 job.need.pop_front();
                 job.claimed = false;
                 return self.advance(id);
@@ -110,12 +76,12 @@ impl Worker {
             Some((worker, shards)) => {
                 let (worker, shards) = (*worker, shards.clone());
                 if !std::mem::replace(&mut job.claimed, true) {
-                    self.tell(worker, Message::Borrow { job: id, shards });
+                    self.turn.send(worker, Message::Borrow { job: id, shards });
                 }
                 return;
             }
         }
-        let job = self.jobs.remove(&id).expect("it was just here");
+        let job = self.jobs.by_id.remove(&id).expect("it was just here");
         self.run(job);
     }
 
@@ -144,7 +110,7 @@ impl Worker {
             return self.set_aside(job);
         }
         let mut taken = match job.origin {
-            Origin::Local(conn) => match self.clients.remove(&conn) {
+            Origin::Local(conn) => match self.clients.connected.remove(&conn) {
                 Some(client) => Some(client),
                 None => {
                     self.unregister(&mut job);
@@ -203,7 +169,7 @@ impl Worker {
 
     /// Replies with an error in place of what was to be done.
     fn refuse_work(&mut self, conn: &mut Conn, work: &Work, refusal: &[u8]) {
-        self.count_error(refusal.strip_prefix(b"-").unwrap_or(refusal));
+        self.metrics.count_error(refusal.strip_prefix(b"-").unwrap_or(refusal));
         if matches!(work, Work::Exec) {
             conn.end_multi();
             self.unwatch(conn);
@@ -215,7 +181,7 @@ impl Worker {
     fn refuse_job(&mut self, mut job: Job, refusal: &[u8]) {
         let mut taken = None;
         if let Origin::Local(conn) = job.origin {
-            taken = self.clients.remove(&conn);
+            taken = self.clients.connected.remove(&conn);
         }
         if let Some(client) = &mut taken {
             self.refuse_work(&mut client.conn, &job.work, refusal);
@@ -234,14 +200,14 @@ impl Worker {
             (Origin::Local(conn), Some(mut client)) => {
                 if client.conn.parked == Some(Parked::Job(job.id)) {
                     client.conn.parked = None;
-                    self.resumed.push(conn);
+                    self.clients.resumed.push(conn);
                 }
                 self.put_back(client);
             }
             _ => {
                 job.state = State::Replying;
-                self.replying.push(job.id);
-                self.jobs.insert(job.id, job);
+                self.jobs.replying.push(job.id);
+                self.jobs.by_id.insert(job.id, job);
             }
         }
     }
@@ -250,11 +216,11 @@ impl Worker {
     fn has_values(&mut self, job: &Job) -> bool {
         match (&job.work, job.origin) {
             (Work::Command { command: Command::Data(spec), args }, _) => {
-                self.is_near(&job.shards, spec, &args.slices())
+                self.maintainer().is_near(&job.shards, spec, &args.slices())
             }
             (Work::Exec, Origin::Local(conn)) => {
-                let Some(client) = self.clients.remove(&conn) else { return true };
-                let is_near = self.is_exec_near(&client.conn, &job.shards);
+                let Some(client) = self.clients.connected.remove(&conn) else { return true };
+                let is_near = self.maintainer().is_exec_near(&client.conn, &job.shards);
                 self.put_back(client);
                 is_near
             }
@@ -267,7 +233,7 @@ impl Worker {
     /// order.
     fn waits_behind(&self, job: &Job) -> bool {
         let Origin::Remote { worker, conn, .. } = job.origin else { return false };
-        self.maintenance.aside().iter().filter_map(|id| self.jobs.get(id)).any(|earlier| {
+        self.maintenance.aside().iter().filter_map(|id| self.jobs.by_id.get(id)).any(|earlier| {
             matches!(earlier.origin, Origin::Remote { worker: w, conn: c, .. }
                 if (w, c) == (worker, conn))
         })
@@ -278,13 +244,13 @@ impl Worker {
         job.asides += 1;
         job.state = State::Loading;
         self.maintenance.set_aside(job.id);
-        self.jobs.insert(job.id, job);
+        self.jobs.by_id.insert(job.id, job);
     }
 
     /// Has jobs go on that waited for values.
     pub(crate) fn start_again(&mut self, jobs: Vec<JobId>) {
         for id in jobs {
-            if let Some(job) = self.jobs.remove(&id) {
+            if let Some(job) = self.jobs.by_id.remove(&id) {
                 self.start(job);
             }
         }
@@ -304,7 +270,7 @@ impl Worker {
     pub(crate) fn pump(&mut self, shard: ShardId) {
         match self.shards.first_claim(shard) {
             None => {}
-            Some(Claim::Local(job)) => self.runnable.push_back(*job),
+            Some(Claim::Local(job)) => self.jobs.runnable.push_back(*job),
             Some(Claim::Remote { worker, job, shards }) => {
                 let (worker, job, shards) = (*worker, *job, shards.clone());
                 self.lend(worker, job, &shards);
@@ -321,17 +287,17 @@ impl Worker {
     /// Lends shards if all of them can leave now.
     fn lend(&mut self, worker: WorkerId, job: JobId, shards: &[ShardId]) {
         if let Some(shards) = self.shards.lend(worker, job, shards) {
-            self.tell(worker, Message::Lend { job, shards });
+            self.turn.send(worker, Message::Lend { job, shards });
         }
     }
 
     pub(crate) fn on_lend(&mut self, id: JobId, shards: Vec<Travelling>) {
         self.shards.borrow(shards);
         self.note_moment();
-        let job = self.jobs.get_mut(&id).expect("a job that borrows stays until it has run");
+        let job = self.jobs.by_id.get_mut(&id).expect("a job that borrows stays until it has run");
         job.need.pop_front();
         job.claimed = false;
-        self.runnable.push_back(id);
+        self.jobs.runnable.push_back(id);
     }
 
     /// Sends home what was borrowed and is quiet.
@@ -340,7 +306,7 @@ impl Worker {
             return;
         }
         for (worker, shards) in self.shards.give_back() {
-            self.tell(worker, Message::Return { shards });
+            self.turn.send(worker, Message::Return { shards });
         }
     }
 
@@ -352,8 +318,8 @@ impl Worker {
         self.note_moment();
         self.note_late_flushes();
         for shard in ids {
-            self.take_over_cut(shard);
-            self.flush_if_due(shard);
+            self.maintainer().take_over_cut(shard);
+            self.maintainer().flush_if_due(shard);
             self.pump(shard);
         }
     }
@@ -376,7 +342,7 @@ impl Worker {
         self.shards_of(spec, &slices, &mut shards);
         drop(slices);
         let origin = Origin::Remote { worker, conn, slot };
-        let job = self.new_job(origin, proto, Work::Command { command, args }, &shards);
+        let job = self.jobs.new_job(origin, proto, Work::Command { command, args }, &shards);
         if shards.iter().all(|&shard| self.shards.is_free(shard)) {
             self.run(job);
         } else {
@@ -386,11 +352,12 @@ impl Worker {
 
     /// A client of another worker left: its commands that still wait are dropped.
     pub(crate) fn on_gone(&mut self, from: WorkerId, gone: ConnId) {
-        if self.in_cluster() {
+        if self.topology.in_cluster() {
             self.forget_client(from, gone);
         }
         let theirs: Vec<JobId> = self
             .jobs
+            .by_id
             .values()
             .filter(|job| {
                 matches!(job.origin, Origin::Remote { worker, conn, .. }

@@ -28,7 +28,7 @@ impl Worker {
             if block.timeout_ms > 0 {
                 let deadline = self.turn.now.mono.saturating_add(block.timeout_ms);
                 job.deadline = Some(deadline);
-                self.deadlines.insert((deadline, job.id));
+                self.jobs.deadlines.insert((deadline, job.id));
             }
             for key in &keys {
                 let shard = self.shard_of_waiter(&job, key);
@@ -38,7 +38,7 @@ impl Worker {
             }
             job.keys = keys;
             job.retried = true;
-            self.stats.blocked += u64::from(is_clients(&job));
+            self.metrics.stats.blocked += u64::from(is_clients(&job));
         } else {
             for key in &job.keys {
                 let shard = self.shard_of_waiter(&job, key);
@@ -48,7 +48,7 @@ impl Worker {
             }
         }
         let (id, late) = (job.id, job.late);
-        self.jobs.insert(id, job);
+        self.jobs.by_id.insert(id, job);
         if late {
             self.give_up(id, None);
         }
@@ -78,11 +78,11 @@ impl Worker {
 
     /// Tries a blocked job again.
     pub(crate) fn wake(&mut self, id: JobId) {
-        if let Some(job) = self.jobs.remove(&id) {
+        if let Some(job) = self.jobs.by_id.remove(&id) {
             if job.state == State::Blocked {
                 self.start(job);
             } else {
-                self.jobs.insert(id, job);
+                self.jobs.by_id.insert(id, job);
             }
         }
     }
@@ -92,9 +92,9 @@ impl Worker {
         if job.keys.is_empty() {
             return;
         }
-        self.stats.blocked -= u64::from(is_clients(job));
+        self.metrics.stats.blocked -= u64::from(is_clients(job));
         if let Some(deadline) = job.deadline.take() {
-            self.deadlines.remove(&(deadline, job.id));
+            self.jobs.deadlines.remove(&(deadline, job.id));
         }
         for key in std::mem::take(&mut job.keys) {
             let shard = self.shard_of_waiter(job, &key);
@@ -118,7 +118,8 @@ impl Worker {
                 self.shards.release_later(release);
             } else {
                 let Release { key, .. } = release;
-                self.tell(home(shard, self.config.workers), Message::Release { shard, key, job });
+                self.turn
+                    .send(home(shard, self.config.workers), Message::Release { shard, key, job });
             }
             return;
         };
@@ -137,11 +138,11 @@ impl Worker {
 
     /// Gives up on the jobs whose time is over.
     pub(crate) fn time_out_jobs(&mut self) {
-        while let Some(&(at, id)) = self.deadlines.first()
+        while let Some(&(at, id)) = self.jobs.deadlines.first()
             && at <= self.turn.now.mono
         {
-            self.deadlines.pop_first();
-            match self.jobs.get_mut(&id) {
+            self.jobs.deadlines.pop_first();
+            match self.jobs.by_id.get_mut(&id) {
                 Some(job) if job.state == State::Blocked => self.give_up(id, None),
                 Some(job) => job.late = true,
                 None => {}
@@ -151,7 +152,7 @@ impl Worker {
 
     /// Ends a blocked job with the reply of a timeout, or with an error.
     pub(crate) fn give_up(&mut self, id: JobId, error: Option<&str>) {
-        let Some(mut job) = self.jobs.remove(&id) else { return };
+        let Some(mut job) = self.jobs.by_id.remove(&id) else { return };
         if let Origin::PendingRequest(asked) = job.origin
             && !self.shards.may_execute(asked.shard)
         {
@@ -167,13 +168,13 @@ impl Worker {
         };
         match job.origin {
             Origin::Local(conn) => {
-                let Some(client) = self.clients.get_mut(&conn) else { return };
+                let Some(client) = self.clients.connected.get_mut(&conn) else { return };
                 reply(client.conn.reply());
                 if client.conn.parked == Some(Parked::Job(id)) {
                     client.conn.parked = None;
-                    self.resumed.push(conn);
+                    self.clients.resumed.push(conn);
                 }
-                self.activate(conn);
+                self.clients.activate(conn);
             }
             Origin::PendingRequest(asked) => {
                 let mut bytes = Vec::new();
@@ -188,8 +189,8 @@ impl Worker {
                 let output = job.output.as_mut().expect("a remote job has an output");
                 reply(Reply::new(output.buffer(), job.proto));
                 job.state = State::Replying;
-                self.replying.push(id);
-                self.jobs.insert(id, job);
+                self.jobs.replying.push(id);
+                self.jobs.by_id.insert(id, job);
             }
         }
     }
@@ -197,18 +198,18 @@ impl Worker {
     fn give_up_later(&mut self, mut job: Job) {
         let at = self.turn.now.mono + GIVE_UP_AGAIN_MS;
         if let Some(before) = job.deadline.replace(at) {
-            self.deadlines.remove(&(before, job.id));
+            self.jobs.deadlines.remove(&(before, job.id));
         }
-        self.deadlines.insert((at, job.id));
-        self.jobs.insert(job.id, job);
+        self.jobs.deadlines.insert((at, job.id));
+        self.jobs.by_id.insert(job.id, job);
     }
 
     /// Drops a job whose client is gone, now or as soon as it holds its shards.
     pub(crate) fn cancel(&mut self, id: JobId) {
-        let Some(job) = self.jobs.get_mut(&id) else { return };
+        let Some(job) = self.jobs.by_id.get_mut(&id) else { return };
         job.cancelled = true;
         if job.state != State::Acquiring {
-            let mut job = self.jobs.remove(&id).expect("it was just here");
+            let mut job = self.jobs.by_id.remove(&id).expect("it was just here");
             self.unregister(&mut job);
         }
     }
@@ -218,7 +219,7 @@ fn wake_anywhere(worker: &mut Worker, (home, job): Waiter) {
     if home == worker.id {
         worker.wake(job);
     } else {
-        worker.tell(home, Message::Wake { job });
+        worker.turn.send(home, Message::Wake { job });
     }
 }
 

@@ -11,6 +11,20 @@
 
 pub(crate) mod worker;
 
+impl Databases {
+    /// A database by the number that clients know.
+    #[inline]
+    pub(crate) fn database(&self, number: u8) -> Selected {
+        Selected { number, inside: self.numbers.inside(number) }
+    }
+
+    /// The same by what it is inside.
+    #[inline]
+    pub(crate) fn database_inside(&self, inside: u8) -> Selected {
+        Selected { number: self.numbers.number_of(inside), inside }
+    }
+}
+
 #[cfg(test)]
 mod tests;
 

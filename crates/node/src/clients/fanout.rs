@@ -2,8 +2,7 @@
 
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::scan;
-use crate::cluster::Change;
-use crate::eventual::handler::sessions;
+use crate::cluster::{Change, SpaceKind};
 use crate::gateway::REQUEST_MS;
 use crate::protocol::ids::ConnId;
 use crate::protocol::parts::{bulks, members_of, number_of};
@@ -14,10 +13,9 @@ use crate::protocol::request::{Args, Origin};
 use crate::worker::Worker;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId, SpaceId};
-use quorate_data::Spec;
 use quorate_data::command::{Keys, Split, flag};
-use quorate_data::database;
 use quorate_data::requests::RequestId;
+use quorate_data::{Spec, database};
 use quorate_resp::{Proto, Reply};
 use std::collections::BTreeMap;
 
@@ -249,13 +247,18 @@ impl Worker {
             return self.on_reply(whole.conn, whole.slot, replies::error(text));
         }
         if whole.phase == Phase::Probe {
-            if shards.iter().any(|shard| self.is_eventual(*shard)) {
+            let needs_meta = |shard: &ShardId| match self.topology.kind(*shard) {
+                SpaceKind::Strong => false,
+                SpaceKind::Eventual => true,
+            };
+            if shards.iter().any(needs_meta) {
                 shards.extend(map.meta());
             } else {
                 whole.phase = Phase::Execute;
             }
         }
-        let body = whole.request(self.cluster_map().map_or(0, |map| map.version), shards.len());
+        let body =
+            whole.request(self.topology.cluster_map().map_or(0, |map| map.version), shards.len());
         let gathers = &mut self.cluster.gathers;
         gathers.last += 1;
         let (gather, proto) = (gathers.last, whole.proto);
@@ -275,7 +278,7 @@ impl Worker {
             return self.on_seen(number, shard, &reply);
         } else if let Some(gather) = self.cluster.gathers.running.get(&number) {
             let client = Origin::Local(gather.whole.conn);
-            sessions::note_request(self, client, shard);
+            self.driver().note_session_request(client, shard);
         }
         let gathers = &mut self.cluster.gathers;
         let Some(gather) = gathers.running.get_mut(&number) else { return };

@@ -2,15 +2,88 @@
 //! change, or for the other workers.
 
 use crate::JobId;
+use crate::clients::conn::{Conn, Parked};
 use crate::clients::output::Output;
-use crate::protocol::ids::WorkerId;
+use crate::protocol::ids::{Owner, WorkerId};
 use crate::protocol::message::{Answer, Question};
-use crate::protocol::request::{Args, Origin};
+use crate::protocol::request::{Args, Origin, PendingRequest};
 use crate::worker::command::Command;
 use quorate_base::{Millis, ShardId};
 use quorate_data::command::OnTimeout;
 use quorate_resp::Proto;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// The jobs of a worker, and the queues in which they wait.
+#[derive(Default)]
+pub(crate) struct Jobs {
+    pub(crate) by_id: BTreeMap<JobId, Job>,
+    /// Jobs that can make progress now.
+    pub(crate) runnable: VecDeque<JobId>,
+    /// When blocked jobs time out.
+    pub(crate) deadlines: BTreeSet<(Millis, JobId)>,
+    /// Jobs of other workers' clients whose replies may be complete.
+    pub(crate) replying: Vec<JobId>,
+    last_id: JobId,
+}
+
+impl Jobs {
+    fn next_id(&mut self) -> JobId {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    /// A job that needs `shards`, not yet in the map.
+    pub(crate) fn new_job(
+        &mut self,
+        origin: Origin,
+        proto: Proto,
+        work: Work,
+        shards: &[ShardId],
+    ) -> Job {
+        let id = self.next_id();
+        let is_remote = matches!(origin, Origin::Remote { .. });
+        let output = is_remote.then(|| Output::new(Owner::Job(id), origin.client()));
+        Job {
+            id,
+            origin,
+            work,
+            state: State::Acquiring,
+            proto,
+            shards: shards.to_vec(),
+            need: VecDeque::new(),
+            claimed: false,
+            retried: false,
+            asides: 0,
+            keys: Vec::new(),
+            deadline: None,
+            on_timeout: OnTimeout::Null,
+            late: false,
+            cancelled: false,
+            output,
+        }
+    }
+
+    pub(crate) fn is_blocked(&self, conn: &Conn) -> bool {
+        match conn.parked {
+            Some(Parked::Job(job)) => {
+                self.by_id.get(&job).is_some_and(|job| job.state == State::Blocked)
+            }
+            Some(Parked::Slot(_) | Parked::Soon(_) | Parked::Paused) => true,
+            Some(Parked::Full | Parked::Closing) | None => false,
+        }
+    }
+
+    pub(crate) fn jobs_asked(
+        &self,
+        shard: ShardId,
+        which: impl Fn(&PendingRequest) -> bool,
+    ) -> Vec<JobId> {
+        let theirs = self.by_id.values().filter(|job| {
+            matches!(&job.origin, Origin::PendingRequest(asked) if asked.shard == shard && which(asked))
+        });
+        theirs.map(|job| job.id).collect()
+    }
+}
 
 /// What a job does once it holds its shards.
 #[derive(Debug)]

@@ -38,7 +38,7 @@ impl Worker {
             Err(error) => return conn.error(&error.to_string()),
         };
         let place = place_at(cursor);
-        if self.cluster_map().is_some_and(|map| map.level >= WALK_LEVEL) {
+        if self.topology.cluster_map().is_some_and(|map| map.level >= WALK_LEVEL) {
             let scope = Scope::Place(database::of_command(args), place.unwrap_or(0));
             return self.begin_gather(conn, How::Same, scope, Args::new(args), None);
         }

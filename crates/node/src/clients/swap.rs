@@ -20,9 +20,9 @@
 
 pub(crate) mod worker;
 
-use crate::cluster::Member;
 use crate::cluster::known::KnownMap;
 use crate::cluster::swaps::{SwapOutcome, Swaps};
+use crate::cluster::{Member, SpaceKind};
 use crate::protocol::ids::{ConnId, WorkerId};
 use crate::protocol::message::SwapReady;
 use quorate_base::ids::NodeId;
@@ -194,11 +194,13 @@ impl Swapping {
             return None;
         }
         let nodes: Vec<NodeId> = absent.iter().map(|(node, _)| **node).collect();
-        let may_miss_swap = |shard| {
-            shard != map.meta
-                && !map.copies.contains_key(&shard)
-                && map.space_of(shard).is_some_and(|it| paused.contains(&it.database()))
-                && may_serve_alone(shard, &nodes)
+        let may_miss_swap = |shard| match map.shard_kind(shard) {
+            SpaceKind::Strong => {
+                shard != map.meta
+                    && map.space_of(shard).is_some_and(|it| paused.contains(&it.database()))
+                    && may_serve_alone(shard, &nodes)
+            }
+            SpaceKind::Eventual => false,
         };
         if !nodes.is_empty() && map.shards_in_use().into_iter().any(may_miss_swap) {
             return Some(false);

@@ -70,10 +70,10 @@ fn watch(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let inside = conn.selected.inside;
     let keys: Vec<Vec<u8>> = args[1..].iter().map(|key| database::key(inside, key)).collect();
     let args: Vec<&[u8]> = [args[0]].into_iter().chain(keys.iter().map(Vec::as_slice)).collect();
-    let may_escape = worker.all_know(ESCAPE_LEVEL);
+    let may_escape = worker.topology.all_know(&worker.links, ESCAPE_LEVEL);
     let checked = key_names::check(worker.shards.db.map(), may_escape, &WATCH, &args);
     let cost = keys.iter().map(|key| memory::cost(key, 2)).sum();
-    match checked.and_then(|()| worker.client_memory.admit(conn.charges(), cost)) {
+    match checked.and_then(|()| worker.clients.memory.admit(conn.charges(), cost)) {
         Ok(()) => {
             conn.memory.watched += cost;
             watch_keys(worker, conn, &args[1..]);
@@ -83,10 +83,10 @@ fn watch(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 fn watch_keys(worker: &mut Worker, conn: &mut Conn, keys: &[&[u8]]) {
-    if let Err(text) = worker.check_watched_spaces(keys) {
+    if let Err(text) = worker.space_rules().check_watched_spaces(keys) {
         return conn.error(&text);
     }
-    if worker.in_cluster() {
+    if worker.topology.in_cluster() {
         return worker.watch_replicated(conn, keys);
     }
     let mut shards: ShardList =
@@ -114,8 +114,8 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         conn.error("ERR EXEC without MULTI");
         return;
     }
-    let whole = !worker.in_cluster() || worker.exec_is_whole(conn);
-    let alone = !worker.in_cluster();
+    let whole = !worker.topology.in_cluster() || worker.exec_is_whole(conn);
+    let alone = !worker.topology.in_cluster();
     let multi = conn.multi.as_ref().expect("EXEC follows MULTI");
     let mut slot = None;
     let mut queued = multi.queued.iter();
@@ -133,8 +133,9 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         Some("EXECABORT Transaction discarded because of previous errors.".to_owned())
     } else if multi.swapped {
         Some(SWAPPED.to_owned())
-    } else if let Err(text) =
-        worker.check_queued_spaces(&multi.queued, conn.watched.iter().map(|it| it.key.clone()))
+    } else if let Err(text) = worker
+        .space_rules()
+        .check_queued_spaces(&multi.queued, conn.watched.iter().map(|it| it.key.clone()))
     {
         Some(text)
     } else {
@@ -172,12 +173,12 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     shards.extend(conn.watched.iter().map(|w| worker.shards.db.map().place(&w.key).shard));
     shards.sort_unstable();
     shards.dedup();
-    if worker.in_cluster() {
+    if worker.topology.in_cluster() {
         return worker.exec_replicated(conn, &shards);
     }
     if !shards.iter().all(|&shard| worker.shards.is_free(shard)) {
         worker.park(conn, Work::Exec, &shards);
-    } else if worker.is_exec_near(conn, &shards) {
+    } else if worker.maintainer().is_exec_near(conn, &shards) {
         worker.execute_queued(conn, &shards);
     } else {
         worker.park_aside(conn, Work::Exec, &shards);
@@ -255,7 +256,7 @@ impl Worker {
 
     /// Forgets all watched keys of a client.
     pub(crate) fn unwatch(&mut self, conn: &mut Conn) {
-        if self.in_cluster() {
+        if self.topology.in_cluster() {
             // What was watched is compared by its token; no shard knows of it.
             return conn.watched.clear();
         }

@@ -134,7 +134,7 @@ impl Unread {
 impl Worker {
     /// Tells the other workers how much is unread here, if they should know.
     pub(crate) fn tell_unread(&mut self) {
-        let unread = &mut self.unread;
+        let unread = &mut self.clients.unread;
         if unread.here.abs_diff(unread.told) <= unread.total_max / TOLD_PART {
             return;
         }
@@ -142,7 +142,7 @@ impl Worker {
         let here = unread.here;
         for worker in 0..self.config.workers {
             if worker != self.id {
-                self.tell(worker, Message::Unread(here));
+                self.turn.send(worker, Message::Unread(here));
             }
         }
     }
@@ -151,45 +151,45 @@ impl Worker {
     /// unread.
     pub(crate) fn check_unread(&mut self) {
         let now = self.turn.now.mono;
-        if self.unread.deadline().is_none_or(|at| now < at) {
+        if self.clients.unread.deadline().is_none_or(|at| now < at) {
             return;
         }
-        self.unread.looked = now;
+        self.clients.unread.looked = now;
         let mut silent = Vec::new();
-        for id in self.unread.full.clone() {
-            let Some(client) = self.clients.get_mut(&id) else { continue };
+        for id in self.clients.unread.full.clone() {
+            let Some(client) = self.clients.connected.get_mut(&id) else { continue };
             let conn = &mut client.conn;
-            self.unread.note(conn, now, &mut self.resumed);
+            self.clients.unread.note(conn, now, &mut self.clients.resumed);
             if conn.unsent > 0 && now >= conn.took + PATIENCE_MS {
                 silent.push((conn.unread, id));
             }
         }
         silent.sort_unstable();
         while let Some((bytes, id)) = silent.pop() {
-            if bytes > self.unread.client_max {
+            if bytes > self.clients.unread.client_max {
                 self.cut_off(id, "that is more than a client may (client-output-buffer-limit)");
-            } else if self.unread.total() > self.unread.total_max {
+            } else if self.clients.unread.total() > self.clients.unread.total_max {
                 self.cut_off(id, "all clients together may not have more (maxmemory-clients)");
             } else {
                 break;
             }
         }
-        if self.unread.stopped && !self.unread.stops_all() {
-            self.unread.stopped = false;
-            self.release_held();
+        if self.clients.unread.stopped && !self.clients.unread.stops_all() {
+            self.clients.unread.stopped = false;
+            self.clients.release_held();
         }
     }
 
     /// True if this command waits until clients have taken more.
     pub(crate) fn waits_for_readers(&mut self, command: Command) -> bool {
-        let waits = self.unread.stops_all() && command.needs_shards();
-        self.unread.stopped |= waits;
+        let waits = self.clients.unread.stops_all() && command.needs_shards();
+        self.clients.unread.stopped |= waits;
         waits
     }
 
     /// Closes a client that does not read, at once: what it was sent is dropped.
     pub(crate) fn cut_off(&mut self, id: ConnId, why: &str) {
-        let Some(client) = self.clients.get(&id) else { return };
+        let Some(client) = self.clients.connected.get(&id) else { return };
         let (peer, mib) =
             (&client.conn.peer, (client.conn.unsent + client.conn.output.len()) >> 20);
         let text =

@@ -2,15 +2,16 @@
 //! tells it.
 
 use crate::clients::conn::{Conn, Parked};
-use crate::cluster::DISTRIBUTED_TXN_LEVEL;
-use crate::distributed_txn::one_by_one::{self, OneByOne};
+use crate::clients::registry::Clients;
+use crate::cluster::{DISTRIBUTED_TXN_LEVEL, SpaceKind};
+use crate::config::Config;
+use crate::distributed_txn::one_by_one::OneByOne;
 use crate::distributed_txn::order::{Departed, take_in_order};
 use crate::distributed_txn::read_set::{Beside, Outcome};
 use crate::distributed_txn::resharded::Parted;
 use crate::distributed_txn::script_batches::Lines;
-use crate::eventual::handler::sessions;
-use crate::executor::keys_of;
 use crate::gateway::{REQUEST_MS, is_same_client};
+use crate::links::Links;
 use crate::protocol::ids::{ConnId, WorkerId, home};
 use crate::protocol::message::{Message, Requested, TransactionRequest};
 use crate::protocol::peer::answer::{BUSY, CHANGED, HELD, MOVED, REFUSED, TOKENS};
@@ -18,10 +19,13 @@ use crate::protocol::peer::message::Body;
 use crate::protocol::plan::{Division, Part, Replies, Whole};
 use crate::protocol::replies;
 use crate::protocol::request::{Args, InternalRequest, Origin};
+use crate::redis_sync::RedisSync;
+use crate::shards::Shards;
+use crate::topology::Topology;
+use crate::turn::Turn;
 use crate::worker::Worker;
-use crate::worker::command::Command;
-use crate::worker::routing::CROSS_SLOT;
-use crate::worker::routing::has_key_patterns;
+use crate::worker::command::Commands;
+use crate::worker::routing::{CROSS_SLOT, has_key_patterns};
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
@@ -422,7 +426,7 @@ impl Worker {
     /// Sends a client's command or transaction on its way through several shards. The client waits,
     /// so that what it sends next comes later; and it begins after what the client has sent before.
     pub(crate) fn transaction(&mut self, conn: &mut Conn, division: Division) {
-        if !self.has_level(DISTRIBUTED_TXN_LEVEL) {
+        if !self.topology.has_level(DISTRIBUTED_TXN_LEVEL) {
             conn.watching.clear();
             return conn.error(&format!("{CROSS_SLOT}: not before all nodes are upgraded"));
         }
@@ -451,16 +455,16 @@ impl Worker {
         if worker == self.id {
             self.on_transaction(what);
         } else {
-            self.tell(worker, Message::Transaction(Box::new(what)));
+            self.turn.send(worker, Message::Transaction(Box::new(what)));
         }
     }
 
     /// Sees a transaction through whose coordinator is at home here.
     pub(crate) fn on_transaction(&mut self, what: TransactionRequest) {
         if what.division.coordinator() as usize >= self.shards.len() {
-            return self.keep_early(Message::Transaction(Box::new(what)));
+            return self.membership().keep_early(Message::Transaction(Box::new(what)));
         }
-        if self.is_second(&what) {
+        if self.driver().is_second(&what) {
             return self.cluster.transactions.behind.push(what);
         }
         self.enter_line(what);
@@ -475,11 +479,14 @@ impl Worker {
             && what.division.plan.exec
             && what.division.whole.is_none()
             && parts.values().any(|part| !part.watched.is_empty())
-            && !parts.keys().any(|shard| self.is_eventual(*shard));
+            && parts.keys().all(|shard| match self.topology.kind(*shard) {
+                SpaceKind::Strong => true,
+                SpaceKind::Eventual => false,
+            });
         let next = if what.division.writes || locks { Next::Name } else { Next::Look };
         let stage = Stage::Naming;
         let (looks, widened, patient, outcome) = (0, 0, false, None);
-        let line = self.line_of(&what);
+        let line = self.driver().line_of(&what);
         let transaction = Transaction {
             what,
             line,
@@ -500,10 +507,10 @@ impl Worker {
         if let Some(mut transaction) = self.cluster.transactions.running.remove(&number) {
             let next = match transaction.stage {
                 Stage::OneByOne(_) => {
-                    one_by_one::worker::on_answer(self, number, &mut transaction, shard, reply)
+                    self.driver().on_step_answer(number, &mut transaction, shard, reply)
                 }
                 _ => {
-                    sessions::note_request(self, transaction.what.origin, shard);
+                    self.driver().note_session_request(transaction.what.origin, shard);
                     transaction.on_answer(shard, reply)
                 }
             };
@@ -522,7 +529,7 @@ impl Worker {
                 Next::Wait => break,
                 Next::Answer(reply) if transaction.what.is_shared() => {
                     self.cluster.transactions.lines.free.extend(transaction.line);
-                    return self.answer_riders(transaction, &reply);
+                    return self.driver().answer_riders(transaction, &reply);
                 }
                 Next::Answer(reply) => {
                     self.cluster.transactions.lines.free.extend(transaction.line);
@@ -534,7 +541,7 @@ impl Worker {
                 Next::Anew => {
                     self.turn.mark(RarePath::TransactionMoved);
                     if let Some(line) = transaction.line {
-                        return self.move_line(line, transaction.what);
+                        return self.driver().move_line(line, transaction.what);
                     }
                     let (origin, transactions) =
                         (transaction.what.origin, &mut self.cluster.transactions);
@@ -548,22 +555,22 @@ impl Worker {
                                 too long; the command was not executed";
                     Next::Answer(transaction.what.in_vain(text))
                 }
-                Next::Name | Next::Await if self.has_eventual_part(&transaction) => {
-                    one_by_one::worker::begin(self, number, &mut transaction)
+                Next::Name | Next::Await if self.driver().runs_one_by_one(&transaction) => {
+                    self.driver().begin_one_by_one(number, &mut transaction)
                 }
-                Next::Look => self.read_all(number, &mut transaction),
+                Next::Look => self.driver().read_all(number, &mut transaction),
                 Next::Await => self.await_change(number, &mut transaction),
                 Next::Execute => self.execute_together(number, &mut transaction),
-                Next::Check => self.check_all(number, &mut transaction),
-                Next::Name => self.name_transaction(number, &mut transaction),
+                Next::Check => self.driver().check_all(number, &mut transaction),
+                Next::Name => self.driver().name_transaction(number, &mut transaction),
                 Next::Ask(shard) => {
                     for (shard, patient) in transaction.next_to_prepare(shard) {
-                        self.ask_to_prepare(number, &mut transaction, shard, patient);
+                        self.driver().ask_to_prepare(number, &mut transaction, shard, patient);
                     }
                     Next::Wait
                 }
                 Next::Decide => self.ask_to_decide(number, &mut transaction),
-                Next::Abort(reason) => self.abort_transaction(&mut transaction, reason),
+                Next::Abort(reason) => self.driver().abort_transaction(&mut transaction, reason),
             };
         }
         let origin = transaction.what.origin;
@@ -574,6 +581,134 @@ impl Worker {
         }
     }
 
+    fn ask_to_decide(&mut self, number: u64, transaction: &mut Transaction) -> Next {
+        let Stage::Preparing(preparing) = &mut transaction.stage else { return Next::Wait };
+        let (id, held) = (preparing.id, std::mem::take(&mut preparing.held));
+        let mut replies = std::mem::take(&mut preparing.replies);
+        if transaction.outcome.is_some() {
+            // The client's reply is known; only who has prepared it is not.
+            replies = held.iter().map(|shard| (*shard, Vec::new())).collect();
+        }
+        let coordinator = transaction.what.division.coordinator();
+        let division = transaction.deal();
+        let part = division.parts.get(&coordinator).cloned().unwrap_or_default();
+        let (plan, patient) = (division.plan.clone(), transaction.patient);
+        let body = Body::Decide { patient, part, plan, replies };
+        transaction.stage = Stage::Deciding { id, held };
+        let (shard, client) = (coordinator, transaction.client());
+        let origin =
+            self.driver().internal(InternalRequest::Part { transaction: number, shard, client });
+        self.on_named_request(coordinator, origin, transaction.what.proto, body, Some(id));
+        Next::Wait
+    }
+
+    // --- keys that move ----------------------------------------------------------------------
+
+    /// From time to time, and when there is a new map: divides anew what met a handover.
+    pub(crate) fn transaction_anew(&mut self) {
+        self.driver().resume_parted();
+        for what in take_in_order(&mut self.cluster.transactions.behind) {
+            self.on_transaction(what);
+        }
+        for mut what in take_in_order(&mut self.cluster.transactions.moved) {
+            let origin = what.origin;
+            if self.turn.now.mono >= what.until {
+                let text = "TRYAGAIN keys of this command are going from one shard to another; it \
+                            was not executed";
+                self.turn.replies.push((origin, what.in_vain(text)));
+                continue;
+            }
+            if self.cluster.transactions.departed.precedes(origin) {
+                self.cluster.transactions.moved.push(what);
+                continue;
+            }
+            let division = match what.division.whole.take() {
+                // Its time goes on, even if all of its keys are in one shard now.
+                Some(whole) if what.in_vain.is_some() || !whole.more.is_empty() => {
+                    self.driver().bring_together(Whole { coordinator: None, ..whole })
+                }
+                whole => {
+                    what.division.whole = whole;
+                    self.divide_anew(&what.division)
+                }
+            };
+            match division {
+                Ok(division) => self.send_anew(TransactionRequest { division, ..what }),
+                Err(text) => self.turn.replies.push((origin, replies::error(&text))),
+            }
+        }
+    }
+
+    /// Sends on what was divided anew. It leaves this worker only as the first of its client.
+    fn send_anew(&mut self, what: TransactionRequest) {
+        let mut commands = what.division.whole.iter().flat_map(|whole| &whole.commands);
+        let is_transaction = what.division.parts.len() > 1
+            || what.in_vain.is_some()
+            || commands.any(|args| has_key_patterns(&self.commands, args));
+        let worker = home(what.division.coordinator(), self.config.workers);
+        if is_transaction && worker == self.id {
+            return self.on_transaction(what);
+        } else if self.driver().has_earlier(what.origin) {
+            return self.cluster.transactions.moved.push(what);
+        }
+        self.driver().note_departure(what.origin);
+        if is_transaction {
+            let origin = what.origin.seen_from(self.id, worker);
+            self.send_transaction(worker, TransactionRequest { origin, ..what });
+        } else {
+            let (shard, body) = what.division.into_request();
+            self.request_elsewhere(shard, (what.origin, what.proto, body));
+        }
+    }
+
+    /// Hands a request of this node to the home of its shard.
+    pub(crate) fn run_internal_request(&mut self, requested: Requested) {
+        let worker: WorkerId = home(requested.shard, self.config.workers);
+        if worker == self.id {
+            let Requested { shard, origin, proto, body } = requested;
+            self.on_client_request(shard, origin, proto, body);
+        } else {
+            self.turn.send(worker, Message::Request(Box::new(requested)));
+        }
+    }
+
+    /// The answer to something that this worker has asked of a shard.
+    pub(crate) fn on_internal_request(&mut self, internal: InternalRequest, reply: Vec<u8>) {
+        match internal {
+            InternalRequest::Part { transaction, shard, .. } => {
+                self.on_participant_answer(transaction, shard, reply);
+            }
+            InternalRequest::Taken { transaction, .. } => self.on_taken(transaction, reply),
+            InternalRequest::Awaited { transaction, round, shard } => {
+                self.on_awaited(transaction, round, shard, reply);
+            }
+            InternalRequest::Settled { coordinator, request, shard } => {
+                self.participant().on_settled(coordinator, request, shard, &reply);
+            }
+            InternalRequest::RequestState { shard, id } => self.on_fate(shard, id, &reply),
+            InternalRequest::Deliver { from, attempt } => self.on_delivered(from, attempt, &reply),
+            InternalRequest::MayFound(shard) => self.membership().on_may_found(shard, &reply),
+            InternalRequest::Nothing => {}
+        }
+    }
+}
+
+/// Orders this worker's distributed transactions and queues their requests to the shards.
+pub(crate) struct Driver<'a> {
+    pub(crate) id: WorkerId,
+    pub(crate) config: &'a Config,
+    pub(crate) commands: &'a Commands,
+    pub(crate) topology: &'a Topology,
+    pub(crate) redis_sync: &'a RedisSync,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) shards: &'a mut Shards,
+    pub(crate) links: &'a Links,
+    pub(crate) clients: &'a mut Clients,
+    pub(crate) transactions: &'a mut Transactions,
+    pub(crate) internal_requests: &'a mut VecDeque<Requested>,
+}
+
+impl Driver<'_> {
     fn read_all(&mut self, number: u64, transaction: &mut Transaction) -> Next {
         if transaction.looks > 0 {
             self.turn.mark(RarePath::LookRepeated);
@@ -583,7 +718,7 @@ impl Worker {
         let asked: Vec<_> = parts.iter().filter(|(shard, _)| !seen.contains_key(shard)).collect();
         transaction.stage = Stage::Looking { seen, missing: asked.len() };
         for (&shard, part) in asked {
-            let keys = self.keys_of_part(part);
+            let keys = self.commands.keys_of_part(part);
             let body = Body::Look { keys: args_of(&keys), commands: part.commands.clone() };
             self.ask_participant(number, shard, transaction.what.proto, body);
         }
@@ -595,19 +730,26 @@ impl Worker {
         let seen = std::mem::take(seen);
         // Eventual shards have no moment in common with others.
         let parts = transaction.what.division.parts.iter();
-        let asked: Vec<_> = parts.filter(|(shard, _)| !self.is_eventual(**shard)).collect();
+        let asked = parts.filter(|(shard, _)| match self.topology.kind(**shard) {
+            SpaceKind::Strong => true,
+            SpaceKind::Eventual => false,
+        });
+        let asked: Vec<_> = asked.collect();
         let missing = asked.len();
         for (&shard, part) in asked {
-            let body = Body::Watch(args_of(&self.keys_of_part(part)));
+            let body = Body::Watch(args_of(&self.commands.keys_of_part(part)));
             self.ask_participant(number, shard, transaction.what.proto, body);
         }
         transaction.stage = Stage::Checking { missing, seen, same: true };
         if missing == 0 { transaction.resume_seen() } else { Next::Wait }
     }
 
-    fn has_eventual_part(&self, transaction: &Transaction) -> bool {
+    fn runs_one_by_one(&self, transaction: &Transaction) -> bool {
         let mut shards = transaction.what.division.parts.keys();
-        self.has_eventual && shards.any(|shard| self.is_eventual(*shard))
+        shards.any(|shard| match self.topology.kind(*shard) {
+            SpaceKind::Strong => false,
+            SpaceKind::Eventual => true,
+        })
     }
 
     /// Names a transaction and begins to prepare it.
@@ -673,27 +815,7 @@ impl Worker {
         let client = transaction.client();
         let origin = self.internal(InternalRequest::Part { transaction: number, shard, client });
         let proto = transaction.what.proto;
-        self.cluster.internal_requests.push_back(Requested { shard, origin, proto, body });
-    }
-
-    fn ask_to_decide(&mut self, number: u64, transaction: &mut Transaction) -> Next {
-        let Stage::Preparing(preparing) = &mut transaction.stage else { return Next::Wait };
-        let (id, held) = (preparing.id, std::mem::take(&mut preparing.held));
-        let mut replies = std::mem::take(&mut preparing.replies);
-        if transaction.outcome.is_some() {
-            // The client's reply is known; only who has prepared it is not.
-            replies = held.iter().map(|shard| (*shard, Vec::new())).collect();
-        }
-        let coordinator = transaction.what.division.coordinator();
-        let division = transaction.deal();
-        let part = division.parts.get(&coordinator).cloned().unwrap_or_default();
-        let (plan, patient) = (division.plan.clone(), transaction.patient);
-        let body = Body::Decide { patient, part, plan, replies };
-        transaction.stage = Stage::Deciding { id, held };
-        let (shard, client) = (coordinator, transaction.client());
-        let origin = self.internal(InternalRequest::Part { transaction: number, shard, client });
-        self.on_named_request(coordinator, origin, transaction.what.proto, body, Some(id));
-        Next::Wait
+        self.internal_requests.push_back(Requested { shard, origin, proto, body });
     }
 
     /// Has everybody drop what was prepared. The coordinator was never asked to decide, or has
@@ -731,125 +853,20 @@ impl Worker {
 
     // --- keys that move ----------------------------------------------------------------------
 
-    /// From time to time, and when there is a new map: divides anew what met a handover.
-    pub(crate) fn transaction_anew(&mut self) {
-        self.resume_parted();
-        for what in take_in_order(&mut self.cluster.transactions.behind) {
-            self.on_transaction(what);
-        }
-        for mut what in take_in_order(&mut self.cluster.transactions.moved) {
-            let origin = what.origin;
-            if self.turn.now.mono >= what.until {
-                let text = "TRYAGAIN keys of this command are going from one shard to another; it \
-                            was not executed";
-                self.turn.replies.push((origin, what.in_vain(text)));
-                continue;
-            }
-            if self.cluster.transactions.departed.precedes(origin) {
-                self.cluster.transactions.moved.push(what);
-                continue;
-            }
-            let division = match what.division.whole.take() {
-                // Its time goes on, even if all of its keys are in one shard now.
-                Some(whole) if what.in_vain.is_some() || !whole.more.is_empty() => {
-                    self.bring_together(Whole { coordinator: None, ..whole })
-                }
-                whole => {
-                    what.division.whole = whole;
-                    self.divide_anew(&what.division)
-                }
-            };
-            match division {
-                Ok(division) => self.send_anew(TransactionRequest { division, ..what }),
-                Err(text) => self.turn.replies.push((origin, replies::error(&text))),
-            }
-        }
-    }
-
-    /// Sends on what was divided anew. It leaves this worker only as the first of its client.
-    fn send_anew(&mut self, what: TransactionRequest) {
-        let mut commands = what.division.whole.iter().flat_map(|whole| &whole.commands);
-        let is_transaction = what.division.parts.len() > 1
-            || what.in_vain.is_some()
-            || commands.any(|args| has_key_patterns(&self.commands, args));
-        let worker = home(what.division.coordinator(), self.config.workers);
-        if is_transaction && worker == self.id {
-            return self.on_transaction(what);
-        } else if self.has_earlier(what.origin) {
-            return self.cluster.transactions.moved.push(what);
-        }
-        self.note_departure(what.origin);
-        if is_transaction {
-            let origin = what.origin.seen_from(self.id, worker);
-            self.send_transaction(worker, TransactionRequest { origin, ..what });
-        } else {
-            let (shard, body) = what.division.into_request();
-            self.request_elsewhere(shard, (what.origin, what.proto, body));
-        }
-    }
-
     fn ask_participant(&mut self, number: u64, shard: ShardId, proto: Proto, body: Body) {
         let client = None;
         let origin = self.internal(InternalRequest::Part { transaction: number, shard, client });
-        self.cluster.internal_requests.push_back(Requested { shard, origin, proto, body });
+        self.internal_requests.push_back(Requested { shard, origin, proto, body });
     }
 
     /// Asks something of a shard that no client waits for.
     pub(crate) fn ask_shard_for(&mut self, internal: InternalRequest, shard: ShardId, body: Body) {
         let origin = self.internal(internal);
-        self.cluster.internal_requests.push_back(Requested {
-            shard,
-            origin,
-            proto: Proto::Resp2,
-            body,
-        });
+        self.internal_requests.push_back(Requested { shard, origin, proto: Proto::Resp2, body });
     }
 
     fn internal(&self, internal: InternalRequest) -> Origin {
         Origin::InternalRequest { worker: self.id, internal }
-    }
-
-    /// Hands a request of this node to the home of its shard.
-    pub(crate) fn run_internal_request(&mut self, requested: Requested) {
-        let worker: WorkerId = home(requested.shard, self.config.workers);
-        if worker == self.id {
-            let Requested { shard, origin, proto, body } = requested;
-            self.on_client_request(shard, origin, proto, body);
-        } else {
-            self.tell(worker, Message::Request(Box::new(requested)));
-        }
-    }
-
-    /// The answer to something that this worker has asked of a shard.
-    pub(crate) fn on_internal_request(&mut self, internal: InternalRequest, reply: Vec<u8>) {
-        match internal {
-            InternalRequest::Part { transaction, shard, .. } => {
-                self.on_participant_answer(transaction, shard, reply);
-            }
-            InternalRequest::Taken { transaction, .. } => self.on_taken(transaction, reply),
-            InternalRequest::Awaited { transaction, round, shard } => {
-                self.on_awaited(transaction, round, shard, reply);
-            }
-            InternalRequest::Settled { coordinator, request, shard } => {
-                self.on_settled(coordinator, request, shard, &reply);
-            }
-            InternalRequest::RequestState { shard, id } => self.on_fate(shard, id, &reply),
-            InternalRequest::Deliver { from, attempt } => self.on_delivered(from, attempt, &reply),
-            InternalRequest::MayFound(shard) => self.on_may_found(shard, &reply),
-            InternalRequest::Nothing => {}
-        }
-    }
-
-    /// The keys of a part: those that are watched, then those of its commands.
-    pub(crate) fn keys_of_part(&self, part: &Part) -> Vec<Vec<u8>> {
-        let mut keys: Vec<Vec<u8>> = part.watched.iter().map(|(key, ..)| key.clone()).collect();
-        for args in &part.commands {
-            let args = args.slices();
-            if let Some(Command::Data(spec)) = self.commands.get(args[0]) {
-                keys.extend(keys_of(spec, &args));
-            }
-        }
-        keys
     }
 }
 

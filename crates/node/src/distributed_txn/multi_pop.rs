@@ -16,7 +16,7 @@
 //! The transaction is like any of a client. If it finds that somebody else was there first, or that
 //! an earlier key has something now, the shards are asked again.
 
-use crate::distributed_txn::driver::{Next, Stage, Transaction, replies_of, tokens_of};
+use crate::distributed_txn::driver::{Driver, Next, Stage, Transaction, replies_of, tokens_of};
 use crate::distributed_txn::waiting::awaited;
 use crate::gateway::REQUEST_MS;
 use crate::protocol::ids::home;
@@ -67,13 +67,6 @@ fn with_key(spec: &Spec, args: &[&[u8]], keys: &[usize], chosen: usize) -> Args 
 }
 
 impl Worker {
-    /// Whether this is such a command.
-    pub(crate) fn picks(&self, whole: &Whole) -> bool {
-        let command = whole.commands.first().and_then(|args| self.commands.get(args.first()));
-        let takes = |wait| matches!(wait, Some(Wait::ToTake(..)));
-        !whole.exec && matches!(command, Some(Command::Data(spec)) if takes(spec.wait))
-    }
-
     /// Takes from the first key that has something. `None` if none has: then the command is to be
     /// executed as if there were no keys.
     pub(crate) fn pick(&mut self, number: u64, transaction: &mut Transaction) -> Option<Next> {
@@ -144,5 +137,14 @@ impl Worker {
             _ => Next::Look,
         };
         self.continue_transaction(number, transaction, next);
+    }
+}
+
+impl Driver<'_> {
+    /// Whether this is such a command.
+    pub(crate) fn picks(&self, whole: &Whole) -> bool {
+        let command = whole.commands.first().and_then(|args| self.commands.get(args.first()));
+        let takes = |wait| matches!(wait, Some(Wait::ToTake(..)));
+        !whole.exec && matches!(command, Some(Command::Data(spec)) if takes(spec.wait))
     }
 }

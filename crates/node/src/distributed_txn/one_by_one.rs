@@ -5,7 +5,7 @@
 //! Strong shards go first: without a majority they refuse, and then nothing has changed. The client gets
 //! a shard's refusal only if no part may have been executed, and `UNKNOWN PARTIAL` otherwise.
 
-pub(super) mod worker;
+mod handler;
 
 use crate::protocol::parts::members_of;
 use crate::protocol::peer::message::Body;

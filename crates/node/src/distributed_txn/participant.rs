@@ -6,8 +6,11 @@ use crate::protocol::peer::answer::{BUSY, CHANGED, HELD, LOOKED, REFUSED};
 use crate::protocol::plan::{Part, Plan, Replies};
 use crate::protocol::replies;
 use crate::protocol::request::{Args, PendingRequest};
+use crate::shards::Shards;
+use crate::topology::Topology;
+use crate::turn::Turn;
 use crate::worker::Worker;
-use crate::worker::command::Command;
+use crate::worker::command::{Command, Commands};
 use quorate_base::ShardId;
 use quorate_base::codec::put_bytes;
 use quorate_base::mutation::NodeGuard;
@@ -62,12 +65,12 @@ impl Worker {
         if let Err(text) = self.check_part(shard, part) {
             return refused(replies::error(&text));
         }
-        if let Err(problem) = self.drop_expired(shard, part) {
+        if let Err(problem) = self.participant().drop_expired(shard, part) {
             return refused(replies::error(&quorate_data::Error::from(problem).to_string()));
         }
-        let keys = self.keys_of_part(part);
+        let keys = self.commands.keys_of_part(part);
         if keys.is_empty() {
-            return refused(self.amend(shard, id, part));
+            return refused(self.participant().amend(shard, id, part));
         }
         let replies = match self.try_part(shard, proto, id, exec, part, keys) {
             Ok(replies) => replies,
@@ -75,37 +78,10 @@ impl Worker {
                 return refused(replies::error(&quorate_data::Error::from(problem).to_string()));
             }
         };
-        self.expect_settling(shard, id);
+        self.participant().expect_settling(shard, id);
         let mut reply = vec![HELD];
         replies.iter().for_each(|answer| put_bytes(&mut reply, answer));
         Done { reply, changed: true, observed: 0 }
-    }
-
-    /// What was executed on copies found no keys that had expired.
-    fn drop_expired(&mut self, shard: ShardId, part: &Part) -> Result<(), TableError> {
-        let keyspace = self.shards.db.shard(shard);
-        part.watched.iter().try_for_each(|(key, ..)| keyspace.drop_expired(key))
-    }
-
-    /// A part without keys says what is to become of those that the transaction has locked here.
-    fn amend(&mut self, shard: ShardId, id: TransactionId, part: &Part) -> Vec<u8> {
-        let foresight = part.commands.first().map(|args| self.foresee(shard, args));
-        let keyspace = self.shards.db.shard(shard);
-        match foresight {
-            Some(Ok(Some((_, effects)))) if keyspace.is_prepared(id) => {
-                keyspace.amend(id, effects);
-                vec![HELD]
-            }
-            // It was given up.
-            _ => vec![BUSY],
-        }
-    }
-
-    /// What a command of a part would change, if that can be told without its execution.
-    fn foresee(&mut self, shard: ShardId, args: &Args) -> Foresight {
-        let Some(Command::Data(spec)) = self.commands.get(args.first()) else { return Ok(None) };
-        spec.foresee
-            .map_or(Ok(None), |foresee| foresee(self.shards.db.shard(shard), &args.slices()))
     }
 
     fn try_part(
@@ -118,10 +94,10 @@ impl Worker {
         keys: Vec<Vec<u8>>,
     ) -> Result<Vec<Vec<u8>>, TableError> {
         if let ([only], false) = (&part.commands[..], exec)
-            && let Some((foreseen, effects)) = self.foresee(shard, only)?
+            && let Some((foreseen, effects)) = self.participant().foresee(shard, only)?
         {
             if let Some(Command::Data(spec)) = self.commands.get(only.first()) {
-                self.sample_keys(shard, spec, &only.slices());
+                self.shards.sample_keys(shard, spec, &only.slices());
             }
             let mut reply = Vec::new();
             match foreseen {
@@ -182,7 +158,7 @@ impl Worker {
             let reply = replies::error(&text);
             return if given { refused(reply) } else { Err(reply) };
         }
-        if let Err(problem) = self.drop_expired(shard, part) {
+        if let Err(problem) = self.participant().drop_expired(shard, part) {
             return Err(replies::error(&quorate_data::Error::from(problem).to_string()));
         }
         let (own, done) = self.run_commands(shard, proto, &part.commands);
@@ -199,7 +175,7 @@ impl Worker {
         let others: Vec<ShardId> = replies.keys().copied().collect();
         replies.insert(shard, own);
         self.shards.db.shard(shard).decide(id, others);
-        self.expect_settled(shard, id);
+        self.participant().expect_settled(shard, id);
         Ok(Done { reply: plan.compose(&replies, proto), changed: true, observed: done.observed })
     }
 
@@ -207,7 +183,7 @@ impl Worker {
     pub(crate) fn settle(&mut self, asked: PendingRequest, id: TransactionId, committed: bool) {
         let shard = asked.shard;
         self.shards.touch(&mut self.turn, shard);
-        self.drop_waiting_part(shard, id);
+        self.participant().drop_waiting_part(shard, id);
         let author = self.shards.replica(shard).duties.authors.remove(&id);
         let before = self.shards.db.change_for(author);
         let settled = self.shards.db.shard(shard).settle_transaction(id, committed);
@@ -219,5 +195,42 @@ impl Worker {
         if settled {
             self.admit_waiters(shard);
         }
+    }
+}
+
+/// Keeps a shard's locks, prepared writes and decisions for distributed transactions.
+pub(crate) struct Participant<'a> {
+    pub(crate) commands: &'a Commands,
+    pub(crate) topology: &'a Topology,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) shards: &'a mut Shards,
+}
+
+impl Participant<'_> {
+    /// What was executed on copies found no keys that had expired.
+    fn drop_expired(&mut self, shard: ShardId, part: &Part) -> Result<(), TableError> {
+        let keyspace = self.shards.db.shard(shard);
+        part.watched.iter().try_for_each(|(key, ..)| keyspace.drop_expired(key))
+    }
+
+    /// A part without keys says what is to become of those that the transaction has locked here.
+    fn amend(&mut self, shard: ShardId, id: TransactionId, part: &Part) -> Vec<u8> {
+        let foresight = part.commands.first().map(|args| self.foresee(shard, args));
+        let keyspace = self.shards.db.shard(shard);
+        match foresight {
+            Some(Ok(Some((_, effects)))) if keyspace.is_prepared(id) => {
+                keyspace.amend(id, effects);
+                vec![HELD]
+            }
+            // It was given up.
+            _ => vec![BUSY],
+        }
+    }
+
+    /// What a command of a part would change, if that can be told without its execution.
+    fn foresee(&mut self, shard: ShardId, args: &Args) -> Foresight {
+        let Some(Command::Data(spec)) = self.commands.get(args.first()) else { return Ok(None) };
+        spec.foresee
+            .map_or(Ok(None), |foresee| foresee(self.shards.db.shard(shard), &args.slices()))
     }
 }

@@ -30,7 +30,7 @@ pub(crate) mod answered;
 
 use crate::cluster::{PROBE_LEVEL, SCRIPT_KEYS_LEVEL, TOGETHER_LEVEL, WAITING_LEVEL};
 use crate::distributed_txn::driver::{
-    AbortReason, LOOKS_MAX, Next, Stage, Transaction, Versions, tokens_of,
+    AbortReason, Driver, LOOKS_MAX, Next, Stage, Transaction, Versions, tokens_of,
 };
 use crate::distributed_txn::read_set::answered::Copied;
 use crate::distributed_txn::remote_key::Apart;
@@ -214,73 +214,6 @@ impl Executed {
 }
 
 impl Worker {
-    /// Whether all nodes can do what came with this level.
-    pub(crate) fn has_level(&self, level: u32) -> bool {
-        self.cluster_map().is_none_or(|map| map.level >= level)
-    }
-
-    /// The same; in a cluster of fixed nodes, which has no level, whether each in reach has told so.
-    pub(crate) fn all_know(&self, level: u32) -> bool {
-        match self.cluster_map() {
-            Some(map) => map.level >= level,
-            None => self.links.all_know(level),
-        }
-    }
-
-    /// Asks the shards for copies of all keys, or only for their types.
-    pub(crate) fn bring_together(&mut self, whole: Whole) -> Result<Division, String> {
-        if !self.has_level(TOGETHER_LEVEL) {
-            return Err(format!("{CROSS_SLOT}: not before all nodes are upgraded"));
-        }
-        let (mut division, mut whole) = (Division::default(), whole);
-        for (key, live, token) in &whole.watched {
-            let part = division.parts.entry(self.shards.db.map().place(key).shard).or_default();
-            part.watched.push((key.clone(), *live, *token));
-        }
-        let keys = self.keys_of_whole(&whole);
-        let mut copies: BTreeMap<ShardId, Vec<&[u8]>> = BTreeMap::new();
-        let (picks, may_try) = (self.picks(&whole), self.all_know(SCRIPT_KEYS_LEVEL));
-        for key in &keys {
-            let shard = self.shards.db.map().place(key).shard;
-            if picks {
-                let probe = if self.all_know(PROBE_LEVEL) { PROBE.name } else { "type" };
-                division.add(shard, Args::new(&[probe.as_bytes(), key]));
-            } else if may_try {
-                division.add(shard, whole.ask_for(key));
-            } else {
-                copies.entry(shard).or_insert_with(|| vec![COPY]).push(key);
-            }
-        }
-        for (shard, args) in copies {
-            division.add(shard, Args::new(&args));
-        }
-        if whole.coordinator.is_none() && self.is_lone_script(&whole) {
-            whole.coordinator = self.first_shard_of(&whole);
-        }
-        whole.coordinator = whole.coordinator.or(division.parts.keys().last().copied());
-        division.whole = Some(whole);
-        Ok(division)
-    }
-
-    /// Where the first key of a script is. Its scripts meet there.
-    fn first_shard_of(&self, whole: &Whole) -> Option<ShardId> {
-        let args = whole.commands.first()?;
-        let Command::Data(spec) = self.commands.get(args.first())? else { return None };
-        let key = keys_of(spec, &args.slices()).into_iter().next();
-        let key = key.or_else(|| whole.more.first().cloned())?;
-        Some(self.shards.db.map().place(&key).shard)
-    }
-
-    fn keys_of_whole(&self, whole: &Whole) -> BTreeSet<Vec<u8>> {
-        let mut keys = whole.more.clone();
-        for args in &whole.commands {
-            if let Some(Command::Data(spec)) = self.commands.get(args.first()) {
-                keys.extend(keys_of(spec, &args.slices()));
-            }
-        }
-        keys
-    }
-
     /// Executes commands on the copies that have come, and says what comes next.
     pub(crate) fn execute_together(&mut self, number: u64, transaction: &mut Transaction) -> Next {
         let locked = matches!(transaction.stage, Stage::Preparing(_));
@@ -294,13 +227,15 @@ impl Worker {
         }
         let is_at = |shard: ShardId, key: &Vec<u8>| self.shards.db.map().place(key).shard == shard;
         let mut parts = division.parts.iter();
-        if !parts.all(|(at, part)| self.keys_of_part(part).iter().all(|key| is_at(*at, key))) {
+        if !parts
+            .all(|(at, part)| self.commands.keys_of_part(part).iter().all(|key| is_at(*at, key)))
+        {
             // There is a new map.
             return or_abort(Next::Anew, AbortReason::Moved);
         }
         let command = whole.commands.first().and_then(|args| self.commands.get(args.first()));
         let is_read = command.is_some_and(|command| command.is(flag::READONLY));
-        let picks = self.picks(whole);
+        let picks = self.driver().picks(whole);
         if picks && let Some(next) = self.pick(number, transaction) {
             return next;
         }
@@ -323,7 +258,7 @@ impl Worker {
             whole.bulky.extend(bulky);
             whole.apart = apart;
             transaction.widened += 1;
-            let has_changed = self.note_versions(transaction);
+            let has_changed = self.driver().note_versions(transaction);
             transaction.looks += u32::from(has_changed);
             if transaction.what.in_vain.is_none() {
                 // It comes along.
@@ -331,9 +266,9 @@ impl Worker {
             }
             let is_tried = whole.apart.values().any(|commands| !commands.is_empty());
             self.turn.mark(if is_tried { RarePath::KeyTried } else { RarePath::ScriptWidened });
-            return match self.bring_together(whole) {
+            return match self.driver().bring_together(whole) {
                 Ok(_) if transaction.widened > WIDENED_MAX => end(replies::error(TOO_MANY_STEPS)),
-                Ok(more) => self.widen(number, transaction, more),
+                Ok(more) => self.driver().widen(number, transaction, more),
                 Err(text) => end(replies::error(&text)),
             };
         }
@@ -344,7 +279,7 @@ impl Worker {
             // Its arguments are wrong.
             return Next::Answer(reply.clone());
         }
-        if executed.again.is_some() && !self.has_level(WAITING_LEVEL) {
+        if executed.again.is_some() && !self.topology.has_level(WAITING_LEVEL) {
             let text = format!("{CROSS_SLOT}: nobody waits for them before all nodes are upgraded");
             return end(replies::error(&text));
         }
@@ -364,107 +299,9 @@ impl Worker {
             return or_abort(Next::Await, AbortReason::Nothing);
         }
         if locked {
-            return self.amend_all(number, transaction, executed);
+            return self.driver().amend_all(number, transaction, executed);
         }
-        self.commit_or_check(transaction, executed)
-    }
-
-    /// Notes what the keys were that nobody has locked. True if others have changed some since the last
-    /// look: then scripts may need other keys each time, and never have all.
-    fn note_versions(&self, transaction: &mut Transaction) -> bool {
-        let Stage::Looking { seen, .. } = &transaction.stage else { return false };
-        let mut versions = Versions::new();
-        for (shard, part) in &transaction.what.division.parts {
-            let mut tokens = Reader::new(tokens_of(&seen[shard]));
-            for key in self.keys_of_part(part) {
-                if let (Some(live), Some(token)) = (tokens.u8(), tokens.varint()) {
-                    versions.insert(key, (live == 1, token));
-                }
-            }
-        }
-        let has_changed = |(key, before)| versions.get(key).is_some_and(|now| now != before);
-        let changed = transaction.versions.iter().any(has_changed);
-        transaction.versions = versions;
-        changed
-    }
-
-    /// Has further keys copied. If those at hand are locked, these are as well.
-    fn widen(&mut self, number: u64, transaction: &mut Transaction, more: Division) -> Next {
-        let old = std::mem::replace(&mut transaction.what.division, more);
-        let parts = transaction.what.division.parts.iter();
-        let grown = parts.filter(|(shard, part)| old.parts.get(shard) != Some(part));
-        let grown: Vec<ShardId> = grown.map(|(shard, _)| *shard).collect();
-        if let Stage::Looking { seen, .. } = &mut transaction.stage {
-            transaction.patient |= transaction.looks >= LOOKS_MAX;
-            if transaction.patient {
-                return Next::Name;
-            }
-            // Whether what the others have said still holds is checked in the end.
-            if !grown.is_empty() {
-                transaction.still_seen = std::mem::take(seen);
-                transaction.still_seen.retain(|shard, _| !grown.contains(shard));
-            }
-            return Next::Look;
-        }
-        // Without waiting: whoever holds these may wait for those at hand.
-        grown.iter().for_each(|shard| self.ask_to_prepare(number, transaction, *shard, false));
-        Next::Wait
-    }
-
-    /// What was executed on copies of keys that nobody has locked holds if they are still the same.
-    fn commit_or_check(&self, transaction: &mut Transaction, mut executed: Executed) -> Next {
-        let again = executed.again.take();
-        let old = &transaction.what.division;
-        let (exec, coordinator) = (old.has_many_replies(), old.coordinator());
-        let changes = !executed.effects.is_empty() || !executed.later.is_empty();
-        let Stage::Looking { seen, .. } = &transaction.stage else { return Next::Wait };
-        let mut parts = BTreeMap::new();
-        for (shard, part) in old.parts.iter().filter(|_| changes) {
-            let mut tokens = Reader::new(tokens_of(&seen[shard]));
-            let mut token = || Some((tokens.u8()? == 1, tokens.varint()?));
-            let keys = self.keys_of_part(part).into_iter();
-            let watched = keys.filter_map(|key| token().map(|(live, token)| (key, live, token)));
-            parts.insert(*shard, Part { watched: watched.collect(), commands: Vec::new() });
-        }
-        let (mut division, later) = executed.deal_out(exec, parts, coordinator);
-        if changes {
-            division.parts.entry(coordinator).or_default().commands.extend(later);
-            transaction.outcome = Some(Outcome { reply: Vec::new(), division, again });
-            return Next::Name;
-        }
-        let reply = division.plan.compose(&BTreeMap::new(), transaction.what.proto);
-        transaction.outcome = Some(Outcome { reply, division, again });
-        Next::Check
-    }
-
-    /// Tells the shards what is to become of the keys that they have locked.
-    fn amend_all(
-        &mut self,
-        number: u64,
-        transaction: &mut Transaction,
-        mut executed: Executed,
-    ) -> Next {
-        self.turn.mark(RarePath::TogetherLocked);
-        let old = &transaction.what.division;
-        let (exec, coordinator) = (old.has_many_replies(), old.coordinator());
-        let (mut parts, again) = (BTreeMap::new(), executed.again.take());
-        for (shard, effects) in std::mem::take(&mut executed.effects) {
-            let commands = vec![Args::new(&[ADOPT, &effects])];
-            parts.insert(shard, Part { watched: Vec::new(), commands });
-        }
-        let (mut division, later) = executed.deal_out(exec, BTreeMap::new(), coordinator);
-        let amended: Vec<ShardId> = parts.keys().copied().collect();
-        division.parts = parts;
-        transaction.outcome = Some(Outcome { reply: Vec::new(), division, again });
-        let patient = transaction.patient;
-        for shard in &amended {
-            self.ask_to_prepare(number, transaction, *shard, patient);
-        }
-        if let Some(outcome) = &mut transaction.outcome {
-            let part = Part { watched: Vec::new(), commands: later };
-            outcome.division.parts = BTreeMap::from([(coordinator, part)]);
-        }
-        if amended.is_empty() { Next::Decide } else { Next::Wait }
+        self.driver().commit_or_check(transaction, executed)
     }
 
     /// Executes commands as if the worker had nothing but these copies. `None` if they make no
@@ -485,7 +322,7 @@ impl Worker {
         let mut copies = Db::of_read_set(self.shards.db.map(), &copied.items, now)?;
         copies.want_events(self.shards.db.wanted_events());
         copies.keep_expired(self.redis_sync.source().is_some());
-        let keys = self.keys_of_whole(whole);
+        let keys = self.driver().keys_of_whole(whole);
         let db = std::mem::replace(&mut self.shards.db, copies);
         self.cluster.transactions.beside = Some(Beside {
             db,
@@ -578,8 +415,183 @@ impl Worker {
         if !reply.is_empty() {
             self.note_call(spec, &args, &reply, None);
         }
-        self.note_referred();
+        self.driver().note_referred();
         Ok(reply)
+    }
+
+    // --- scripts -----------------------------------------------------------------------------
+
+    /// Whether commands execute on copies of keys.
+    pub(crate) fn has_read_set(&self) -> bool {
+        self.cluster.transactions.beside.is_some()
+    }
+
+    /// Does something with the worker's own data, though copies may be at hand.
+    pub(crate) fn with_own_data(&mut self, act: impl FnOnce(&mut Self)) {
+        let Some(mut beside) = self.cluster.transactions.beside.take() else { return act(self) };
+        std::mem::swap(&mut self.shards.db, &mut beside.db);
+        act(self);
+        std::mem::swap(&mut self.shards.db, &mut beside.db);
+        self.cluster.transactions.beside = Some(beside);
+    }
+}
+
+impl Driver<'_> {
+    /// Asks the shards for copies of all keys, or only for their types.
+    pub(crate) fn bring_together(&mut self, whole: Whole) -> Result<Division, String> {
+        if !self.topology.has_level(TOGETHER_LEVEL) {
+            return Err(format!("{CROSS_SLOT}: not before all nodes are upgraded"));
+        }
+        let (mut division, mut whole) = (Division::default(), whole);
+        for (key, live, token) in &whole.watched {
+            let part = division.parts.entry(self.shards.db.map().place(key).shard).or_default();
+            part.watched.push((key.clone(), *live, *token));
+        }
+        let keys = self.keys_of_whole(&whole);
+        let mut copies: BTreeMap<ShardId, Vec<&[u8]>> = BTreeMap::new();
+        let (picks, may_try) =
+            (self.picks(&whole), self.topology.all_know(self.links, SCRIPT_KEYS_LEVEL));
+        for key in &keys {
+            let shard = self.shards.db.map().place(key).shard;
+            if picks {
+                let probe = if self.topology.all_know(self.links, PROBE_LEVEL) {
+                    PROBE.name
+                } else {
+                    "type"
+                };
+                division.add(shard, Args::new(&[probe.as_bytes(), key]));
+            } else if may_try {
+                division.add(shard, whole.ask_for(key));
+            } else {
+                copies.entry(shard).or_insert_with(|| vec![COPY]).push(key);
+            }
+        }
+        for (shard, args) in copies {
+            division.add(shard, Args::new(&args));
+        }
+        if whole.coordinator.is_none() && self.is_lone_script(&whole) {
+            whole.coordinator = self.first_shard_of(&whole);
+        }
+        whole.coordinator = whole.coordinator.or(division.parts.keys().last().copied());
+        division.whole = Some(whole);
+        Ok(division)
+    }
+
+    /// Where the first key of a script is. Its scripts meet there.
+    fn first_shard_of(&self, whole: &Whole) -> Option<ShardId> {
+        let args = whole.commands.first()?;
+        let Command::Data(spec) = self.commands.get(args.first())? else { return None };
+        let key = keys_of(spec, &args.slices()).into_iter().next();
+        let key = key.or_else(|| whole.more.first().cloned())?;
+        Some(self.shards.db.map().place(&key).shard)
+    }
+
+    fn keys_of_whole(&self, whole: &Whole) -> BTreeSet<Vec<u8>> {
+        let mut keys = whole.more.clone();
+        for args in &whole.commands {
+            if let Some(Command::Data(spec)) = self.commands.get(args.first()) {
+                keys.extend(keys_of(spec, &args.slices()));
+            }
+        }
+        keys
+    }
+
+    /// Notes what the keys were that nobody has locked. True if others have changed some since the last
+    /// look: then scripts may need other keys each time, and never have all.
+    fn note_versions(&self, transaction: &mut Transaction) -> bool {
+        let Stage::Looking { seen, .. } = &transaction.stage else { return false };
+        let mut versions = Versions::new();
+        for (shard, part) in &transaction.what.division.parts {
+            let mut tokens = Reader::new(tokens_of(&seen[shard]));
+            for key in self.commands.keys_of_part(part) {
+                if let (Some(live), Some(token)) = (tokens.u8(), tokens.varint()) {
+                    versions.insert(key, (live == 1, token));
+                }
+            }
+        }
+        let has_changed = |(key, before)| versions.get(key).is_some_and(|now| now != before);
+        let changed = transaction.versions.iter().any(has_changed);
+        transaction.versions = versions;
+        changed
+    }
+
+    /// Has further keys copied. If those at hand are locked, these are as well.
+    fn widen(&mut self, number: u64, transaction: &mut Transaction, more: Division) -> Next {
+        let old = std::mem::replace(&mut transaction.what.division, more);
+        let parts = transaction.what.division.parts.iter();
+        let grown = parts.filter(|(shard, part)| old.parts.get(shard) != Some(part));
+        let grown: Vec<ShardId> = grown.map(|(shard, _)| *shard).collect();
+        if let Stage::Looking { seen, .. } = &mut transaction.stage {
+            transaction.patient |= transaction.looks >= LOOKS_MAX;
+            if transaction.patient {
+                return Next::Name;
+            }
+            // Whether what the others have said still holds is checked in the end.
+            if !grown.is_empty() {
+                transaction.still_seen = std::mem::take(seen);
+                transaction.still_seen.retain(|shard, _| !grown.contains(shard));
+            }
+            return Next::Look;
+        }
+        // Without waiting: whoever holds these may wait for those at hand.
+        grown.iter().for_each(|shard| self.ask_to_prepare(number, transaction, *shard, false));
+        Next::Wait
+    }
+
+    /// What was executed on copies of keys that nobody has locked holds if they are still the same.
+    fn commit_or_check(&self, transaction: &mut Transaction, mut executed: Executed) -> Next {
+        let again = executed.again.take();
+        let old = &transaction.what.division;
+        let (exec, coordinator) = (old.has_many_replies(), old.coordinator());
+        let changes = !executed.effects.is_empty() || !executed.later.is_empty();
+        let Stage::Looking { seen, .. } = &transaction.stage else { return Next::Wait };
+        let mut parts = BTreeMap::new();
+        for (shard, part) in old.parts.iter().filter(|_| changes) {
+            let mut tokens = Reader::new(tokens_of(&seen[shard]));
+            let mut token = || Some((tokens.u8()? == 1, tokens.varint()?));
+            let keys = self.commands.keys_of_part(part).into_iter();
+            let watched = keys.filter_map(|key| token().map(|(live, token)| (key, live, token)));
+            parts.insert(*shard, Part { watched: watched.collect(), commands: Vec::new() });
+        }
+        let (mut division, later) = executed.deal_out(exec, parts, coordinator);
+        if changes {
+            division.parts.entry(coordinator).or_default().commands.extend(later);
+            transaction.outcome = Some(Outcome { reply: Vec::new(), division, again });
+            return Next::Name;
+        }
+        let reply = division.plan.compose(&BTreeMap::new(), transaction.what.proto);
+        transaction.outcome = Some(Outcome { reply, division, again });
+        Next::Check
+    }
+
+    /// Tells the shards what is to become of the keys that they have locked.
+    fn amend_all(
+        &mut self,
+        number: u64,
+        transaction: &mut Transaction,
+        mut executed: Executed,
+    ) -> Next {
+        self.turn.mark(RarePath::TogetherLocked);
+        let old = &transaction.what.division;
+        let (exec, coordinator) = (old.has_many_replies(), old.coordinator());
+        let (mut parts, again) = (BTreeMap::new(), executed.again.take());
+        for (shard, effects) in std::mem::take(&mut executed.effects) {
+            let commands = vec![Args::new(&[ADOPT, &effects])];
+            parts.insert(shard, Part { watched: Vec::new(), commands });
+        }
+        let (mut division, later) = executed.deal_out(exec, BTreeMap::new(), coordinator);
+        let amended: Vec<ShardId> = parts.keys().copied().collect();
+        division.parts = parts;
+        transaction.outcome = Some(Outcome { reply: Vec::new(), division, again });
+        let patient = transaction.patient;
+        for shard in &amended {
+            self.ask_to_prepare(number, transaction, *shard, patient);
+        }
+        if let Some(outcome) = &mut transaction.outcome {
+            let part = Part { watched: Vec::new(), commands: later };
+            outcome.division.parts = BTreeMap::from([(coordinator, part)]);
+        }
+        if amended.is_empty() { Next::Decide } else { Next::Wait }
     }
 
     // --- scripts -----------------------------------------------------------------------------
@@ -587,20 +599,15 @@ impl Worker {
     /// Keys that values have referred to (SORT with its patterns) are needed as well.
     fn note_referred(&mut self) {
         let referred = self.shards.db.take_referred();
-        let beside = self.cluster.transactions.beside.as_mut().expect("copies are at hand");
+        let beside = self.transactions.beside.as_mut().expect("copies are at hand");
         beside.wanted.extend(referred.into_iter().filter(|key| !beside.keys.contains(key)));
-    }
-
-    /// Whether commands execute on copies of keys.
-    pub(crate) fn has_read_set(&self) -> bool {
-        self.cluster.transactions.beside.is_some()
     }
 
     /// Whether a script may go on with this command. Keys that were not copied are noted, to be
     /// copied as well, and absent until then: what the script does counts only when it has all.
     pub(crate) fn extend_read_set(&mut self, spec: &Spec, args: &[&[u8]]) -> bool {
         self.note_referred();
-        let beside = self.cluster.transactions.beside.as_mut().expect("copies are at hand");
+        let beside = self.transactions.beside.as_mut().expect("copies are at hand");
         for key in keys_of(spec, args) {
             if !beside.keys.contains(&key) {
                 let shard = self.shards.db.map().place(&key).shard;
@@ -614,31 +621,22 @@ impl Worker {
 
     /// A script begins, perhaps on copies.
     pub(crate) fn begin_script_on_read_set(&mut self) {
-        if let Some(beside) = &mut self.cluster.transactions.beside {
+        if let Some(beside) = &mut self.transactions.beside {
             beside.begin_script();
         }
     }
 
     /// A script was ended that executed on copies, if there are any: nothing that it did is kept.
     pub(crate) fn roll_back_script_on_read_set(&mut self) {
-        if let Some(beside) = &mut self.cluster.transactions.beside {
+        if let Some(beside) = &mut self.transactions.beside {
             beside.take_script_back();
         }
     }
 
     /// Puts a message off that a script publishes, if it executes on copies.
     pub(crate) fn publish_later(&mut self, args: &[&[u8]]) -> bool {
-        let Some(beside) = self.cluster.transactions.beside.as_mut() else { return false };
+        let Some(beside) = self.transactions.beside.as_mut() else { return false };
         beside.later.push(Args::new(args));
         true
-    }
-
-    /// Does something with the worker's own data, though copies may be at hand.
-    pub(crate) fn with_own_data(&mut self, act: impl FnOnce(&mut Self)) {
-        let Some(mut beside) = self.cluster.transactions.beside.take() else { return act(self) };
-        std::mem::swap(&mut self.shards.db, &mut beside.db);
-        act(self);
-        std::mem::swap(&mut self.shards.db, &mut beside.db);
-        self.cluster.transactions.beside = Some(beside);
     }
 }

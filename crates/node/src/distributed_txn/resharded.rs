@@ -9,7 +9,7 @@
 //!   answered or given back as well; then these go on, one at a time. One that a later command has
 //!   overtaken is not executed, and answered `TRYAGAIN`.
 
-mod worker;
+mod handler;
 
 use crate::protocol::ids::ConnId;
 use crate::protocol::message::TransactionRequest;

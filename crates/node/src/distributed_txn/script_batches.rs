@@ -11,7 +11,7 @@
 //! others. Lines of other nodes are met like any transaction.
 
 use crate::clients::conn::{Conn, Parked};
-use crate::distributed_txn::driver::Transaction;
+use crate::distributed_txn::driver::{Driver, Transaction};
 use crate::executor::keys_of;
 use crate::gateway::REQUEST_MS;
 use crate::protocol::message::TransactionRequest;
@@ -106,22 +106,9 @@ fn user_of(what: &TransactionRequest) -> Option<Vec<u8>> {
 }
 
 impl Worker {
-    /// Whether this is a single script, which may share a transaction with others.
-    pub(crate) fn is_lone_script(&self, whole: &Whole) -> bool {
-        let is_script = |name| matches!(self.commands.get(name), Some(Command::Data(spec)) if spec.flags & flag::SCRIPT != 0);
-        !whole.exec && matches!(&whole.commands[..], [args] if is_script(args.first()))
-    }
-
-    /// The line in which it stands.
-    pub(crate) fn line_of(&self, what: &TransactionRequest) -> Option<ShardId> {
-        let whole = what.division.whole.as_ref()?;
-        let stands = what.is_shared() || self.is_lone_script(whole);
-        stands.then(|| what.division.coordinator())
-    }
-
     /// Begins a transaction, unless it has to wait in its line.
     pub(crate) fn enter_line(&mut self, what: TransactionRequest) {
-        if let Some(line) = self.line_of(&what) {
+        if let Some(line) = self.driver().line_of(&what) {
             let lines = &mut self.cluster.transactions.lines.waiting;
             if let Some(waiting) = lines.get_mut(&line) {
                 return waiting.push_back(what);
@@ -167,7 +154,7 @@ impl Worker {
         let internal = InternalRequest::Nothing;
         let origin = Origin::InternalRequest { worker: self.id, internal };
         let riders = shared.riders.clone();
-        match self.bring_together(shared) {
+        match self.driver().bring_together(shared) {
             Ok(division) => self.begin_transaction(TransactionRequest {
                 origin,
                 proto: Proto::Resp2,
@@ -183,12 +170,39 @@ impl Worker {
         }
     }
 
+    // --- at the client's worker --------------------------------------------------------------
+
+    /// Sends a script on its way. The next one of its line need not wait for the answer.
+    pub(crate) fn transaction_in_line(&mut self, conn: &mut Conn, division: Division) {
+        let line = division.coordinator();
+        self.transaction(conn, division);
+        let has_begun = conn.deferred.is_none();
+        if conn.parked.take_if(|parked| has_begun && matches!(parked, Parked::Soon(_))).is_some() {
+            (conn.unsettled, conn.line) = (true, Some(line));
+        }
+    }
+}
+
+impl Driver<'_> {
+    /// Whether this is a single script, which may share a transaction with others.
+    pub(crate) fn is_lone_script(&self, whole: &Whole) -> bool {
+        let is_script = |name| matches!(self.commands.get(name), Some(Command::Data(spec)) if spec.flags & flag::SCRIPT != 0);
+        !whole.exec && matches!(&whole.commands[..], [args] if is_script(args.first()))
+    }
+
+    /// The line in which it stands.
+    pub(crate) fn line_of(&self, what: &TransactionRequest) -> Option<ShardId> {
+        let whole = what.division.whole.as_ref()?;
+        let stands = what.is_shared() || self.is_lone_script(whole);
+        stands.then(|| what.division.coordinator())
+    }
+
     /// Gives each client its reply, or has its script go on alone.
     pub(crate) fn answer_riders(&mut self, transaction: Transaction, reply: &[u8]) {
         let mut alone = self.part_riders(transaction.what);
         let all = members_of(reply);
         let mut rest = all.map_or(&[][..], |(_, members)| members);
-        alone.iter().for_each(|what| self.cluster.transactions.note_end(what.origin));
+        alone.iter().for_each(|what| self.transactions.note_end(what.origin));
         let is_known = all.is_some() || reply.starts_with(b"-UNKNOWN");
         let now = self.turn.now.mono;
         for what in alone.extract_if(.., |what| is_known || now >= what.until) {
@@ -202,29 +216,19 @@ impl Worker {
     }
 
     fn line(&mut self, line: ShardId) -> Option<&mut VecDeque<TransactionRequest>> {
-        self.cluster.transactions.lines.waiting.get_mut(&line)
+        self.transactions.lines.waiting.get_mut(&line)
     }
 
     /// Keys of the one that was under way are elsewhere now: it is divided anew, and those that wait
     /// for it are as well.
     pub(crate) fn move_line(&mut self, line: ShardId, what: TransactionRequest) {
         let first = if what.is_shared() { self.part_riders(what) } else { vec![what] };
-        let waiting = self.cluster.transactions.lines.waiting.remove(&line);
+        let waiting = self.transactions.lines.waiting.remove(&line);
         let all = first.into_iter().chain(waiting.into_iter().flatten());
-        self.cluster.transactions.moved.extend(all);
+        self.transactions.moved.extend(all);
     }
 
     // --- at the client's worker --------------------------------------------------------------
-
-    /// Sends a script on its way. The next one of its line need not wait for the answer.
-    pub(crate) fn transaction_in_line(&mut self, conn: &mut Conn, division: Division) {
-        let line = division.coordinator();
-        self.transaction(conn, division);
-        let has_begun = conn.deferred.is_none();
-        if conn.parked.take_if(|parked| has_begun && matches!(parked, Parked::Soon(_))).is_some() {
-            (conn.unsettled, conn.line) = (true, Some(line));
-        }
-    }
 
     /// Whether this is a script of the same line as those that the client waits for.
     pub(crate) fn follows_in_line(&self, conn: &Conn, command: Command, args: &[&[u8]]) -> bool {

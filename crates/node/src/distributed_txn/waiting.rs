@@ -100,7 +100,7 @@ impl Worker {
         for (&shard, part) in &division.parts {
             let mut tokens = Reader::new(tokens_of(&seen[&shard]));
             let mut args = vec![AWAIT.to_vec(), kind.into()];
-            for key in self.keys_of_part(part) {
+            for key in self.commands.keys_of_part(part) {
                 let (Some(live), Some(token)) = (tokens.u8(), tokens.varint()) else { break };
                 if !only_first || key == command[1] {
                     let numbers = [u64::from(live), token].map(|n| n.to_string().into_bytes());
@@ -116,7 +116,7 @@ impl Worker {
         let round = self.cluster.transactions.rounds;
         let shards = asked.iter().map(|(shard, _)| *shard).collect();
         transaction.stage = Stage::Awaiting { round, shards };
-        self.stats.blocked += 1;
+        self.metrics.stats.blocked += 1;
         if transaction.what.until < Millis::MAX {
             self.cluster.transactions.due.insert((transaction.what.until, number));
         }
@@ -148,7 +148,7 @@ impl Worker {
     /// No shard needs to say any more that a key has changed; `answered` has done so.
     fn end_awaiting(&mut self, number: u64, transaction: &Transaction, answered: Option<ShardId>) {
         let Stage::Awaiting { round, shards } = &transaction.stage else { return };
-        self.stats.blocked -= 1;
+        self.metrics.stats.blocked -= 1;
         self.cluster.transactions.due.remove(&(transaction.what.until, number));
         for &shard in shards.iter().filter(|shard| Some(**shard) != answered) {
             self.never_mind(
@@ -164,7 +164,7 @@ impl Worker {
         if worker == self.id {
             self.forget_internal_request(worker, &unneeded);
         } else {
-            self.tell(worker, Message::NeverMind(unneeded));
+            self.turn.send(worker, Message::NeverMind(unneeded));
         }
     }
 
@@ -231,7 +231,7 @@ impl Worker {
         match origin {
             Origin::Slot { conn, slot } => self.on_waits(self.id, conn, slot),
             Origin::Remote { worker, conn, slot } => {
-                self.tell(worker, Message::Waits { conn, slot });
+                self.turn.send(worker, Message::Waits { conn, slot });
             }
             _ => {}
         }
@@ -239,7 +239,7 @@ impl Worker {
 
     /// A command of a client of this worker waits at another one, or here.
     pub(crate) fn on_waits(&mut self, from: WorkerId, id: ConnId, slot: u64) {
-        match self.clients.get_mut(&id) {
+        match self.clients.connected.get_mut(&id) {
             Some(client) if client.conn.parked == Some(Parked::Soon(slot)) => {
                 client.conn.parked = Some(Parked::Slot(slot));
                 self.close_if_ended(id);
@@ -247,7 +247,7 @@ impl Worker {
             Some(_) => {}
             // It left while its command was on its way there.
             None if from == self.id => self.forget_client(from, id),
-            None => self.tell(from, Message::Gone { conn: id }),
+            None => self.turn.send(from, Message::Gone { conn: id }),
         }
     }
 }

@@ -15,9 +15,9 @@
 //! - A shard neither counts nor evicts until it has deleted the keys that it migrated away.
 //! - The reports of a node are dropped when its link breaks, and sent again on a new link.
 
-use crate::cluster::SHARD_SIZES_LEVEL;
 use crate::cluster::known::KnownMap;
-use crate::eventual::handler::{is_evictor, reports_size};
+use crate::cluster::{SHARD_SIZES_LEVEL, SpaceKind};
+use crate::maintenance::Maintainer;
 use crate::protocol::ids::WorkerId;
 use crate::protocol::message::{Message, ShardSizes, SizeReport, Sizes};
 use crate::protocol::peer::Address;
@@ -177,30 +177,25 @@ struct Led {
 }
 
 impl Worker {
-    /// Passes the report of another node's worker on to all workers of this node.
-    pub(crate) fn on_sizes_of_node(&mut self, node: NodeId, worker: WorkerId, report: SizeReport) {
-        self.tell_all_others(&|| Message::Sizes { node, worker, report: report.clone() });
-        self.sizes.on_report(node, worker, report);
-    }
-
     /// Sets anew how much each shard may have.
     pub(crate) fn set_goals(&mut self) {
-        self.sizes.news = false;
+        self.maintenance.sizes.news = false;
         let now = self.turn.now.mono;
-        self.sizes.held.retain(|_, (_, until)| now < *until);
+        self.maintenance.sizes.held.retain(|_, (_, until)| now < *until);
         let limits: Vec<_> = self.config.spaces.iter().map(|space| space.size).collect();
-        if !limits.iter().any(|limit| limit.applies()) && self.sizes.goals.is_empty() {
+        if !limits.iter().any(|limit| limit.applies()) && self.maintenance.sizes.goals.is_empty() {
             return;
         }
         let limit = |space: SpaceId| limits.get(usize::from(space)).copied().unwrap_or_default();
         let mut led: Vec<Led> = Vec::new();
         for shard in self.shards.ids() {
-            if !reports_size(self, shard) {
+            if !self.eventual_view().reports_size(shard) {
                 continue;
             }
             let space = self.config.map.space_of_shard(shard).map(|space| self.counted_with(space));
             let Some((space, keyspace)) = space.zip(self.shards.db.get(shard)) else { continue };
-            let is_current = self.cluster_map().is_none_or(|map| agrees_with_map(keyspace, map));
+            let is_current =
+                self.topology.cluster_map().is_none_or(|map| agrees_with_map(keyspace, map));
             let bytes = keyspace.data_bytes().filter(|_| is_current);
             let incoming = bytes.map_or(0, |bytes| incoming_bytes(keyspace, bytes));
             self.shards.db.shard(shard).count_uses(limit(space).eviction.counts_uses());
@@ -209,16 +204,16 @@ impl Worker {
             }
         }
         let own = ShardSizes {
-            epoch: self.cluster_map().map(KnownMap::migration_epoch).unwrap_or_default(),
+            epoch: self.topology.cluster_map().map(KnownMap::migration_epoch).unwrap_or_default(),
             bytes: led.iter().map(|it| (it.shard, it.bytes)).collect(),
         };
         let map = &self.config.map;
         let space_of = |shard| map.space_of_shard(shard).map(|space| self.counted_with(space));
         let is_reachable = |node: NodeId| node == 0 || self.links.is_up(node);
-        let totals = self.sizes.totals(&own, map.moving(), space_of, is_reachable);
-        self.sizes.goals.clear();
+        let totals = self.maintenance.sizes.totals(&own, map.moving(), space_of, is_reachable);
+        self.maintenance.sizes.goals.clear();
         for &Led { shard, space, bytes, incoming } in &led {
-            if !is_evictor(self, shard) {
+            if !self.eventual_view().is_evictor(shard) {
                 continue;
             }
             let (limit, all) = (limit(space), totals[&space]);
@@ -231,27 +226,44 @@ impl Worker {
             } else {
                 bytes + (limit.bytes - all) / u64::from(shards.max(1))
             };
-            if all > limit.bytes && self.is_eventual(shard) {
-                goal =
-                    goal.max(self.sizes.held.entry(shard).or_insert((goal, now + HOLD_GOAL_MS)).0);
+            let holds_goal = match self.topology.kind(shard) {
+                SpaceKind::Strong => false,
+                SpaceKind::Eventual => all > limit.bytes,
+            };
+            if holds_goal {
+                goal = goal.max(
+                    self.maintenance
+                        .sizes
+                        .held
+                        .entry(shard)
+                        .or_insert((goal, now + HOLD_GOAL_MS))
+                        .0,
+                );
             }
-            self.sizes.goals.insert(shard, (limit.eviction, goal.saturating_add(incoming)));
+            self.maintenance
+                .sizes
+                .goals
+                .insert(shard, (limit.eviction, goal.saturating_add(incoming)));
         }
-        if !self.sizes.is_reported(&own, &led, |space| limit(space).bytes) {
+        if !self.maintenance.sizes.is_reported(&own, &led, |space| limit(space).bytes) {
             self.tell_sizes(own, &led);
         }
     }
 
     /// The space whose size a space counts in: all databases are in that of the default space.
     fn counted_with(&self, space: &SpaceShards) -> SpaceId {
-        if space.database() > 0 { self.default_space().id } else { space.id }
+        if space.database() > 0 { self.shards.default_space().id } else { space.id }
     }
 
     fn tell_sizes(&mut self, own: ShardSizes, led: &[Led]) {
         let (worker, report) = (self.id, SizeReport::ByShard(own.clone()));
-        self.tell_all_others(&|| Message::Sizes { node: 0, worker, report: report.clone() });
+        self.turn.broadcast(&self.topology, &|| Message::Sizes {
+            node: 0,
+            worker,
+            report: report.clone(),
+        });
         let mut messages = vec![PeerMessage::ShardSizes { worker, sizes: own.clone() }];
-        if !self.all_know(SHARD_SIZES_LEVEL) {
+        if !self.topology.all_know(&self.links, SHARD_SIZES_LEVEL) {
             let sizes = sum_by_space(led.iter().map(|it| (it.space, it.bytes)));
             messages.push(PeerMessage::Sizes { worker, sizes: sizes.into_iter().collect() });
         }
@@ -260,12 +272,12 @@ impl Worker {
                 self.links.post(node, Address::Worker(0), message);
             }
         }
-        self.sizes.reported = Some(own);
+        self.maintenance.sizes.reported = Some(own);
     }
 
     /// Removes keys from shards that have more than they may.
     pub(crate) fn evict(&mut self) {
-        let sizes = &self.sizes;
+        let sizes = &self.maintenance.sizes;
         if !self.shards.db.iter().any(|keyspace| sizes.is_full(keyspace)) || !self.may_expire() {
             return;
         }
@@ -273,7 +285,7 @@ impl Worker {
         self.set_goals();
         for shard in self.shards.ids() {
             self.bound_turn();
-            let (policy, goal) = self.sizes.goal(shard);
+            let (policy, goal) = self.maintenance.sizes.goal(shard);
             let Some(keyspace) = self.shards.db.get(shard) else { continue };
             let slack = if keyspace.resident() { 0 } else { goal / UNLOADED_PART };
             let Some(bytes) = keyspace.data_bytes() else { continue };
@@ -281,7 +293,7 @@ impl Worker {
             let half_a_key = bytes / keyspace.keys().max(1) / 2;
             if bytes <= goal.saturating_add(slack + half_a_key)
                 || !self.shards.is_free(shard)
-                || !is_evictor(self, shard)
+                || !self.eventual_view().is_evictor(shard)
             {
                 continue;
             }
@@ -294,13 +306,25 @@ impl Worker {
                 .unwrap_or(0);
             if evicted == 0 {
                 // Nothing here may go: it need not be looked for again with each write.
-                self.sizes.stuck.insert(shard);
+                self.maintenance.sizes.stuck.insert(shard);
             }
-            self.stats.evicted += evicted as u64;
+            self.metrics.stats.evicted += evicted as u64;
             self.maintenance.hurry |= evicted >= EVICT_KEYS_MAX;
             self.shards.trace(&mut self.turn, shard, before);
             self.wake_waiters(shard);
         }
+    }
+}
+
+impl Maintainer<'_> {
+    /// Passes the report of another node's worker on to all workers of this node.
+    pub(crate) fn on_sizes_of_node(&mut self, node: NodeId, worker: WorkerId, report: SizeReport) {
+        self.turn.broadcast(self.topology, &|| Message::Sizes {
+            node,
+            worker,
+            report: report.clone(),
+        });
+        self.maintenance.sizes.on_report(node, worker, report);
     }
 }
 

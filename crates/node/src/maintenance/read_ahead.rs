@@ -15,7 +15,7 @@
 //! disk only again, or have changed.
 
 use crate::config::LOAD_PAIRS;
-use crate::maintenance::SWEEP_PAIRS_MAX;
+use crate::maintenance::{Maintainer, SWEEP_PAIRS_MAX};
 use crate::protocol::event::Effect;
 use crate::replication::snapshot::Sending;
 use crate::worker::Worker;
@@ -112,6 +112,35 @@ impl Ahead {
 }
 
 impl Worker {
+    pub(crate) fn on_read_ahead(&mut self, WasRead { ticket, stretch }: WasRead) {
+        let mut ways = self.maintenance.ahead.ways.iter_mut();
+        let Some((&(shard, reader), way)) = ways.find(|(_, way)| way.asked == Some(ticket)) else {
+            return;
+        };
+        (way.until, way.asked) = (Some((stretch.until.clone(), self.turn.now.mono)), None);
+        match reader {
+            Reader::Sample => {
+                // Only a read yields a sample, so the next one must not count as read already.
+                self.maintenance.ahead.ways.remove(&(shard, reader));
+                if self.shards.db.get(shard).is_some() {
+                    self.shards.db.shard(shard).note_sample(&stretch);
+                }
+            }
+            Reader::Load => self.maintenance.hurry(),
+            // They come by again.
+            Reader::Sweep | Reader::Archive(_) => {}
+            Reader::Migration => self.migrator().hurry(shard),
+            Reader::Snapshot(peer) => {
+                let now = self.turn.now.mono;
+                let sending = self.shards.replica(shard).sending.get_mut(&peer);
+                sending.into_iter().for_each(|sending| sending.was_read(now));
+                self.send_chunks(shard, peer);
+            }
+        }
+    }
+}
+
+impl Maintainer<'_> {
     /// Up to where a reader may go on from a key of its table without waiting for the disk. None if
     /// that is to be read first: then the reader is called when it was, or comes by again.
     pub(crate) fn read_until(
@@ -121,16 +150,16 @@ impl Worker {
         from: &[u8],
     ) -> Option<Until> {
         let now = self.turn.now.mono;
-        self.ahead.ways.retain(|_, way| way.is_fresh(now));
-        let way = self.ahead.ways.entry((shard, reader)).or_default();
+        self.maintenance.ahead.ways.retain(|_, way| way.is_fresh(now));
+        let way = self.maintenance.ahead.ways.entry((shard, reader)).or_default();
         let until = way.pass(from);
         if until.is_some() && reader == Reader::Sweep {
             // It takes its time, and what is behind would not stay in memory for so long.
             return until;
         }
         if let Some(from) = way.next(from, until.as_ref()) {
-            self.ahead.last_ticket += 1;
-            let ticket = self.ahead.last_ticket;
+            self.maintenance.ahead.last_ticket += 1;
+            let ticket = self.maintenance.ahead.last_ticket;
             (way.last, way.asked) = (from.clone(), Some(ticket));
             let (table, pairs) = match reader {
                 Reader::Snapshot(peer) => {
@@ -150,33 +179,6 @@ impl Worker {
             self.turn.effects.push(Effect::ReadAhead(ReadAhead { ticket, table, from, pairs }));
         }
         until
-    }
-
-    pub(crate) fn on_read_ahead(&mut self, WasRead { ticket, stretch }: WasRead) {
-        let mut ways = self.ahead.ways.iter_mut();
-        let Some((&(shard, reader), way)) = ways.find(|(_, way)| way.asked == Some(ticket)) else {
-            return;
-        };
-        (way.until, way.asked) = (Some((stretch.until.clone(), self.turn.now.mono)), None);
-        match reader {
-            Reader::Sample => {
-                // Only a read yields a sample, so the next one must not count as read already.
-                self.ahead.ways.remove(&(shard, reader));
-                if self.shards.db.get(shard).is_some() {
-                    self.shards.db.shard(shard).note_sample(&stretch);
-                }
-            }
-            Reader::Load => self.maintenance.hurry(),
-            // They come by again.
-            Reader::Sweep | Reader::Archive(_) => {}
-            Reader::Migration => self.hurry(shard),
-            Reader::Snapshot(peer) => {
-                let now = self.turn.now.mono;
-                let sending = self.shards.replica(shard).sending.get_mut(&peer);
-                sending.into_iter().for_each(|sending| sending.was_read(now));
-                self.send_chunks(shard, peer);
-            }
-        }
     }
 }
 

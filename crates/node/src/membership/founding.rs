@@ -22,6 +22,7 @@
 //! If it is gone for long the shard gets another id and another founder (`cluster/layout.rs`).
 
 use crate::cluster::Change;
+use crate::membership::Membership;
 use crate::protocol::parts::number_of;
 use crate::protocol::peer::message::Body;
 use crate::protocol::request::InternalRequest;
@@ -39,8 +40,8 @@ impl Worker {
     /// From time to time: founds a shard at home here that this node is to found.
     pub(crate) fn tick_founding(&mut self, shard: ShardId) {
         let node = self.links.node;
-        let Some(dynamic) = &self.cluster.dynamic else { return };
-        if dynamic.map.founders.get(&shard) != Some(&node) {
+        let Some(map) = self.topology.cluster_map() else { return };
+        if map.founders.get(&shard) != Some(&node) {
             return;
         }
         if self.shards.may_execute(shard) {
@@ -56,21 +57,11 @@ impl Worker {
         }
     }
 
-    pub(crate) fn on_may_found(&mut self, shard: ShardId, reply: &[u8]) {
-        let replica = self.shards.replica(shard);
-        replica.moves.asks = false;
-        let is_free = matches!(replica.phase, Phase::Absent) && !replica.dropping;
-        if let Some(copy) = number_of(reply).and_then(|id| id.try_into().ok()).filter(|_| is_free) {
-            self.turn.mark(RarePath::ShardFounded);
-            self.found_shard(shard, (copy > 0).then_some(ReplicaName::founder(copy)));
-        }
-    }
-
     /// At the meta group's leader: shards whose founders are gone are founded elsewhere.
     pub(crate) fn replace_founders(&mut self) {
         let now = self.turn.now.mono;
         let Some(dynamic) = &self.cluster.dynamic else { return };
-        let (map, moving) = (&dynamic.map, &dynamic.moving);
+        let (map, moving) = (self.topology.dynamic_map(), &dynamic.moving);
         let is_gone = |node: &NodeId| {
             !map.nodes.contains_key(node)
                 || moving.gone.get(node).is_some_and(|since| now >= since + FOUNDER_GONE_MS)
@@ -85,5 +76,17 @@ impl Worker {
         let node = may[self.turn.prng.below(may.len() as u64) as usize];
         self.turn.mark(RarePath::FounderReplaced);
         self.tell_meta(Change::FoundElsewhere(shard, node));
+    }
+}
+
+impl Membership<'_> {
+    pub(crate) fn on_may_found(&mut self, shard: ShardId, reply: &[u8]) {
+        let replica = self.shards.replica(shard);
+        replica.moves.asks = false;
+        let is_free = matches!(replica.phase, Phase::Absent) && !replica.dropping;
+        if let Some(copy) = number_of(reply).and_then(|id| id.try_into().ok()).filter(|_| is_free) {
+            self.turn.mark(RarePath::ShardFounded);
+            self.found_shard(shard, (copy > 0).then_some(ReplicaName::founder(copy)));
+        }
     }
 }

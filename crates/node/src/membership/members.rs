@@ -8,6 +8,7 @@
 
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::job::{State, Work};
+use crate::clients::registry::Pause;
 use crate::cluster::change::BEING_REPAIRED;
 use crate::cluster::definitions::Definitions;
 use crate::cluster::known::KnownMap;
@@ -15,9 +16,10 @@ use crate::cluster::{Change, ClusterMap, MAP_KEY, definitions};
 use crate::config::Cluster;
 use crate::executor::Done;
 use crate::links::Links;
+use crate::membership::Membership;
 use crate::membership::map_repair::MapRepair;
 use crate::protocol::event::Effect;
-use crate::protocol::ids::{JobId, WorkerId, home};
+use crate::protocol::ids::JobId;
 use crate::protocol::message::Message;
 use crate::protocol::peer::Address;
 use crate::protocol::peer::message::{Body, PeerMessage};
@@ -28,8 +30,9 @@ use crate::protocol::request_ids::RequestIds;
 use crate::replication::replica::Replica;
 use crate::scheduler::Moving;
 use crate::script::functions;
+use crate::topology::Topology;
+use crate::worker::Worker;
 use crate::worker::log_outputs::ClusterParts;
-use crate::worker::{Pause, Worker};
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::text::shell_quote;
@@ -52,9 +55,7 @@ pub(crate) const NEVER: u64 = u64::MAX;
 /// What a worker knows of such a cluster.
 #[derive(Debug)]
 pub(crate) struct Dynamic {
-    /// The newest map that it has heard of.
-    pub(crate) map: Arc<KnownMap>,
-    /// The meta group may have a newer one, which is not told yet.
+    /// The meta group may have a newer map that has not been announced yet.
     untold: bool,
     /// The first map, or a repaired one, is on its way to the meta group.
     founding: bool,
@@ -90,9 +91,8 @@ pub(crate) struct Quiescing {
 }
 
 impl Dynamic {
-    pub(crate) fn new(map: ClusterMap) -> Self {
+    pub(crate) fn new() -> Self {
         Self {
-            map: Arc::new(KnownMap::new(Arc::new(map))),
             untold: true,
             founding: false,
             repair: None,
@@ -108,38 +108,23 @@ impl Dynamic {
     }
 
     /// Continues a repair of the map. Returns the map to write back once all nodes have answered.
-    fn tick_repair(&mut self, leads: bool, links: &mut Links) -> Option<ClusterMap> {
+    fn tick_repair(
+        &mut self,
+        map: &KnownMap,
+        leads: bool,
+        links: &mut Links,
+    ) -> Option<ClusterMap> {
         self.repair.take_if(|_| !leads);
         let repair = self.repair.as_ref()?;
-        if !repair.is_ready(&self.map) {
-            repair.ask(&self.map, links);
+        if !repair.is_ready(map) {
+            repair.ask(map, links);
             return None;
         }
-        (!std::mem::replace(&mut self.founding, true)).then(|| ClusterMap::clone(&self.map))
+        (!std::mem::replace(&mut self.founding, true)).then(|| ClusterMap::clone(map))
     }
 }
 
 impl Worker {
-    /// True in a cluster whose nodes come and go.
-    pub(crate) fn is_dynamic(&self) -> bool {
-        self.cluster.dynamic.is_some()
-    }
-
-    /// The newest cluster map that this worker has heard of.
-    pub(crate) fn cluster_map(&self) -> Option<&KnownMap> {
-        self.cluster.dynamic.as_ref().map(|dynamic| &*dynamic.map)
-    }
-
-    /// The shard of the meta group, if it is at home with this worker.
-    fn meta_here(&self) -> Option<ShardId> {
-        self.shards.db.map().meta().filter(|meta| home(*meta, self.config.workers) == self.id)
-    }
-
-    /// The worker that is home to the meta group's shard.
-    pub(crate) fn meta_home(&self) -> Option<(ShardId, WorkerId)> {
-        self.shards.db.map().meta().map(|meta| (meta, home(meta, self.config.workers)))
-    }
-
     pub(crate) fn dynamic_deadline(&self) -> Option<Millis> {
         let dynamic = self.cluster.dynamic.as_ref()?;
         if !dynamic.hurried.is_empty() {
@@ -160,7 +145,7 @@ impl Worker {
         let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
         let has_news = dynamic.moving.has_news(now);
         if now < dynamic.next {
-            if let Some(meta) = self.meta_here().filter(|_| has_news) {
+            if let Some(meta) = self.shards.meta_here().filter(|_| has_news) {
                 self.plan_moves(meta);
             }
             return;
@@ -172,7 +157,7 @@ impl Worker {
                 self.tick_founding(shard);
                 self.tick_database(shard);
                 self.tick_migrations(shard);
-                self.report(shard);
+                self.scheduler().report(shard);
                 self.end_if_over(shard);
             }
         }
@@ -184,7 +169,7 @@ impl Worker {
         self.send_homeless();
         self.gather_anew();
         self.transaction_anew();
-        if let Some(meta) = self.meta_here() {
+        if let Some(meta) = self.shards.meta_here() {
             self.found_cluster(meta);
             self.plan_moves(meta);
         }
@@ -194,7 +179,7 @@ impl Worker {
 
     /// The outside, or this node itself, wants the cluster map changed.
     pub(crate) fn on_change(&mut self, ticket: u64, change: Box<Change>) {
-        match self.meta_here() {
+        match self.shards.meta_here() {
             Some(meta) => {
                 let (origin, body) = (Origin::Outside(ticket), Body::Change(change));
                 self.on_client_request(meta, origin, Proto::Resp2, body);
@@ -203,195 +188,29 @@ impl Worker {
                 let mut reply = Vec::new();
                 let text = b"ERR this node is not part of a cluster that nodes can join or leave";
                 Reply::new(&mut reply, Proto::Resp2).error(text);
-                self.on_changed(ticket, reply);
+                self.membership().on_changed(ticket, reply);
             }
         }
-    }
-
-    /// The meta group has answered the outside.
-    pub(crate) fn on_changed(&mut self, ticket: u64, reply: Vec<u8>) {
-        if ticket != FOUNDING {
-            self.turn.effects.push(Effect::Changed { ticket, reply });
-        } else if let Some(dynamic) = &mut self.cluster.dynamic {
-            // If it failed it is tried again.
-            dynamic.founding = false;
-        }
-    }
-
-    /// Changes the cluster map, at the leader of the meta group.
-    pub(crate) fn change_map(&mut self, shard: ShardId, change: &Change) -> Done {
-        self.shards.touch(&mut self.turn, shard);
-        let now = self.shards.db.shard(shard).now();
-        let before = self.shards.batch_bytes(shard);
-        let mut reply = Vec::new();
-        let stored = self.read_map();
-        let dynamic = self.cluster.dynamic.as_ref();
-        let repaired = dynamic.and_then(|d| Some(d.repair.as_ref()?.base(&d.map, change)));
-        let is_repair = repaired.is_some();
-        let result = repaired.map_or(stored, |map| map.map(Some)).and_then(|mut map| {
-            self.check_removal(change, map.as_ref())?;
-            let old = map.as_ref().map(|map| map.version);
-            let answer = change.apply(&mut map, now)?;
-            if let Some(map) = map.filter(|map| is_repair || old != Some(map.version)) {
-                let set = self.shards.db.set_string(MAP_KEY, &map.encode(), Expiry::Never, false);
-                set.map_err(|error| error.to_string())?;
-                if is_repair {
-                    let text = format!("repaired the cluster map, at version {}", map.version);
-                    self.turn.effects.push(Effect::Notice(text));
-                }
-            }
-            Ok(answer)
-        });
-        let libraries = match change {
-            Change::Functions(change) if result.is_ok() => self.changed_libraries(change),
-            _ => None,
-        };
-        match (result, libraries) {
-            (_, Some(libraries)) => reply = libraries,
-            (Ok(_), None) if matches!(change, Change::SizeDefault(_)) => {
-                Reply::new(&mut reply, Proto::Resp2).ok();
-            }
-            (Ok(answer), None) => Reply::new(&mut reply, Proto::Resp2).int(answer),
-            (Err(error), None) => Reply::new(&mut reply, Proto::Resp2).error(error.as_bytes()),
-        }
-        if let Some(dynamic) = &mut self.cluster.dynamic {
-            dynamic.untold = true;
-        }
-        let keyspace = self.shards.db.shard(shard);
-        let changed = keyspace.batch().len() != before;
-        Done { reply, changed, observed: keyspace.observed() }
-    }
-
-    /// The answer to a change of functions or users.
-    fn changed_libraries(&mut self, change: &[u8]) -> Option<Vec<u8>> {
-        let (version, mut definitions) = self.read_map().ok()??.functions;
-        let reply = definitions::Change::decode(change)?.reply();
-        if reply == definitions::SWAP_BEGUN {
-            // `QUORATE OUTCOME` needs the id of the swap, and a long answer is not recorded.
-            definitions = definitions::Definitions::decode(&definitions)?.only_swaps().encode();
-        }
-        // A map that never had any is not newer than what other nodes start with.
-        let source = u8::from(version > 0);
-        Some(functions::answer((source, version), &definitions, &reply))
-    }
-
-    /// Refuses to remove a node that still has replicas, and to forget one that is there.
-    fn check_removal(&self, change: &Change, map: Option<&ClusterMap>) -> Result<(), String> {
-        if let (Change::Forget { node }, Some(map)) = (change, map) {
-            let id = map.named(node).or_else(|| node.parse().ok());
-            return match id {
-                Some(id) if id == self.links.node || self.links.is_up(id) => Err(format!(
-                    "ERR node '{node}' is there; only one that is gone for good may be forgotten. \
-                     Drain it instead (quorate node drain {})",
-                    shell_quote(node)
-                )),
-                _ => Ok(()),
-            };
-        }
-        let (Change::Remove { node }, Some(map), Some(dynamic)) =
-            (change, map, &self.cluster.dynamic)
-        else {
-            return Ok(());
-        };
-        let id = map.named(node).or_else(|| node.parse().ok());
-        let Some(id) = id else { return Ok(()) };
-        let copies = map.copies_on(id);
-        if copies > 0 && id != self.links.node && !self.links.is_up(id) {
-            return Err(format!(
-                "ERR node '{node}' is out of reach, and its copies of {copies} eventual shards may have \
-                 writes that no other node has; start it again, or give these up: quorate recover"
-            ));
-        }
-        let unknown = dynamic.moving.unknown_shards(map);
-        if unknown > 0 {
-            return Err(format!(
-                "ERR it is not known yet which nodes have replicas of {unknown} shards; try again in \
-                 a few seconds"
-            ));
-        }
-        let meta = map.meta;
-        let votes_in_meta = self.members_of(meta).contains(&id);
-        let shards = dynamic.moving.replicas_on(id) + usize::from(votes_in_meta);
-        if shards > 0 && map.nodes.get(&id).is_some_and(|member| member.draining) {
-            return Err(format!(
-                "ERR node '{node}' is being emptied, and has replicas of {shards} shards left; try \
-                 again when it has none"
-            ));
-        }
-        if shards > 0 {
-            return Err(format!(
-                "ERR node '{node}' has replicas of {shards} shards; drain it first (quorate node \
-                 drain {}) and wait until it is empty",
-                shell_quote(node)
-            ));
-        }
-        Ok(())
-    }
-
-    /// The cluster map as the meta group has it in memory. Starts a repair if the group has lost it.
-    pub(crate) fn read_map(&mut self) -> Result<Option<ClusterMap>, String> {
-        let stored = self.shards.db.string(MAP_KEY);
-        let is_overwritten = matches!(stored, Err(quorate_data::Error::WrongType));
-        if let Some(dynamic) = &mut self.cluster.dynamic {
-            let is_lost = dynamic.map.version > 0 && (is_overwritten || matches!(stored, Ok(None)));
-            if !is_lost {
-                dynamic.repair = None;
-            } else if dynamic.repair.is_none() {
-                dynamic.repair = Some(MapRepair::new(self.links.node));
-                let text = "the meta group has lost the cluster map; asking every node for its own";
-                self.turn.effects.push(Effect::Notice(text.into()));
-            }
-        }
-        if is_overwritten {
-            return Err(BEING_REPAIRED.into());
-        }
-        let bytes = stored.map_err(|error| error.to_string())?;
-        let Some(bytes) = bytes else {
-            // It has just begun: for the first time, or anew after the loss of all its copies.
-            let known = self.cluster_map().filter(|known| known.version > 0);
-            return Ok(known.map(|known| ClusterMap::clone(known)));
-        };
-        let map = ClusterMap::decode(bytes)
-            .ok_or("ERR the cluster map was written by a newer release")?;
-        // What was told was committed. Only a copy that was told to go on alone may lack it.
-        let newer = self.cluster_map().filter(|known| known.version > map.version);
-        Ok(Some(newer.map_or(map, |known| ClusterMap::clone(known))))
     }
 
     /// Gives the meta group a map if it has none: the first one, or the newest that a node knows.
     fn found_cluster(&mut self, meta: ShardId) {
         let leads = self.shards.is_primary(meta);
         let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
-        if let Some(map) = dynamic.tick_repair(leads, &mut self.links) {
+        if let Some(map) = dynamic.tick_repair(self.topology.dynamic_map(), leads, &mut self.links)
+        {
             return self.on_change(FOUNDING, Box::new(Change::Found(Box::new(map))));
         }
-        if dynamic.map.version > 0 || dynamic.founding || !leads {
+        if self.topology.dynamic_map().version > 0 || dynamic.founding || !leads {
             return;
         }
         dynamic.founding = true;
-        let mut first = ClusterMap { version: 1, ..ClusterMap::clone(&dynamic.map) };
+        let mut first = ClusterMap { version: 1, ..ClusterMap::clone(self.topology.dynamic_map()) };
         let definitions = &self.functions.known.definitions;
         if *definitions != Definitions::default() {
             first.functions = (1, definitions.encode());
         }
         self.on_change(FOUNDING, Box::new(Change::Found(Box::new(first))));
-    }
-
-    /// Notes who leads the meta group, if this is its shard; every worker is told.
-    pub(crate) fn note_meta_leader(&mut self, shard: ShardId) {
-        if self.shards.db.map().meta() != Some(shard) {
-            return;
-        }
-        let leader = self.leader_of(shard);
-        let Some(dynamic) = self.cluster.dynamic.as_mut().filter(|d| d.meta_leader != leader)
-        else {
-            return;
-        };
-        dynamic.meta_leader = leader;
-        if leader == Some(self.links.node) {
-            self.turn.mark(RarePath::MetaMoved);
-        }
-        self.tell_all_others(&|| Message::MetaLeader(leader));
     }
 
     /// After the log of a shard was looked at: if it is the meta group's, which this node leads,
@@ -416,7 +235,7 @@ impl Worker {
             return;
         }
         // A table that cannot be read says so to whoever changes the map next.
-        let Ok(Some(map)) = self.read_map() else { return };
+        let Ok(Some(map)) = self.membership().read_map() else { return };
         let bytes = map.encode();
         let old = self.links.nodes.clone();
         self.adopt_map(map);
@@ -429,23 +248,14 @@ impl Worker {
         }
     }
 
-    /// A link is up: tells the map. The leader of the meta group may have no link with that node,
-    /// for want of the address that a newer map has.
-    pub(crate) fn tell_map(&mut self, node: NodeId) {
-        let Some(meta) = self.meta_here() else { return };
-        let Some(dynamic) = &self.cluster.dynamic else { return };
-        let message = PeerMessage::Map(dynamic.map.encode());
-        self.links.post(node, Address::Shard(meta), &message);
-    }
-
     /// Another node tells the map that it knows. If that is an older one, it is told this one.
     pub(crate) fn on_map(&mut self, from: NodeId, bytes: &[u8]) {
         let Some(map) = ClusterMap::decode(bytes) else { return };
         if let Some(repair) = self.cluster.dynamic.as_mut().and_then(|d| d.repair.as_mut()) {
             repair.on_map(from, &map);
         }
-        if self.cluster_map().is_some_and(|known| known.version > map.version) {
-            self.tell_map(from);
+        if self.topology.cluster_map().is_some_and(|known| known.version > map.version) {
+            self.membership().tell_map(from);
         } else {
             self.adopt_map(map);
         }
@@ -453,40 +263,32 @@ impl Worker {
 
     /// Goes on with a map, if it is newer: this worker, the others, and the outside.
     pub(crate) fn adopt_map(&mut self, map: ClusterMap) {
-        let known = self.cluster.dynamic.as_ref().map(|dynamic| &dynamic.map);
+        let known = self.topology.cluster_map();
         let Some(known) = known.filter(|known| known.version < map.version) else { return };
         let places = |map: &ClusterMap| -> Vec<(NodeId, String)> {
             map.nodes.iter().map(|(node, member)| (*node, member.peer_address.clone())).collect()
         };
         let has_moved = places(&map) != places(known);
         let map = Arc::new(map);
-        self.tell_all_others(&|| Message::Map(Arc::clone(&map)));
+        self.turn.broadcast(&self.topology, &|| Message::Map(Arc::clone(&map)));
         self.turn.effects.push(Effect::Map(Arc::clone(&map)));
         self.follow_map(&map);
         // A node that was started anew cannot be told by a leader that was, too, before either
         // knows where the other is. So those who vote on the map pass it on.
-        if has_moved && self.members_of(map.meta).contains(&self.links.node) {
+        if has_moved && self.shards.members_of(map.meta).contains(&self.links.node) {
             for node in self.links.in_reach().collect::<Vec<_>>() {
-                self.tell_map(node);
+                self.membership().tell_map(node);
             }
-        }
-    }
-
-    pub(crate) fn tell_all_others(&mut self, message: &dyn Fn() -> Message) {
-        let own = self.id;
-        for worker in (0..self.config.workers).filter(|worker| *worker != own) {
-            self.tell(worker, message());
         }
     }
 
     /// Follows a map that the worker at home with the meta group has heard of.
     pub(crate) fn follow_map(&mut self, map: &Arc<ClusterMap>) {
-        let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
-        if dynamic.map.version >= map.version {
+        if self.topology.cluster_map().is_none_or(|known| known.version >= map.version) {
             return;
         }
         let new = Arc::new(KnownMap::new(Arc::clone(map)));
-        let old = std::mem::replace(&mut dynamic.map, Arc::clone(&new));
+        let old = self.topology.replace_map(Arc::clone(&new));
         self.follow_map_functions(&map.functions);
         self.turn.request_ids = RequestIds::of(map);
         self.links.link(map.nodes.keys().copied().collect());
@@ -497,23 +299,15 @@ impl Worker {
             self.follow_copies();
         }
         self.tick_databases();
-        self.forget_locations();
+        self.membership().forget_locations();
         if let Some(dynamic) = &mut self.cluster.dynamic {
-            dynamic.moving.forget_all_but(&dynamic.map);
+            dynamic.moving.forget_all_but(self.topology.dynamic_map());
         }
         for shard in self.shards.ids() {
             self.check_reachability(shard);
             if let Some(slot) = self.shards.logs.get_mut(shard) {
                 slot.log.set_election_rule(new.elections_of(shard));
             }
-        }
-    }
-
-    /// Looks at a message again when the cluster map has come here that has its shard. Another
-    /// worker, or the log of a shard, has heard of it first.
-    pub(crate) fn keep_early(&mut self, message: Message) {
-        if let Some(dynamic) = &mut self.cluster.dynamic {
-            dynamic.early.push(message);
         }
     }
 
@@ -524,17 +318,18 @@ impl Worker {
         self.shards.db.set_map(config.map.clone());
         self.config = Arc::new(config);
         self.maintenance.begin_anew();
-        self.fill_absent(self.shards.len());
+        let first_new = self.shards.len();
+        self.membership().fill_absent(first_new);
         self.follow_copies();
         let early = self.cluster.dynamic.as_mut().map(|dynamic| std::mem::take(&mut dynamic.early));
         early.into_iter().flatten().for_each(|message| self.on_message(self.id, message));
-        for client in self.clients.values_mut() {
+        for client in self.clients.connected.values_mut() {
             // Its next command must not overtake one that goes the old way.
             client.conn.wait_for_all();
         }
         for shard in self.shards.ids() {
             if self.shards.get(shard).is_some() {
-                self.hurry(shard);
+                self.migrator().hurry(shard);
             }
         }
         self.send_homeless();
@@ -569,7 +364,7 @@ impl Worker {
         let Some(quiescing) = self.quiescing.as_ref().filter(|quiescing| !quiescing.told) else {
             return;
         };
-        if !self.pause.is_some_and(Pause::is_own) {
+        if !self.clients.pause.is_some_and(Pause::is_own) {
             // The table of a shard that is not served gets nothing more.
             let lacks = |(shard, from): (&ShardId, &Index)| {
                 let keyspace = self.shards.db.get(*shard);
@@ -581,10 +376,10 @@ impl Worker {
             if !lack.is_empty() {
                 return lack.into_iter().for_each(|shard| self.on_flush_wanted(shard));
             }
-            self.pause = Some(Pause::own(self.turn.now.wall));
+            self.clients.pause = Some(Pause::own(self.turn.now.wall));
         }
         let quiet = self.journal.is_idle()
-            && self.jobs.values().all(|job| job.state == State::Blocked)
+            && self.jobs.by_id.values().all(|job| job.state == State::Blocked)
             && self.shards.is_nothing_lent()
             && self.shards.ids().all(|shard| match self.shards.get(shard) {
                 Some(slot) => {
@@ -606,13 +401,15 @@ impl Worker {
     /// This node, whose workers are all quiet, is the first of a cluster from here on.
     pub(crate) fn on_convert(&mut self, cluster: Cluster) {
         let Some(map) = &cluster.map else { return };
-        assert!(!self.in_cluster(), "only a node that stands alone is converted");
+        assert!(!self.topology.in_cluster(), "only a node that stands alone is converted");
         let places = map.places();
         let waiting = self.end_waits();
         let mut config = (*self.config).clone();
         (config.map, config.spaces) = (places.clone(), map.space_settings());
         config.cluster = Some(cluster);
         self.cluster = ClusterParts::new(config.cluster.as_ref());
+        self.shards.ready.clear();
+        self.topology = Topology::new(self.id, &config);
         self.links = Links::new(self.id, &config);
         self.config = Arc::new(config);
         for slot in self.shards.logs.iter_mut() {
@@ -628,24 +425,25 @@ impl Worker {
             slot.replica = Some(Box::new(replica));
         }
         self.shards.db.set_map(places);
-        self.fill_absent(self.shards.len());
+        let first_new = self.shards.len();
+        self.membership().fill_absent(first_new);
         self.follow_copies();
         for shard in self.shards.ids() {
-            if self.shards.get(shard).is_none() || !self.hosts(shard) {
+            if self.shards.get(shard).is_none() || !self.shards.hosts(shard) {
                 continue;
             }
-            if self.cluster_map().is_none_or(|map| map.is_in_use(shard)) {
-                self.mark_ready(shard);
+            if self.topology.cluster_map().is_none_or(|map| map.is_in_use(shard)) {
+                self.shards.mark_ready(shard);
             } else {
                 // It was for a database that nobody uses.
                 self.leave(shard);
             }
         }
-        if let Some(meta) = self.meta_here() {
-            self.found_shard(meta, None);
+        if let Some(meta) = self.shards.meta_here() {
+            self.membership().found_shard(meta, None);
         }
         self.quiescing = None;
-        self.end_pause();
+        self.clients.end_pause();
         for (origin, proto, args) in waiting {
             let keyed = self.commands.get(args.slices()[0]);
             let Some(crate::worker::command::Command::Data(spec)) = keyed else { continue };
@@ -671,14 +469,14 @@ impl Worker {
     /// others are returned, to be asked for again. Watched keys count as changed.
     fn end_waits(&mut self) -> Vec<(Origin, Proto, Args)> {
         let mut waiting = Vec::new();
-        let ids: Vec<JobId> = self.jobs.keys().copied().collect();
+        let ids: Vec<JobId> = self.jobs.by_id.keys().copied().collect();
         for id in ids {
-            let Some(mut job) = self.jobs.remove(&id) else { continue };
+            let Some(mut job) = self.jobs.by_id.remove(&id) else { continue };
             self.unregister(&mut job);
             let Work::Command { command, args } = job.work else { continue };
             match job.origin {
                 Origin::Local(conn) => {
-                    if let Some(client) = self.clients.get_mut(&conn)
+                    if let Some(client) = self.clients.connected.get_mut(&conn)
                         && client.conn.parked == Some(Parked::Job(id))
                     {
                         // It is taken in anew, as its client wrote it.
@@ -686,18 +484,205 @@ impl Worker {
                         let args = args.slices();
                         let args = Args::new(&database::without(spec, &args).1);
                         (client.conn.parked, client.conn.held) = (None, Some(args));
-                        self.resumed.push(conn);
+                        self.clients.resumed.push(conn);
                     }
                 }
                 Origin::Remote { .. } => waiting.push((job.origin, job.proto, args)),
                 _ => {}
             }
         }
-        for client in self.clients.values_mut() {
+        for client in self.clients.connected.values_mut() {
             for watched in &mut client.conn.watched {
                 watched.token = NEVER;
             }
         }
         waiting
+    }
+}
+
+impl Membership<'_> {
+    /// The meta group has answered the outside.
+    pub(crate) fn on_changed(&mut self, ticket: u64, reply: Vec<u8>) {
+        if ticket != FOUNDING {
+            self.turn.effects.push(Effect::Changed { ticket, reply });
+        } else if let Some(dynamic) = self.dynamic.as_mut() {
+            // If it failed it is tried again.
+            dynamic.founding = false;
+        }
+    }
+
+    /// Changes the cluster map, at the leader of the meta group.
+    pub(crate) fn change_map(&mut self, shard: ShardId, change: &Change) -> Done {
+        self.shards.touch(self.turn, shard);
+        let now = self.shards.db.shard(shard).now();
+        let before = self.shards.batch_bytes(shard);
+        let mut reply = Vec::new();
+        let stored = self.read_map();
+        let dynamic = self.dynamic.as_ref();
+        let repaired = dynamic
+            .and_then(|d| Some(d.repair.as_ref()?.base(self.topology.dynamic_map(), change)));
+        let is_repair = repaired.is_some();
+        let result = repaired.map_or(stored, |map| map.map(Some)).and_then(|mut map| {
+            self.check_removal(change, map.as_ref())?;
+            let old = map.as_ref().map(|map| map.version);
+            let answer = change.apply(&mut map, now)?;
+            if let Some(map) = map.filter(|map| is_repair || old != Some(map.version)) {
+                let set = self.shards.db.set_string(MAP_KEY, &map.encode(), Expiry::Never, false);
+                set.map_err(|error| error.to_string())?;
+                if is_repair {
+                    let text = format!("repaired the cluster map, at version {}", map.version);
+                    self.turn.effects.push(Effect::Notice(text));
+                }
+            }
+            Ok(answer)
+        });
+        let libraries = match change {
+            Change::Functions(change) if result.is_ok() => self.changed_libraries(change),
+            _ => None,
+        };
+        match (result, libraries) {
+            (_, Some(libraries)) => reply = libraries,
+            (Ok(_), None) if matches!(change, Change::SizeDefault(_)) => {
+                Reply::new(&mut reply, Proto::Resp2).ok();
+            }
+            (Ok(answer), None) => Reply::new(&mut reply, Proto::Resp2).int(answer),
+            (Err(error), None) => Reply::new(&mut reply, Proto::Resp2).error(error.as_bytes()),
+        }
+        if let Some(dynamic) = self.dynamic.as_mut() {
+            dynamic.untold = true;
+        }
+        let keyspace = self.shards.db.shard(shard);
+        let changed = keyspace.batch().len() != before;
+        Done { reply, changed, observed: keyspace.observed() }
+    }
+
+    /// The answer to a change of functions or users.
+    fn changed_libraries(&mut self, change: &[u8]) -> Option<Vec<u8>> {
+        let (version, mut definitions) = self.read_map().ok()??.functions;
+        let reply = definitions::Change::decode(change)?.reply();
+        if reply == definitions::SWAP_BEGUN {
+            // `QUORATE OUTCOME` needs the id of the swap, and a long answer is not recorded.
+            definitions = definitions::Definitions::decode(&definitions)?.only_swaps().encode();
+        }
+        // A map that never had any is not newer than what other nodes start with.
+        let source = u8::from(version > 0);
+        Some(functions::answer((source, version), &definitions, &reply))
+    }
+
+    /// Refuses to remove a node that still has replicas, and to forget one that is there.
+    fn check_removal(&self, change: &Change, map: Option<&ClusterMap>) -> Result<(), String> {
+        if let (Change::Forget { node }, Some(map)) = (change, map) {
+            let id = map.named(node).or_else(|| node.parse().ok());
+            return match id {
+                Some(id) if id == self.links.node || self.links.is_up(id) => Err(format!(
+                    "ERR node '{node}' is there; only one that is gone for good may be forgotten. \
+                     Drain it instead (quorate node drain {})",
+                    shell_quote(node)
+                )),
+                _ => Ok(()),
+            };
+        }
+        let (Change::Remove { node }, Some(map), Some(dynamic)) =
+            (change, map, self.dynamic.as_ref())
+        else {
+            return Ok(());
+        };
+        let id = map.named(node).or_else(|| node.parse().ok());
+        let Some(id) = id else { return Ok(()) };
+        let copies = map.copies_on(id);
+        if copies > 0 && id != self.links.node && !self.links.is_up(id) {
+            return Err(format!(
+                "ERR node '{node}' is out of reach, and its copies of {copies} eventual shards may have \
+                 writes that no other node has; start it again, or give these up: quorate recover"
+            ));
+        }
+        let unknown = dynamic.moving.unknown_shards(map);
+        if unknown > 0 {
+            return Err(format!(
+                "ERR it is not known yet which nodes have replicas of {unknown} shards; try again in \
+                 a few seconds"
+            ));
+        }
+        let meta = map.meta;
+        let votes_in_meta = self.shards.members_of(meta).contains(&id);
+        let shards = dynamic.moving.replicas_on(id) + usize::from(votes_in_meta);
+        if shards > 0 && map.nodes.get(&id).is_some_and(|member| member.draining) {
+            return Err(format!(
+                "ERR node '{node}' is being emptied, and has replicas of {shards} shards left; try \
+                 again when it has none"
+            ));
+        }
+        if shards > 0 {
+            return Err(format!(
+                "ERR node '{node}' has replicas of {shards} shards; drain it first (quorate node \
+                 drain {}) and wait until it is empty",
+                shell_quote(node)
+            ));
+        }
+        Ok(())
+    }
+
+    /// The cluster map as the meta group has it in memory. Starts a repair if the group has lost it.
+    pub(crate) fn read_map(&mut self) -> Result<Option<ClusterMap>, String> {
+        let stored = self.shards.db.string(MAP_KEY);
+        let is_overwritten = matches!(stored, Err(quorate_data::Error::WrongType));
+        if let Some(dynamic) = self.dynamic.as_mut() {
+            let is_lost = self.topology.dynamic_map().version > 0
+                && (is_overwritten || matches!(stored, Ok(None)));
+            if !is_lost {
+                dynamic.repair = None;
+            } else if dynamic.repair.is_none() {
+                dynamic.repair = Some(MapRepair::new(self.links.node));
+                let text = "the meta group has lost the cluster map; asking every node for its own";
+                self.turn.effects.push(Effect::Notice(text.into()));
+            }
+        }
+        if is_overwritten {
+            return Err(BEING_REPAIRED.into());
+        }
+        let bytes = stored.map_err(|error| error.to_string())?;
+        let Some(bytes) = bytes else {
+            // It has just begun: for the first time, or anew after the loss of all its copies.
+            let known = self.topology.cluster_map().filter(|known| known.version > 0);
+            return Ok(known.map(|known| ClusterMap::clone(known)));
+        };
+        let map = ClusterMap::decode(bytes)
+            .ok_or("ERR the cluster map was written by a newer release")?;
+        // What was told was committed. Only a copy that was told to go on alone may lack it.
+        let newer = self.topology.cluster_map().filter(|known| known.version > map.version);
+        Ok(Some(newer.map_or(map, |known| ClusterMap::clone(known))))
+    }
+
+    /// Notes who leads the meta group, if this is its shard; every worker is told.
+    pub(crate) fn note_meta_leader(&mut self, shard: ShardId) {
+        if self.shards.db.map().meta() != Some(shard) {
+            return;
+        }
+        let leader = self.shards.leader_of(shard);
+        let Some(dynamic) = self.dynamic.as_mut().filter(|d| d.meta_leader != leader) else {
+            return;
+        };
+        dynamic.meta_leader = leader;
+        if leader == Some(self.links.node) {
+            self.turn.mark(RarePath::MetaMoved);
+        }
+        self.turn.broadcast(self.topology, &|| Message::MetaLeader(leader));
+    }
+
+    /// A link is up: tells the map. The leader of the meta group may have no link with that node,
+    /// for want of the address that a newer map has.
+    pub(crate) fn tell_map(&mut self, node: NodeId) {
+        let Some(meta) = self.shards.meta_here() else { return };
+        let Some(map) = self.topology.cluster_map() else { return };
+        let message = PeerMessage::Map(map.encode());
+        self.links.post(node, Address::Shard(meta), &message);
+    }
+
+    /// Looks at a message again when the cluster map has come here that has its shard. Another
+    /// worker, or the log of a shard, has heard of it first.
+    pub(crate) fn keep_early(&mut self, message: Message) {
+        if let Some(dynamic) = self.dynamic.as_mut() {
+            dynamic.early.push(message);
+        }
     }
 }

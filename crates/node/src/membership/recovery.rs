@@ -16,17 +16,18 @@
 //! The newest log, by the term of its last entry and then its length, holds everything that any of
 //! those left knows to be committed: what was committed in a term, all leaders of later terms had.
 
+use crate::cluster::SpaceKind;
+use crate::membership::Membership;
 use crate::membership::hosting::Locations;
 use crate::replication::replica::Phase;
 use crate::worker::Worker;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
-use std::sync::Arc;
 
 impl Worker {
     /// One line for each shard at home with this worker: what there is to recover from.
     pub(crate) fn recovery_lines(&self) -> Vec<(u64, String)> {
-        let Some(map) = self.cluster_map() else { return Vec::new() };
+        let Some(map) = self.topology.cluster_map() else { return Vec::new() };
         let line = |slot: &crate::shards::shard::Shard| {
             let replica = slot.replica.as_ref()?;
             let shard = slot.id;
@@ -49,8 +50,10 @@ impl Worker {
             );
             Some((u64::from(shard), text))
         };
-        let in_use =
-            self.shards.iter().filter(|slot| !map.is_over(slot.id) && !self.is_eventual(slot.id));
+        let in_use = self.shards.iter().filter(|slot| match self.topology.kind(slot.id) {
+            SpaceKind::Strong => !map.is_over(slot.id),
+            SpaceKind::Eventual => false,
+        });
         in_use.filter_map(line).collect()
     }
 
@@ -67,18 +70,20 @@ impl Worker {
     }
 
     fn recover(&mut self, shard: ShardId, anew: bool) -> Result<(), String> {
-        let Some(dynamic) = &self.cluster.dynamic else {
+        let Some(map) = self.topology.shared_map() else {
             return Err("the nodes of this cluster are fixed by --peers".into());
         };
-        let map = Arc::clone(&dynamic.map);
-        if self.is_eventual(shard) {
-            return Err("it is of an eventual space, and goes on with any copy; if none is left, forget their nodes".into());
+        match self.topology.kind(shard) {
+            SpaceKind::Strong => {}
+            SpaceKind::Eventual => {
+                return Err("it is of an eventual space, and goes on with any copy; if none is left, forget their nodes".into());
+            }
         }
         let members: Vec<NodeId> = self.shards.replica(shard).locations.all().collect();
         if !members.is_empty() && self.reaches_quorum(shard) {
             return Err(format!("a majority of the replicas of shard {shard} is in reach"));
         }
-        if self.hosts(shard) {
+        if self.shards.hosts(shard) {
             if anew {
                 return Err("this node has a copy of it: it need not begin anew".into());
             }
@@ -92,7 +97,7 @@ impl Worker {
             if slot.log.stand_alone().is_none() {
                 return Err("the copy here is not whole, or not on disk yet; try again".into());
             }
-            self.mark_ready(shard);
+            self.shards.mark_ready(shard);
             return Ok(());
         }
         if !anew {
@@ -115,10 +120,12 @@ impl Worker {
             return Err("a replica is about to begin or to go here; try again".into());
         }
         replica.locations = Locations::default();
-        self.found_shard(shard, None);
+        self.membership().found_shard(shard, None);
         Ok(())
     }
+}
 
+impl Membership<'_> {
     /// Nodes were forgotten: what they said last of shards that only they had counts no more.
     pub(crate) fn forget_locations(&mut self) {
         for slot in self.shards.iter_mut() {

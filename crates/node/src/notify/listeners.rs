@@ -10,7 +10,7 @@
 //!
 //! All workers tell each other what they know of that. Whoever does not fit is told everything.
 
-mod worker;
+mod handler;
 
 use crate::protocol::ids::WorkerId;
 use crate::protocol::message::Listening;

@@ -8,6 +8,7 @@
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::memory;
 use crate::config::Config;
+use crate::notify::Notifier;
 use crate::notify::subscribers::Shape;
 use crate::protocol::ids::{ConnId, WorkerId};
 use crate::protocol::message::{AskedSubscribers, Kind, Message, Registration};
@@ -126,31 +127,31 @@ const COMMON: u32 = flag::PUBSUB | flag::NOSCRIPT | flag::LOADING | flag::STALE;
 /// The commands of publish and subscribe.
 pub(crate) const COMMANDS: &[ServerSpec] = &[
     command("subscribe", -2, COMMON | flag::FOR_SUBSCRIBERS, |worker, conn, args| {
-        worker.subscribe(conn, Kind::Channel, &args[1..]);
+        worker.notifier().subscribe(conn, Kind::Channel, &args[1..]);
     })
     .channels(Channels::Subscribed)
     .with(flag::NO_MULTI_IN_CLUSTER)
     .doc("channel...", "Listens to channels."),
     command("unsubscribe", -1, COMMON | flag::FOR_SUBSCRIBERS, |worker, conn, args| {
-        worker.unsubscribe(conn, Kind::Channel, &args[1..]);
+        worker.notifier().unsubscribe(conn, Kind::Channel, &args[1..]);
     })
     .channels(Channels::Unsubscribed)
     .with(flag::NO_MULTI_IN_CLUSTER)
     .doc("[channel]...", "Stops to listen to channels."),
     command("psubscribe", -2, COMMON | flag::FOR_SUBSCRIBERS, |worker, conn, args| {
-        worker.subscribe(conn, Kind::Pattern, &args[1..]);
+        worker.notifier().subscribe(conn, Kind::Pattern, &args[1..]);
     })
     .channels(Channels::SubscribedPatterns)
     .with(flag::NO_MULTI_IN_CLUSTER)
     .doc("pattern...", "Listens to the channels that match."),
     command("punsubscribe", -1, COMMON | flag::FOR_SUBSCRIBERS, |worker, conn, args| {
-        worker.unsubscribe(conn, Kind::Pattern, &args[1..]);
+        worker.notifier().unsubscribe(conn, Kind::Pattern, &args[1..]);
     })
     .channels(Channels::Unsubscribed)
     .with(flag::NO_MULTI_IN_CLUSTER)
     .doc("[pattern]...", "Stops to listen to the channels that match."),
     command("ssubscribe", -2, COMMON | flag::FOR_SUBSCRIBERS, |worker, conn, args| {
-        worker.subscribe(conn, Kind::Sharded, &args[1..]);
+        worker.notifier().subscribe(conn, Kind::Sharded, &args[1..]);
     })
     .keys(Keys::EVERY)
     .uses(KeyUse::NOT_KEY)
@@ -158,7 +159,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
     .with(flag::NO_MULTI_IN_CLUSTER)
     .doc("shardchannel...", "Listens to sharded channels."),
     command("sunsubscribe", -1, COMMON | flag::FOR_SUBSCRIBERS, |worker, conn, args| {
-        worker.unsubscribe(conn, Kind::Sharded, &args[1..]);
+        worker.notifier().unsubscribe(conn, Kind::Sharded, &args[1..]);
     })
     .keys(Keys::EVERY)
     .uses(KeyUse::NOT_KEY)
@@ -217,16 +218,88 @@ fn cost(config: &Config, name: &[u8]) -> usize {
 }
 
 impl Worker {
+    fn publish(&mut self, conn: &mut Conn, sharded: bool, channel: &[u8], payload: &[u8]) {
+        let mut workers = BTreeMap::new();
+        for (_, subscribers) in self.notifications.pubsub.concerned(sharded, channel) {
+            workers.extend(subscribers.elsewhere.iter().map(|(&w, _)| (w, ())));
+        }
+        conn.reply().int(self.notifications.pubsub.receivers(sharded, channel));
+        self.notifier().publish_elsewhere(sharded, channel, payload);
+        self.deliver(sharded, channel, payload, false);
+        for worker in workers.into_keys() {
+            let (channel, payload, foreign) = (channel.to_vec(), payload.to_vec(), false);
+            self.turn.send(worker, Message::Publish { sharded, channel, payload, foreign });
+        }
+    }
+
+    /// Sends another node's message to the subscribers of this one. It is `foreign` if it tells of a
+    /// key of that node, which some hear there.
+    pub(crate) fn publish_here(
+        &mut self,
+        sharded: bool,
+        channel: &[u8],
+        payload: &[u8],
+        foreign: bool,
+    ) {
+        let concerned = self.notifications.pubsub.concerned(sharded, channel);
+        let workers: BTreeSet<WorkerId> =
+            concerned.flat_map(|(_, s)| s.elsewhere.keys().copied()).collect();
+        self.deliver(sharded, channel, payload, foreign);
+        for worker in workers {
+            let (channel, payload) = (channel.to_vec(), payload.to_vec());
+            self.turn.send(worker, Message::Publish { sharded, channel, payload, foreign });
+        }
+    }
+
+    /// Sends a message to the subscribers of this worker.
+    pub(crate) fn deliver(&mut self, sharded: bool, channel: &[u8], payload: &[u8], foreign: bool) {
+        let mut receivers = Vec::new();
+        for (pattern, subscribers) in self.notifications.pubsub.concerned(sharded, channel) {
+            let pattern = pattern.map(<[u8]>::to_vec);
+            receivers.extend(subscribers.here.iter().map(|&conn| (conn, pattern.clone())));
+        }
+        if foreign {
+            let notifier = self.notifier();
+            receivers.retain(|(id, pattern)| {
+                let (kind, name) = match pattern {
+                    Some(pattern) => (Kind::Pattern, pattern.as_slice()),
+                    None => (Kind::Channel, channel),
+                };
+                let client = notifier.clients.connected.get(id);
+                !client
+                    .is_some_and(|client| notifier.hears_elsewhere(&client.conn.peer, kind, name))
+            });
+        }
+        for (id, pattern) in receivers {
+            let (channel, payload) = (channel.to_vec(), payload.to_vec());
+            let message = Published { sharded, pattern, channel, payload };
+            // A client is not in the map while it executes.
+            let Some(client) = self.clients.connected.get_mut(&id) else {
+                self.notifications.pubsub.held.push((id, message));
+                continue;
+            };
+            let conn = &mut client.conn;
+            if conn.is_subscriber_full() {
+                self.cut_off(id, "that is more than a subscriber may");
+            } else {
+                push_message(conn, &message);
+                self.clients.activate(id);
+            }
+        }
+    }
+}
+
+impl Notifier<'_> {
     fn subscribe(&mut self, conn: &mut Conn, kind: Kind, names: &[&[u8]]) {
         let new = names.iter().filter(|name| !conn.subscriptions[kind as usize].contains(**name));
-        let bytes = new.map(|name| cost(&self.config, name)).sum();
-        if let Err(text) = self.client_memory.admit(conn.charges(), bytes) {
+        let bytes = new.map(|name| cost(self.config, name)).sum();
+        if let Err(text) = self.clients.memory.admit(conn.charges(), bytes) {
             return conn.error(text);
         }
         for &name in names {
             if conn.subscriptions[kind as usize].insert(name.to_vec()) {
-                conn.memory.subscriptions += cost(&self.config, name);
-                let registration = self.pubsub.change(kind, name, conn.id, true);
+                conn.memory.subscriptions += cost(self.config, name);
+                let registration = self.notifications.pubsub.change(kind, name, conn.id, true);
                 self.announce(&registration);
                 self.note_listener(&conn.peer, kind, name, true);
             }
@@ -246,8 +319,8 @@ impl Worker {
         }
         for name in slices {
             if conn.subscriptions[kind as usize].remove(name) {
-                conn.memory.subscriptions -= cost(&self.config, name);
-                let registration = self.pubsub.change(kind, name, conn.id, false);
+                conn.memory.subscriptions -= cost(self.config, name);
+                let registration = self.notifications.pubsub.change(kind, name, conn.id, false);
                 self.announce(&registration);
                 self.note_listener(&conn.peer, kind, name, false);
             }
@@ -260,7 +333,7 @@ impl Worker {
         conn.memory.subscriptions = 0;
         for kind in [Kind::Channel, Kind::Pattern, Kind::Sharded] {
             for name in std::mem::take(&mut conn.subscriptions[kind as usize]) {
-                let registration = self.pubsub.change(kind, &name, conn.id, false);
+                let registration = self.notifications.pubsub.change(kind, &name, conn.id, false);
                 self.announce(&registration);
                 self.note_listener(&conn.peer, kind, &name, false);
             }
@@ -270,22 +343,8 @@ impl Worker {
     fn announce(&mut self, registration: &Registration) {
         for worker in 0..self.config.workers {
             if worker != self.id {
-                self.tell(worker, Message::Registered(registration.clone()));
+                self.turn.send(worker, Message::Registered(registration.clone()));
             }
-        }
-    }
-
-    fn publish(&mut self, conn: &mut Conn, sharded: bool, channel: &[u8], payload: &[u8]) {
-        let mut workers = BTreeMap::new();
-        for (_, subscribers) in self.pubsub.concerned(sharded, channel) {
-            workers.extend(subscribers.elsewhere.iter().map(|(&w, _)| (w, ())));
-        }
-        conn.reply().int(self.pubsub.receivers(sharded, channel));
-        self.publish_elsewhere(sharded, channel, payload);
-        self.deliver(sharded, channel, payload, false);
-        for worker in workers.into_keys() {
-            let (channel, payload, foreign) = (channel.to_vec(), payload.to_vec(), false);
-            self.tell(worker, Message::Publish { sharded, channel, payload, foreign });
         }
     }
 
@@ -299,66 +358,12 @@ impl Worker {
         }
     }
 
-    /// Sends another node's message to the subscribers of this one. It is `foreign` if it tells of a
-    /// key of that node, which some hear there.
-    pub(crate) fn publish_here(
-        &mut self,
-        sharded: bool,
-        channel: &[u8],
-        payload: &[u8],
-        foreign: bool,
-    ) {
-        let concerned = self.pubsub.concerned(sharded, channel);
-        let workers: BTreeSet<WorkerId> =
-            concerned.flat_map(|(_, s)| s.elsewhere.keys().copied()).collect();
-        self.deliver(sharded, channel, payload, foreign);
-        for worker in workers {
-            let (channel, payload) = (channel.to_vec(), payload.to_vec());
-            self.tell(worker, Message::Publish { sharded, channel, payload, foreign });
-        }
-    }
-
-    /// Sends a message to the subscribers of this worker.
-    pub(crate) fn deliver(&mut self, sharded: bool, channel: &[u8], payload: &[u8], foreign: bool) {
-        let mut receivers = Vec::new();
-        for (pattern, subscribers) in self.pubsub.concerned(sharded, channel) {
-            let pattern = pattern.map(<[u8]>::to_vec);
-            receivers.extend(subscribers.here.iter().map(|&conn| (conn, pattern.clone())));
-        }
-        if foreign {
-            receivers.retain(|(id, pattern)| {
-                let (kind, name) = match pattern {
-                    Some(pattern) => (Kind::Pattern, pattern.as_slice()),
-                    None => (Kind::Channel, channel),
-                };
-                let client = self.clients.get(id);
-                !client.is_some_and(|client| self.hears_elsewhere(&client.conn.peer, kind, name))
-            });
-        }
-        for (id, pattern) in receivers {
-            let (channel, payload) = (channel.to_vec(), payload.to_vec());
-            let message = Published { sharded, pattern, channel, payload };
-            // A client is not in the map while it executes.
-            let Some(client) = self.clients.get_mut(&id) else {
-                self.pubsub.held.push((id, message));
-                continue;
-            };
-            let conn = &mut client.conn;
-            if conn.is_subscriber_full() {
-                self.cut_off(id, "that is more than a subscriber may");
-            } else {
-                push_message(conn, &message);
-                self.activate(id);
-            }
-        }
-    }
-
     /// Gives a client what was published for it while it executed something, which is answered now.
     #[inline]
     pub(crate) fn hand_held(&mut self, conn: &mut Conn) {
-        if !self.pubsub.held.is_empty() {
+        if !self.notifications.pubsub.held.is_empty() {
             let id = conn.id;
-            for (_, message) in self.pubsub.held.extract_if(.., |(to, _)| *to == id) {
+            for (_, message) in self.notifications.pubsub.held.extract_if(.., |(to, _)| *to == id) {
                 push_message(conn, &message);
             }
         }
@@ -428,7 +433,7 @@ fn pubsub(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         s if is_word(s, "help") => return help(conn),
         s => return conn.error(&crate::server_commands::wrong_subcommand("PUBSUB", s)),
     };
-    worker.tell_subscribers(conn, asked, shape);
+    worker.notifier().tell_subscribers(conn, asked, shape);
 }
 
 fn help(conn: &mut Conn) {

@@ -24,3 +24,6 @@ pub(crate) enum Owner {
 pub fn home(shard: ShardId, workers: WorkerId) -> WorkerId {
     (shard % u32::from(workers)) as WorkerId
 }
+
+/// Nobody waits for this answer; job ids start at 1.
+pub(crate) const NO_JOB: JobId = 0;

@@ -20,6 +20,7 @@ mod gist;
 pub(crate) mod message;
 pub(crate) mod placement;
 pub mod proof;
+pub(crate) mod scope;
 
 pub use gist::{Gist, Says, gists};
 

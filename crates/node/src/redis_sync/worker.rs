@@ -7,9 +7,9 @@ use crate::protocol::event::Effect;
 use crate::protocol::ids::ConnId;
 use crate::protocol::message::Message;
 use crate::protocol::peer::Address;
-use crate::protocol::peer::message::{Body, PeerMessage};
+use crate::protocol::peer::message::PeerMessage;
 use crate::protocol::redis_sync::{CutTable, SaveFacts, SourceFacts};
-use crate::protocol::request::{Args, Origin};
+use crate::protocol::request::Origin;
 use crate::redis_sync::RedisSync;
 use crate::status::FollowingStatus;
 use crate::users::rights::Access;
@@ -17,13 +17,12 @@ use crate::worker::Worker;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_data::Keyspace;
-use quorate_data::command::flag;
 use quorate_resp::Proto;
 
 impl Worker {
     /// A client is the outside itself.
     pub(crate) fn on_trusted(&mut self, id: ConnId) {
-        if let Some(client) = self.clients.get_mut(&id) {
+        if let Some(client) = self.clients.connected.get_mut(&id) {
             (client.conn.is_trusted, client.conn.access) = (true, Access::Free);
         }
     }
@@ -32,7 +31,7 @@ impl Worker {
     /// more.
     pub(crate) fn on_following(&mut self, source: Option<Box<SourceFacts>>) {
         self.redis_sync.is_followed_here = source.is_some();
-        if !self.in_cluster() {
+        if !self.topology.in_cluster() {
             return self.set_source(source);
         }
         // Whether the cluster follows is a setting.
@@ -47,7 +46,7 @@ impl Worker {
         let is_here = server.is_some_and(|server| server.node == self.links.node);
         if let (0, true, Some(facts)) = (self.id, is_here, &self.redis_sync.source) {
             let mut facts = facts.clone();
-            if !self.has_level(SOURCE_DETAILS_LEVEL) {
+            if !self.topology.has_level(SOURCE_DETAILS_LEVEL) {
                 // The closest that the older message has: it also makes REPLICAOF NO ONE refuse.
                 facts.is_syncing |= !std::mem::take(&mut facts.incomplete).is_empty();
                 facts.primaries.clear();
@@ -58,7 +57,7 @@ impl Worker {
 
     /// Another node tells how it stands with the server that it follows.
     pub(crate) fn on_source_of_node(&mut self, node: NodeId, facts: &SourceFacts) {
-        self.tell_all_others(&|| Message::Source(node, Box::new(facts.clone())));
+        self.turn.broadcast(&self.topology, &|| Message::Source(node, Box::new(facts.clone())));
         self.on_source(node, facts);
     }
 
@@ -131,21 +130,6 @@ impl Worker {
         }
     }
 
-    /// Whether a request may change what users have.
-    pub(crate) fn changes_data(&self, body: &Body) -> bool {
-        let commands = match body {
-            Body::Command(args) | Body::Part { args, .. } => std::slice::from_ref(args),
-            Body::Exec { commands, .. } => commands,
-            Body::Prepare { part, .. } | Body::Decide { part, .. } => &part.commands,
-            _ => return false,
-        };
-        let changes = |args: &Args| match self.commands.get(args.first()) {
-            Some(command) => command.flags() & flag::WRITES != 0,
-            None => false,
-        };
-        commands.iter().any(changes)
-    }
-
     pub(crate) fn on_saving(&mut self, facts: SaveFacts) {
         self.redis_sync.save = facts;
     }
@@ -154,12 +138,12 @@ impl Worker {
     pub(crate) fn on_cut(&mut self, on: bool) {
         self.redis_sync.cuts = on;
         if !on {
-            self.flush_more();
-        } else if self.id == 0 && self.in_cluster() {
+            self.maintainer().flush_more();
+        } else if self.id == 0 && self.topology.in_cluster() {
             self.turn.effects.push(Effect::CutByBackup);
         } else if self.id == 0 {
             let shards: Vec<ShardId> = self.shards.db.map().user_shards().collect();
-            let job = self.new_job(Origin::Outside(0), Proto::Resp2, Work::Cut, &shards);
+            let job = self.jobs.new_job(Origin::Outside(0), Proto::Resp2, Work::Cut, &shards);
             self.start(job);
         }
     }
@@ -189,7 +173,7 @@ impl Worker {
             slot.is_cut = true;
             keyspace.begin_cut(index, term);
             if self.shards.is_home(shard) {
-                self.resume_flush(shard);
+                self.maintainer().resume_flush(shard);
             }
         }
         self.release_shards_of(&job.shards, job.id);
@@ -198,7 +182,7 @@ impl Worker {
     /// Hands out a table that contains the cut, and nothing behind it.
     pub(crate) fn hand_out_table(&mut self, shard: ShardId) {
         let inside = self.shards.db.map().database_of(shard);
-        let database = self.database_inside(inside).number;
+        let database = self.databases.database_inside(inside).number;
         let table = self.shards.db.shard(shard).table_snapshot();
         self.turn.effects.push(Effect::Cut(CutTable { shard, database, inside, table }));
     }

@@ -9,6 +9,7 @@
 //! `memory` never passes the commit index. Commands execute only where the log accepts proposals,
 //! which includes that everything of earlier leaders is in memory.
 
+use crate::cluster::SpaceKind;
 use crate::distributed_txn::locks::{Offer, Waiting};
 use crate::distributed_txn::recovery::Duties;
 use crate::eventual::EventualShard;
@@ -178,6 +179,12 @@ impl Replica {
     /// up to `durable`. It waits for a leader's state.
     pub(crate) fn without_table(durable: Index) -> Self {
         Self { phase: Phase::Damaged { told: false, ask_at: 0 }, ..Self::new(durable) }
+    }
+
+    /// Returns the kind of the shard, even if this node holds none of its data.
+    #[inline]
+    pub(crate) fn kind(&self) -> SpaceKind {
+        self.eventual.as_ref().map_or(SpaceKind::Strong, |_| SpaceKind::Eventual)
     }
 }
 

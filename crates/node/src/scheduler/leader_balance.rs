@@ -19,7 +19,7 @@
 use crate::protocol::peer::Address;
 use crate::protocol::peer::message::PeerMessage;
 use crate::protocol::shard_event::ShardEventKind;
-use crate::scheduler::near;
+use crate::scheduler::{Scheduler, near};
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
@@ -95,46 +95,66 @@ pub(crate) fn heir(
 }
 
 impl Worker {
+    /// A node that reaches these others wants to lead a shard.
+    pub(crate) fn on_claim(&mut self, from: NodeId, shard: ShardId, reaches: &[NodeId]) {
+        // Who only reaches this node would be without a leader.
+        let all_reach_it =
+            self.links.in_reach().all(|node| node == from || reaches.contains(&node));
+        if self.topology.is_dynamic() || !self.shards.is_primary(shard) || !all_reach_it {
+            return;
+        }
+        self.proposer().propose_one(shard);
+        let slot = &mut self.shards[shard];
+        if near(&*slot.log).contains(&from) {
+            slot.log.transfer(from);
+            self.turn.mark(RarePath::ShareHandedOver);
+            self.turn.tell(shard, ShardEventKind::LeadershipHandedOver, Some(from));
+            self.drain(shard);
+        }
+    }
+}
+
+impl Scheduler<'_> {
     /// Has this node ask for what it should lead, though not before so much time has passed.
     pub(crate) fn balance_after(&mut self, ms: Millis) {
-        if !self.is_dynamic() {
-            let next = &mut self.cluster.balance.next;
+        if !self.topology.is_dynamic() {
+            let next = &mut self.balance.next;
             *next = (*next).max(Some(self.turn.now.mono + ms));
         }
     }
 
     /// This node was slow, and has given away what it led.
     pub(crate) fn balance_after_slowness(&mut self) {
-        if let Some(ms) = self.cluster.balance.wary.begin(self.turn.now.mono) {
+        if let Some(ms) = self.balance.wary.begin(self.turn.now.mono) {
             self.balance_after(ms);
         }
     }
 
     /// Asks for a shard that this node should lead, if it is time to.
     pub(crate) fn check_balance(&mut self) {
-        if self.cluster.balance.next.is_none_or(|at| at > self.turn.now.mono) {
+        if self.balance.next.is_none_or(|at| at > self.turn.now.mono) {
             return;
         }
-        self.cluster.balance.next = None;
+        self.balance.next = None;
         if self.stopping {
             return;
         }
-        if self.cluster.slowness.is_slow() || self.disk_full || self.throttled {
+        if self.slowness.is_slow() || self.disk.is_full || self.disk.throttled {
             return self.balance_after(WARY_MS);
         }
         let wanted = || self.shards.ids().filter(|shard| self.is_missing(*shard));
-        let last = self.cluster.balance.last;
+        let last = self.balance.last;
         let Some(shard) = wanted().find(|shard| *shard > last).or_else(|| wanted().next()) else {
             return;
         };
-        self.cluster.balance.last = shard;
+        self.balance.last = shard;
         self.balance_after(NEXT_MS);
         self.claim(shard);
     }
 
     /// Whether a shard at home here should be led by this node, and is not.
     fn is_missing(&self, shard: ShardId) -> bool {
-        let (links, own) = (&self.links, self.links.node);
+        let (links, own) = (&*self.links, self.links.node);
         let in_reach = |node| node == own || links.is_up(node);
         self.shards.get(shard).is_some_and(|slot| !slot.log.is_leader())
             && heir(shard, &links.nodes, in_reach) == Some(own)
@@ -149,24 +169,6 @@ impl Worker {
         {
             let reaches = self.links.in_reach().collect();
             self.links.post(leader, Address::Shard(shard), &PeerMessage::Claim { reaches });
-        }
-    }
-
-    /// A node that reaches these others wants to lead a shard.
-    pub(crate) fn on_claim(&mut self, from: NodeId, shard: ShardId, reaches: &[NodeId]) {
-        // Who only reaches this node would be without a leader.
-        let all_reach_it =
-            self.links.in_reach().all(|node| node == from || reaches.contains(&node));
-        if self.is_dynamic() || !self.shards.is_primary(shard) || !all_reach_it {
-            return;
-        }
-        self.propose_one(shard);
-        let slot = &mut self.shards[shard];
-        if near(&*slot.log).contains(&from) {
-            slot.log.transfer(from);
-            self.turn.mark(RarePath::ShareHandedOver);
-            self.turn.tell(shard, ShardEventKind::LeadershipHandedOver, Some(from));
-            self.drain(shard);
         }
     }
 }

@@ -3,6 +3,7 @@
 //! disk is full: it would refuse writes for which others have room.
 
 use crate::protocol::shard_event::ShardEventKind;
+use crate::scheduler::Scheduler;
 use crate::worker::Worker;
 use quorate_base::Millis;
 use quorate_base::rare::RarePath;
@@ -57,33 +58,6 @@ impl Worker {
             .min()
     }
 
-    /// Notes when the outside is to tick next, to see later whether it did.
-    pub(crate) fn expect_tick(&mut self, at: Option<Millis>) {
-        self.cluster.slowness.wanted = at.map(|at| at.max(self.turn.now.mono));
-    }
-
-    /// Notes whether the turn that begins comes later than it should.
-    pub(crate) fn note_lateness(&mut self) {
-        let has_long_work = self.links.has_long_work(self.turn.now.mono);
-        let (now, slowness) = (self.turn.now.mono, &mut self.cluster.slowness);
-        if slowness.wanted.take().is_some_and(|at| now > at + LATE_TICK_MS) {
-            slowness.late += u32::from(!has_long_work);
-            self.await_links(now);
-        }
-    }
-
-    /// From `now` on links are about to come.
-    pub(crate) fn await_links(&mut self, now: Millis) {
-        self.cluster.slowness.wakes_until = Some(now + WAKING_MS);
-    }
-
-    /// Notes how long the turn took that ends now: a script may have.
-    pub(crate) fn note_duration(&mut self, now: Millis) {
-        if now > self.turn.now.mono + LATE_TICK_MS {
-            self.await_links(now);
-        }
-    }
-
     pub(crate) fn check_slowness(&mut self) {
         // Others would be no quicker with something long, and would have to begin it anew.
         let (now, has_long_work) =
@@ -97,7 +71,7 @@ impl Worker {
         }
         let stalled = self.journal.late_at(SLOW_SYNC_MS).is_some_and(|at| now >= at);
         if stalled && !has_long_work || slowness.late >= LATE_TICKS {
-            self.lead_nothing();
+            self.scheduler().lead_nothing();
         }
         let slowness = &mut self.cluster.slowness;
         if slowness.next.is_none_or(|at| at > now) {
@@ -105,15 +79,8 @@ impl Worker {
         }
         slowness.next = (now < slowness.until).then_some(now + RETRY_MS);
         if self.hand_over(RarePath::SlowHandedOver) {
-            self.balance_after_slowness();
+            self.scheduler().balance_after_slowness();
         }
-    }
-
-    /// Has this worker look for others that can lead its shards, for a while.
-    pub(crate) fn lead_nothing(&mut self) {
-        let now = self.turn.now.mono;
-        self.cluster.slowness.until = now + FORGET_MS;
-        self.cluster.slowness.next.get_or_insert(now);
     }
 
     /// Hands over every shard that this worker leads and somebody else can; false if there was
@@ -124,7 +91,7 @@ impl Worker {
             if !self.shards.is_primary(shard) {
                 continue;
             }
-            self.propose_one(shard);
+            self.proposer().propose_one(shard);
             let slot = &mut self.shards[shard];
             if let Some(to) = slot.log.successor() {
                 slot.log.transfer(to);
@@ -135,5 +102,41 @@ impl Worker {
             }
         }
         found
+    }
+}
+
+impl Scheduler<'_> {
+    /// Notes when the outside is to tick next, to see later whether it did.
+    pub(crate) fn expect_tick(&mut self, at: Option<Millis>) {
+        self.slowness.wanted = at.map(|at| at.max(self.turn.now.mono));
+    }
+
+    /// Notes whether the turn that begins comes later than it should.
+    pub(crate) fn note_lateness(&mut self) {
+        let has_long_work = self.links.has_long_work(self.turn.now.mono);
+        let (now, slowness) = (self.turn.now.mono, &mut *self.slowness);
+        if slowness.wanted.take().is_some_and(|at| now > at + LATE_TICK_MS) {
+            slowness.late += u32::from(!has_long_work);
+            self.await_links(now);
+        }
+    }
+
+    /// From `now` on links are about to come.
+    pub(crate) fn await_links(&mut self, now: Millis) {
+        self.slowness.wakes_until = Some(now + WAKING_MS);
+    }
+
+    /// Notes how long the turn took that ends now: a script may have.
+    pub(crate) fn note_duration(&mut self, now: Millis) {
+        if now > self.turn.now.mono + LATE_TICK_MS {
+            self.await_links(now);
+        }
+    }
+
+    /// Has this worker look for others that can lead its shards, for a while.
+    pub(crate) fn lead_nothing(&mut self) {
+        let now = self.turn.now.mono;
+        self.slowness.until = now + FORGET_MS;
+        self.slowness.next.get_or_insert(now);
     }
 }

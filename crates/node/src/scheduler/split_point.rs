@@ -5,6 +5,11 @@
 //! tells where half of the requests come, by a sample, or half of the data, by the files of its
 //! table. A cut is the first slot of the upper half.
 
+use crate::executor::keys_of;
+use crate::shards::Shards;
+use quorate_base::ShardId;
+use quorate_base::slot::slot_of;
+use quorate_data::Spec;
 /// One of so many commands is looked at: a prime, for clients repeat themselves.
 pub(crate) const COMMANDS_PER_LOOK: u64 = 61;
 
@@ -68,6 +73,20 @@ pub(crate) fn cut_by_bytes(first: u16, last: u16, below: impl Fn(u16) -> u64) ->
     }
     let cuts = [low, low + 1].into_iter().filter(|cut| (first + 1..=last).contains(cut));
     cuts.filter(|_| all > 0).min_by_key(|cut| below(*cut).abs_diff(all - below(*cut)))
+}
+
+impl Shards {
+    /// Looks now and then at what is asked of a shard.
+    #[inline]
+    pub(crate) fn sample_keys(&mut self, shard: ShardId, spec: &Spec, args: &[&[u8]]) {
+        let slot = &mut self[shard];
+        if slot.commands.is_multiple_of(COMMANDS_PER_LOOK)
+            && let Some(replica) = &mut slot.replica
+            && let Some(key) = keys_of(spec, args).first()
+        {
+            replica.meter.look(slot_of(quorate_data::database::unescape(key)));
+        }
+    }
 }
 
 #[cfg(test)]

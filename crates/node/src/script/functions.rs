@@ -38,8 +38,7 @@ use quorate_base::ShardId;
 use quorate_base::codec::{Reader, put_bytes};
 use quorate_base::mutation::{self, Mutation};
 use quorate_data::command::{Keys, flag};
-use quorate_data::database;
-use quorate_data::{Ctx, Error, Spec};
+use quorate_data::{Ctx, Error, Spec, database};
 use quorate_resp::{Proto, Reply};
 use quorate_script::header::flag_of;
 use quorate_script::{Limits, Registered, header};
@@ -188,7 +187,7 @@ impl Worker {
         self.follow_functions(known);
         let own = self.id;
         for worker in (0..self.config.workers).filter(|worker| *worker != own) {
-            self.tell(worker, Message::Functions(known.clone()));
+            self.turn.send(worker, Message::Functions(known.clone()));
         }
     }
 
@@ -203,7 +202,7 @@ impl Worker {
         {
             return;
         }
-        if self.in_cluster() && Definitions::decode(bytes).is_none() {
+        if self.topology.in_cluster() && Definitions::decode(bytes).is_none() {
             // A newer node of a cluster of fixed ones, which has no users, wrote it for its like.
             return;
         }
@@ -248,7 +247,7 @@ impl Worker {
 
     /// Whether scripts that leave this node say which database has which number.
     pub(super) fn tells_numbers(&self) -> bool {
-        self.is_dynamic() && self.has_level(NUMBERS_LEVEL)
+        self.topology.is_dynamic() && self.topology.has_level(NUMBERS_LEVEL)
     }
 
     /// Which database has which number for a script: where it came from that may have been another one
@@ -268,7 +267,7 @@ impl Worker {
         let Some(name) = since.and_then(|since| since.user) else { return Ok(None) };
         let user = self.functions.known.definitions.users.get(name).cloned();
         let user = user.ok_or(Error::text("ERR The user who called the script is no more"))?;
-        Ok(Some(self.rights_of(&user)))
+        Ok(Some(self.authenticator().rights_of(&user)))
     }
 
     /// The arguments of a script that executes on behalf of a user who may not do everything.
@@ -288,7 +287,7 @@ impl Worker {
 
     /// The arguments with which a call leaves for another node.
     pub(super) fn travelling_call(&self, spec: &Spec, args: &[&[u8]]) -> Option<Args> {
-        if !self.in_cluster() || spec.is(flag::INTERNAL) {
+        if !self.topology.in_cluster() || spec.is(flag::INTERNAL) {
             return None;
         }
         let name = database::key(database::of_command(args), name_since(spec.flags).as_bytes());
@@ -354,7 +353,7 @@ impl Worker {
 
     /// `FUNCTION LOAD [REPLACE] code`.
     pub(super) fn load_library(&mut self, conn: &mut Conn, code: &[u8], replace: bool) {
-        let policy = match (replace, self.in_cluster()) {
+        let policy = match (replace, self.topology.in_cluster()) {
             (true, _) => Policy::LoadReplace,
             (false, true) => Policy::LoadAgain,
             (false, false) => Policy::Load,
@@ -401,7 +400,10 @@ impl Worker {
             return conn.error("ERR Functions and users cannot be changed in a transaction");
         }
         let bytes = change.encode();
-        if self.in_cluster() && !self.is_dynamic() && matches!(change, Change::Users(_)) {
+        if self.topology.in_cluster()
+            && !self.topology.is_dynamic()
+            && matches!(change, Change::Users(_))
+        {
             return conn.error(
                 "ERR There are no users in a cluster of fixed nodes (--peers), but in one that nodes can \
                  join",
@@ -412,7 +414,7 @@ impl Worker {
         }
         let shard = self.shards.db.map().place(KEY).shard;
         let args = Args::new(&[INTERNAL.name.as_bytes(), KEY, &bytes]);
-        if self.in_cluster() {
+        if self.topology.in_cluster() {
             return self.ask_shard(conn, shard, Body::Command(args), true);
         }
         if let Err(text) = self.check_writable(Command::Data(&INTERNAL), bytes.len()) {
@@ -426,7 +428,7 @@ impl Worker {
         }
         // Also if that is this worker: the answer must come as one.
         let forwarded = Forwarded { conn: conn.id, slot, args, proto: Proto::Resp2 };
-        self.tell(worker, Message::Forward(forwarded));
+        self.turn.send(worker, Message::Forward(forwarded));
     }
 
     /// What a client wanted changed is committed.
@@ -444,7 +446,7 @@ impl Worker {
 
 /// Answers a client whose change is committed, once every worker of this node knows it.
 pub(crate) fn reply_to_change(worker: &mut Worker, id: ConnId, slot: u64, answer: &[u8]) {
-    let Some(mut client) = worker.clients.remove(&id) else { return };
+    let Some(mut client) = worker.clients.connected.remove(&id) else { return };
     let conn = &mut client.conn;
     conn.output.fill(slot, Vec::new());
     conn.parked = None;
@@ -458,7 +460,7 @@ pub(crate) fn reply_to_change(worker: &mut Worker, id: ConnId, slot: u64, answer
         None => conn.error("ERR invalid answer from another node"),
     }
     if conn.parked.is_none() {
-        worker.resumed.push(id);
+        worker.clients.resumed.push(id);
     }
     worker.put_back(client);
 }

@@ -16,7 +16,7 @@
 
 use super::own_args;
 use crate::clients::conn::Conn;
-use crate::cluster::SCRIPT_KEYS_LEVEL;
+use crate::cluster::{SCRIPT_KEYS_LEVEL, SpaceKind};
 use crate::protocol::message::Message;
 use crate::protocol::peer::answer::MORE_KEYS;
 use crate::protocol::peer::message::Body;
@@ -90,7 +90,10 @@ impl Worker {
         let id = self.script_id(spec, args);
         let reach = self.scripts.reaches.0.get(&id).copied();
         let has_tag = |at: &usize| args.get(*at).is_some_and(|key| hash_tag(key).len() < key.len());
-        let may_be_content = self.is_eventual(shard) || positions.iter().any(has_tag);
+        let may_be_content = match self.topology.kind(shard) {
+            SpaceKind::Strong => positions.iter().any(has_tag),
+            SpaceKind::Eventual => true,
+        };
         if reach == Some(Reach::Others) && !may_be_content {
             return self.execute_together_with(conn, args, BTreeSet::new());
         }
@@ -117,7 +120,7 @@ impl Worker {
     /// Has a script execute on copies of the keys that it names, and of `more`.
     fn execute_together_with(&mut self, conn: &mut Conn, args: &[&[u8]], more: BTreeSet<Vec<u8>>) {
         let commands = vec![self.travelling_args(Args::new(args))];
-        match self.bring_together(Whole { commands, more, ..Whole::default() }) {
+        match self.driver().bring_together(Whole { commands, more, ..Whole::default() }) {
             Ok(division) => self.transaction_in_line(conn, division),
             Err(text) => conn.error(&text),
         }
@@ -186,11 +189,12 @@ impl Worker {
                 self.note_reach(id);
                 let others = (0..self.config.workers).filter(|worker| *worker != self.id);
                 others.collect::<Vec<_>>().into_iter().for_each(|worker| {
-                    self.tell(worker, Message::Reaches(id));
+                    self.turn.send(worker, Message::Reaches(id));
                 });
             }
         }
-        let division = if is_followed { Err(FOLLOWED.into()) } else { self.bring_together(whole) };
+        let division =
+            if is_followed { Err(FOLLOWED.into()) } else { self.driver().bring_together(whole) };
         match division {
             Ok(division) => self.transaction_request(origin, proto, division),
             Err(text) => self.turn.replies.push((origin, replies::error(&text))),
@@ -203,7 +207,7 @@ fn takes_scripts_back(worker: &Worker, asked: &PendingRequest) -> Option<bool> {
     match asked.reply_to {
         ReplyTo::Here(_) => Some(true),
         ReplyTo::Peer { node, .. } => {
-            worker.links.supports(node, SCRIPT_KEYS_LEVEL, worker.cluster_map())
+            worker.links.supports(node, SCRIPT_KEYS_LEVEL, worker.topology.cluster_map())
         }
     }
 }

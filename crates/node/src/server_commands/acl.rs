@@ -261,7 +261,7 @@ fn dry_run(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         let name = command.name();
         return conn.error(&format!("ERR wrong number of arguments for '{name}' command"));
     }
-    let access = Access::Bound(worker.rights_of(&user));
+    let access = Access::Bound(worker.authenticator().rights_of(&user));
     match worker.check_access(&access, command, args) {
         Ok(()) => conn.reply().ok(),
         Err(denied) => conn.reply().bulk(denied.text(name, true).as_bytes()),

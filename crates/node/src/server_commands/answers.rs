@@ -23,26 +23,26 @@ impl Worker {
             Question::Info(_) => {
                 self.note_memory_peak();
                 let stats = self.stats_now(asker);
-                let rates = self.recent.rates(self.turn.now.mono, &stats);
-                let calls = self.calls.counts.clone();
+                let rates = self.metrics.recent.rates(self.turn.now.mono, &stats);
+                let calls = self.metrics.calls.counts.clone();
                 Answer::Info(Box::new(InfoNumbers { stats, rates, calls }))
             }
             Question::Monitor { worker, conn, on } => {
                 self.set_monitor(*worker, *conn, *on);
                 Answer::Count(1)
             }
-            Question::Latency(_) => Answer::Calls(Box::new(self.calls.counts.clone())),
-            Question::Spikes(_) => Answer::Spikes(self.spikes.clone()),
-            Question::ForgetSpikes(events) => Answer::Spikes(self.spikes.take(events)),
-            Question::SlowLog(count) => Answer::Slow(self.slow_log.newest(*count)),
-            Question::SlowLogLen => Answer::Count(self.slow_log.len() as u64),
-            Question::Denials(count) => Answer::Denials(self.denials.newest(*count)),
+            Question::Latency(_) => Answer::Calls(Box::new(self.metrics.calls.counts.clone())),
+            Question::Spikes(_) => Answer::Spikes(self.metrics.spikes.clone()),
+            Question::ForgetSpikes(events) => Answer::Spikes(self.metrics.spikes.take(events)),
+            Question::SlowLog(count) => Answer::Slow(self.metrics.slow_log.newest(*count)),
+            Question::SlowLogLen => Answer::Count(self.metrics.slow_log.len() as u64),
+            Question::Denials(count) => Answer::Denials(self.clients.denials.newest(*count)),
             Question::ForgetDenials => {
-                self.denials.clear();
+                self.clients.denials.clear();
                 Answer::Count(1)
             }
             Question::ForgetSlow => {
-                self.slow_log.clear();
+                self.metrics.slow_log.clear();
                 Answer::Count(1)
             }
             Question::ClientList(filter) => Answer::Lines(self.client_lines(filter, asker)),
@@ -67,7 +67,7 @@ impl Worker {
                 Answer::Count(1)
             }
             Question::Unpause => {
-                self.end_pause();
+                self.clients.end_pause();
                 Answer::Count(1)
             }
             Question::ConfigSet(values) => {
@@ -75,10 +75,10 @@ impl Worker {
                 Answer::Count(1)
             }
             Question::Track { worker, client, options } => {
-                self.listen_here(*worker, *client, options.as_ref());
+                self.notifier().listen_here(*worker, *client, options.as_ref());
                 let wanted = options.as_ref().map_or(0, |options| options.redirect);
                 let is_asker = asker.is_some_and(|conn| conn.id == wanted);
-                let has = is_asker || self.clients.contains_key(&wanted);
+                let has = is_asker || self.clients.connected.contains_key(&wanted);
                 // The number of the worker, from 1 on.
                 Answer::Count(if has { u64::from(self.id) + 1 } else { 0 })
             }
@@ -97,10 +97,10 @@ impl Worker {
                 Answer::Count(1)
             }
             Question::ResetStats => {
-                let blocked = self.stats.blocked;
-                self.stats = Stats { blocked, ..Stats::default() };
-                self.recent.reset(self.turn.now.mono);
-                self.calls.reset();
+                let blocked = self.metrics.stats.blocked;
+                self.metrics.stats = Stats { blocked, ..Stats::default() };
+                self.metrics.recent.reset(self.turn.now.mono);
+                self.metrics.calls.reset();
                 Answer::Count(1)
             }
         }
@@ -230,13 +230,13 @@ impl Worker {
             Question::Unblock(..) => conn.reply().int(sum(&answers) as i64),
             Question::Functions { reply, .. } => {
                 conn.reply().raw(reply);
-                let (before, now) = (conn.selected, self.database(conn.selected.number));
+                let (before, now) = (conn.selected, self.databases.database(conn.selected.number));
                 if before != now {
                     // It has swapped its own database.
                     conn.selected = now;
                     conn.watched.iter_mut().for_each(|watched| watched.token = NEVER);
                 }
-                if !self.renew_access(conn) {
+                if !self.authenticator().renew_access(conn) {
                     // It has removed itself.
                     conn.parked = Some(Parked::Closing);
                 }
@@ -257,7 +257,7 @@ impl Worker {
     }
 
     fn client_lines(&self, filter: &ClientFilter, asker: Option<&Conn>) -> Vec<(ConnId, String)> {
-        let here = self.clients.values().map(|client| (&client.conn, false));
+        let here = self.clients.connected.values().map(|client| (&client.conn, false));
         here.chain(asker.map(|conn| (conn, true)))
             .filter(|(conn, asks)| filter.fits(conn, *asks))
             .map(|(conn, _)| (conn.id, self.client_line(conn)))
@@ -267,18 +267,21 @@ impl Worker {
     /// Notes how much memory data takes, if that is more than ever.
     pub(crate) fn note_memory_peak(&mut self) {
         let now: usize = self.shards.db.iter().map(Keyspace::memory_bytes).sum();
-        self.stats.memory_peak_bytes = self.stats.memory_peak_bytes.max(now as u64);
+        self.metrics.stats.memory_peak_bytes = self.metrics.stats.memory_peak_bytes.max(now as u64);
     }
 
     pub(crate) fn stats_now(&self, asker: Option<&Conn>) -> Stats {
         let mut now = Gauges::default();
-        for conn in self.clients.values().map(|client| &client.conn).chain(asker) {
+        for conn in self.clients.connected.values().map(|client| &client.conn).chain(asker) {
             now.clients += 1;
             now.subscribers += u64::from(conn.subscription_count() > 0);
             now.watching += u64::from(!conn.watched.is_empty());
             now.unsent_bytes += (conn.output.len() + conn.unsent) as u64;
         }
-        now.tracking = (self.tracking.clients() as u64, self.tracking.keys() as u64);
+        now.tracking = (
+            self.notifications.tracking.clients() as u64,
+            self.notifications.tracking.keys() as u64,
+        );
         now.keys = vec![0; self.config.spaces.len()];
         now.keys_with_expiry.clone_from(&now.keys);
         now.key_bytes = now.keys.clone();
@@ -307,7 +310,7 @@ impl Worker {
         }
         now.script_bytes = self.scripts.memory_bytes() as u64;
         (now.frames_in_flight, now.bytes_in_flight) = self.journal.backlog();
-        Stats { now, ..self.stats.clone() }
+        Stats { now, ..self.metrics.stats.clone() }
     }
 }
 

@@ -14,14 +14,14 @@ const AHEAD_MS: Millis = 60_000;
 
 /// `QUORATE ARCHIVE verb …`.
 pub(super) fn archive(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
-    if worker.in_cluster() && !worker.all_know(ARCHIVE_LEVEL) {
+    if worker.topology.in_cluster() && !worker.topology.all_know(&worker.links, ARCHIVE_LEVEL) {
         return conn.error(NOT_YET);
     }
     let (verb, rest) = (args[2], &args[3..]);
     let numbers: Vec<u64> = rest.iter().map_while(|arg| number(arg)).collect();
     let shard = numbers.first().copied();
     let is_known = shard.is_some_and(|shard| shard < worker.shards.len() as u64);
-    let knows_copies = worker.has_eventual;
+    let knows_copies = worker.topology.has_eventual;
     let mut ask = |verb: &[u8]| match shard.filter(|_| is_known) {
         Some(shard) => {
             let args = [&[verb], rest].concat();

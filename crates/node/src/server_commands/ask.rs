@@ -10,9 +10,6 @@ use crate::shards::shard::Shard;
 use crate::worker::Worker;
 use quorate_base::Millis;
 
-/// Nobody waits for this answer; job ids start at 1.
-const NO_JOB: JobId = 0;
-
 /// How long after the start of a node INFO waits until its replicas have what its journal has.
 /// At the bound: it counts the keys that they have.
 const CATCH_UP_MS: Millis = 1_000;
@@ -45,34 +42,26 @@ impl Worker {
             matches!(question, Question::Status | Question::Info(_) | Question::Memory { .. });
         if self.config.workers == 1 && !outside || conn.in_exec {
             if question.changes() {
-                self.tell_others(question);
+                self.turn.broadcast_question(&self.topology, question);
             }
             return self.conclude(conn, question, own.into_iter().collect());
         }
         let others = usize::from(self.config.workers) - 1 + usize::from(outside);
         let missing = others + usize::from(waits);
         let mut job =
-            self.new_job(Origin::Local(conn.id), conn.proto, Work::Ask(question.clone()), &[]);
+            self.jobs.new_job(Origin::Local(conn.id), conn.proto, Work::Ask(question.clone()), &[]);
         job.state = State::Asking { missing, answers: own.into_iter().collect() };
         conn.parked = Some(Parked::Job(job.id));
         if waits {
             self.cluster.early_questions.asked.push((this, job.id, question.clone()));
         }
         for worker in (0..self.config.workers).filter(|&w| w != this) {
-            self.tell(worker, Message::Ask { job: job.id, question: question.clone() });
+            self.turn.send(worker, Message::Ask { job: job.id, question: question.clone() });
         }
         if outside {
             self.turn.effects.push(Effect::Observe { job: job.id });
         }
-        self.jobs.insert(job.id, job);
-    }
-
-    /// Asks all other workers and waits for no answer.
-    pub(crate) fn tell_others(&mut self, question: &Question) {
-        let this = self.id;
-        for worker in (0..self.config.workers).filter(|&w| w != this) {
-            self.tell(worker, Message::Ask { job: NO_JOB, question: question.clone() });
-        }
+        self.jobs.by_id.insert(job.id, job);
     }
 
     pub(crate) fn on_ask(&mut self, from: WorkerId, job: JobId, question: &Question) {
@@ -83,7 +72,7 @@ impl Worker {
         if from == self.id {
             self.on_answer(job, answer);
         } else {
-            self.tell(from, Message::Answer { job, answer });
+            self.turn.send(from, Message::Answer { job, answer });
         }
     }
 
@@ -95,8 +84,8 @@ impl Worker {
             replica.is_some_and(|replica| replica.memory < slot.log.last_index())
         };
         matches!(question, Question::Info(_))
-            && self.in_cluster()
-            && self.turn.now.mono < self.started.mono + CATCH_UP_MS
+            && self.topology.in_cluster()
+            && self.turn.now.mono < self.metrics.started.mono + CATCH_UP_MS
             && self.shards.iter().any(is_behind)
     }
 
@@ -112,23 +101,23 @@ impl Worker {
     }
 
     pub(crate) fn on_answer(&mut self, id: JobId, answer: Answer) {
-        let Some(job) = self.jobs.get_mut(&id) else { return };
+        let Some(job) = self.jobs.by_id.get_mut(&id) else { return };
         let State::Asking { missing, answers } = &mut job.state else { return };
         answers.push(answer);
         *missing -= 1;
         if *missing > 0 {
             return;
         }
-        let job = self.jobs.remove(&id).expect("it was just here");
+        let job = self.jobs.by_id.remove(&id).expect("it was just here");
         let (State::Asking { answers, .. }, Work::Ask(question), Origin::Local(conn)) =
             (job.state, job.work, job.origin)
         else {
             return;
         };
-        let Some(mut client) = self.clients.remove(&conn) else { return };
+        let Some(mut client) = self.clients.connected.remove(&conn) else { return };
         if client.conn.parked == Some(Parked::Job(id)) {
             client.conn.parked = None;
-            self.resumed.push(conn);
+            self.clients.resumed.push(conn);
         }
         self.conclude(&mut client.conn, &question, answers);
         self.put_back(client);

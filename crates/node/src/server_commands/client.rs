@@ -5,14 +5,15 @@ use super::tracking::{CACHING, GETREDIR, TRACKING, TRACKINGINFO, redirect_of};
 use super::{ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::clients::conn::{Conn, Parked, ReplyMode};
 use crate::clients::job::State;
+use crate::clients::registry::Pause;
 use crate::protocol::event::Effect;
 use crate::protocol::message::{ClientFilter, Question, TrackingMode, TransactionRequest};
 use crate::protocol::peer::message::Cancel;
 use crate::protocol::replies;
-use crate::protocol::request::{Args, Origin};
+use crate::protocol::request::Origin;
 use crate::users::Users;
+use crate::worker::Worker;
 use crate::worker::command::Command;
-use crate::worker::{Pause, Worker};
 use crate::{ConnId, JobId};
 use quorate_base::Millis;
 use quorate_data::command::{Spec, flag};
@@ -254,7 +255,7 @@ impl Worker {
             ('O', conn.is_monitor),
             ('P', conn.subscription_count() > 0),
             ('x', conn.multi.is_some()),
-            ('b', self.is_blocked(conn)),
+            ('b', self.jobs.is_blocked(conn)),
             ('t', conn.tracking.is_some()),
             ('R', conn.tracking.as_ref().is_some_and(|tracking| tracking.is_broken)),
             ('B', broadcasts),
@@ -264,16 +265,6 @@ impl Worker {
         ];
         let set: String = flags.iter().filter(|(_, on)| *on).map(|(letter, _)| letter).collect();
         if set.is_empty() { "N".into() } else { set }
-    }
-
-    fn is_blocked(&self, conn: &Conn) -> bool {
-        match conn.parked {
-            Some(Parked::Job(job)) => {
-                self.jobs.get(&job).is_some_and(|job| job.state == State::Blocked)
-            }
-            Some(Parked::Slot(_) | Parked::Soon(_) | Parked::Paused) => true,
-            Some(Parked::Full | Parked::Closing) | None => false,
-        }
     }
 }
 
@@ -341,6 +332,7 @@ impl Worker {
     pub(super) fn kill_clients(&mut self, filter: &ClientFilter, asker: Option<&Conn>) -> u64 {
         let mut ids: Vec<_> = self
             .clients
+            .connected
             .values()
             .filter(|c| filter.fits(&c.conn, false))
             .map(|c| c.conn.id)
@@ -404,7 +396,7 @@ impl Worker {
         let error = with_error.then(|| replies::error(super::UNBLOCKED));
         let waits = |what: &TransactionRequest| what.in_vain.is_some() && is_its(&what.origin);
         let ended = self.end_transactions(waits, error.as_deref());
-        let jobs = self.jobs.values();
+        let jobs = self.jobs.by_id.values();
         let blocked = jobs.filter(|job| is_its(&job.origin) && job.state == State::Blocked);
         let blocked: Vec<JobId> = blocked.map(|job| job.id).collect();
         let error = with_error.then_some(super::UNBLOCKED);
@@ -438,39 +430,17 @@ impl Worker {
     pub(super) fn begin_pause(&mut self, ms: Millis, all: bool) {
         let now = self.turn.now;
         let new = Pause { since: now.wall, until: now.mono.saturating_add(ms), all };
-        let running = self.pause.unwrap_or(new);
-        self.pause = Some(Pause {
+        let running = self.clients.pause.unwrap_or(new);
+        self.clients.pause = Some(Pause {
             since: running.since,
             until: new.until.max(running.until),
             all: all || running.all,
         });
     }
 
-    /// How many clients wait for the end of the pause.
-    pub(crate) fn paused_clients(&self) -> u64 {
-        let waits = |id: &&crate::ConnId| {
-            self.clients.get(id).is_some_and(|client| client.conn.parked == Some(Parked::Paused))
-        };
-        self.held.iter().filter(waits).count() as u64
-    }
-
-    /// Lets the clients go on that waited for the end of the pause.
-    pub(crate) fn end_pause(&mut self) {
-        self.pause = None;
-        // `resumed` is taken from its end.
-        for id in std::mem::take(&mut self.held).into_iter().rev() {
-            if let Some(client) = self.clients.get_mut(&id)
-                && client.conn.parked == Some(Parked::Paused)
-            {
-                client.conn.parked = None;
-                self.resumed.push(id);
-            }
-        }
-    }
-
     /// True if a pause keeps this client from executing this command now.
     pub(crate) fn is_paused_for(&self, conn: &Conn, command: Command, args: &[&[u8]]) -> bool {
-        let Some(pause) = self.pause else { return false };
+        let Some(pause) = self.clients.pause else { return false };
         if !pause.is_own()
             && (command.is(flag::NO_AUTH) || command.with_args(args).is(flag::IN_PAUSE))
         {
@@ -484,13 +454,6 @@ impl Worker {
             || writes(command, args)
             || command.is(flag::EXECUTES_QUEUED)
                 && queued.any(|(c, args)| writes(*c, &args.slices()))
-    }
-
-    /// Lets a client wait for the end of the pause before it executes this command.
-    pub(crate) fn hold(&mut self, conn: &mut Conn, args: &[&[u8]]) {
-        conn.held = Some(Args::new(args));
-        conn.parked = Some(Parked::Paused);
-        self.held.push(conn.id);
     }
 }
 

@@ -49,7 +49,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
 ];
 
 const CLUSTER: ServerSpec =
-    container("cluster", SUBS, |worker, conn, args| match worker.in_cluster() {
+    container("cluster", SUBS, |worker, conn, args| match worker.topology.in_cluster() {
         true => run_sub(worker, conn, &CLUSTER, args),
         false => conn.error(DISABLED),
     })
@@ -116,7 +116,7 @@ fn arranged(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 
 /// The client has shown that it knows redirects.
 fn understands(worker: &mut Worker, conn: &mut Conn, redirects: Redirects) {
-    if !worker.in_cluster() {
+    if !worker.topology.in_cluster() {
         return conn.error(DISABLED);
     }
     if conn.selected.number == 0 {
@@ -127,7 +127,7 @@ fn understands(worker: &mut Worker, conn: &mut Conn, redirects: Redirects) {
 
 /// The client is about to be shown where slots are.
 fn learns(worker: &mut Worker, conn: &mut Conn) {
-    worker.note_map_reader(&conn.peer);
+    worker.notifier().note_map_reader(&conn.peer);
     // The slots are those of database 0.
     if conn.redirects == Redirects::Never && conn.selected.number == 0 {
         conn.redirects = Redirects::All;
@@ -165,7 +165,7 @@ fn look(worker: &Worker, conn: &Conn) -> BTreeMap<NodeId, Seen> {
         (node, Seen { address, up, ..Seen::default() })
     };
     let mut all: BTreeMap<NodeId, Seen> = worker.links.nodes.iter().map(see).collect();
-    let space = worker.default_space();
+    let space = worker.shards.default_space();
     let mut copies = Vec::new();
     let mut first = 0;
     while first < SLOTS {
@@ -364,10 +364,10 @@ const INFO: ServerSpec =
 
 fn info(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     let all = look(worker, conn);
-    let space = worker.default_space();
+    let space = worker.shards.default_space();
     let led = (0..SLOTS).filter(|slot| worker.route_to(space.shard_at(*slot)).is_some()).count();
     let masters = all.values().filter(|seen| !seen.slots.is_empty()).count();
-    let version = worker.cluster_map().map_or(0, |map| map.version);
+    let version = worker.topology.cluster_map().map_or(0, |map| map.version);
     let state = if led == usize::from(SLOTS) { "ok" } else { "fail" };
     let mut text = format!("cluster_state:{state}\r\n");
     for (name, value) in [
@@ -392,7 +392,7 @@ const LINKS: ServerSpec =
     command("links", 2, SEES, links).doc("", "Shows the links of this node to others.");
 
 fn links(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
-    let mut links = worker.links.status(worker.started.wall);
+    let mut links = worker.links.status(worker.metrics.started.wall);
     links.retain(|link| link.up);
     let mut reply = conn.reply();
     reply.array(links.len());

@@ -160,7 +160,7 @@ impl Worker {
         if conn.in_exec {
             return conn.error(&format!("ERR {name} cannot change in a transaction"));
         }
-        if !self.has_level(EVENTS_LEVEL) {
+        if !self.topology.has_level(EVENTS_LEVEL) {
             return conn.error(&format!("ERR {name} cannot change before all nodes are upgraded"));
         }
         self.change_definitions(
@@ -173,14 +173,14 @@ impl Worker {
     pub(crate) fn follow_settings(&mut self, settings: &SharedSettings) {
         let letters = settings.get(NOTIFY.as_bytes()).map_or(&b""[..], Vec::as_slice);
         // What a newer release knows besides is not told here.
-        self.set_events(Classes::parse(letters).unwrap_or_default());
-        self.listeners.by_address =
+        self.notifier().set_events(Classes::parse(letters).unwrap_or_default());
+        self.notifications.listeners.by_address =
             settings.get(BY_ADDRESS.as_bytes()).is_some_and(|it| it == b"yes");
     }
 
     /// How big the default space may become.
     pub(super) fn default_size(&self) -> SizeLimit {
-        self.config.spaces[usize::from(self.default_space().id)].size
+        self.config.spaces[usize::from(self.shards.default_space().id)].size
     }
 
     /// What tools take for the server's limit: without eviction that is the memory for data.
@@ -205,7 +205,7 @@ impl Worker {
         }
         let size = new_size(values);
         if size != NewSize::default() {
-            let default = usize::from(self.default_space().id);
+            let default = usize::from(self.shards.default_space().id);
             let limit = &mut Arc::make_mut(&mut self.config).spaces[default].size;
             limit.bytes = size.bytes.unwrap_or(limit.bytes);
             limit.eviction = size.eviction.unwrap_or(limit.eviction);
@@ -281,7 +281,7 @@ fn fixed(worker: &Worker) -> Vec<(&'static str, String)> {
         ("bind", text("* -::*")),
         ("client-output-buffer-limit", output_limits(config)),
         ("client-query-buffer-limit", config.query_buffer_bytes_max.to_string()),
-        ("cluster-enabled", text(if worker.in_cluster() { "yes" } else { "no" })),
+        ("cluster-enabled", text(if worker.topology.in_cluster() { "yes" } else { "no" })),
         ("databases", text("16")),
         ("dbfilename", text(RDB_FILE)),
         ("dir", config.about.data_dir.clone()),
@@ -292,7 +292,7 @@ fn fixed(worker: &Worker) -> Vec<(&'static str, String)> {
         (MAXMEMORY_POLICY, text(worker.default_size().eviction.name())),
         ("min-replicas-to-write", text("0")),
         ("min-slaves-to-write", text("0")),
-        (NOTIFY, worker.events.classes.letters()),
+        (NOTIFY, worker.notifications.events.classes.letters()),
         ("port", config.about.port.to_string()),
         ("protected-mode", text("no")),
         (
@@ -301,7 +301,7 @@ fn fixed(worker: &Worker) -> Vec<(&'static str, String)> {
         ),
         ("requirepass", String::new()),
         ("unixsocket", String::new()),
-        (BY_ADDRESS, text(if worker.listeners.by_address { "yes" } else { "no" })),
+        (BY_ADDRESS, text(if worker.notifications.listeners.by_address { "yes" } else { "no" })),
     ]
 }
 
@@ -381,7 +381,7 @@ fn change(worker: &mut Worker, conn: &mut Conn, mut values: Vec<(String, String)
     {
         values.push((MAXMEMORY.into(), worker.config.memory_bytes_max.to_string()));
     }
-    if size != NewSize::default() && worker.cluster_map().is_some() {
+    if size != NewSize::default() && worker.topology.cluster_map().is_some() {
         if values.iter().any(|(name, _)| ![MAXMEMORY, MAXMEMORY_POLICY].contains(&&**name)) {
             return conn.error(
                 "ERR CONFIG SET failed - maxmemory and maxmemory-policy are settings of the whole \
@@ -401,7 +401,7 @@ fn change(worker: &mut Worker, conn: &mut Conn, mut values: Vec<(String, String)
         Some(at) => {
             let shared = values.remove(at);
             worker.apply_settings(&values);
-            worker.tell_others(&Question::ConfigSet(values));
+            worker.turn.broadcast_question(&worker.topology, &Question::ConfigSet(values));
             worker.set_shared(conn, shared);
         }
     }

@@ -88,7 +88,7 @@ fn hello(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         };
     }
     if let Some((user, password)) = login
-        && !worker.log_in(conn, user, password)
+        && !worker.authenticator().log_in(conn, user, password)
     {
         worker.log_wrong_password(conn, args[0], user);
         return conn.error(WRONG_PASSWORD);
@@ -145,8 +145,8 @@ fn auth(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
                  Are you sure your configuration is correct?",
             );
         }
-        [_, password] => worker.log_in(conn, DEFAULT, password),
-        [_, user, password] => worker.log_in(conn, user, password),
+        [_, password] => worker.authenticator().log_in(conn, DEFAULT, password),
+        [_, user, password] => worker.authenticator().log_in(conn, user, password),
         _ => return conn.error("ERR syntax error"),
     };
     if accepted {
@@ -203,17 +203,17 @@ const RESET: ServerSpec =
 
 fn reset(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     conn.end_multi();
-    conn.selected = worker.database(0);
+    conn.selected = worker.databases.database(0);
     worker.unwatch(conn);
-    worker.unsubscribe_all(conn);
+    worker.notifier().unsubscribe_all(conn);
     worker.end_monitor(conn);
-    worker.end_tracking(conn);
+    worker.notifier().end_tracking(conn);
     conn.proto = Proto::Resp2;
     conn.name.clear();
     conn.reply_mode = ReplyMode::On;
     (conn.no_evict, conn.no_touch, conn.one_slot) = (false, false, false);
     conn.redirects = Redirects::Never;
-    worker.log_out(conn);
+    worker.authenticator().log_out(conn);
     conn.reply().simple("RESET");
 }
 

@@ -36,7 +36,7 @@ pub(super) fn conflicts(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         Some((_, space)) if space.kind == SpaceKind::Strong => {
             conn.error("ERR This space is strong: its writes have one order, and none loses");
         }
-        Some((id, _)) if worker.in_cluster() => {
+        Some((id, _)) if worker.topology.in_cluster() => {
             worker.begin_gather(conn, How::Join, Scope::Space(id), Args::new(&[CONFLICTS]), None);
         }
         Some(_) => conn.reply().array(0),

@@ -43,7 +43,7 @@ const SECTIONS: &[(&str, bool, Section)] = &[
     ("Commandstats", false, command_stats),
     ("Errorstats", true, error_stats),
     ("Latencystats", false, latency_stats),
-    ("Cluster", true, |w, _, out| line(out, "cluster_enabled", u8::from(w.in_cluster()))),
+    ("Cluster", true, |w, _, out| line(out, "cluster_enabled", u8::from(w.topology.in_cluster()))),
     ("Keyspace", true, keyspace),
     ("Quorate", true, quorate),
 ];
@@ -89,12 +89,12 @@ impl Worker {
     }
 
     pub(super) fn uptime_seconds(&self) -> u64 {
-        (self.turn.now.mono - self.started.mono) / 1000
+        (self.turn.now.mono - self.metrics.started.mono) / 1000
     }
 
     /// What Redis calls it.
     pub(super) fn redis_mode(&self) -> &'static str {
-        if self.in_cluster() { "cluster" } else { "standalone" }
+        if self.topology.in_cluster() { "cluster" } else { "standalone" }
     }
 
     /// What the space of keys without a special prefix promises.
@@ -178,7 +178,7 @@ fn memory(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
 /// that is an append-only file, in Redis' words.
 fn persistence(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
     let stats = facts.stats;
-    let full = if worker.disk_full { "err" } else { "ok" };
+    let full = if worker.disk.is_full { "err" } else { "ok" };
     let save = worker.redis_sync.save();
     let seconds = |seconds: Option<u64>| seconds.map_or(-1, |seconds| seconds as i64);
     let now_s = worker.turn.now.wall / 1000;
@@ -203,7 +203,7 @@ fn persistence(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
 
 fn stats(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
     let stats = facts.stats;
-    let [channels, patterns, sharded] = worker.pubsub.sizes();
+    let [channels, patterns, sharded] = worker.notifications.pubsub.sizes();
     line(out, "total_connections_received", stats.connections);
     line(out, "total_commands_processed", stats.commands);
     line(out, "instantaneous_ops_per_sec", facts.rates.commands.round());
@@ -247,7 +247,7 @@ fn replication(worker: &Worker, _: &Facts<'_>, out: &mut String) {
         line(out, "replica_announced", 1);
         line(out, "quorate_left_out", source.left_out);
         if let Some(server) = &worker.redis_sync.authority().server {
-            let member = worker.cluster_map().and_then(|map| map.nodes.get(&server.node));
+            let member = worker.topology.cluster_map().and_then(|map| map.nodes.get(&server.node));
             line(out, "quorate_followed_by", member.map_or("", |member| &member.name));
         }
     }
@@ -319,7 +319,7 @@ fn latency_stats(_: &Worker, facts: &Facts<'_>, out: &mut String) {
 fn keyspace(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
     let (map, now) = (worker.shards.db.map(), &facts.stats.now);
     for number in 0..DATABASES {
-        let spaces = map.spaces_of(worker.database(number).inside);
+        let spaces = map.spaces_of(worker.databases.database(number).inside);
         let sum = |counts: &[u64]| -> u64 {
             spaces.iter().filter_map(|space| counts.get(usize::from(space.id))).sum()
         };
@@ -336,7 +336,8 @@ fn quorate(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
     let now = &stats.now;
     line(out, "workers", worker.config.workers);
     let map = worker.shards.db.map();
-    let shards = if worker.in_cluster() { map.shards() } else { map.shards_of(0).count() as u32 };
+    let shards =
+        if worker.topology.in_cluster() { map.shards() } else { map.shards_of(0).count() as u32 };
     line(out, "shards", shards);
     line(out, "shards_in_memory", now.resident_shards);
     line(out, "shards_flushing", now.flushing_shards);
@@ -345,8 +346,8 @@ fn quorate(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
     line(out, "journal_bytes_in_flight", now.bytes_in_flight);
     line(out, "log_entries", now.log_entries);
     line(out, "log_entries_unflushed", now.log_entries_unflushed);
-    line(out, "disk_full", u8::from(worker.disk_full));
-    line(out, "throttled", u8::from(worker.throttled));
+    line(out, "disk_full", u8::from(worker.disk.is_full));
+    line(out, "throttled", u8::from(worker.disk.throttled));
     line(out, "stopping", u8::from(worker.stopping));
     line(out, "reads", worker.config.reads.name());
     let mut spaces: Vec<_> = worker.shards.db.map().spaces().iter().collect();

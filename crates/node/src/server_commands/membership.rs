@@ -157,7 +157,8 @@ pub(super) fn recover(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         _ => return conn.error("ERR QUORATE RECOVER has LIST and shard [ANEW] [FORCE]"),
     };
     let node = worker.links.node;
-    match worker.cluster_map().filter(|map| !is_forced && !map.region_allows(shard, node)) {
+    match worker.topology.cluster_map().filter(|map| !is_forced && !map.region_allows(shard, node))
+    {
         Some(map) => conn.error(&format!(
             "ERR Shard {shard} stays: it is restricted to {}, and this node is elsewhere; FORCE \
              starts it here anyway",
@@ -179,7 +180,7 @@ impl Worker {
     /// it is `parked`.
     pub(crate) fn ask_meta(&mut self, conn: &mut Conn, change: Change, parked: bool) {
         let Some(meta) = self.shards.db.map().meta() else { return conn.error(NO_MAP) };
-        if !self.has_level(change.level()) {
+        if !self.topology.has_level(change.level()) {
             return conn.error(NOT_YET);
         } else if conn.in_exec {
             // The reply would come after that to EXEC.
@@ -196,7 +197,7 @@ fn readable(text: &[u8]) -> String {
 
 /// Whether the node follows another server by itself; says so.
 fn follows(worker: &Worker, conn: &mut Conn) -> bool {
-    let follows = worker.redis_sync.source().is_some() && !worker.in_cluster();
+    let follows = worker.redis_sync.source().is_some() && !worker.topology.in_cluster();
     if follows {
         conn.error("ERR This node follows another server: end that first with REPLICAOF NO ONE");
     }
@@ -207,10 +208,10 @@ fn init(worker: &mut Worker, conn: &mut Conn, name: &str) {
     if follows(worker, conn) {
         return;
     }
-    if worker.is_dynamic() {
+    if worker.topology.is_dynamic() {
         return conn.error("ERR This node is part of a cluster already");
     }
-    if worker.in_cluster() {
+    if worker.topology.in_cluster() {
         return conn.error(
             "ERR This node is part of a cluster whose nodes are fixed by --peers; such a cluster \
              cannot be made one that nodes can join yet",
@@ -223,7 +224,7 @@ fn token(worker: &mut Worker, conn: &mut Conn, lasts: Millis) {
     if follows(worker, conn) {
         return;
     }
-    if worker.in_cluster() && !worker.is_dynamic() {
+    if worker.topology.in_cluster() && !worker.topology.is_dynamic() {
         return conn.error(NO_MAP);
     }
     ask_outside(worker, conn, Control::Token { lasts });

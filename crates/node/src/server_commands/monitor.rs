@@ -36,9 +36,9 @@ fn monitor(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 impl Worker {
     /// Begins or ends to show commands to a client.
     pub(super) fn set_monitor(&mut self, worker: WorkerId, conn: ConnId, on: bool) {
-        self.monitors.retain(|monitor| *monitor != (worker, conn));
+        self.clients.monitors.retain(|monitor| *monitor != (worker, conn));
         if on {
-            self.monitors.push((worker, conn));
+            self.clients.monitors.push((worker, conn));
         }
     }
 
@@ -46,7 +46,10 @@ impl Worker {
     pub(crate) fn end_monitor(&mut self, conn: &mut Conn) {
         if std::mem::take(&mut conn.is_monitor) {
             self.set_monitor(self.id, conn.id, false);
-            self.tell_others(&Question::Monitor { worker: self.id, conn: conn.id, on: false });
+            self.turn.broadcast_question(
+                &self.topology,
+                &Question::Monitor { worker: self.id, conn: conn.id, on: false },
+            );
         }
     }
 
@@ -64,18 +67,18 @@ impl Worker {
         }
         let line = line(self.turn.now.wall_us, (database, from), args, command.secret_from(args));
         let line: Arc<[u8]> = line.into_bytes().into();
-        for (worker, conn) in self.monitors.clone() {
+        for (worker, conn) in self.clients.monitors.clone() {
             if worker == self.id {
                 self.show_line(conn, &line);
             } else {
-                self.tell(worker, Message::Monitored { conn, line: Arc::clone(&line) });
+                self.turn.send(worker, Message::Monitored { conn, line: Arc::clone(&line) });
             }
         }
     }
 
     /// Sends a line to a client of this worker. It is not shown what it sends itself.
     pub(crate) fn show_line(&mut self, id: ConnId, line: &[u8]) {
-        let Some(client) = self.clients.get_mut(&id) else { return };
+        let Some(client) = self.clients.connected.get_mut(&id) else { return };
         let conn = &mut client.conn;
         if !conn.is_monitor {
             return;
@@ -84,7 +87,7 @@ impl Worker {
             return self.cut_off(id, "that is more than a client may that watches others");
         }
         write_message_to(conn, |out| out.extend_from_slice(line));
-        self.activate(id);
+        self.clients.activate(id);
     }
 }
 
@@ -161,7 +164,7 @@ mod tests {
         node.check(monitor, "RESET", "+RESET|");
         node.run(a, "PING");
         assert_eq!(node.text(monitor), "");
-        assert!(node.workers.iter().all(|worker| worker.monitors.is_empty()));
+        assert!(node.workers.iter().all(|worker| worker.clients.monitors.is_empty()));
     }
 
     #[test]
@@ -172,14 +175,14 @@ mod tests {
         node.check(b, "MONITOR", "+OK|");
         node.disconnect(b);
         node.settle();
-        assert!(node.workers.iter().all(|worker| worker.monitors == [(0, a)]));
+        assert!(node.workers.iter().all(|worker| worker.clients.monitors == [(0, a)]));
         let worker = node.worker_of(a);
         let backlog =
             crate::protocol::event::Event::Backlog { conn: a, bytes: SUBSCRIBER_BYTES_MAX + 1 };
         node.turn(worker, vec![backlog]);
         node.run(client, "PING");
         assert!(node.is_closed(a));
-        assert!(node.workers.iter().all(|worker| worker.monitors.is_empty()));
+        assert!(node.workers.iter().all(|worker| worker.clients.monitors.is_empty()));
     }
 
     #[test]

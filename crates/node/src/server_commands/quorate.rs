@@ -138,7 +138,7 @@ impl Worker {
     /// One line for each replica at home with this worker.
     pub(super) fn replica_lines(&self) -> Vec<(u64, String)> {
         let line = |replica: ReplicaView| {
-            let is_over = self.cluster_map().is_some_and(|map| map.is_over(replica.shard));
+            let is_over = self.topology.cluster_map().is_some_and(|map| map.is_over(replica.shard));
             let state = match (replica.lost, replica.serving) {
                 _ if is_over => "over",
                 (true, _) => "catching-up",

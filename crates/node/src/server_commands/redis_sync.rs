@@ -68,7 +68,7 @@ fn replicaof(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         let (node, host) = (worker.links.node, host.to_owned());
         return worker.set_authority(conn, Some(Server { node, host, port }));
     }
-    if worker.in_cluster() && !worker.is_dynamic() {
+    if worker.topology.in_cluster() && !worker.topology.is_dynamic() {
         return conn.error(FIXED);
     }
     worker.log_request(conn, args);
@@ -141,7 +141,7 @@ fn replconf(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 /// Lists the databases that have shards, for the runtime: probing with `SELECT` would create the others.
 fn databases(worker: &Worker, conn: &mut Conn) {
     let map = worker.shards.db.map();
-    let number = |shard| worker.database_inside(map.database_of(shard)).number;
+    let number = |shard| worker.databases.database_inside(map.database_of(shard)).number;
     let numbers: BTreeSet<u8> = map.user_shards().map(number).collect();
     let mut reply = conn.reply();
     reply.array(numbers.len());
@@ -158,7 +158,7 @@ fn ask_outside(worker: &mut Worker, conn: &mut Conn, task: SyncTask) {
 impl Worker {
     /// The outside itself says whom it follows. A node that stands alone need not remember that.
     fn set_authority(&mut self, conn: &mut Conn, server: Option<Server>) {
-        if self.in_cluster() {
+        if self.topology.in_cluster() {
             self.change_definitions(conn, &Change::Follow(server));
         } else {
             conn.reply().ok();
@@ -167,6 +167,6 @@ impl Worker {
 
     /// When the last RDB file was complete; before the first one, when the node started.
     pub(super) fn last_save_s(&self) -> u64 {
-        self.redis_sync.save().last_s.unwrap_or(self.started.wall / 1_000)
+        self.redis_sync.save().last_s.unwrap_or(self.metrics.started.wall / 1_000)
     }
 }

@@ -20,11 +20,11 @@ pub(super) fn rotate_ca(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         [word] if is_word(word, "status") => Control::RotationStatus { proto: conn.proto },
         _ => return conn.error("ERR Expected QUORATE CLUSTER ROTATE-CA [STATUS]"),
     };
-    if !worker.is_dynamic() {
-        return conn.error(if worker.in_cluster() { STATIC_CLUSTER } else { STANDALONE });
+    if !worker.topology.is_dynamic() {
+        return conn.error(if worker.topology.in_cluster() { STATIC_CLUSTER } else { STANDALONE });
     }
     if control == Control::RotateCa {
-        if !worker.has_level(ROTATION_LEVEL) {
+        if !worker.topology.has_level(ROTATION_LEVEL) {
             return conn.error(NOT_YET);
         }
         worker.log_request(conn, args);

@@ -76,7 +76,7 @@ fn wait_for_copies(
     answer: Answer,
 ) {
     // What it sent before must be in the logs.
-    if worker.in_cluster() && !conn.in_exec && worker.waits_for_answers(conn, args) {
+    if worker.topology.in_cluster() && !conn.in_exec && worker.waits_for_answers(conn, args) {
         return;
     }
     let timeout_ms = args.last().and_then(|ms| integer(ms)).unwrap_or(0) as u64;

@@ -69,16 +69,17 @@ impl Worker {
         let client = match caller {
             Some(Caller::Client(worker, conn)) => Some((worker, conn)),
             Some(Caller::Owner(Owner::Conn(conn))) => Some((self.id, conn)),
-            Some(Caller::Owner(Owner::Job(job))) => match self.jobs.get(&job).map(|job| job.origin)
-            {
-                Some(Origin::Remote { worker, conn, .. }) => Some((worker, conn)),
-                _ => None,
-            },
+            Some(Caller::Owner(Owner::Job(job))) => {
+                match self.jobs.by_id.get(&job).map(|job| job.origin) {
+                    Some(Origin::Remote { worker, conn, .. }) => Some((worker, conn)),
+                    _ => None,
+                }
+            }
             None => None,
         };
         match client {
             Some((worker, conn)) if worker != self.id => {
-                self.tell(worker, Message::Slow { conn, command: Box::new(slow) });
+                self.turn.send(worker, Message::Slow { conn, command: Box::new(slow) });
             }
             here => self.keep_slow(here.map(|(_, conn)| conn), slow),
         }
@@ -87,10 +88,10 @@ impl Worker {
     /// A command of this worker's client, or of another node's, took long.
     pub(crate) fn keep_slow(&mut self, conn: Option<ConnId>, mut slow: SlowCommand) {
         slow.peer = ELSEWHERE.into();
-        if let Some(client) = conn.and_then(|conn| self.clients.get(&conn)) {
+        if let Some(client) = conn.and_then(|conn| self.clients.connected.get(&conn)) {
             (slow.peer, slow.name) = (client.conn.peer.clone(), client.conn.name.clone());
         }
-        let log = &mut self.slow_log;
+        let log = &mut self.metrics.slow_log;
         slow.id = log.count * u64::from(self.config.workers) + u64::from(self.id);
         log.count += 1;
         log.kept.push_back(slow);

@@ -164,7 +164,7 @@ fn alter(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
 fn log_empty_regions(worker: &mut Worker, regions: Option<&[String]>) {
     for region in regions.unwrap_or_default() {
         let named = std::slice::from_ref(region);
-        if worker.cluster_map().is_some_and(|map| map.nodes_in(named).next().is_none()) {
+        if worker.topology.cluster_map().is_some_and(|map| map.nodes_in(named).next().is_none()) {
             let text = format!("region '{region}' has no node that can hold data");
             worker.turn.effects.push(Effect::Notice(text));
         }
@@ -183,7 +183,8 @@ fn drop_space(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) 
     };
     let name = name_of(name);
     // Keys get another promise only if their user has said which.
-    let kinds = worker.cluster_map().and_then(|map| map.kinds_at_drop(&name)).filter(|_| keeps);
+    let kinds =
+        worker.topology.cluster_map().and_then(|map| map.kinds_at_drop(&name)).filter(|_| keeps);
     if let Some((now, then)) = kinds.filter(|(now, then)| said.unwrap_or(*now) != *then) {
         let (now, then, word) = (now.name(), then.name(), shell_quote(&name));
         return conn.error(&format!(
@@ -191,7 +192,7 @@ fn drop_space(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) 
              meant, say so: `quorate space drop {word} --keep --as {then}`, or DROP {name} KEEP {then}"
         ));
     }
-    let found = worker.cluster_map().and_then(|map| {
+    let found = worker.topology.cluster_map().and_then(|map| {
         let space = map.spaces.iter().find(|space| space.name == name)?;
         let stays = space.prefix.is_empty() || database::of_prefix(&space.prefix).is_some();
         Some((space.id, stays || space.leaving))
@@ -199,11 +200,11 @@ fn drop_space(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) 
     match found {
         // The meta group says what is wrong.
         Some((id, false)) if !keeps => {
-            let discards = deletes && worker.has_level(DISCARD_LEVEL);
+            let discards = deletes && worker.topology.has_level(DISCARD_LEVEL);
             let change =
                 if discards { Change::DiscardSpace(name) } else { Change::DropSpace(name) };
             // A drop that the meta group is going to refuse must not delete the keys first.
-            let mut trial = worker.cluster_map().map(|map| (**map).clone());
+            let mut trial = worker.topology.cluster_map().map(|map| (**map).clone());
             match change.apply(&mut trial, worker.turn.now.wall) {
                 Err(text) if deletes => conn.error(&text),
                 _ => worker.change_without_keys(conn, id, deletes, change),
@@ -214,7 +215,7 @@ fn drop_space(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) 
 }
 
 fn change(worker: &mut Worker, conn: &mut Conn, change: Change) {
-    if worker.in_cluster() {
+    if worker.topology.in_cluster() {
         return worker.ask_meta(conn, change, false);
     }
     conn.error(
@@ -225,7 +226,7 @@ fn change(worker: &mut Worker, conn: &mut Conn, change: Change) {
 
 /// The spaces, and in a cluster the databases beside 0, which have settings of their own there.
 fn shown(worker: &Worker) -> impl Iterator<Item = &SpaceShards> {
-    let databases = if worker.in_cluster() { worker.config.map.databases() } else { &[] };
+    let databases = if worker.topology.in_cluster() { worker.config.map.databases() } else { &[] };
     worker.config.map.spaces().iter().chain(databases)
 }
 
@@ -252,7 +253,7 @@ fn describe(worker: &Worker, conn: &mut Conn, id: SpaceId, whole: bool) {
     let places: Option<&SpaceShards> = shown(worker).find(|space| space.id == id);
     let Some(places) = places else { return };
     let settings = &worker.config.spaces[usize::from(id)];
-    let map = worker.cluster_map();
+    let map = worker.topology.cluster_map();
     let space = map.and_then(|map| map.spaces.iter().find(|space| space.id == id));
     let mut reply = conn.reply();
     reply.map(13 + usize::from(whole));
@@ -268,7 +269,10 @@ fn describe(worker: &Worker, conn: &mut Conn, id: SpaceId, whole: bool) {
     text("durability", if settings.durability == Durability::Sync { b"sync" } else { b"relaxed" });
     text("consensus", elections::name_of(settings.elections).as_bytes());
     text("consistency", settings.kind.name().as_bytes());
-    let refuses = settings.kind == SpaceKind::Eventual && !settings.allows_unsafe;
+    let refuses = match settings.kind {
+        SpaceKind::Strong => false,
+        SpaceKind::Eventual => !settings.allows_unsafe,
+    };
     text("unsafe-commands", if refuses { b"refuse" } else { b"allow" });
     text("maxsize", settings.size.bytes.to_string().as_bytes());
     text("eviction", settings.size.eviction.name().as_bytes());

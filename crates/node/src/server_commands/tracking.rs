@@ -28,10 +28,10 @@ fn tracking(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
             if let Err(text) = check(conn, &options) {
                 return conn.error(&text);
             }
-            if let Err(text) = worker.client_memory.admit(conn.charges(), cost(&options)) {
+            if let Err(text) = worker.clients.memory.admit(conn.charges(), cost(&options)) {
                 return conn.error(text);
             }
-            if !worker.has_level(EVENTS_LEVEL) {
+            if !worker.topology.has_level(EVENTS_LEVEL) {
                 return conn.error("ERR Clients cannot keep values before all nodes are upgraded");
             }
             let (worker_id, client) = (worker.id, conn.id);
@@ -39,7 +39,7 @@ fn tracking(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
                 .ask(conn, &Question::Track { worker: worker_id, client, options: Some(options) });
         }
         word if is_word(word, "off") => {
-            worker.end_tracking(conn);
+            worker.notifier().end_tracking(conn);
             conn.reply().ok();
         }
         _ => conn.error(super::client::SYNTAX),
@@ -151,8 +151,12 @@ impl Worker {
         has_redirect: u64,
     ) {
         if options.redirect != 0 && has_redirect == 0 {
-            self.tell_listening(conn);
-            return conn.error(if self.in_cluster() { NO_REDIRECT_HERE } else { NO_REDIRECT });
+            self.notifier().tell_listening(conn);
+            return conn.error(if self.topology.in_cluster() {
+                NO_REDIRECT_HERE
+            } else {
+                NO_REDIRECT
+            });
         }
         if options.mode == TrackingMode::Broadcast {
             if let Some(old) = &conn.tracking {
@@ -166,7 +170,7 @@ impl Worker {
         }
         conn.memory.prefixes = cost(&options);
         let redirect_worker = has_redirect.saturating_sub(1) as WorkerId;
-        self.begin_tracking(conn, options, redirect_worker);
+        self.notifier().begin_tracking(conn, options, redirect_worker);
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::Durability;
 use crate::archive::Archived;
 use crate::clients::waiters::Waiters;
+use crate::cluster::SpaceKind;
 use crate::protocol::ids::Owner;
 use crate::replication::replica::Replica;
 use crate::shards::damage::Damage;
@@ -93,4 +94,11 @@ impl Shard {
             }
         }
     }
+}
+
+/// Returns the kind of shard that `log` implements. The placeholder log of a shard without a local
+/// replica counts as strong, whatever [`Shards::kind`](super::Shards::kind) says.
+#[inline]
+pub(crate) fn log_kind(log: &dyn Log) -> SpaceKind {
+    log.copy().map_or(SpaceKind::Strong, |_| SpaceKind::Eventual)
 }

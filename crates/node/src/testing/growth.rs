@@ -82,7 +82,8 @@ fn grown_to(nodes: usize) -> Cluster {
 /// A replica that has caught up is a learner for another moment.
 fn has_voters(cluster: &Cluster, shard: ShardId, count: usize) -> bool {
     let mut workers = cluster.nodes.iter().flat_map(|node| &node.workers);
-    cluster.holders(shard).len() == count && workers.any(|it| it.voters_led(shard) == Some(count))
+    cluster.holders(shard).len() == count
+        && workers.any(|it| it.shards.voters_led(shard) == Some(count))
 }
 
 fn reached(cluster: &Cluster, path: RarePath) -> bool {

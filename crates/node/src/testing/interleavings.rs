@@ -234,7 +234,11 @@ fn a_client_that_closed_its_side_does_not_wait_for_a_key() {
             node.end(client);
             node.settle();
             assert!(node.is_closed(client), "{worker} {keys}");
-            assert!(node.workers.iter().all(|w| w.jobs.is_empty() && w.stats.blocked == 0));
+            assert!(
+                node.workers
+                    .iter()
+                    .all(|w| w.jobs.by_id.is_empty() && w.metrics.stats.blocked == 0)
+            );
             let other = node.client();
             node.check(other, "RPUSH k v", ":1|");
         }
@@ -250,7 +254,7 @@ fn a_subscriber_that_does_not_read_is_closed_whatever_it_waits_for() {
     node.turn(0, vec![Event::Backlog { conn: subscriber, bytes: 64 << 20 }]);
     node.check(publisher, "PUBLISH c m", ":1|");
     assert!(node.is_closed(subscriber));
-    assert!(node.workers.iter().all(|worker| worker.jobs.is_empty()));
+    assert!(node.workers.iter().all(|worker| worker.jobs.by_id.is_empty()));
     node.check(publisher, "PUBLISH c m", ":0|");
 }
 

@@ -149,7 +149,7 @@ fn a_new_database_gets_ready_while_the_meta_group_keeps_changing_its_leader() {
         let leader = cluster.leader(meta).unwrap();
         let worker = &mut cluster.nodes[leader].workers[0];
         worker.shards[meta].log.transfer((leader as u64 + 1) % 3 + 1);
-        worker.mark_ready(meta);
+        worker.shards.mark_ready(meta);
         cluster.nodes[leader].turn(0, Vec::new());
         cluster.settle();
         if round == 0 {

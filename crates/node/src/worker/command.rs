@@ -1,9 +1,12 @@
 //! Every command by its name, and what its [`Spec`] says, whoever executes it.
 
+use crate::executor::keys_of;
+use crate::protocol::peer::message::Body;
+use crate::protocol::plan::Part;
+use crate::protocol::request::Args;
 use crate::server_commands::{self, ServerSpec, other_half};
-use quorate_data::Spec;
 use quorate_data::command::{Channels, Family, KeyPositions, KeyUse, Keys, Split, flag};
-use quorate_data::database;
+use quorate_data::{Spec, database};
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
@@ -241,6 +244,63 @@ impl Commands {
         let mut all: Vec<Entry> = known.copied().collect();
         all.sort_unstable_by_key(|entry| entry.command.name());
         all
+    }
+
+    /// The keys of a part: those that are watched, then those of its commands.
+    pub(crate) fn keys_of_part(&self, part: &Part) -> Vec<Vec<u8>> {
+        let mut keys: Vec<Vec<u8>> = part.watched.iter().map(|(key, ..)| key.clone()).collect();
+        for args in &part.commands {
+            let args = args.slices();
+            if let Some(Command::Data(spec)) = self.get(args[0]) {
+                keys.extend(keys_of(spec, &args));
+            }
+        }
+        keys
+    }
+
+    /// Whether a request may change what users have.
+    pub(crate) fn changes_data(&self, body: &Body) -> bool {
+        let commands = match body {
+            Body::Command(args) | Body::Part { args, .. } => std::slice::from_ref(args),
+            Body::Exec { commands, .. } => commands,
+            Body::Prepare { part, .. } | Body::Decide { part, .. } => &part.commands,
+            _ => return false,
+        };
+        let changes = |args: &Args| match self.get(args.first()) {
+            Some(command) => command.flags() & flag::WRITES != 0,
+            None => false,
+        };
+        commands.iter().any(changes)
+    }
+
+    /// Shows the keys that a request names.
+    pub(crate) fn for_each_key(&self, body: &Body, mut look: impl FnMut(&[u8])) {
+        let mut visit = |args: &Args| {
+            let args = args.slices();
+            let mut positions = KeyPositions::new();
+            if let Some(Command::Data(spec)) = self.get(args[0])
+                && spec.key_positions(&args, &mut positions)
+            {
+                positions.iter().filter_map(|&at| args.get(at)).for_each(|key| look(key));
+            }
+        };
+        match body {
+            Body::Command(args) => visit(args),
+            Body::Exec { watched, commands } => {
+                commands.iter().for_each(&mut visit);
+                watched.iter().for_each(|(key, ..)| look(key));
+            }
+            Body::Watch(keys) => keys.slices().iter().for_each(|key| look(key)),
+            Body::Look { keys, commands } => {
+                commands.iter().for_each(&mut visit);
+                keys.slices().iter().for_each(|key| look(key));
+            }
+            Body::Prepare { part, .. } | Body::Decide { part, .. } => {
+                part.commands.iter().for_each(&mut visit);
+                part.watched.iter().for_each(|(key, ..)| look(key));
+            }
+            _ => {}
+        }
     }
 }
 

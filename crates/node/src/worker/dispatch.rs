@@ -14,8 +14,7 @@ pub(crate) use crate::worker::command::Command;
 use crate::worker::routing::CROSS_SLOT;
 use quorate_base::ShardId;
 use quorate_data::command::{KeyPositions, Keys, flag};
-use quorate_data::database;
-use quorate_data::{Error, Spec};
+use quorate_data::{Error, Spec, database};
 use quorate_resp::Proto;
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
@@ -70,7 +69,7 @@ impl Worker {
     #[inline]
     fn handle(&mut self, conn: &mut Conn, args: &[&[u8]]) -> ControlFlow<()> {
         conn.commands += 1;
-        self.stats.commands += 1;
+        self.metrics.stats.commands += 1;
         let mut command = match conn.last {
             Some(last) if args[0].eq_ignore_ascii_case(last.name().as_bytes()) => last,
             _ => match self.commands.of_client(args[0]) {
@@ -140,7 +139,7 @@ impl Worker {
     #[inline]
     fn proceed(&mut self, conn: &mut Conn, command: Command, args: &[&[u8]]) -> ControlFlow<()> {
         if !self.skips_checks(conn) {
-            if self.stopping && self.in_cluster() && command.needs_shards() {
+            if self.stopping && self.topology.in_cluster() && command.needs_shards() {
                 // Clients take an error for the answer, and look for another node when they lose
                 // this one.
                 conn.parked = Some(Parked::Closing);
@@ -160,17 +159,17 @@ impl Worker {
                 || self.is_throttled_for(conn, command)
                 || self.waits_for_readers(command)
             {
-                self.hold(conn, args);
+                self.clients.hold(conn, args);
                 return ControlFlow::Break(());
             }
             if conn.unsettled
-                && !self.follows_in_line(conn, command, args)
+                && !self.driver().follows_in_line(conn, command, args)
                 && self.waits_for_answers(conn, args)
             {
                 return ControlFlow::Break(());
             }
         }
-        if !self.monitors.is_empty() && conn.monitored != conn.commands {
+        if !self.clients.monitors.is_empty() && conn.monitored != conn.commands {
             conn.monitored = conn.commands;
             self.show_command(conn.selected.number, &conn.peer, command, args);
         }
@@ -206,9 +205,9 @@ impl Worker {
         command: Command,
         args: &[&[u8]],
     ) -> ControlFlow<()> {
-        if self.has_eventual
+        if self.topology.has_eventual
             && let Command::Data(spec) = command
-            && let Err(text) = self.check_spaces(spec, args)
+            && let Err(text) = self.space_rules().check_spaces(spec, args)
         {
             self.refuse(conn, text.as_bytes());
             return ControlFlow::Continue(());
@@ -226,7 +225,7 @@ impl Worker {
             }
             let args = Args::new(args);
             let (bytes, bytes_max) = (args.memory_bytes(), self.config.query_buffer_bytes_max);
-            let admitted = self.client_memory.admit(conn.charges(), bytes);
+            let admitted = self.clients.memory.admit(conn.charges(), bytes);
             let multi = conn.multi.as_mut().expect("it was just here");
             let is_too_long = multi.bytes + bytes > bytes_max;
             let refusal = if is_too_long { Some(TRANSACTION_TOO_LONG) } else { admitted.err() };
@@ -249,11 +248,11 @@ impl Worker {
             Command::Server(spec) => self.run_server_command(conn, spec, args),
         }
         if conn.parked.is_none() {
-            self.hand_held(conn);
+            self.notifier().hand_held(conn);
         }
         // Whom this command woke goes first. Their next commands wait for the end of this
         // pipeline: clients that wake each other in turn would nest without a bound.
-        while let Some(job) = self.runnable.pop_front() {
+        while let Some(job) = self.jobs.runnable.pop_front() {
             self.advance(job);
         }
         if conn.parked.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -262,9 +261,9 @@ impl Worker {
     /// Replies with an error to a command that did not execute; it spoils a transaction, or ends
     /// it if it was to execute it.
     pub(crate) fn refuse(&mut self, conn: &mut Conn, text: &[u8]) {
-        self.count_error(text);
+        self.metrics.count_error(text);
         if let Some(command) = conn.last {
-            self.calls.rejected(command.name(), "");
+            self.metrics.calls.rejected(command.name(), "");
         }
         if conn.last.is_some_and(|command| command.is(flag::EXECUTES_QUEUED)) {
             conn.end_multi();
@@ -282,14 +281,14 @@ impl Worker {
     /// True in the usual case that nothing about the connection or the node forbids commands.
     #[inline]
     fn skips_checks(&self, conn: &Conn) -> bool {
-        !self.disk_full
-            && !self.throttled
+        !self.disk.is_full
+            && !self.disk.throttled
             && !self.stopping
             && !self.lacks_room(self.config.query_buffer_bytes_max)
-            && self.pause.is_none()
+            && self.clients.pause.is_none()
             && !self.swapping.holds_commands()
             && self.redis_sync.source().is_none()
-            && !self.unread.stops_all()
+            && !self.clients.unread.stops_all()
             && !conn.unsettled
             && !conn.one_slot
             && conn.multi.is_none()
@@ -317,7 +316,7 @@ impl Worker {
         if self.redis_sync.source().is_some() && !conn.is_trusted && writes(conn, command) {
             return Err(READ_ONLY.into());
         }
-        if command.is(flag::WRITE) && !self.in_cluster() {
+        if command.is(flag::WRITE) && !self.topology.in_cluster() {
             self.check_writable(command, args.iter().map(|arg| arg.len()).sum())?;
         }
         if self.stopping && command.needs_shards() {
@@ -330,14 +329,14 @@ impl Worker {
     fn is_answered_apart(&self, command: Command, args: &[&[u8]]) -> bool {
         let flags = command.flags() | command.with_args(args).flags();
         command.with_args(args).is(flag::NO_MULTI)
-            || self.in_cluster() && flags & flag::NO_MULTI_IN_CLUSTER != 0
+            || self.topology.in_cluster() && flags & flag::NO_MULTI_IN_CLUSTER != 0
     }
 
     /// Refuses writes that could not be made durable. On a full disk, commands whose arguments have
     /// no more bytes than a part of the reserve may make room.
     pub(crate) fn check_writable(&self, command: Command, bytes: usize) -> Result<(), String> {
         let frees = command.is(flag::MAKES_ROOM) && bytes <= RESERVE_COMMAND_BYTES_MAX;
-        if self.disk_full && (!frees || self.reserve_used || self.journal.is_behind()) {
+        if self.disk.is_full && (!frees || self.disk.reserve_used || self.journal.is_behind()) {
             return Err("MISCONF The disk is full: writes are refused until there is room in the \
                         data directory, reads go on"
                 .into());
@@ -367,7 +366,7 @@ impl Worker {
             return Ok(());
         }
         let needed = room_for(bytes).div_ceil(1 << 20);
-        let free = self.disk_free_bytes.unwrap_or(0) >> 20;
+        let free = self.disk.free_bytes.unwrap_or(0) >> 20;
         Err(format!(
             "MISCONF The disk has no room for this write: {needed} MiB must be free, and {free} are; \
              smaller ones go on"
@@ -376,14 +375,14 @@ impl Worker {
 
     /// Whether the disk would be full behind a write with so many bytes, as far as is known.
     fn lacks_room(&self, bytes: usize) -> bool {
-        self.disk_free_bytes.is_some_and(|free| free < room_for(bytes))
+        self.disk.free_bytes.is_some_and(|free| free < room_for(bytes))
     }
 
     /// True if this command waits until the tables have caught up with the journal.
     fn is_throttled_for(&self, conn: &Conn, command: Command) -> bool {
         let mut queued = conn.multi.iter().flat_map(|multi| &multi.queued);
-        self.throttled
-            && !self.disk_full
+        self.disk.throttled
+            && !self.disk.is_full
             && (conn.multi.is_none() && command.may_write()
                 || command.is(flag::EXECUTES_QUEUED) && queued.any(|(c, _)| c.may_write()))
     }
@@ -394,14 +393,14 @@ impl Worker {
         if spec.flags & flag::SCRIPT != 0 && self.lacks_script(spec, args) {
             return self.execute_now(conn, spec, args, &ShardList::new());
         }
-        if self.in_cluster() {
+        if self.topology.in_cluster() {
             return self.route_replicated(conn, spec, args);
         }
         let mut shards = ShardList::new();
         self.shards_of(spec, args, &mut shards);
         let command = Command::Data(spec);
         if shards.iter().all(|&shard| self.shards.is_free(shard)) {
-            if self.is_near(&shards, spec, args) {
+            if self.maintainer().is_near(&shards, spec, args) {
                 return self.execute_now(conn, spec, args, &shards);
             }
             let work = Work::Command { command, args: Args::new(args) };
@@ -456,7 +455,7 @@ impl Worker {
             conn.parked = Some(Parked::Slot(slot));
         }
         let forwarded = Forwarded { conn: conn.id, slot, args, proto: conn.proto };
-        self.tell(worker, Message::Forward(forwarded));
+        self.turn.send(worker, Message::Forward(forwarded));
     }
 
     /// Begins a transaction.

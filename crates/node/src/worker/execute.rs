@@ -16,10 +16,9 @@ use crate::worker::dispatch::{Command, ShardList};
 use crate::worker::{TURN_BYTES_MAX, Worker};
 use quorate_base::ShardId;
 use quorate_data::command::{Block, flag};
-use quorate_data::database;
 use quorate_data::events::Classes;
 use quorate_data::keyspace::LookUps;
-use quorate_data::{Error, Keyspace, Spec};
+use quorate_data::{Error, Spec, database};
 use quorate_resp::{Proto, Reply};
 use smallvec::SmallVec;
 
@@ -45,7 +44,7 @@ impl Worker {
         if let Some(block) = outcome {
             let keys = keys_of(spec, args);
             let work = Work::Command { command: Command::Data(spec), args: owned(args, &block) };
-            let job = self.new_job(Origin::Local(conn.id), conn.proto, work, shards);
+            let job = self.jobs.new_job(Origin::Local(conn.id), conn.proto, work, shards);
             conn.parked = Some(Parked::Job(job.id));
             self.block(job, keys, &block);
         }
@@ -67,7 +66,7 @@ impl Worker {
         } else if self.turn.changed_bytes >= TRANSACTION_BYTES_MAX && spec.flags & flag::WRITES != 0
         {
             Reply::new(output.buffer(), proto).error(TRANSACTION_TOO_LARGE);
-            self.count_error(TRANSACTION_TOO_LARGE);
+            self.metrics.count_error(TRANSACTION_TOO_LARGE);
             return None;
         }
         for &shard in shards {
@@ -78,7 +77,7 @@ impl Worker {
         let now = self.turn.now.wall;
         let call = Call { spec, args, shards, proto, now, mode };
         let mut blocked = None;
-        let author = output.client.filter(|client| self.tracking.is_spared(*client));
+        let author = output.client.filter(|client| self.notifications.tracking.is_spared(*client));
         let before_it = self.shards.db.change_for(author.map(|client| (self.links.node, client)));
         let result = self.run_call(&call, output.buffer());
         self.shards.db.change_for(before_it);
@@ -108,7 +107,7 @@ impl Worker {
         if self.turn.changed_bytes < TURN_BYTES_MAX {
             return;
         }
-        if self.in_cluster() {
+        if self.topology.in_cluster() {
             self.divide_turn();
         } else {
             self.propose_changes();
@@ -145,7 +144,7 @@ impl Worker {
         caller: Option<Caller>,
     ) -> (Done, Option<Block>) {
         self.shards.touch(&mut self.turn, shard);
-        self.sample_keys(shard, spec, args);
+        self.shards.sample_keys(shard, spec, args);
         let before = self.shards.batch_bytes(shard);
         let now = self.shards.db.shard(shard).now();
         let pinned = self.shards.db.pin(Some(shard));
@@ -186,11 +185,11 @@ impl Worker {
         out: &mut Vec<u8>,
     ) -> Result<Option<Block>, Error> {
         let reads = call.spec.flags & flag::READONLY != 0;
-        if self.has_eventual && !reads {
+        if self.topology.has_eventual && !reads {
             self.check_copies(call.spec, call.args, call.shards)
                 .map_err(|text| Error::Text(text.into()))?;
         }
-        let before = if reads { self.look_ups(call.shards) } else { LookUps::default() };
+        let before = if reads { self.shards.look_ups(call.shards) } else { LookUps::default() };
         // Where a node looks for keys to copy them, nobody has missed one.
         let tells_misses = reads
             && self.shards.db.wanted_events().has(Classes::MISS)
@@ -203,16 +202,11 @@ impl Worker {
             self.shards.db.end_reading(call.args);
         }
         if reads {
-            let after = self.look_ups(call.shards);
-            self.stats.keys_found += after.found - before.found;
-            self.stats.keys_missed += after.missed - before.missed;
+            let after = self.shards.look_ups(call.shards);
+            self.metrics.stats.keys_found += after.found - before.found;
+            self.metrics.stats.keys_missed += after.missed - before.missed;
         }
         done
-    }
-
-    fn look_ups(&self, shards: &[ShardId]) -> LookUps {
-        let here = shards.iter().filter_map(|&shard| self.shards.db.get(shard));
-        here.map(Keyspace::look_ups).fold(LookUps::default(), LookUps::plus)
     }
 
     /// Counts a command of the data layer that has executed, with its reply.
@@ -226,12 +220,13 @@ impl Worker {
     ) {
         if let Some((spec, [key, moved])) = database::moved(spec, args) {
             // Clients know it with the number of the database.
-            let number = self.database_inside(database::split(moved).0).number.to_string();
+            let number =
+                self.databases.database_inside(database::split(moved).0).number.to_string();
             let args = [b"MOVE", database::name(key), number.as_bytes()];
             return self.note_call(spec, &args, reply, caller);
         }
         if let Some(error) = reply.strip_prefix(b"-") {
-            self.count_error(error);
+            self.metrics.count_error(error);
         }
         let mut called = Called {
             name: spec.name,
@@ -248,7 +243,7 @@ impl Worker {
             called.sub = sub.map_or("", |sub| sub.name);
         }
         if spec.flags & flag::INTERNAL == 0 {
-            return self.calls.called(&called);
+            return self.metrics.calls.called(&called);
         }
         // A script as nodes call it for each other: clients know it without what is between its name
         // and its text. Other such commands are not theirs.
@@ -256,7 +251,7 @@ impl Worker {
             called.name = name;
             let args: SmallVec<[&[u8]; 8]> =
                 [name.as_bytes()].into_iter().chain(args[2..].iter().copied()).collect();
-            self.calls.called(&Called { args: &args, ..called });
+            self.metrics.calls.called(&Called { args: &args, ..called });
         }
     }
 
@@ -273,10 +268,10 @@ impl Worker {
         let (reply_bytes, failed) = (reply.len(), reply.first() == Some(&b'-'));
         if failed {
             let error = reply[1..].to_vec();
-            self.count_error(&error);
+            self.metrics.count_error(&error);
         }
         let sub = args.get(1).and_then(|name| spec.sub_named(name));
-        self.calls.called(&Called {
+        self.metrics.calls.called(&Called {
             name: spec.name,
             sub: sub.map_or("", |sub| sub.name),
             flags: spec.flags,
@@ -286,11 +281,5 @@ impl Worker {
             reply_bytes,
             caller: Some(Caller::Client(self.id, conn.id)),
         });
-    }
-
-    /// Counts an error reply; its text is without the sign for it.
-    pub(crate) fn count_error(&mut self, text: &[u8]) {
-        self.stats.errors += 1;
-        self.calls.error(text);
     }
 }

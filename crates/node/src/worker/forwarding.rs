@@ -1,7 +1,7 @@
 //! The worker's side of the gateways (`gateway.rs`): who leads, how requests get there, and who
 //! gets the replies.
 
-use crate::cluster::AUTHORS_LEVEL;
+use crate::cluster::{AUTHORS_LEVEL, SpaceKind};
 use crate::gateway::{New, REQUEST_MS, Target, Unwanted};
 use crate::protocol::ids::{ConnId, WorkerId};
 use crate::protocol::message::{Answered, Message, Requested};
@@ -36,7 +36,7 @@ impl Worker {
             return self.on_named_request(shard, origin, proto, body, None);
         }
         let requested = Requested { shard, origin, proto, body };
-        self.keep_early(Message::Request(Box::new(requested)));
+        self.membership().keep_early(Message::Request(Box::new(requested)));
     }
 
     /// The same for one that may have a name already.
@@ -59,9 +59,10 @@ impl Worker {
             return self.turn.replies.push((origin, refusal));
         }
         let body = match body {
-            Body::Deliver(delivery) if self.eventual(shard).is_some() => {
-                return self.deliver_to_copies(shard, origin, delivery);
-            }
+            Body::Deliver(delivery) => match self.shards.kind(shard) {
+                SpaceKind::Strong => Body::Deliver(delivery),
+                SpaceKind::Eventual => return self.deliver_to_copies(shard, origin, delivery),
+            },
             body => body,
         };
         let (flags, spec) = self.facts_of(&body);
@@ -102,22 +103,30 @@ impl Worker {
         }
     }
 
-    /// Who leads a shard, or which copy serves it, if requests can get there.
-    fn leader_in_reach(&self, shard: ShardId) -> Option<Target> {
-        if self.eventual(shard).is_some() {
-            return self.copy_in_reach(shard);
-        } else if self.shards.may_execute(shard) && !self.stopping {
-            // What executes here needs a majority from here.
-            return self.reaches_quorum(shard).then_some(Target::Here);
+    /// Chooses the node that receives this gateway's requests for `shard`: the leader of a strong
+    /// shard, or the current replica of an eventual one. Returns `None` if that node is unreachable.
+    fn choose_target(&self, shard: ShardId) -> Option<Target> {
+        match self.shards.kind(shard) {
+            SpaceKind::Strong if self.shards.may_execute(shard) && !self.stopping => {
+                // A local leader can commit only while it reaches a majority.
+                self.reaches_quorum(shard).then_some(Target::Here)
+            }
+            SpaceKind::Strong => {
+                let node = self.shards.leader_of(shard).filter(|node| *node != self.links.node)?;
+                self.links.session(node).map(|link| Target::Peer { node, link })
+            }
+            SpaceKind::Eventual => self.eventual_view().copy_in_reach(shard),
         }
-        let node = self.leader_of(shard).filter(|node| *node != self.links.node)?;
-        self.links.session(node).map(|link| Target::Peer { node, link })
     }
 
     /// Sends what can be sent.
     pub(crate) fn pump_requests(&mut self, shard: ShardId) {
-        let leader = self.leader_in_reach(shard);
-        if leader.is_some() && self.eventual(shard).is_some_and(|it| it.nearest.is_switching()) {
+        let leader = self.choose_target(shard);
+        let is_switching = match self.shards.kind(shard) {
+            SpaceKind::Strong => false,
+            SpaceKind::Eventual => self.shards.eventual_ref(shard).nearest.is_switching(),
+        };
+        if leader.is_some() && is_switching {
             // What is under way is answered there; the rest goes to another copy. A pause after a
             // refusal would stay due for ever, as nothing is sent when it ends.
             return self.shards.gateway(shard).forgive();
@@ -137,7 +146,8 @@ impl Worker {
     }
 
     fn send_request(&mut self, shard: ShardId, target: Target, mut request: Request) {
-        request.author = request.author.filter(|client| self.tracking.is_spared(*client));
+        request.author =
+            request.author.filter(|client| self.notifications.tracking.is_spared(*client));
         if self.swapping.may_renew(request.swaps_known)
             && self.facts_of(&request.body).0 & flag::BLOCKING != 0
         {
@@ -156,7 +166,7 @@ impl Worker {
                 }
             }
             Target::Peer { node, .. } => {
-                request.author = request.author.filter(|_| self.has_level(AUTHORS_LEVEL));
+                request.author = request.author.filter(|_| self.topology.has_level(AUTHORS_LEVEL));
                 self.links.post_in_order(
                     node,
                     Address::Shard(shard),
@@ -173,8 +183,10 @@ impl Worker {
         let may_come =
             self.reaches_quorum(shard) || self.cluster.slowness.is_waking(self.turn.now.mono);
         if has_replica && !may_come {
-            let is_eventual = self.eventual(shard).is_some();
-            let lacks = if is_eventual { "copy of this shard" } else { "majority" };
+            let lacks = match self.shards.kind(shard) {
+                SpaceKind::Strong => "majority",
+                SpaceKind::Eventual => "copy of this shard",
+            };
             self.shards.gateway(shard).refuse_unsent(&mut self.turn, lacks);
         }
     }
@@ -186,7 +198,7 @@ impl Worker {
         }
         if reply.first() == Some(&ELSEWHERE) {
             self.resend(shard, ticket, &reply);
-        } else if reply == [MOVED] && self.divide_request(shard, ticket) {
+        } else if reply == [MOVED] && self.driver().divide_request(shard, ticket) {
             // It goes on over several shards.
         } else if reply.first() == Some(&MORE_KEYS) {
             self.widen_request(shard, ticket, &reply);
@@ -194,7 +206,7 @@ impl Worker {
             self.shards.gateway(shard).on_answer(&mut self.turn, shard, ticket, reply);
             return self.keep_timing_requests(shard);
         }
-        self.mark_ready(shard);
+        self.shards.mark_ready(shard);
     }
 
     /// A request came or went. For a replica of a strong space that changes only its deadline, by
@@ -203,8 +215,12 @@ impl Worker {
         let soon = self.turn.now.mono + TICK_SOON_MS;
         let replica = self.shards.replica(shard);
         let ticks_soon = replica.deadline.is_some_and(|at| at <= soon);
-        if !ticks_soon || !replica.is_here() || replica.eventual.is_some() {
-            self.mark_ready(shard);
+        let needs_drain = match replica.kind() {
+            SpaceKind::Strong => !ticks_soon || !replica.is_here(),
+            SpaceKind::Eventual => true,
+        };
+        if needs_drain {
+            self.shards.mark_ready(shard);
         }
     }
 
@@ -220,7 +236,7 @@ impl Worker {
         let gateway = self.shards.gateway(shard);
         if gateway.on_refused(&mut self.turn, from, shard, (round, ticket), why) {
             self.pump_requests(shard);
-            self.mark_ready(shard);
+            self.shards.mark_ready(shard);
         }
     }
 
@@ -238,7 +254,7 @@ impl Worker {
         let is_its = self.asked_for(from, ended);
         for shard in self.shards.ids() {
             let is_here = self.shards.get(shard).is_some_and(|slot| slot.replica.is_some());
-            if is_here && self.leader_in_reach(shard).is_none() {
+            if is_here && self.choose_target(shard).is_none() {
                 self.shards.gateway(shard).refuse_ended(&mut self.turn, &is_its);
             }
         }
@@ -286,7 +302,7 @@ impl Worker {
             }
             None => {}
         }
-        self.mark_ready(shard);
+        self.shards.mark_ready(shard);
     }
 
     /// The blocked requests of clients of this node that are here.
@@ -305,20 +321,20 @@ impl Worker {
             match origin {
                 Origin::Slot { conn, slot } => self.on_reply(conn, slot, reply),
                 Origin::Remote { worker, conn, slot } => {
-                    self.tell(worker, Message::Reply { conn, slot, bytes: reply });
+                    self.turn.send(worker, Message::Reply { conn, slot, bytes: reply });
                 }
                 Origin::Gather { worker, gather, shard } if worker == self.id => {
                     self.on_part(gather, shard, reply);
                 }
                 Origin::Gather { worker, gather, shard } => {
-                    self.tell(worker, Message::Part { gather, shard, reply });
+                    self.turn.send(worker, Message::Part { gather, shard, reply });
                 }
-                Origin::Outside(ticket) => self.on_changed(ticket, reply),
+                Origin::Outside(ticket) => self.membership().on_changed(ticket, reply),
                 Origin::InternalRequest { worker, internal } if worker == self.id => {
                     self.on_internal_request(internal, reply);
                 }
                 Origin::InternalRequest { worker, internal } => {
-                    self.tell(
+                    self.turn.send(
                         worker,
                         Message::InternalRequest(Box::new(Answered { internal, reply })),
                     );

@@ -9,10 +9,10 @@ use crate::clients::conn::Conn;
 use crate::clients::job::{Job, Work};
 use crate::clients::key_names::RESERVED;
 use crate::clients::wait::COPIES;
+use crate::cluster::SpaceKind;
 use crate::eventual::handler::CONFLICTS;
 use crate::eventual::tokens::SEEN;
 use crate::executor::{Done, Mode, TRANSACTION_BYTES_MAX, TRANSACTION_TOO_LARGE, keys_of, owned};
-use crate::protocol::ids::JobId;
 use crate::protocol::peer::answer::{BUSY, MOVED, TOKENS};
 use crate::protocol::peer::message::{Body, Cancel, PeerMessage, Refusal, Request};
 use crate::protocol::peer::{Address, MESSAGE_BATCH_BYTES_MAX};
@@ -88,8 +88,11 @@ impl Worker {
             self.hold_answer(asked, 0, 0, refusal);
             return Ok(());
         }
-        let is_copy = self.eventual(shard).is_some();
-        let executes = if is_copy { self.is_open(shard) } else { self.shards.may_execute(shard) };
+        let kind = self.shards.kind(shard);
+        let executes = match kind {
+            SpaceKind::Strong => self.shards.may_execute(shard),
+            SpaceKind::Eventual => self.shards.is_open(shard),
+        };
         if !executes || self.stopping || self.lags_behind(&body) {
             return Err(Refusal::NotLeader);
         }
@@ -101,7 +104,9 @@ impl Worker {
                 return Ok(());
             }
         }
-        if asked.authority != self.redis_sync.authority().number && self.changes_data(&body) {
+        if asked.authority != self.redis_sync.authority().number
+            && self.commands.changes_data(&body)
+        {
             if asked.authority > self.redis_sync.authority().number {
                 // This node will hear of it.
                 return Err(Refusal::NotLeader);
@@ -120,7 +125,11 @@ impl Worker {
             self.hold_answer(asked, 0, 0, replies::error(text));
             return Ok(());
         }
-        if is_copy && let Some(refusal) = self.refusal_of_copy(shard, &body) {
+        let refusal = match kind {
+            SpaceKind::Strong => None,
+            SpaceKind::Eventual => self.refusal_of_copy(shard, &body),
+        };
+        if let Some(refusal) = refusal {
             self.hold_answer(asked, 0, 0, replies::error(refusal));
             return Ok(());
         }
@@ -128,11 +137,13 @@ impl Worker {
             return Ok(());
         }
         // After the check of ownership: ranges that have migrated take writes at their new shard.
-        if is_copy
-            && self.cluster_map().is_some_and(|map| map.discards(shard))
-            && !matches!(body, Body::Part { .. })
-            && self.changes_data(&body)
-        {
+        let is_discarded = match kind {
+            SpaceKind::Strong => false,
+            SpaceKind::Eventual => {
+                self.topology.cluster_map().is_some_and(|map| map.discards(shard))
+            }
+        };
+        if is_discarded && !matches!(body, Body::Part { .. }) && self.commands.changes_data(&body) {
             self.hold_answer(asked, 0, 0, replies::error(replies::BEING_DELETED));
             return Ok(());
         }
@@ -159,7 +170,7 @@ impl Worker {
             return;
         }
         // Whom this woke goes first.
-        while let Some(job) = self.runnable.pop_front() {
+        while let Some(job) = self.jobs.runnable.pop_front() {
             self.advance(job);
         }
     }
@@ -202,11 +213,11 @@ impl Worker {
                 self.finish(asked, done);
             }
             Body::Change(change) => {
-                let done = self.change_map(shard, &change);
+                let done = self.membership().change_map(shard, &change);
                 self.finish(asked, done);
             }
             Body::Deliver(delivery) => {
-                let done = self.take_delivery(shard, &delivery);
+                let done = self.migrator().take_delivery(shard, &delivery);
                 self.finish(asked, done);
             }
             Body::Look { keys, commands } => {
@@ -225,7 +236,7 @@ impl Worker {
             }
             Body::Settle { id, committed } => self.settle(asked, id, committed),
             Body::RequestState(id) => {
-                let done = self.tell_fate(shard, id);
+                let done = self.participant().tell_fate(shard, id);
                 self.finish(asked, done);
             }
         }
@@ -234,8 +245,8 @@ impl Worker {
     /// Ends what waits here under this name.
     fn forget_waiting(&mut self, shard: ShardId, id: RequestId) {
         let same = |asked: &PendingRequest| asked.name.is_some_and(|(name, _)| name == id);
-        self.jobs_asked(shard, same).into_iter().for_each(|job| self.cancel(job));
-        self.drop_waiters(shard, same);
+        self.jobs.jobs_asked(shard, same).into_iter().for_each(|job| self.cancel(job));
+        self.participant().drop_waiters(shard, same);
     }
 
     /// Answers a request that was executed before, or can be no more. False if it is a new one.
@@ -258,7 +269,7 @@ impl Worker {
             RequestState::Executed(_, Outcome::Void) => {
                 // Either nobody waits for it any more, or it needs another name.
                 self.turn.mark(RarePath::RequestVoid);
-                let reply = self.elsewhere(asked.shard, body);
+                let reply = self.migrator().elsewhere(asked.shard, body);
                 self.hold_behind_all(asked, reply);
                 return Ok(true);
             }
@@ -275,7 +286,7 @@ impl Worker {
             }
         };
         self.turn.mark(RarePath::RequestRepeated);
-        let read = self.read_barrier(asked.shard);
+        let read = self.shards.read_barrier(asked.shard);
         self.hold_answer(asked, index, read, reply);
         Ok(true)
     }
@@ -321,7 +332,7 @@ impl Worker {
         }
         let keys = keys_of(spec, &args);
         let work = Work::Command { command: Command::Data(spec), args: owned(&args, &block) };
-        let job = self.new_job(Origin::PendingRequest(asked), proto, work, &[asked.shard]);
+        let job = self.jobs.new_job(Origin::PendingRequest(asked), proto, work, &[asked.shard]);
         self.block(job, keys, &block);
     }
 
@@ -356,7 +367,7 @@ impl Worker {
             self.block(job, keys_of(spec, &args), &block);
             return self.release_shards_of(&shards, id);
         }
-        self.offer(asked.shard, &job);
+        self.participant().offer(asked.shard, &job);
         self.unregister(&mut job);
         self.release_shards_of(&job.shards, job.id);
         self.finish(asked, done);
@@ -463,7 +474,7 @@ impl Worker {
                         Some(deferred) if spec.channels == Channels::Published => {
                             deferred.push(Args::new(&args));
                             let sharded = matches!(spec.keys, Keys::Range { .. });
-                            conn.reply().int(self.pubsub.receivers(sharded, args[1]));
+                            conn.reply().int(self.notifications.pubsub.receivers(sharded, args[1]));
                         }
                         _ => self.run_server_command(&mut conn, spec, &args),
                     }
@@ -539,7 +550,8 @@ impl Worker {
             changed = true;
         }
         if !changed {
-            let read = if NodeGuard::ReadBarrier.is_on() { self.read_barrier(shard) } else { 0 };
+            let read =
+                if NodeGuard::ReadBarrier.is_on() { self.shards.read_barrier(shard) } else { 0 };
             let is_hasty = mutation::active(Mutation::AnswerUncommitted);
             let seen = if is_hasty { 0 } else { observed.min(self.shards.latest_index(shard)) };
             return self.hold_answer(asked, seen, read, reply);
@@ -552,7 +564,7 @@ impl Worker {
     /// after all, there is none, and the answer is as good as what was read for it.
     pub(crate) fn hold_changed(&mut self, asked: PendingRequest, reply: Vec<u8>) {
         let shard = asked.shard;
-        let read = if self.shards.has_changes(shard) { 0 } else { self.read_barrier(shard) };
+        let read = if self.shards.has_changes(shard) { 0 } else { self.shards.read_barrier(shard) };
         self.hold_answer(asked, self.shards.latest_index(shard), read, reply);
     }
 
@@ -582,14 +594,17 @@ impl Worker {
     fn answer_gateway(&mut self, shard: ShardId, reply_to: ReplyTo, reply: Vec<u8>) {
         match reply_to {
             ReplyTo::Here(ticket) => {
-                if let Some(eventual) = &mut self.shards.replica(shard).eventual {
-                    eventual.note_local_answer(self.links.node);
+                match self.shards.kind(shard) {
+                    SpaceKind::Strong => {}
+                    SpaceKind::Eventual => {
+                        self.shards.eventual_mut(shard).note_local_answer(self.links.node);
+                    }
                 }
                 self.answered(shard, ticket, reply);
             }
             ReplyTo::Peer { node, link, ticket } => {
                 if self.links.session(node) == Some(link) {
-                    self.tell_seen(shard, node, link);
+                    self.replicator().tell_seen(shard, node, link);
                     let fits = reply.len() < MESSAGE_BATCH_BYTES_MAX - ANSWER_BYTES;
                     let reply = if fits { reply } else { replies::error(replies::TOO_LONG) };
                     let message = PeerMessage::Answer { ticket, reply };
@@ -611,22 +626,11 @@ impl Worker {
         self.finish(asked, Done { reply, changed: false, observed: 0 });
     }
 
-    pub(crate) fn jobs_asked(
-        &self,
-        shard: ShardId,
-        which: impl Fn(&PendingRequest) -> bool,
-    ) -> Vec<JobId> {
-        let theirs = self.jobs.values().filter(|job| {
-            matches!(&job.origin, Origin::PendingRequest(asked) if asked.shard == shard && which(asked))
-        });
-        theirs.map(|job| job.id).collect()
-    }
-
     /// Drops what waits for a node that cannot be answered.
     pub(crate) fn stop_asked_by(&mut self, shard: ShardId, gone: NodeId) {
         let by = |asked: &PendingRequest| matches!(asked.reply_to, ReplyTo::Peer { node, .. } if node == gone);
-        self.jobs_asked(shard, by).into_iter().for_each(|job| self.cancel(job));
-        self.drop_waiters(shard, by);
+        self.jobs.jobs_asked(shard, by).into_iter().for_each(|job| self.cancel(job));
+        self.participant().drop_waiters(shard, by);
     }
 
     /// A gateway wants a request ended that waits here.
@@ -638,7 +642,7 @@ impl Worker {
         };
         self.cancel_waiters(shard, by, how);
         self.withdraw_offers(shard, by);
-        for job in self.jobs_asked(shard, |asked| by(&asked.reply_to)) {
+        for job in self.jobs.jobs_asked(shard, |asked| by(&asked.reply_to)) {
             match how {
                 Cancel::Gone => self.cancel(job),
                 Cancel::TimeOut => self.give_up(job, None),
@@ -651,7 +655,7 @@ impl Worker {
     pub(crate) fn divide_turn(&mut self) {
         let begun = std::mem::take(&mut self.turn.touched);
         for &shard in &begun {
-            self.propose_one(shard);
+            self.proposer().propose_one(shard);
         }
         for shard in begun {
             self.drain(shard);

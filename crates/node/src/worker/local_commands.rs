@@ -58,11 +58,11 @@ impl Worker {
     /// If `reply` ends a transaction with local commands, runs these. Returns the client's reply.
     #[inline]
     pub(crate) fn run_local_commands(&mut self, id: ConnId, slot: u64, reply: Vec<u8>) -> Vec<u8> {
-        let conn = self.clients.get_mut(&id).map(|client| &mut client.conn);
+        let conn = self.clients.connected.get_mut(&id).map(|client| &mut client.conn);
         let waiting = conn.filter(|conn| conn.parked == Some(Parked::Soon(slot)));
         let Some(local) = waiting.and_then(|conn| conn.local_commands.take()) else { return reply };
         let Some(replies) = elements(&reply, local.queued.len()) else { return reply };
-        let mut client = self.clients.remove(&id).expect("it was just here");
+        let mut client = self.clients.connected.remove(&id).expect("it was just here");
         let merged = run(self, &mut client.conn, &local, &replies);
         self.put_back(client);
         merged
@@ -92,7 +92,12 @@ fn run(worker: &mut Worker, conn: &mut Conn, local: &LocalCommands, replies: &[&
                 out.extend_from_slice(reply);
                 if may_track_now {
                     // The keys were read before anybody tracked them.
-                    invalidate_after_reply(&mut worker.tracking, conn, *command, &args.slices());
+                    invalidate_after_reply(
+                        &mut worker.notifications.tracking,
+                        conn,
+                        *command,
+                        &args.slices(),
+                    );
                 }
             }
         }

@@ -1,7 +1,7 @@
 //! The replicas of a cluster's shards: what their logs want done is carried out, before a turn ends.
 
 use crate::clients::wait::CopyWaits;
-use crate::cluster::LONG_LEVEL;
+use crate::cluster::SpaceKind;
 use crate::cluster::rollout::{Rollouts, worker as rollout};
 use crate::distributed_txn::driver::Transactions;
 use crate::distributed_txn::locks::Waiting;
@@ -27,8 +27,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// What a worker has besides while its node is part of a cluster.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterParts {
-    /// Replicas whose logs may want something.
-    pub(crate) ready: Vec<ShardId>,
     deadlines: BTreeSet<(Millis, ShardId)>,
     outputs: Outputs,
     pub(crate) gathers: crate::clients::fanout::Gathers,
@@ -51,7 +49,7 @@ pub(crate) struct ClusterParts {
 impl ClusterParts {
     pub(crate) fn new(cluster: Option<&config::Cluster>) -> Self {
         let map = cluster.and_then(|cluster| cluster.map.as_ref());
-        let dynamic = map.map(|map| Box::new(Dynamic::new((**map).clone())));
+        let dynamic = map.map(|_| Box::new(Dynamic::new()));
         Self { dynamic, ..Self::default() }
     }
 }
@@ -85,12 +83,6 @@ impl Worker {
         self.shards.iter().filter_map(view).collect()
     }
 
-    /// True if every shard is replicated.
-    #[inline]
-    pub(crate) fn in_cluster(&self) -> bool {
-        self.links.node != 0
-    }
-
     /// A flush has ended for which a rebuild, or the beginning of a snapshot, waits.
     pub(crate) fn resume_after_flush(&mut self, shard: ShardId) {
         match self.shards.replica(shard).phase {
@@ -105,11 +97,6 @@ impl Worker {
         }
     }
 
-    /// Has the shard's log looked at before the turn ends.
-    pub(crate) fn mark_ready(&mut self, shard: ShardId) {
-        self.cluster.ready.push(shard);
-    }
-
     fn post_raft(&mut self, to: NodeId, shard: ShardId, bytes: Vec<u8>) {
         self.links.post(to, Address::Shard(shard), &PeerMessage::Log(bytes));
     }
@@ -121,7 +108,7 @@ impl Worker {
         let (slowness, dynamic) = (self.slowness_deadline(), self.dynamic_deadline());
         let waits = self.cluster.transactions.due.first().map(|&(at, _)| at);
         let (surveys, copies) = (self.cluster.surveys.deadline(), self.cluster.waits.deadline());
-        let tracking = self.tracking.deadline();
+        let tracking = self.notifications.tracking.deadline();
         let early = self.cluster.early_questions.deadline();
         [
             tracking,
@@ -148,15 +135,15 @@ impl Worker {
         {
             self.cluster.deadlines.pop_first();
             self.shards.replica(shard).deadline = None;
-            self.propose_one(shard);
-            if self.hosts(shard) {
+            self.proposer().propose_one(shard);
+            if self.shards.hosts(shard) {
                 self.shards[shard].log.tick(self.turn.latest);
             }
             self.drain(shard);
             self.time_out_requests(shard);
             self.pump_requests(shard);
             self.end_offers(shard);
-            self.mark_ready(shard);
+            self.shards.mark_ready(shard);
         }
         self.time_out_transactions();
         self.end_surveys();
@@ -168,59 +155,20 @@ impl Worker {
         self.answer_early_questions();
         self.tick_dynamic();
         self.check_slowness();
-        self.check_balance();
+        self.scheduler().check_balance();
     }
 
     // --- the log's outputs -------------------------------------------------------------------
-
-    /// Proposes what the commands of this turn changed in a shard, before anything else can change
-    /// the role of its replica.
-    pub(crate) fn propose_one(&mut self, shard: ShardId) {
-        let slot = &mut self.shards[shard];
-        // The next command begins another batch, also after one that only read: the log may append
-        // an entry of its own now.
-        slot.turn = 0;
-        self.hold_events(&[shard]);
-        if !self.shards.has_changes(shard) {
-            return;
-        }
-        self.forget_settled(shard);
-        let keyspace = self.shards.db.shard(shard);
-        let (payload, meant) = (keyspace.take_batch(), keyspace.batch_index());
-        let long_bytes = self.config.long_bytes;
-        // A cluster of fixed nodes has no level: there each node must have told its own.
-        let all_know_pieces = match self.cluster_map() {
-            Some(map) => map.level >= LONG_LEVEL,
-            None => self.links.all_know_pieces(),
-        };
-        let index = if payload.len() > long_bytes && all_know_pieces {
-            self.shards[shard].log.propose_in_pieces(payload, long_bytes)
-        } else {
-            self.shards[shard].log.propose(payload)
-        };
-        let index = index.expect("commands execute only where they lead");
-        assert!(index == meant, "shard {shard}: what was to be entry {meant} became {index}");
-        self.shards.replica(shard).memory = index;
-        self.mark_ready(shard);
-    }
-
-    /// Drops what the commands of this turn changed in a shard, before it is proposed: the shard's
-    /// memory goes as well, or is built anew. True if there was anything.
-    pub(crate) fn drop_changes(&mut self, shard: ShardId) -> bool {
-        self.shards[shard].turn = 0;
-        self.drop_events(shard);
-        !self.shards.db.shard(shard).take_batch().is_empty()
-    }
 
     /// Does what the logs want until none wants anything: the last part of a turn.
     pub(crate) fn settle_replicas(&mut self) {
         loop {
             for shard in std::mem::take(&mut self.turn.touched) {
                 self.check_damage(shard);
-                self.propose_one(shard);
+                self.proposer().propose_one(shard);
             }
             self.turn.changed_bytes = 0;
-            let mut ready = std::mem::take(&mut self.cluster.ready);
+            let mut ready = std::mem::take(&mut self.shards.ready);
             ready.sort_unstable();
             ready.dedup();
             for shard in ready {
@@ -228,7 +176,7 @@ impl Worker {
                 self.drain(shard);
             }
             self.run_jobs();
-            if self.turn.touched.is_empty() && self.cluster.ready.is_empty() {
+            if self.turn.touched.is_empty() && self.shards.ready.is_empty() {
                 self.tell_events();
                 return self.submit_replicas();
             }
@@ -245,12 +193,12 @@ impl Worker {
     /// A frame of the journal is durable.
     pub(crate) fn replicas_persisted(&mut self, waiting: journal::Waiting) {
         for (shard, seq) in waiting.logs {
-            self.propose_one(shard);
+            self.proposer().propose_one(shard);
             let slot = &mut self.shards[shard];
             slot.persists -= 1;
             slot.log.persisted(seq);
             self.begin_founded(shard);
-            self.drop_table(shard);
+            self.membership().drop_table(shard);
             self.resume_leaving(shard);
             self.drain(shard);
             self.install_more(shard);
@@ -287,7 +235,7 @@ impl Worker {
 
     /// Takes what the log of `shard` has put out, and carries it out.
     pub(crate) fn drain(&mut self, shard: ShardId) {
-        if !self.hosts(shard) {
+        if !self.shards.hosts(shard) {
             self.resume_switching(shard);
             return self.set_deadline(shard);
         }
@@ -304,20 +252,24 @@ impl Worker {
         self.tell_long_entry(shard);
         self.release_answers(shard);
         self.tick_transactions(shard);
-        self.release_flush(shard);
-        if self.eventual(shard).is_some() {
-            self.check_copy(shard);
-            self.check_seal(shard);
-        } else if self.is_dynamic() {
-            self.check_members(shard);
-            self.check_map(shard);
-            self.check_seal(shard);
+        self.maintainer().release_flush(shard);
+        match self.shards.kind(shard) {
+            SpaceKind::Strong if self.topology.is_dynamic() => {
+                self.check_members(shard);
+                self.check_map(shard);
+                self.check_seal(shard);
+            }
+            SpaceKind::Strong => {}
+            SpaceKind::Eventual => {
+                self.check_copy(shard);
+                self.check_seal(shard);
+            }
         }
         self.check_functions(shard);
         self.check_leader(shard);
         self.tick_damage(shard);
         // Also of a replica that only follows.
-        self.flush_if_due(shard);
+        self.maintainer().flush_if_due(shard);
         self.set_deadline(shard);
     }
 
@@ -336,7 +288,7 @@ impl Worker {
             }
         }
         self.shards.commits[shard as usize] = self.shards.commits[shard as usize].max(out.commit);
-        self.note_durable(shard);
+        self.replicator().note_durable(shard);
         if out.lost_leadership {
             self.lose_leadership(shard);
             again = true;
@@ -345,7 +297,7 @@ impl Worker {
             self.turn.mark(RarePath::LeadershipGained);
             self.turn.tell(shard, ShardEventKind::LeadershipGained, None);
             self.shards.replica(shard).opening = Some(leadership.start);
-            self.tell_all_changed(shard, leadership.start);
+            self.proposer().tell_all_changed(shard, leadership.start);
         }
         for entry in out.committed.drain(..) {
             self.replay(shard, entry.index, &entry.payload);
@@ -379,8 +331,12 @@ impl Worker {
             slot.log.applied(told);
             again = true;
         }
-        // What follows the snapshot of a copy is in its backlog.
-        if replica.sending.is_empty() || replica.eventual.is_some() {
+        let may_compact = match replica.kind() {
+            SpaceKind::Strong => replica.sending.is_empty(),
+            // The backlog holds the writes that follow a snapshot.
+            SpaceKind::Eventual => true,
+        };
+        if may_compact {
             slot.log.compact(durable.min(told));
         } else {
             self.compact_behind_snapshots(shard, durable.min(told));
@@ -422,9 +378,9 @@ impl Worker {
     // --- roles -------------------------------------------------------------------------------
 
     pub(crate) fn check_leader(&mut self, shard: ShardId) {
-        self.note_meta_leader(shard);
+        self.membership().note_meta_leader(shard);
         self.note_route(shard);
-        let now = (self.leader_of(shard), self.shards.may_execute(shard));
+        let now = (self.shards.leader_of(shard), self.shards.may_execute(shard));
         let replica = self.shards.replica(shard);
         if replica.seen != now {
             replica.seen = now;
@@ -439,7 +395,7 @@ impl Worker {
         self.turn.mark(RarePath::LeadershipLost);
         self.turn.tell(shard, ShardEventKind::LeadershipLost, None);
         let commit = self.shards.commits[shard as usize];
-        let ahead = self.drop_changes(shard);
+        let ahead = self.proposer().drop_changes(shard);
         self.release_answers(shard);
         self.stop_serving(shard);
         let is_cutting = self.shards.db.shard(shard).is_cutting();
@@ -462,14 +418,14 @@ impl Worker {
             let memory = replica.memory;
             slot.log.replay_after(memory);
         }
-        self.balance_after(crate::scheduler::leader_balance::WARY_MS);
+        self.scheduler().balance_after(crate::scheduler::leader_balance::WARY_MS);
     }
 
     /// Ends everything that gateways asked of this replica: they ask again, elsewhere.
     pub(crate) fn stop_serving(&mut self, shard: ShardId) {
-        self.stop_giving(shard);
+        self.migrator().stop_giving(shard);
         self.shards.db.shard(shard).forget_wanted();
-        for job in self.jobs_asked(shard, |_| true) {
+        for job in self.jobs.jobs_asked(shard, |_| true) {
             self.turn.mark(RarePath::WaitersSent);
             self.cancel(job);
         }
@@ -493,7 +449,7 @@ impl Worker {
     /// Drops what is in memory and starts again from the table, now or when a flush has ended.
     pub(crate) fn rebuild(&mut self, shard: ShardId) {
         self.shards.replica(shard).phase = Phase::Rebuilding;
-        self.drop_cut(shard);
+        self.maintainer().drop_cut(shard);
         if self.shards.db.shard(shard).is_flushing() {
             return self.turn.mark(RarePath::RebuildWaited);
         }
@@ -510,16 +466,7 @@ impl Worker {
         if let Err(error) = loaded {
             self.abandon_table(shard, &error.0);
         }
-        self.mark_ready(shard);
-    }
-
-    /// The barrier for which a read waits that executes now.
-    pub(crate) fn read_barrier(&mut self, shard: ShardId) -> u64 {
-        let (barrier, is_new) = self.shards.replica(shard).held.join_barrier();
-        if is_new {
-            self.mark_ready(shard);
-        }
-        barrier
+        self.shards.mark_ready(shard);
     }
 
     /// Asks the log once for all reads of this turn, with the time at its end: a lease that holds

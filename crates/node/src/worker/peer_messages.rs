@@ -6,8 +6,7 @@ use crate::cluster::rollout::worker as rollout;
 use crate::links::VERY_LONG_BYTES;
 use crate::protocol::event::Effect;
 use crate::protocol::ids::WorkerId;
-use crate::protocol::message::Asker;
-use crate::protocol::message::SizeReport;
+use crate::protocol::message::{Asker, SizeReport};
 use crate::protocol::peer::message::PeerMessage;
 use crate::protocol::peer::{self, Address, BUSY_MS};
 use crate::replication::replica::LongEntry;
@@ -29,13 +28,14 @@ impl Worker {
         }
         self.tell_moment(node);
         self.introduce(node);
-        self.tell_map(node);
+        self.membership().tell_map(node);
         self.track_link(node, true);
-        self.tell_listeners_to(node);
+        self.notifier().tell_listeners_to(node);
         self.tell_source(node);
-        self.sizes.on_peer_up();
-        self.balance_after(crate::scheduler::leader_balance::CALM_MS);
-        let (own, quorum) = (self.links.node, self.links.has_quorum() && !self.is_dynamic());
+        self.maintenance.sizes.on_peer_up();
+        self.scheduler().balance_after(crate::scheduler::leader_balance::CALM_MS);
+        let (own, quorum) =
+            (self.links.node, self.links.has_quorum() && !self.topology.is_dynamic());
         for shard in self.shards.ids() {
             let Some(slot) = self.shards.get_mut(shard) else { continue };
             slot.log.link_reset(node);
@@ -49,8 +49,8 @@ impl Worker {
                 slot.log.campaign();
             }
             self.check_reachability(shard);
-            self.tell_who_leads(shard, node);
-            self.mark_ready(shard);
+            self.membership().tell_who_leads(shard, node);
+            self.shards.mark_ready(shard);
             self.pump_requests(shard);
         }
     }
@@ -59,12 +59,12 @@ impl Worker {
         if !self.links.on_down(node, self.turn.now.wall) {
             return;
         }
-        self.balance_after(crate::scheduler::leader_balance::CALM_MS);
+        self.scheduler().balance_after(crate::scheduler::leader_balance::CALM_MS);
         for shard in self.shards.ids() {
             if self.shards.get(shard).is_none() {
                 continue;
             }
-            self.propose_one(shard);
+            self.proposer().propose_one(shard);
             let slot = &mut self.shards[shard];
             slot.log.link_reset(node);
             slot.log.peer_gone(self.turn.latest, node);
@@ -73,15 +73,15 @@ impl Worker {
             replica.rounds.remove(&node);
             self.stop_asked_by(shard, node);
             self.check_reachability(shard);
-            self.mark_ready(shard);
+            self.shards.mark_ready(shard);
             self.pump_requests(shard);
         }
         self.links.forget_removed();
         self.survey_without(node);
         rollout::release_replies(self);
         self.track_link(node, false);
-        self.forget_listeners(node);
-        self.sizes.on_peer_down(node);
+        self.notifier().forget_listeners(node);
+        self.maintenance.sizes.on_peer_down(node);
         self.on_follower_gone(node);
     }
 
@@ -94,6 +94,9 @@ impl Worker {
         while let Some((address, body)) = peer::next(&mut reader) {
             // What makes no sense was not sent by a node of ours; the link vouches for the rest.
             let Some(message) = PeerMessage::decode(body) else { continue };
+            if !self.links.permits(from, address, &message) {
+                continue;
+            }
             match address {
                 Address::Shard(shard) => self.on_shard_message(from, shard, message),
                 Address::Worker(_) => self.on_worker_message(from, message),
@@ -104,7 +107,7 @@ impl Worker {
     /// Tells a node that is linked what it may want to know of this one.
     fn introduce(&mut self, node: NodeId) {
         let about = &self.config.about;
-        let disk_free_bytes = self.disk_free_bytes;
+        let disk_free_bytes = self.disk.free_bytes;
         if self.id == 0 {
             let about = PeerAbout {
                 client_address: about.client_address.clone(),
@@ -118,7 +121,7 @@ impl Worker {
 
     /// The disk has so much room, which whoever places replicas must know.
     pub(crate) fn on_disk_free(&mut self, bytes: u64) {
-        self.disk_free_bytes = Some(bytes);
+        self.disk.free_bytes = Some(bytes);
         let linked: Vec<NodeId> = self.links.in_reach().collect();
         linked.into_iter().for_each(|node| self.introduce(node));
     }
@@ -130,9 +133,9 @@ impl Worker {
             }
             PeerMessage::Events(events) => self.show_events(&events, true),
             PeerMessage::Listening { worker, listening } => {
-                self.on_listening(from, worker, listening);
+                self.notifier().on_listening(from, worker, listening);
             }
-            PeerMessage::Track { ticket, worker } => self.on_track(from, worker, ticket),
+            PeerMessage::Track { ticket, worker } => self.notifier().on_track(from, worker, ticket),
             PeerMessage::Tracked { ticket, by, of } => self.on_tracked(from, ticket, by, of),
             PeerMessage::Changed { all, keys } => {
                 self.on_changes(Changes { keys, all, ..Changes::default() });
@@ -144,7 +147,7 @@ impl Worker {
                 self.on_changes(Changes { own, ..Changes::default() });
             }
             PeerMessage::Subscribers { ticket, worker, asked } => {
-                self.answer_survey(from, worker, ticket, &asked);
+                self.notifier().answer_survey(from, worker, ticket, &asked);
             }
             PeerMessage::Subscribed { ticket, found } => self.on_subscribed(from, ticket, found),
             PeerMessage::AwaitVersion { worker, version } => {
@@ -157,10 +160,10 @@ impl Worker {
             PeerMessage::About(about) => self.on_about(from, about),
             PeerMessage::Source(facts) => self.on_source_of_node(from, &facts),
             PeerMessage::Sizes { worker, sizes } => {
-                self.on_sizes_of_node(from, worker, SizeReport::BySpace(sizes));
+                self.maintainer().on_sizes_of_node(from, worker, SizeReport::BySpace(sizes));
             }
             PeerMessage::ShardSizes { worker, sizes } => {
-                self.on_sizes_of_node(from, worker, SizeReport::ByShard(sizes));
+                self.maintainer().on_sizes_of_node(from, worker, SizeReport::ByShard(sizes));
             }
             PeerMessage::Ping { stamp } => {
                 self.links.post(from, Address::Worker(0), &PeerMessage::Pong { stamp });
@@ -188,9 +191,9 @@ impl Worker {
             return;
         }
         match message {
-            PeerMessage::Log(_) if !self.hosts(shard) => {}
+            PeerMessage::Log(_) if !self.shards.hosts(shard) => {}
             PeerMessage::Log(bytes) => {
-                self.propose_one(shard);
+                self.proposer().propose_one(shard);
                 self.shards[shard].log.step(self.turn.latest, from, &bytes);
                 self.drain(shard);
             }
@@ -200,7 +203,7 @@ impl Worker {
                 self.refused(shard, Some(from), round, ticket, why);
             }
             PeerMessage::Cancel { ticket, how } => self.cancel_asked(shard, from, ticket, how),
-            PeerMessage::Chunk(_) if !self.hosts(shard) => {}
+            PeerMessage::Chunk(_) if !self.shards.hosts(shard) => {}
             PeerMessage::Chunk(chunk) => self.on_chunk(from, shard, chunk),
             PeerMessage::Received { transfer, number } => {
                 self.on_chunk_received(from, shard, transfer, number);
@@ -209,16 +212,18 @@ impl Worker {
             PeerMessage::Leads { term, index, members } => {
                 self.on_leads(from, shard, (term, index), members);
             }
-            PeerMessage::Host { index, members } => self.on_host(shard, index, members),
-            PeerMessage::Member { here } => self.on_member(from, shard, here),
+            PeerMessage::Host { index, members } => {
+                self.membership().on_host(shard, index, members);
+            }
+            PeerMessage::Member { here } => self.membership().on_member(from, shard, here),
             PeerMessage::Removed { index } => self.on_removed(shard, index),
             PeerMessage::Map(bytes) => self.on_map(from, &bytes),
-            PeerMessage::Report(report) => self.on_report(*report),
+            PeerMessage::Report(report) => self.scheduler().on_report(*report),
             PeerMessage::SwapReady(ready) => self.swapping.on_ready(from, ready),
             PeerMessage::Order(order) => self.on_order(order),
             PeerMessage::Claim { reaches } => self.on_claim(from, shard, &reaches),
             PeerMessage::Copies(message) => self.on_copy_message(from, shard, message),
-            PeerMessage::Busy if self.hosts(shard) => {
+            PeerMessage::Busy if self.shards.hosts(shard) => {
                 let now = self.turn.now.mono;
                 self.shards[shard].log.wait_for(from, now + BUSY_MS);
             }
@@ -268,7 +273,8 @@ impl Worker {
         self.warn_of_long_work(total_bytes);
         let message = message?;
         self.turn.mark(RarePath::LongMessage);
-        PeerMessage::decode_long(message)
+        let address = shard.map_or(Address::Worker(self.id), Address::Shard);
+        PeerMessage::decode_long(message).filter(|whole| self.links.permits(from, address, whole))
     }
 
     /// Something long of this shard comes along, between this node and another one.

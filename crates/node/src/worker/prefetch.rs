@@ -17,7 +17,7 @@ impl Worker {
     pub fn expect_inputs<'a>(&self, inputs: impl Iterator<Item = (ConnId, &'a [u8])>) {
         let mut wanted = LookUps::default();
         for (conn, bytes) in inputs {
-            let Some(client) = self.clients.get(&conn) else { continue };
+            let Some(client) = self.clients.connected.get(&conn) else { continue };
             look_ahead(bytes, |args| {
                 wanted.add(self.shards.db.map(), client.conn.selected.inside, args);
                 false

@@ -28,12 +28,11 @@ use quorate_base::slot::slot_of;
 use quorate_data::Spec;
 use quorate_data::command::{KeyPositions, flag};
 use quorate_data::database::unescape;
-use quorate_data::place::SpaceShards;
 
 impl Worker {
     /// Tells all workers where the replicas of a shard at home here are, if that is news.
     pub(crate) fn note_route(&mut self, shard: ShardId) {
-        let leader = self.leader_of(shard);
+        let leader = self.shards.leader_of(shard);
         let replica = self.shards.replica(shard);
         let now = (leader, replica.locations.since());
         if replica.routed == now {
@@ -41,24 +40,19 @@ impl Worker {
         }
         replica.routed = now;
         let route = Route { leader, replicas: replica.locations.all().collect() };
-        self.tell_all_others(&|| Message::Route { shard, route: route.clone() });
+        self.turn.broadcast(&self.topology, &|| Message::Route { shard, route: route.clone() });
         self.cluster.routes.insert(shard, route);
     }
 
     /// A node told what it is; every worker may need to send clients there.
     pub(crate) fn on_about(&mut self, from: NodeId, about: PeerAbout) {
-        self.tell_all_others(&|| Message::About { node: from, about: about.clone() });
+        self.turn
+            .broadcast(&self.topology, &|| Message::About { node: from, about: about.clone() });
         self.note_about(from, about);
     }
 
     pub(crate) fn note_about(&mut self, node: NodeId, about: PeerAbout) {
         self.links.on_about(node, about);
-    }
-
-    /// The space whose routes clients are told.
-    pub(crate) fn default_space(&self) -> &SpaceShards {
-        let spaces = self.shards.db.map().spaces();
-        spaces.last().expect("the last space has the empty prefix, and there always is one")
     }
 
     /// Who leads a shard, if it can be reached.
@@ -77,7 +71,7 @@ impl Worker {
         let about = self.links.about(node);
         let told = about.and_then(|about| parse_address(&about.client_address));
         let address = told.or_else(|| {
-            let map = self.cluster_map()?;
+            let map = self.topology.cluster_map()?;
             parse_address(&map.nodes.get(&node)?.client_address)
         })?;
         let own = parse_address(&self.config.about.client_address);
@@ -102,7 +96,7 @@ impl Worker {
         let leader = self.route_to(shard).filter(|leader| *leader != self.links.node)?;
         let mut keys = positions.iter().filter_map(|&at| args.get(at)).copied();
         let first = keys.next()?;
-        let (slot, default) = (slot_of(unescape(first)), self.default_space().id);
+        let (slot, default) = (slot_of(unescape(first)), self.shards.default_space().id);
         let fits = |key: &[u8]| {
             slot_of(unescape(key)) == slot && self.shards.db.map().space_of(key).id == default
         };

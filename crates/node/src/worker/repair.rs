@@ -1,5 +1,6 @@
 //! What a worker does about a shard whose data cannot be read (`shards/damage.rs`).
 
+use crate::cluster::SpaceKind;
 use crate::protocol::event::Effect;
 use crate::protocol::replies;
 use crate::worker::Worker;
@@ -13,8 +14,8 @@ impl Worker {
         let Some(error) = self.shards.db.get(shard).and_then(Keyspace::take_damage) else {
             return false;
         };
-        if self.in_cluster()
-            && self.hosts(shard)
+        if self.topology.in_cluster()
+            && self.shards.hosts(shard)
             && self.shards.is_serving(shard)
             && self.has_peer(shard)
         {
@@ -35,11 +36,13 @@ impl Worker {
     /// Whether another node may have what this one should have of a shard. What can be read of the
     /// only copy is better than nothing.
     pub(crate) fn has_peer(&self, shard: ShardId) -> bool {
-        if self.eventual(shard).is_some() {
-            return self.has_other_copy(shard);
+        match self.shards.kind(shard) {
+            SpaceKind::Strong => {
+                let log = &self.shards[shard].log;
+                !log.is_leader() || log.successor().is_some()
+            }
+            SpaceKind::Eventual => self.eventual_view().has_other_copy(shard),
         }
-        let log = &self.shards[shard].log;
-        !log.is_leader() || log.successor().is_some()
     }
 
     /// The reply to a command for these shards, if one of them cannot be served and never will be
@@ -47,8 +50,8 @@ impl Worker {
     pub(crate) fn refuse_unserved(&self, shards: &[ShardId]) -> Option<Vec<u8>> {
         let unserved = |&shard: &ShardId| {
             let why = self.shards.get(shard)?.damage.unserved.as_ref()?;
-            let is_lost =
-                !self.in_cluster() || !self.shards.is_serving(shard) && !self.has_peer(shard);
+            let is_lost = !self.topology.in_cluster()
+                || !self.shards.is_serving(shard) && !self.has_peer(shard);
             is_lost.then_some((shard, why))
         };
         let (shard, why) = shards.iter().find_map(unserved)?;

@@ -4,6 +4,7 @@
 //! divided among its shards, or executes on copies of its keys if it needs them together.
 
 use crate::clients::conn::{Conn, Parked, Watched};
+use crate::cluster::SpaceKind;
 use crate::protocol::ids::{ConnId, home};
 use crate::protocol::message::{Message, Requested};
 use crate::protocol::peer::message::Body;
@@ -58,7 +59,7 @@ impl Worker {
             }
             let shards = self.shards_of_keys(args, &positions);
             conn.written.note(&shards);
-            self.note_used(conn, &shards);
+            self.eventual_view().note_used(conn, &shards);
             return match self.divide_command(spec, args) {
                 Ok(division) => self.transaction(conn, division),
                 Err(text) => conn.error(&text),
@@ -66,7 +67,7 @@ impl Worker {
         }
         let mut shards = ShardList::new();
         self.shards_of(spec, args, &mut shards);
-        self.note_used(conn, &shards);
+        self.eventual_view().note_used(conn, &shards);
         if spec.flags & flag::WRITES != 0 {
             conn.written.note(&shards);
         }
@@ -107,7 +108,7 @@ impl Worker {
             }
             Err(Undivided::Together) => {
                 let commands = vec![self.travelling_args(Args::new(args))];
-                self.bring_together(Whole { commands, ..Whole::default() })
+                self.driver().bring_together(Whole { commands, ..Whole::default() })
             }
             Err(Undivided::Wrong(text)) => Err(text),
         }
@@ -126,7 +127,10 @@ impl Worker {
         // PFCOUNT stores its count, which a transaction that fails must not do.
         division.writes |= division.plan.exec
             && spec.is(flag::COUNTS_AS_WRITE)
-            && !shards.iter().any(|shard| self.is_eventual(*shard));
+            && shards.iter().all(|shard| match self.topology.kind(*shard) {
+                SpaceKind::Strong => true,
+                SpaceKind::Eventual => false,
+            });
         let step = match spec.keys {
             Keys::Range { step, .. } if spec.split != Split::Never => step,
             _ => 1,
@@ -182,7 +186,7 @@ impl Worker {
         let slot = conn.output.reserve(bytes);
         if parked {
             conn.parked = Some(Parked::Slot(slot));
-        } else if self.will_be_parted(&body) {
+        } else if self.driver().will_be_parted(&body) {
             conn.wait_for_all();
         }
         let worker = home(shard, self.config.workers);
@@ -195,7 +199,7 @@ impl Worker {
         } else {
             let origin = Origin::Remote { worker: self.id, conn: id, slot };
             let requested = Requested { shard, origin, proto, body };
-            self.tell(worker, Message::Request(Box::new(requested)));
+            self.turn.send(worker, Message::Request(Box::new(requested)));
         }
     }
 
@@ -250,7 +254,7 @@ impl Worker {
             return self.execute_queued(conn, shards);
         }
         conn.written.note(shards);
-        self.note_used(conn, shards);
+        self.eventual_view().note_used(conn, shards);
         let selected = conn.selected;
         local_commands::load_scripts(self, conn);
         let multi = conn.multi.as_mut().expect("EXEC was seen to follow MULTI");
@@ -308,7 +312,7 @@ impl Worker {
                         let queued = queued.iter().map(|(_, args)| args.clone());
                         let commands = queued.map(|args| self.travelling_args(args)).collect();
                         let whole = Whole { exec: true, watched, commands, ..Whole::default() };
-                        return self.bring_together(whole);
+                        return self.driver().bring_together(whole);
                     }
                     Err(Undivided::Wrong(text)) => return Err(text),
                 },
@@ -372,7 +376,7 @@ impl Worker {
 
     /// `QUORATE OUTCOME id`.
     pub(crate) fn ask_outcome(&mut self, conn: &mut Conn, id: &[u8]) {
-        if !self.in_cluster() {
+        if !self.topology.in_cluster() {
             return conn.error("ERR This node stands alone: it never leaves an outcome open");
         }
         // A user who may read and write everything learns nothing new from another user's reply.

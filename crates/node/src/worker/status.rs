@@ -1,14 +1,13 @@
 //! What a worker tells of itself (`status.rs`).
 
-use crate::cluster::{Member, SpaceKind};
+use crate::cluster::SpaceKind;
 use crate::protocol::ids::Time;
 use crate::replication::replica::Phase;
-use crate::shards::shard::Shard;
+use crate::shards::shard::{Shard, log_kind};
 use crate::status::{
     BackupStatus, Lag, PauseStatus, ReplicaState, Role, ShardStatus, WorkerStatus,
 };
 use crate::worker::Worker;
-use quorate_base::ShardId;
 use quorate_log::Follower;
 use std::sync::Arc;
 
@@ -16,13 +15,13 @@ impl Worker {
     /// What this worker tells of itself now; it changes nothing.
     pub fn status(&self, now: Time) -> WorkerStatus {
         WorkerStatus {
-            started: self.started,
+            started: self.metrics.started,
             now,
             stats: self.stats_now(None),
-            rates: self.recent.rates(now.mono, &self.stats),
+            rates: self.metrics.recent.rates(now.mono, &self.metrics.stats),
             traffic: self.turn.traffic.clone(),
             shards: self.shards.iter().filter_map(|s| self.shard_status(s, now)).collect(),
-            peers: self.links.status(self.started.wall),
+            peers: self.links.status(self.metrics.started.wall),
             map_voters: self.map_voters(),
             placement: self.placement_status(),
             backup: BackupStatus {
@@ -31,9 +30,9 @@ impl Worker {
             },
             pause: self.pause_status(now),
             following: self.following_status(),
-            map: self.cluster_map().map(|map| Arc::clone(map.shared())),
-            disk_full: self.disk_full,
-            throttled: self.throttled,
+            map: self.topology.cluster_map().map(|map| Arc::clone(map.shared())),
+            disk_full: self.disk.is_full,
+            throttled: self.disk.throttled,
             stopping: self.stopping,
             turned_away: self.links.is_turned_away(),
             reached: self.reached(),
@@ -49,26 +48,14 @@ impl Worker {
 
     /// The pause that clients asked for; none is told while a node becomes part of a cluster.
     fn pause_status(&self, now: Time) -> Option<PauseStatus> {
-        let pause = self.pause.filter(|pause| !pause.is_own() && now.mono < pause.until)?;
+        let pause = self.clients.pause.filter(|pause| !pause.is_own() && now.mono < pause.until)?;
         let left_ms = pause.until - now.mono;
         Some(PauseStatus {
             all: pause.all,
             since_ms: pause.since,
             until_ms: now.wall.saturating_add(left_ms),
-            clients: self.paused_clients(),
+            clients: self.clients.paused_clients(),
         })
-    }
-
-    pub(crate) fn voters_wanted(&self, shard: ShardId) -> Option<usize> {
-        let map = self.cluster_map()?;
-        let space = map.space_of(shard)?;
-        let may_hold = |member: &&Member| {
-            let is_allowed = space.regions.is_empty() || space.regions.contains(&member.region);
-            member.weight > 0 && !member.draining && is_allowed
-        };
-        let most = map.nodes.values().filter(may_hold).count().min(usize::from(space.replicas));
-        let needs_odd = space.kind == SpaceKind::Strong;
-        Some(most.saturating_sub(usize::from(needs_odd && most.is_multiple_of(2))))
     }
 
     fn shard_status(&self, shard: &Shard, now: Time) -> Option<ShardStatus> {
@@ -86,9 +73,11 @@ impl Worker {
         let (first_slot, last_slot) = self.shards.db.map().slots(shard.id)?;
         let role = match &shard.replica {
             None => Role::Alone,
-            Some(_) if log.copy().is_some() => Role::Copy,
-            Some(_) if log.is_leader() => Role::Leader,
-            Some(_) => Role::Follower,
+            Some(_) => match log_kind(&*shard.log) {
+                SpaceKind::Strong if log.is_leader() => Role::Leader,
+                SpaceKind::Strong => Role::Follower,
+                SpaceKind::Eventual => Role::Copy,
+            },
         };
         let state = match shard.replica.as_ref().map(|replica| &replica.phase) {
             Some(Phase::Damaged { .. }) => ReplicaState::Damaged,
@@ -108,7 +97,7 @@ impl Worker {
             entries: last.saturating_sub(follower.matched),
             learns: members.learners.contains(&follower.node),
         };
-        let voters = self.keepers(shard.id);
+        let voters = self.shards.keepers(shard.id);
         Some(ShardStatus {
             shard: shard.id,
             space: space.id,
@@ -125,8 +114,8 @@ impl Worker {
             lag: log.followers().iter().map(lag).collect(),
             voters: voters.len(),
             voter_nodes: if role == Role::Alone { Vec::new() } else { voters },
-            voters_wanted: self.voters_wanted(shard.id),
-            copy: self.copy_status(shard.id, now.wall),
+            voters_wanted: self.topology.voters_wanted(shard.id),
+            copy: self.eventual_view().copy_status(shard.id, now.wall),
             keys: keyspace.keys(),
             memory_bytes: keyspace.memory_bytes() as u64,
             resident: keyspace.resident(),

@@ -42,16 +42,6 @@ const FIXED: &str = "ERR There are no databases but 0 in a cluster of fixed node
                      that nodes can join";
 
 impl Worker {
-    /// A database by the number that clients know.
-    pub(crate) fn database(&self, number: u8) -> Selected {
-        Selected { number, inside: self.databases.numbers.inside(number) }
-    }
-
-    /// The same by what it is inside.
-    pub(crate) fn database_inside(&self, inside: u8) -> Selected {
-        Selected { number: self.databases.numbers.number_of(inside), inside }
-    }
-
     /// `SELECT number`, or why not.
     pub(crate) fn selectable(&self, conn: &Conn, number: &[u8]) -> Result<Selected, String> {
         let number = integer(number).ok_or("ERR value is not an integer or out of range")?;
@@ -64,12 +54,12 @@ impl Worker {
         if number > 0 && conn.redirects != Redirects::Never {
             return Err(format!("ERR SELECT {ONLY_0}"));
         }
-        Ok(self.database(number))
+        Ok(self.databases.database(number))
     }
 
     /// Whether keys can be stored there.
     fn is_ready(&self, inside: u8) -> bool {
-        match self.cluster_map() {
+        match self.topology.cluster_map() {
             Some(map) => map.has_database(inside),
             None => self.shards.db.map().has_database(inside),
         }
@@ -79,7 +69,8 @@ impl Worker {
     fn unready(&self, conn: &Conn, command: Command, args: &[&[u8]]) -> Option<u8> {
         let named = match command {
             Command::Data(spec) => {
-                let named = database::named(spec, args).map(|number| self.database(number));
+                let named =
+                    database::named(spec, args).map(|number| self.databases.database(number));
                 [Some(conn.selected), named]
             }
             Command::Server(spec) if spec.name == SELECT.name => {
@@ -100,10 +91,10 @@ impl Worker {
         args: &[&[u8]],
     ) -> Result<bool, &'static str> {
         let Some(database) = self.unready(conn, command, args) else { return Ok(false) };
-        if !self.is_dynamic() {
+        if !self.topology.is_dynamic() {
             return Err(FIXED);
         }
-        if !self.has_level(DATABASES_LEVEL) {
+        if !self.topology.has_level(DATABASES_LEVEL) {
             return Err(NOT_YET);
         }
         conn.held = Some(Args::new(args));
@@ -120,7 +111,7 @@ impl Worker {
         for waiting in std::mem::take(&mut self.databases.waiting) {
             let Waiting { conn: id, database, until } = waiting;
             let (is_ready, is_late) = (self.is_ready(database), self.turn.now.mono >= until);
-            let Some(client) = self.clients.get_mut(&id) else { continue };
+            let Some(client) = self.clients.connected.get_mut(&id) else { continue };
             if !is_ready && !is_late {
                 self.databases.waiting.push(waiting);
                 // The first time may have been in vain.
@@ -131,19 +122,19 @@ impl Worker {
             if !is_ready {
                 client.conn.held = None;
                 client.conn.error(NO_SHARDS);
-                self.activate(id);
+                self.clients.activate(id);
             }
-            self.resumed.push(id);
+            self.clients.resumed.push(id);
         }
     }
 
     /// From time to time: says that a database can be used, once most replicas have the shard that it
     /// begins with, which this node leads: as many as must have a write before its reply.
     pub(crate) fn tick_database(&mut self, shard: ShardId) {
-        let Some(map) = self.cluster_map() else { return };
+        let Some(map) = self.topology.cluster_map() else { return };
         let Some(space) = map.space_of(shard).filter(|space| space.preparing) else { return };
         let voters = self.shards[shard].log.members().voters.len();
-        let is_safe = self.voters_wanted(shard).is_some_and(|wanted| voters > wanted / 2);
+        let is_safe = self.topology.voters_wanted(shard).is_some_and(|wanted| voters > wanted / 2);
         if is_safe && map.is_founded(shard) && self.shards.is_primary(shard) {
             self.tell_meta(Change::DatabaseReady(space.database()));
         }
@@ -196,13 +187,18 @@ impl Worker {
         names: &'a mut Vec<u8>,
     ) -> Result<database::Call<'a>, &'static str> {
         let is_other = || database::named(spec, args).is_some_and(|number| number > 0);
-        if !self.databases.is_told && !self.in_cluster() && (inside > 0 || is_other()) {
+        if !self.databases.is_told && !self.topology.in_cluster() && (inside > 0 || is_other()) {
             self.databases.is_told = true;
             self.turn.effects.push(Effect::UsesDatabases);
         }
-        let inside_of = |number| self.database(number).inside;
+        let inside_of = |number| self.databases.database(number).inside;
         let (spec, args) = database::within(spec, args, inside, inside_of, names);
-        key_names::check(self.shards.db.map(), self.all_know(ESCAPE_LEVEL), spec, &args)?;
+        key_names::check(
+            self.shards.db.map(),
+            self.topology.all_know(&self.links, ESCAPE_LEVEL),
+            spec,
+            &args,
+        )?;
         Ok((spec, args))
     }
 
@@ -264,7 +260,7 @@ impl Worker {
         if conn.redirects != Redirects::Never {
             return conn.error(&format!("ERR SWAPDB {ONLY_0}"));
         }
-        if self.in_cluster() && !self.is_dynamic() {
+        if self.topology.in_cluster() && !self.topology.is_dynamic() {
             return conn.error(FIXED);
         }
         if conn.in_exec {
@@ -282,8 +278,8 @@ impl Worker {
             return conn.error(OUT_OF_RANGE);
         }
         let [one, other] = numbers;
-        let change = if self.in_cluster()
-            && self.has_level(SWAP_LEVEL)
+        let change = if self.topology.in_cluster()
+            && self.topology.has_level(SWAP_LEVEL)
             && !mutation::active(Mutation::SwapInOnePhase)
         {
             Definition::BeginSwap(one, other)
@@ -298,7 +294,7 @@ impl Worker {
     pub(crate) fn follow_numbers(&mut self, numbers: Numbers) {
         let before = std::mem::replace(&mut self.databases.numbers, numbers);
         if before != numbers {
-            for client in self.clients.values_mut() {
+            for client in self.clients.connected.values_mut() {
                 client.conn.follow_numbers(before, numbers);
             }
             // What clients keep is by the names of keys.

@@ -26,7 +26,7 @@ impl Worker {
             swapping.missed = swaps.ended;
         }
         if swaps.last_id() > swapping.swaps.last_id() {
-            let conns = self.clients.values().map(|client| &client.conn);
+            let conns = self.clients.connected.values().map(|client| &client.conn);
             swapping.draining = conns.filter_map(|it| Some((it.id, it.output.awaits()?))).collect();
         }
         swapping.swaps = swaps;
@@ -34,7 +34,7 @@ impl Worker {
         (swapping.reported_at, swapping.proposed_at) = (None, None);
         swapping.ready.clear();
         if !swapping.holds_commands() {
-            self.release_held();
+            self.clients.release_held();
         }
     }
 
@@ -60,7 +60,7 @@ impl Worker {
         }
         if self.swapping.holds_commands() && now >= self.swapping.since + END_MS {
             // They are refused now.
-            self.release_held();
+            self.clients.release_held();
         }
     }
 }
@@ -90,16 +90,18 @@ pub(crate) fn on_drained(worker: &mut Worker, from: WorkerId, own: u64, all: u64
     swapping.known = swapping.known.max(all);
     // The others hear of it before this worker sends them a command with the new numbers.
     if is_news || from == worker.id {
-        worker.tell_all_others(&|| Message::SwapDrained { own, all });
+        worker.turn.broadcast(&worker.topology, &|| Message::SwapDrained { own, all });
     }
     if is_news {
-        worker.release_held();
+        worker.clients.release_held();
     }
 }
 
 fn drain(worker: &mut Worker) {
     worker.swapping.draining.retain(|(id, last)| {
-        let Some(conn) = worker.clients.get(id).map(|client| &client.conn) else { return false };
+        let Some(conn) = worker.clients.connected.get(id).map(|client| &client.conn) else {
+            return false;
+        };
         // A blocked command may wait for ever, and stays in the database in which it began.
         let is_blocked = |slot| conn.parked == Some(Parked::Slot(slot));
         conn.output.first_owed().is_some_and(|first| first <= *last && !is_blocked(first))
@@ -113,7 +115,7 @@ fn drain(worker: &mut Worker) {
 
 fn report_if_drained(worker: &mut Worker) {
     let leader = worker.cluster.dynamic.as_ref().and_then(|dynamic| dynamic.meta_leader);
-    let (Some(leader), Some((meta, home))) = (leader, worker.meta_home()) else { return };
+    let (Some(leader), Some((meta, home))) = (leader, worker.shards.meta_home()) else { return };
     let swapping = &mut worker.swapping;
     if swapping.known < swapping.swaps.last_id()
         || !is_due(&mut swapping.reported_at, worker.turn.now.mono)
@@ -131,25 +133,32 @@ fn report_if_drained(worker: &mut Worker) {
     } else if home == worker.id {
         swapping.on_ready(leader, ready);
     } else {
-        worker.tell(home, Message::SwapReady(ready));
+        worker.turn.send(home, Message::SwapReady(ready));
     }
 }
 
 fn end_if_decided(worker: &mut Worker) {
-    let (Some(dynamic), Some((meta, home))) = (&worker.cluster.dynamic, worker.meta_home()) else {
+    let (Some(dynamic), Some((meta, home))) = (&worker.cluster.dynamic, worker.shards.meta_home())
+    else {
         return;
     };
     if home != worker.id || !worker.shards.is_primary(meta) {
         return;
     }
     let (swaps, now) = (&worker.swapping.swaps, worker.turn.now.mono);
-    let paused: Vec<u8> = swaps.pending_numbers().map(|it| worker.database(it).inside).collect();
+    let paused: Vec<u8> =
+        swaps.pending_numbers().map(|it| worker.databases.database(it).inside).collect();
     let through = swaps.last_id();
-    let may_serve_alone =
-        |shard, nodes: &[_]| dynamic.moving.may_serve_alone(&dynamic.map, shard, nodes);
-    if let Some(commit) =
-        worker.swapping.decide(&dynamic.map, may_serve_alone, worker.links.node, &paused, now)
-        && is_due(&mut worker.swapping.proposed_at, now)
+    let may_serve_alone = |shard, nodes: &[_]| {
+        dynamic.moving.may_serve_alone(worker.topology.dynamic_map(), shard, nodes)
+    };
+    if let Some(commit) = worker.swapping.decide(
+        worker.topology.dynamic_map(),
+        may_serve_alone,
+        worker.links.node,
+        &paused,
+        now,
+    ) && is_due(&mut worker.swapping.proposed_at, now)
     {
         let change = definitions::Change::EndSwaps { through, commit };
         worker.tell_meta(Change::Functions(change.encode()));

@@ -21,7 +21,7 @@ impl Worker {
         answer: Answer,
     ) {
         conn.written.waited = true;
-        if !self.in_cluster() || conn.in_exec || conn.written.shards.is_empty() {
+        if !self.topology.in_cluster() || conn.in_exec || conn.written.shards.is_empty() {
             // What was not written is with all of them.
             let others = if conn.in_exec { 0 } else { self.links.in_reach().count() };
             return write(conn.reply(), answer, others as u64);
@@ -99,7 +99,7 @@ impl Worker {
 
     pub(crate) fn tick_waits(&mut self) {
         let now = self.turn.now.mono;
-        let (waits, clients) = (&mut self.cluster.waits.running, &self.clients);
+        let (waits, clients) = (&mut self.cluster.waits.running, &self.clients.connected);
         waits.retain(|_, wait| clients.contains_key(&wait.conn));
         let is_due = |wait: &CopyWait| wait.deadline().is_some_and(|at| at <= now);
         let due: Vec<(u64, bool)> = waits
@@ -119,11 +119,12 @@ impl Worker {
     /// Tells how many followers of this shard, or other copies of it, have what it holds here.
     pub(crate) fn tell_copies(&mut self, asked: PendingRequest, args: &[&[u8]]) {
         let index = args.get(1).and_then(|index| integer(index)).unwrap_or(0) as Index;
-        let (index, nodes) = self.count_copies(asked.shard, index).unwrap_or_else(|| {
-            let index = if index == 0 { self.shards.latest_index(asked.shard) } else { index };
-            let followers = self.shards[asked.shard].log.followers();
-            (index, followers.iter().filter(|follower| follower.matched >= index).count())
-        });
+        let (index, nodes) =
+            self.replicator().count_copies(asked.shard, index).unwrap_or_else(|| {
+                let index = if index == 0 { self.shards.latest_index(asked.shard) } else { index };
+                let followers = self.shards[asked.shard].log.followers();
+                (index, followers.iter().filter(|follower| follower.matched >= index).count())
+            });
         let mut reply = Vec::new();
         let mut out = Reply::new(&mut reply, Proto::Resp2);
         out.array(2);

@@ -21,7 +21,7 @@ pub(crate) fn begin(
     version: Version,
 ) {
     let confirms = |node: &NodeId| {
-        worker.links.supports(*node, ROLLOUT_LEVEL, worker.cluster_map()) == Some(true)
+        worker.links.supports(*node, ROLLOUT_LEVEL, worker.topology.cluster_map()) == Some(true)
     };
     let nodes = worker.links.in_reach().filter(confirms);
     let missing: BTreeMap<_, _> = nodes.map(|node| (node, BTreeSet::new())).collect();
@@ -37,7 +37,7 @@ pub(crate) fn begin(
 /// Another node asks. Its message reaches worker 0, which passes it on.
 pub(crate) fn on_asked(worker: &mut Worker, asker: Asker) {
     if worker.id == 0 {
-        worker.tell_all_others(&|| Message::AwaitVersion(asker));
+        worker.turn.broadcast(&worker.topology, &|| Message::AwaitVersion(asker));
     }
     worker.cluster.rollouts.askers.push((asker, worker.turn.now.mono + CONFIRM_MS));
     confirm_known(worker);

@@ -2,6 +2,7 @@
 
 use crate::clients::job::{Job, State, Work};
 use crate::distributed_txn::locks::{LOADING, LOADING_MS, Offer, Reach, Waiter};
+use crate::distributed_txn::participant::Participant;
 use crate::distributed_txn::waiting::awaits_element;
 use crate::executor::keys_of;
 use crate::maintenance::needs_values;
@@ -47,11 +48,11 @@ impl Worker {
         {
             return Some(body);
         }
-        let Some(reach) = self.reach_of(&body) else { return Some(body) };
+        let Some(reach) = self.participant().reach_of(&body) else { return Some(body) };
         if mutation::active(Mutation::ReadPastLocks) && asked.name.is_none() {
             return Some(body);
         }
-        let is_near = reach.heads || self.want_all(shard, &reach.keys);
+        let is_near = reach.heads || self.maintainer().want_all(shard, &reach.keys);
         let slot = &mut self.shards.logs[shard];
         let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
         let keyspace = self.shards.db.get(shard).expect("log and data stay together");
@@ -95,6 +96,112 @@ impl Worker {
         self.admit_waiters(shard);
     }
 
+    /// Puts a blocked command off that was woken, if one of its keys is locked, or offered to
+    /// another, or while another node is asked to lead: nothing may change then. If this one goes
+    /// on leading, the command is woken again.
+    pub(crate) fn put_off(&mut self, shard: ShardId, mut job: Job) -> Option<Job> {
+        let keyspace = self.shards.db.get(shard).expect("log and data stay together");
+        let is_locked = job.keys.iter().any(|key| keyspace.is_locked(key));
+        let (leads, until) = (self.shards.may_execute(shard), self.turn.now.mono + OFFER_MS);
+        let replica = self.shards.replica(shard);
+        let is_offered = replica.offers.iter().any(|offer| job.keys.contains(&offer.key));
+        if leads && !is_locked && !is_offered {
+            return Some(job);
+        }
+        if !leads {
+            let offer = |key: &Vec<u8>| Offer { until, key: key.clone(), to: None };
+            replica.offers.extend(job.keys.iter().map(offer));
+        }
+        let (id, shards) = (job.id, job.shards.clone());
+        if is_locked {
+            replica.waiting.jobs.push(id);
+        }
+        job.state = State::Blocked;
+        self.jobs.by_id.insert(id, job);
+        self.release_shards_of(&shards, id);
+        self.shards.mark_ready(shard);
+        None
+    }
+
+    /// A client was woken by another shard as well, and does not come for what is offered here.
+    pub(crate) fn withdraw_offers(&mut self, shard: ShardId, to: impl Fn(&ReplyTo) -> bool) {
+        let offers = self.shards.replica(shard).offers.iter();
+        let theirs = offers.filter(|offer| offer.to.as_ref().is_some_and(&to));
+        let keys: Vec<Vec<u8>> = theirs.map(|offer| offer.key.clone()).collect();
+        for key in keys {
+            self.turn.mark(RarePath::OfferWithdrawn);
+            self.wake_waiters_for(shard, &key);
+        }
+    }
+
+    /// Whoever has not taken in time what was offered is passed over.
+    pub(crate) fn end_offers(&mut self, shard: ShardId) {
+        let now = self.turn.now.mono;
+        let has_ended = |offer: &mut Offer| offer.until <= now;
+        while let Some(offer) = self.shards.replica(shard).offers.pop_front_if(has_ended) {
+            self.turn.mark(RarePath::OfferEnded);
+            self.wake_waiters_for(shard, &offer.key);
+        }
+    }
+
+    /// Locks were lifted: whoever waited goes on, in order.
+    pub(crate) fn admit_waiters(&mut self, shard: ShardId) {
+        let waiting = std::mem::take(&mut self.shards.replica(shard).waiting);
+        for job in waiting.jobs {
+            self.wake(job);
+        }
+        for Waiter { asked, proto, body, since, .. } in waiting.requests {
+            self.bound_turn();
+            if !self.shards.may_execute(shard) {
+                // One of them could not read the table. All are asked for again, elsewhere.
+                return;
+            }
+            if let Some(body) = self.pass_since(asked, proto, body, since) {
+                self.carry_out_request(asked, proto, body);
+            }
+        }
+    }
+
+    /// A gateway wants requests ended that wait here for a lock, or for a handover.
+    pub(crate) fn cancel_waiters(
+        &mut self,
+        shard: ShardId,
+        which: impl Fn(&ReplyTo) -> bool,
+        how: Cancel,
+    ) {
+        if !matches!(how, Cancel::Gone) && !self.shards.may_execute(shard) {
+            // Whoever leads next is asked for them, or they are served here after all.
+            return;
+        }
+        let replica = self.shards.replica(shard);
+        let waiting = replica.waiting.remove(|waiter| which(&waiter.asked.reply_to));
+        let waiting = waiting.into_iter().map(|waiter| (waiter.asked, waiter.proto));
+        let parked = replica.moves.parked.extract_if(.., |one| which(&one.asked.reply_to));
+        let gone: Vec<_> = waiting.chain(parked.map(|one| (one.asked, one.proto))).collect();
+        for (asked, proto) in gone {
+            let mut reply = Vec::new();
+            match how {
+                Cancel::Gone => continue,
+                Cancel::TimeOut => Reply::new(&mut reply, proto).null_array(),
+                Cancel::Error => reply = replies::error(crate::server_commands::UNBLOCKED),
+            }
+            self.answer_in_vain(asked, reply);
+        }
+    }
+
+    /// Refuses a part of a transaction. Its name is never used again, so it must not execute later.
+    pub(crate) fn refuse_part(&mut self, asked: PendingRequest, why: Vec<u8>) {
+        self.shards.touch(&mut self.turn, asked.shard);
+        if let Some((id, _)) = asked.name
+            && self.shards.db.shard(asked.shard).fate(id) == RequestState::New
+        {
+            self.shards.db.shard(asked.shard).void_request(id);
+        }
+        self.hold_changed(asked, why);
+    }
+}
+
+impl Participant<'_> {
     /// Which keys must be free for this; `None` if it touches no data.
     fn reach_of(&self, body: &Body) -> Option<Reach> {
         let mut keys = Vec::new();
@@ -149,33 +256,6 @@ impl Worker {
         Some(Reach { keys, whole, heads, changes_whole: false, of })
     }
 
-    /// Puts a blocked command off that was woken, if one of its keys is locked, or offered to
-    /// another, or while another node is asked to lead: nothing may change then. If this one goes
-    /// on leading, the command is woken again.
-    pub(crate) fn put_off(&mut self, shard: ShardId, mut job: Job) -> Option<Job> {
-        let keyspace = self.shards.db.get(shard).expect("log and data stay together");
-        let is_locked = job.keys.iter().any(|key| keyspace.is_locked(key));
-        let (leads, until) = (self.shards.may_execute(shard), self.turn.now.mono + OFFER_MS);
-        let replica = self.shards.replica(shard);
-        let is_offered = replica.offers.iter().any(|offer| job.keys.contains(&offer.key));
-        if leads && !is_locked && !is_offered {
-            return Some(job);
-        }
-        if !leads {
-            let offer = |key: &Vec<u8>| Offer { until, key: key.clone(), to: None };
-            replica.offers.extend(job.keys.iter().map(offer));
-        }
-        let (id, shards) = (job.id, job.shards.clone());
-        if is_locked {
-            replica.waiting.jobs.push(id);
-        }
-        job.state = State::Blocked;
-        self.jobs.insert(id, job);
-        self.release_shards_of(&shards, id);
-        self.mark_ready(shard);
-        None
-    }
-
     /// A blocked command has ended. If it only says that there is an element, this is offered to
     /// the client that asked.
     pub(crate) fn offer(&mut self, shard: ShardId, job: &Job) {
@@ -193,46 +273,7 @@ impl Worker {
                 self.shards.replica(shard).offers.push_back(Offer { until, key: key.clone(), to });
             }
         }
-        self.mark_ready(shard);
-    }
-
-    /// A client was woken by another shard as well, and does not come for what is offered here.
-    pub(crate) fn withdraw_offers(&mut self, shard: ShardId, to: impl Fn(&ReplyTo) -> bool) {
-        let offers = self.shards.replica(shard).offers.iter();
-        let theirs = offers.filter(|offer| offer.to.as_ref().is_some_and(&to));
-        let keys: Vec<Vec<u8>> = theirs.map(|offer| offer.key.clone()).collect();
-        for key in keys {
-            self.turn.mark(RarePath::OfferWithdrawn);
-            self.wake_waiters_for(shard, &key);
-        }
-    }
-
-    /// Whoever has not taken in time what was offered is passed over.
-    pub(crate) fn end_offers(&mut self, shard: ShardId) {
-        let now = self.turn.now.mono;
-        let has_ended = |offer: &mut Offer| offer.until <= now;
-        while let Some(offer) = self.shards.replica(shard).offers.pop_front_if(has_ended) {
-            self.turn.mark(RarePath::OfferEnded);
-            self.wake_waiters_for(shard, &offer.key);
-        }
-    }
-
-    /// Locks were lifted: whoever waited goes on, in order.
-    pub(crate) fn admit_waiters(&mut self, shard: ShardId) {
-        let waiting = std::mem::take(&mut self.shards.replica(shard).waiting);
-        for job in waiting.jobs {
-            self.wake(job);
-        }
-        for Waiter { asked, proto, body, since, .. } in waiting.requests {
-            self.bound_turn();
-            if !self.shards.may_execute(shard) {
-                // One of them could not read the table. All are asked for again, elsewhere.
-                return;
-            }
-            if let Some(body) = self.pass_since(asked, proto, body, since) {
-                self.carry_out_request(asked, proto, body);
-            }
-        }
+        self.shards.mark_ready(shard);
     }
 
     /// Drops whoever waits and is meant: he was asked for again, or nobody wants an answer.
@@ -245,43 +286,5 @@ impl Worker {
         let is_part =
             |waiter: &Waiter| matches!(waiter.body, Body::Prepare { id: of, .. } if of == id);
         self.shards.replica(shard).waiting.remove(is_part);
-    }
-
-    /// A gateway wants requests ended that wait here for a lock, or for a handover.
-    pub(crate) fn cancel_waiters(
-        &mut self,
-        shard: ShardId,
-        which: impl Fn(&ReplyTo) -> bool,
-        how: Cancel,
-    ) {
-        if !matches!(how, Cancel::Gone) && !self.shards.may_execute(shard) {
-            // Whoever leads next is asked for them, or they are served here after all.
-            return;
-        }
-        let replica = self.shards.replica(shard);
-        let waiting = replica.waiting.remove(|waiter| which(&waiter.asked.reply_to));
-        let waiting = waiting.into_iter().map(|waiter| (waiter.asked, waiter.proto));
-        let parked = replica.moves.parked.extract_if(.., |one| which(&one.asked.reply_to));
-        let gone: Vec<_> = waiting.chain(parked.map(|one| (one.asked, one.proto))).collect();
-        for (asked, proto) in gone {
-            let mut reply = Vec::new();
-            match how {
-                Cancel::Gone => continue,
-                Cancel::TimeOut => Reply::new(&mut reply, proto).null_array(),
-                Cancel::Error => reply = replies::error(crate::server_commands::UNBLOCKED),
-            }
-            self.answer_in_vain(asked, reply);
-        }
-    }
-
-    /// Refuses a part of a transaction. Its name is never used again, so it must not execute later.
-    pub(crate) fn refuse_part(&mut self, asked: PendingRequest, why: Vec<u8>) {
-        self.shards.touch(&mut self.turn, asked.shard);
-        if let Some((id, _)) = asked.name
-            && self.shards.db.shard(asked.shard).fate(id) == RequestState::New
-        {
-            self.shards.db.shard(asked.shard).void_request(id);
-        }
-        self.hold_changed(asked, why);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::reply_slot;
 use crate::clients::conn::Conn;
-use crate::distributed_txn::driver::Transactions;
+use crate::distributed_txn::driver::{Driver, Transactions};
 use crate::gateway::{REQUEST_MS, is_same_client};
 use crate::protocol::ids::{ConnId, WorkerId};
 use crate::protocol::message::{Message, TransactionRequest};
@@ -11,20 +11,6 @@ use crate::protocol::request::Origin;
 use crate::worker::Worker;
 
 impl Worker {
-    /// Whether its client has an earlier one, and no line keeps their order.
-    pub(crate) fn is_second(&self, what: &TransactionRequest) -> bool {
-        let line = self.line_of(what);
-        let is_apart = |other| line.is_none() || self.line_of(other) != line;
-        self.cluster.transactions.departed.precedes(what.origin)
-            || self.not_begun().any(|other| other.precedes(what.origin))
-            || self.begun().any(|other| other.precedes(what.origin) && is_apart(other))
-    }
-
-    /// Whether its client has an earlier one here.
-    pub(crate) fn has_earlier(&self, origin: Origin) -> bool {
-        self.not_begun().chain(self.begun()).any(|other| other.precedes(origin))
-    }
-
     /// Begins what waited for a transaction of the same client to end, unless another is before it.
     pub(crate) fn begin_next_of(&mut self, origin: Origin) {
         let Transactions { moved, behind, .. } = &mut self.cluster.transactions;
@@ -46,42 +32,6 @@ impl Worker {
         }
     }
 
-    /// One that was divided anew is about to go on elsewhere: later ones wait here for its reply.
-    pub(crate) fn note_departure(&mut self, origin: Origin) {
-        match origin {
-            Origin::Slot { conn, slot } => {
-                if !self.await_reply(self.id, conn, slot) {
-                    return;
-                }
-            }
-            Origin::Remote { worker, conn, slot } => {
-                self.tell(worker, Message::AwaitsReply { conn, slot });
-            }
-            _ => return,
-        }
-        self.cluster.transactions.departed.unanswered.push(origin);
-    }
-
-    /// One that has left is answered, or its client is gone.
-    pub(crate) fn on_replied(&mut self, worker: WorkerId, conn: ConnId, slot: u64) {
-        let origin = Origin::Slot { conn, slot }.seen_from(worker, self.id);
-        let transactions = &mut self.cluster.transactions;
-        transactions.departed.unanswered.retain(|other| *other != origin);
-        transactions.note_end(origin);
-    }
-
-    /// Those that run, or stand in a line.
-    fn begun(&self) -> impl Iterator<Item = &TransactionRequest> {
-        let transactions = &self.cluster.transactions;
-        let running = transactions.running.values().map(|transaction| &transaction.what);
-        running.chain(transactions.lines.waiting())
-    }
-
-    fn not_begun(&self) -> impl Iterator<Item = &TransactionRequest> {
-        let transactions = &self.cluster.transactions;
-        transactions.moved.iter().chain(&transactions.behind)
-    }
-
     // --- at the client's worker --------------------------------------------------------------
 
     /// Begins a client's transaction, or defers it while earlier commands are not answered.
@@ -96,7 +46,8 @@ impl Worker {
 
     /// A client has got a reply, which its transaction may have waited for.
     pub(crate) fn begin_deferred(&mut self, client: ConnId) {
-        let Some(conn) = self.clients.get_mut(&client).map(|client| &mut client.conn) else {
+        let Some(conn) = self.clients.connected.get_mut(&client).map(|client| &mut client.conn)
+        else {
             return;
         };
         if let Some((slot, division)) = conn.deferred.take_if(|_| conn.output.owed() == 1) {
@@ -104,27 +55,85 @@ impl Worker {
             self.transaction_request(Origin::Slot { conn: client, slot }, proto, *division);
         }
     }
+}
+
+impl Driver<'_> {
+    /// Whether its client has an earlier one, and no line keeps their order.
+    pub(crate) fn is_second(&self, what: &TransactionRequest) -> bool {
+        let line = self.line_of(what);
+        let is_apart = |other| line.is_none() || self.line_of(other) != line;
+        self.transactions.departed.precedes(what.origin)
+            || self.not_begun().any(|other| other.precedes(what.origin))
+            || self.begun().any(|other| other.precedes(what.origin) && is_apart(other))
+    }
+
+    /// Whether its client has an earlier one here.
+    pub(crate) fn has_earlier(&self, origin: Origin) -> bool {
+        self.not_begun().chain(self.begun()).any(|other| other.precedes(origin))
+    }
+
+    /// One that was divided anew is about to go on elsewhere: later ones wait here for its reply.
+    pub(crate) fn note_departure(&mut self, origin: Origin) {
+        match origin {
+            Origin::Slot { conn, slot } => {
+                if !self.await_reply(self.id, conn, slot) {
+                    return;
+                }
+            }
+            Origin::Remote { worker, conn, slot } => {
+                self.turn.send(worker, Message::AwaitsReply { conn, slot });
+            }
+            _ => return,
+        }
+        self.transactions.departed.unanswered.push(origin);
+    }
+
+    /// One that has left is answered, or its client is gone.
+    pub(crate) fn on_replied(&mut self, worker: WorkerId, conn: ConnId, slot: u64) {
+        let origin = Origin::Slot { conn, slot }.seen_from(worker, self.id);
+        let transactions = &mut *self.transactions;
+        transactions.departed.unanswered.retain(|other| *other != origin);
+        transactions.note_end(origin);
+    }
+
+    /// Those that run, or stand in a line.
+    fn begun(&self) -> impl Iterator<Item = &TransactionRequest> {
+        let transactions = &*self.transactions;
+        let running = transactions.running.values().map(|transaction| &transaction.what);
+        running.chain(transactions.lines.waiting())
+    }
+
+    fn not_begun(&self) -> impl Iterator<Item = &TransactionRequest> {
+        let transactions = &*self.transactions;
+        transactions.moved.iter().chain(&transactions.behind)
+    }
+
+    // --- at the client's worker --------------------------------------------------------------
 
     /// Another worker wants to know when a reply has come.
     pub(crate) fn on_awaits_reply(&mut self, from: WorkerId, conn: ConnId, slot: u64) {
         if !self.await_reply(from, conn, slot) {
-            self.tell(from, Message::Replied { conn, slot });
+            self.turn.send(from, Message::Replied { conn, slot });
         }
     }
 
     /// Notes that a worker waits for a reply; false if it has come, or never will.
     fn await_reply(&mut self, by: WorkerId, conn: ConnId, slot: u64) -> bool {
-        let is_owed =
-            self.clients.get(&conn).is_some_and(|client| client.conn.output.is_owed(slot));
+        let is_owed = self
+            .clients
+            .connected
+            .get(&conn)
+            .is_some_and(|client| client.conn.output.is_owed(slot));
         if is_owed {
-            self.cluster.transactions.departed.awaited.push((conn, slot, by));
+            self.transactions.departed.awaited.push((conn, slot, by));
         }
         is_owed
     }
 
     /// Tells the workers that wait for a reply of this client; for any, if it is gone.
+    #[inline]
     pub(crate) fn tell_replied(&mut self, client: ConnId, place: Option<u64>) {
-        let awaited = &mut self.cluster.transactions.departed.awaited;
+        let awaited = &mut self.transactions.departed.awaited;
         if awaited.is_empty() {
             return;
         }
@@ -134,7 +143,7 @@ impl Worker {
             if worker == self.id {
                 self.on_replied(worker, conn, slot);
             } else {
-                self.tell(worker, Message::Replied { conn, slot });
+                self.turn.send(worker, Message::Replied { conn, slot });
             }
         }
     }

@@ -1,10 +1,12 @@
 //! The worker's side of `recovery.rs`.
 
 use crate::cluster::ENDS_SETTLED_LEVEL;
+use crate::distributed_txn::participant::Participant;
 use crate::distributed_txn::recovery::{AGAIN_MS, Duties, FORGET_MS, PATIENCE_MS};
 use crate::executor::Done;
 use crate::protocol::peer::message::Body;
 use crate::protocol::request::InternalRequest;
+use crate::replication::proposer::Proposer;
 use crate::worker::Worker;
 use quorate_base::mutation::NodeGuard;
 use quorate_base::rare::RarePath;
@@ -14,22 +16,6 @@ use quorate_data::requests::{RequestId, RequestState};
 use std::collections::{BTreeSet, VecDeque};
 
 impl Worker {
-    /// A transaction was prepared.
-    pub(crate) fn expect_settling(&mut self, shard: ShardId, id: TransactionId) {
-        let at = self.turn.now.mono + PATIENCE_MS;
-        let author = self.shards.db.author();
-        let duties = &mut self.shards.replica(shard).duties;
-        duties.ask.push_back((at, id));
-        duties.authors.extend(author.map(|author| (id, author)));
-    }
-
-    /// A transaction was committed by the entry that is being made.
-    pub(crate) fn expect_settled(&mut self, shard: ShardId, id: RequestId) {
-        let slot = &self.shards[shard];
-        let index = slot.log.next_index();
-        self.shards.replica(shard).duties.fresh.push_back((index, id));
-    }
-
     /// Does what is due.
     pub(crate) fn tick_transactions(&mut self, shard: ShardId) {
         if !self.shards.is_primary(shard) || self.stopping {
@@ -40,7 +26,7 @@ impl Worker {
             return;
         }
         if !self.shards.replica(shard).duties.taken_up {
-            self.take_up_transactions(shard);
+            self.participant().take_up_transactions(shard);
         }
         let (now, commit) = (self.turn.now.mono, self.shards.commits[shard as usize]);
         let commit = if NodeGuard::DecisionCommitted.is_on() { commit } else { Index::MAX };
@@ -64,22 +50,76 @@ impl Worker {
                 continue;
             }
             self.turn.mark(RarePath::FateAsked);
-            let is_over = self.cluster_map().is_some_and(|map| map.is_over(id.coordinator));
-            if is_over && self.has_level(ENDS_SETTLED_LEVEL) {
+            let is_over =
+                self.topology.cluster_map().is_some_and(|map| map.is_over(id.coordinator));
+            if is_over && self.topology.has_level(ENDS_SETTLED_LEVEL) {
                 self.on_fate(shard, id, b":0\r\n");
             } else {
-                self.ask_shard_for(
+                self.driver().ask_shard_for(
                     InternalRequest::RequestState { shard, id },
                     id.coordinator,
                     Body::RequestState(id.request),
                 );
             }
-            self.expect_settling(shard, id);
+            self.participant().expect_settling(shard, id);
         }
         if self.shards.replica(shard).duties.forget_at.is_some_and(|at| at <= now) {
             self.shards.touch(&mut self.turn, shard);
-            self.forget_settled(shard);
+            self.proposer().forget_settled(shard);
         }
+    }
+
+    /// Tells the shards that have prepared a transaction to make it true.
+    pub(crate) fn tell_decision(&mut self, shard: ShardId, id: RequestId) {
+        let Some(decided) = self.shards.db.get(shard).and_then(|keyspace| keyspace.decision(id))
+        else {
+            return;
+        };
+        let missing: BTreeSet<ShardId> = decided.shards.iter().copied().collect();
+        if missing.is_empty() {
+            return self.participant().note_settled(shard, id);
+        }
+        self.shards.replica(shard).duties.missing.insert(id, missing.clone());
+        missing.into_iter().for_each(|to| self.tell_one(shard, id, to));
+    }
+
+    fn tell_one(&mut self, shard: ShardId, request: RequestId, to: ShardId) {
+        let internal = InternalRequest::Settled { coordinator: shard, request, shard: to };
+        let id = TransactionId { coordinator: shard, request };
+        self.driver().ask_shard_for(internal, to, Body::Settle { id, committed: true });
+    }
+
+    /// The coordinator has said what became of a transaction that `shard` has prepared.
+    pub(crate) fn on_fate(&mut self, shard: ShardId, id: TransactionId, reply: &[u8]) {
+        let committed = match reply {
+            b":1\r\n" => true,
+            b":0\r\n" => false,
+            // It is asked again.
+            _ => return,
+        };
+        self.driver().ask_shard_for(
+            InternalRequest::Nothing,
+            shard,
+            Body::Settle { id, committed },
+        );
+    }
+}
+
+impl Participant<'_> {
+    /// A transaction was prepared.
+    pub(crate) fn expect_settling(&mut self, shard: ShardId, id: TransactionId) {
+        let at = self.turn.now.mono + PATIENCE_MS;
+        let author = self.shards.db.author();
+        let duties = &mut self.shards.replica(shard).duties;
+        duties.ask.push_back((at, id));
+        duties.authors.extend(author.map(|author| (id, author)));
+    }
+
+    /// A transaction was committed by the entry that is being made.
+    pub(crate) fn expect_settled(&mut self, shard: ShardId, id: RequestId) {
+        let slot = &self.shards[shard];
+        let index = slot.log.next_index();
+        self.shards.replica(shard).duties.fresh.push_back((index, id));
     }
 
     /// Takes up what earlier leaders left.
@@ -100,26 +140,6 @@ impl Worker {
         self.shards.replica(shard).duties = duties;
     }
 
-    /// Tells the shards that have prepared a transaction to make it true.
-    pub(crate) fn tell_decision(&mut self, shard: ShardId, id: RequestId) {
-        let Some(decided) = self.shards.db.get(shard).and_then(|keyspace| keyspace.decision(id))
-        else {
-            return;
-        };
-        let missing: BTreeSet<ShardId> = decided.shards.iter().copied().collect();
-        if missing.is_empty() {
-            return self.note_settled(shard, id);
-        }
-        self.shards.replica(shard).duties.missing.insert(id, missing.clone());
-        missing.into_iter().for_each(|to| self.tell_one(shard, id, to));
-    }
-
-    fn tell_one(&mut self, shard: ShardId, request: RequestId, to: ShardId) {
-        let internal = InternalRequest::Settled { coordinator: shard, request, shard: to };
-        let id = TransactionId { coordinator: shard, request };
-        self.ask_shard_for(internal, to, Body::Settle { id, committed: true });
-    }
-
     /// A shard was told a decision.
     pub(crate) fn on_settled(
         &mut self,
@@ -130,7 +150,7 @@ impl Worker {
     ) {
         let again_at = self.turn.now.mono + AGAIN_MS;
         // A shard does not end before it has settled what it had prepared.
-        let is_over = self.cluster_map().is_some_and(|map| map.is_over(shard));
+        let is_over = self.topology.cluster_map().is_some_and(|map| map.is_over(shard));
         let duties = &mut self.shards.replica(coordinator).duties;
         let Some(missing) = duties.missing.get_mut(&id) else { return };
         if reply.starts_with(b"-") && !is_over {
@@ -142,7 +162,7 @@ impl Worker {
                 self.note_settled(coordinator, id);
             }
         }
-        self.mark_ready(coordinator);
+        self.shards.mark_ready(coordinator);
     }
 
     /// All shards know this decision.
@@ -153,21 +173,10 @@ impl Worker {
         duties.forget_at.get_or_insert(forget_at);
     }
 
-    /// Adds to the entry that is being made which decisions nobody needs any more.
-    pub(crate) fn forget_settled(&mut self, shard: ShardId) {
-        let duties = &mut self.shards.replica(shard).duties;
-        if duties.settled.is_empty() {
-            return;
-        }
-        duties.forget_at = None;
-        let settled = std::mem::take(&mut duties.settled);
-        self.shards.db.shard(shard).forget_decisions(&settled);
-    }
-
     /// What became of a transaction of this coordinator. If it was not committed, it never will be
     /// from now on. (One that all have settled is not asked for.)
     pub(crate) fn tell_fate(&mut self, shard: ShardId, id: RequestId) -> Done {
-        self.shards.touch(&mut self.turn, shard);
+        self.shards.touch(self.turn, shard);
         let keyspace = self.shards.db.shard(shard);
         if let Some(decided) = keyspace.decision(id) {
             let observed = decided.index;
@@ -179,15 +188,17 @@ impl Worker {
         }
         Done { reply: b":0\r\n".to_vec(), changed: true, observed: 0 }
     }
+}
 
-    /// The coordinator has said what became of a transaction that `shard` has prepared.
-    pub(crate) fn on_fate(&mut self, shard: ShardId, id: TransactionId, reply: &[u8]) {
-        let committed = match reply {
-            b":1\r\n" => true,
-            b":0\r\n" => false,
-            // It is asked again.
-            _ => return,
-        };
-        self.ask_shard_for(InternalRequest::Nothing, shard, Body::Settle { id, committed });
+impl Proposer<'_> {
+    /// Adds to the entry that is being made which decisions nobody needs any more.
+    pub(crate) fn forget_settled(&mut self, shard: ShardId) {
+        let duties = &mut self.shards.replica(shard).duties;
+        if duties.settled.is_empty() {
+            return;
+        }
+        duties.forget_at = None;
+        let settled = std::mem::take(&mut duties.settled);
+        self.shards.db.shard(shard).forget_decisions(&settled);
     }
 }

@@ -14,7 +14,8 @@
 //! does not have as it was, the node says that it is gone.
 
 use crate::cluster::replica_sets::{EventualState, Listed, ReplicaSetChange};
-use crate::cluster::{Change, MERGE_RULES_LEVEL};
+use crate::cluster::{Change, MERGE_RULES_LEVEL, SpaceKind};
+use crate::eventual::handler::{EventualView, Replicator};
 use crate::eventual::streams::BATCHES_BYTES;
 use crate::eventual::{Leaving, LocalReplica};
 use crate::protocol::event::Effect;
@@ -38,68 +39,27 @@ const GRACE_MS: Millis = 2_000;
 const AGAIN_MS: Millis = 2_000;
 
 impl Worker {
-    /// Notes that the replica of a shard is a copy with data, if it is.
-    pub(crate) fn begin_own_copy(&mut self, shard: ShardId) {
-        let log = &self.shards[shard].log;
-        let (Some(name), true) = (log.copy(), log.accepts()) else { return };
-        let (index, is_whole) = (log.last_index(), self.shards.is_serving(shard));
-        if is_whole && self.eventual(shard).is_some_and(|eventual| eventual.own.is_none()) {
-            self.shards.db.shard(shard).become_eventual(name.id);
-            let own = LocalReplica::new(name.id, index, self.merged(shard).seen());
-            self.eventual_mut(shard).own = Some(own);
-        }
-    }
-
-    /// The copy here ends, or has nothing any more that others could use.
-    pub(crate) fn end_own_copy(&mut self, shard: ShardId) {
-        if self.eventual(shard).is_some() {
-            self.eventual_mut(shard).own = None;
-            self.fail_held_deliveries(shard);
-        }
-    }
-
     /// What the copy has kept for the others cannot be read.
     pub(super) fn lose_backlog(&mut self, shard: ShardId) {
         if self.shards.is_serving(shard) {
             self.abandon_table(shard, "what it keeps for other copies cannot be read");
         }
-        self.end_own_copy(shard);
-    }
-
-    /// How the cluster map lists the copy that is here.
-    fn listed(&self, shard: ShardId) -> Option<Listed> {
-        let name = self.shards[shard].log.copy()?;
-        let listed = *self.eventual(shard)?.copies.get(name.id)?;
-        (listed.name == name || listed.state == EventualState::Joining).then_some(listed)
-    }
-
-    /// Whether the copy here may add to what the others merge.
-    pub(super) fn may_make_batches(&self, shard: ShardId) -> bool {
-        self.local_replica(shard).is_some()
-            && self.shards.may_execute(shard)
-            && self.listed(shard).is_some_and(|listed| listed.state.writes())
-    }
-
-    /// Whether another copy may have what this one should have.
-    pub(crate) fn has_other_copy(&self, shard: ShardId) -> bool {
-        let copies = self.eventual(shard).map(|eventual| &eventual.copies);
-        copies
-            .is_some_and(|it| it.nodes(EventualState::Serving).any(|node| node != self.links.node))
+        self.replicator().end_own_copy(shard);
     }
 
     /// Takes the copy here, or the lack of one, a step towards what the cluster map says.
     pub(super) fn tick_own_copy(&mut self, shard: ShardId) {
-        let copies = &self.eventual(shard).expect("the shard is an eventual one").copies;
+        let copies = &self.shards.eventual(shard).expect("the shard is an eventual one").copies;
         let (wanted, last_id) = (copies.at(self.links.node).copied(), copies.last_id);
         let has = self.shards[shard].log.copy();
         let is_dropping = self.shards.replica(shard).dropping;
         match (&self.shards.replica(shard).phase, has) {
             (Phase::Absent, _) if !is_dropping => match wanted {
                 Some(wanted) if wanted.state == EventualState::Joining => {
-                    self.begin_joining(shard, wanted);
+                    self.replicator().begin_joining(shard, wanted);
                 }
                 Some(wanted) => {
-                    drop(self.ask_meta_for(shard, ReplicaSetChange::Gone(wanted.name.id)))
+                    self.ask_meta_for(shard, ReplicaSetChange::Gone(wanted.name.id));
                 }
                 None => {}
             },
@@ -115,11 +75,11 @@ impl Worker {
     }
 
     fn tick_replica(&mut self, shard: ShardId, wanted: Option<Listed>) {
-        let has_data = self.local_replica(shard).is_some();
+        let has_data = self.shards.local_replica(shard).is_some();
         let is_damaged = matches!(self.shards.replica(shard).phase, Phase::Damaged { .. });
-        match self.listed(shard) {
+        match self.shards.listed(shard) {
             Some(listed) if listed.state == EventualState::Joining && !is_damaged => {
-                self.join(shard)
+                self.join(shard);
             }
             Some(listed) if listed.state.writes() && has_data => self.serve_as(shard, listed),
             Some(Listed { state: EventualState::Retired, .. }) | None if has_data => {
@@ -129,29 +89,19 @@ impl Worker {
             // It is of no use; but what is left of the last copy stays.
             _ => match wanted.filter(|wanted| wanted.state != EventualState::Joining) {
                 Some(wanted) => {
-                    drop(self.ask_meta_for(shard, ReplicaSetChange::Gone(wanted.name.id)))
+                    self.ask_meta_for(shard, ReplicaSetChange::Gone(wanted.name.id));
                 }
                 None => self.drop_copy(shard),
             },
         }
     }
 
-    /// Whether the meta group may be asked for a change of this shard's copies now.
-    pub(super) fn may_ask_meta(&self, shard: ShardId) -> bool {
-        let is_due = |eventual: &crate::eventual::EventualShard| {
-            let is_over =
-                |(epoch, at)| epoch != eventual.copies.epoch || self.turn.now.mono >= at + AGAIN_MS;
-            eventual.asked.is_none_or(is_over)
-        };
-        self.is_eventual(shard) && !self.stopping && self.eventual(shard).is_some_and(is_due)
-    }
-
     /// Asks it, unless that was just done.
     pub(super) fn ask_meta_for(&mut self, shard: ShardId, change: ReplicaSetChange) -> bool {
-        if !self.may_ask_meta(shard) {
+        if !self.eventual_view().may_ask_meta(shard) {
             return false;
         }
-        let (now, eventual) = (self.turn.now.mono, self.eventual_mut(shard));
+        let (now, eventual) = (self.turn.now.mono, self.shards.eventual_mut(shard));
         let epoch = eventual.copies.epoch;
         eventual.asked = Some((epoch, now));
         self.tell_meta(Change::Copies { shard, epoch, change });
@@ -167,21 +117,10 @@ impl Worker {
 
     // --- a new copy --------------------------------------------------------------------------
 
-    fn begin_joining(&mut self, shard: ShardId, wanted: Listed) {
-        if !self.is_eventual(shard) || self.stopping {
-            return;
-        }
-        let copy = Some(ReplicaName { id: wanted.name.id, life: self.turn.prng.next_u64() | 1 });
-        self.shards.replica(shard).phase =
-            Phase::Opening { voters: Vec::new(), founds: false, copy };
-        self.turn.tell(shard, ShardEventKind::ReplicaBegun, None);
-        self.turn.effects.push(Effect::OpenTable { shard });
-    }
-
     fn join(&mut self, shard: ShardId) {
-        let Some(own) = self.local_replica(shard) else {
+        let Some(own) = self.shards.local_replica(shard) else {
             if self.shards.is_serving(shard) {
-                self.ask_copy_for_table(shard);
+                self.replicator().ask_copy_for_table(shard);
             }
             return;
         };
@@ -191,27 +130,21 @@ impl Worker {
         }
     }
 
-    /// Asks the nearest copy for its table.
-    pub(crate) fn ask_copy_for_table(&mut self, shard: ShardId) {
-        if let Some((_, node)) = self.best_replica(shard) {
-            self.links.post(node, Address::Shard(shard), &PeerMessage::Want);
-        }
-    }
-
     /// Whether the table here will do for the copy that joins at `node`. If not yet, it catches up.
     pub(crate) fn has_table_for(&mut self, shard: ShardId, node: NodeId) -> bool {
-        let joins =
-            |it: &&Listed| it.state == EventualState::Joining && self.may_make_batches(shard);
+        let joins = |it: &&Listed| {
+            it.state == EventualState::Joining && self.eventual_view().may_make_batches(shard)
+        };
         let listed =
-            self.eventual(shard).and_then(|eventual| eventual.copies.at(node)).filter(joins);
+            self.shards.eventual(shard).and_then(|eventual| eventual.copies.at(node)).filter(joins);
         let Some(id) =
-            listed.map(|it| it.name.id).filter(|id| self.merged(shard).roster().has(*id))
+            listed.map(|it| it.name.id).filter(|id| self.shards.merged(shard).roster().has(*id))
         else {
             return false;
         };
         let is_ready = self.shards.db.shard(shard).table_knows_replica(id) == Ok(true);
         if !is_ready && !self.check_damage(shard) {
-            self.propose_one(shard);
+            self.proposer().propose_one(shard);
             self.on_flush_wanted(shard);
         }
         is_ready
@@ -221,13 +154,13 @@ impl Worker {
 
     fn serve_as(&mut self, shard: ShardId, listed: Listed) {
         let (now, is_whole) = (self.turn.now.mono, self.shards.is_serving(shard));
-        if is_whole && self.has_level(MERGE_RULES_LEVEL) {
+        if is_whole && self.topology.has_level(MERGE_RULES_LEVEL) {
             // The roster below must not join a batch that began in the older format.
-            self.propose_one(shard);
+            self.proposer().propose_one(shard);
             self.shards.db.shard(shard).upgrade_batch_format();
         }
         self.follow_roster(shard);
-        let Some(own) = self.local_replica_mut(shard) else { return };
+        let Some(own) = self.shards.local_replica_mut(shard) else { return };
         if listed.state == EventualState::Serving {
             own.leaving = None;
             self.set_open(shard, is_whole);
@@ -242,12 +175,16 @@ impl Worker {
             Leaving::Open(_) => {
                 self.set_open(shard, false);
                 let last = Leaving::Closed(self.shards[shard].log.last_index());
-                self.local_replica_mut(shard).expect("it was just here").leaving = Some(last);
+                self.shards.local_replica_mut(shard).expect("it was just here").leaving =
+                    Some(last);
             }
             Leaving::Closed(index) => {
-                let copies = &self.eventual(shard).expect("the shard is an eventual one").copies;
+                let copies =
+                    &self.shards.eventual(shard).expect("the shard is an eventual one").copies;
                 let stays = |it: &&Listed| it.state == EventualState::Serving;
-                let has_all = |other: &Listed| self.has_changes_upto(shard, other.name.id, index);
+                let has_all = |other: &Listed| {
+                    self.eventual_view().has_changes_upto(shard, other.name.id, index)
+                };
                 if copies.members().filter(stays).any(has_all) {
                     self.ask_meta_for(shard, ReplicaSetChange::Gone(listed.name.id));
                 }
@@ -256,33 +193,36 @@ impl Worker {
     }
 
     fn set_open(&mut self, shard: ShardId, is_open: bool) {
-        let Some(own) = self.local_replica_mut(shard) else { return };
+        let Some(own) = self.shards.local_replica_mut(shard) else { return };
         if std::mem::replace(&mut own.is_open, is_open) && !is_open {
-            self.propose_one(shard);
+            self.proposer().propose_one(shard);
             self.stop_serving(shard);
         }
     }
 
     /// Says in a batch which copies there are, if the cluster map knows better than the batches here.
     fn follow_roster(&mut self, shard: ShardId) {
-        let copies = &self.eventual(shard).expect("the shard is an eventual one").copies;
-        if copies.epoch > self.merged(shard).roster().epoch() && self.has_room_for_batches(shard) {
+        let copies = &self.shards.eventual(shard).expect("the shard is an eventual one").copies;
+        if copies.epoch > self.shards.merged(shard).roster().epoch()
+            && self.eventual_view().has_room_for_batches(shard)
+        {
             let (epoch, ids) =
                 (copies.epoch, Vec::from_iter(copies.members().map(|it| it.name.id)));
             let retired = copies.all.iter().filter(|it| it.state == EventualState::Retired);
             let retired = Vec::from_iter(retired.map(|it| it.name.id));
-            self.make_batch(shard, |keyspace| keyspace.follow_roster(epoch, &ids, &retired));
+            self.replicator()
+                .make_batch(shard, |keyspace| keyspace.follow_roster(epoch, &ids, &retired));
             self.check_epoch(shard);
         }
     }
 
     /// The copies may be others: then another one may speak.
     pub(super) fn check_epoch(&mut self, shard: ShardId) {
-        let epoch = self.merged(shard).roster().epoch();
-        let Some(own) = self.local_replica_mut(shard) else { return };
+        let epoch = self.shards.merged(shard).roster().epoch();
+        let Some(own) = self.shards.local_replica_mut(shard) else { return };
         if std::mem::replace(&mut own.epoch, epoch) != epoch {
-            self.end_attempt(shard);
-            self.follow_peers(shard);
+            self.migrator().end_attempt(shard);
+            self.replicator().follow_peers(shard);
         }
     }
 
@@ -293,22 +233,16 @@ impl Worker {
         if active(Mutation::Copies(EventualBug::DropRetired)) {
             return self.drop_copy(shard);
         }
-        let copies = &self.eventual(shard).expect("the shard is an eventual one").copies;
+        let copies = &self.shards.eventual(shard).expect("the shard is an eventual one").copies;
         let first = copies.members().find(|it| it.state.writes() && self.links.is_up(it.node));
         let is_due = |own: &LocalReplica| {
             own.offered_at.is_none_or(|at| self.turn.now.mono >= at + AGAIN_MS)
         };
-        if let Some(first) = first.filter(|_| self.local_replica(shard).is_some_and(is_due)) {
-            self.post_offer(first.node, shard, Vec::new());
+        if let Some(first) = first.filter(|_| self.shards.local_replica(shard).is_some_and(is_due))
+        {
+            let node = first.node;
+            self.replicator().post_offer(node, shard, Vec::new());
         }
-    }
-
-    fn post_offer(&mut self, to: NodeId, shard: ShardId, batches: Vec<Batch>) {
-        let (now, merged) = (self.turn.now.mono, self.merged(shard).roster().epoch());
-        let eventual = self.eventual_mut(shard);
-        let epoch = eventual.copies.epoch.max(merged);
-        eventual.own.iter_mut().for_each(|own| own.offered_at = Some(now));
-        self.post_to_replica(to, shard, EventualMessage::Offer { epoch, batches });
     }
 
     /// A copy has said what it has: this one offers the next that it lacks, or is done.
@@ -319,16 +253,18 @@ impl Worker {
         adopts: bool,
         seen: &VersionVector,
     ) {
-        let is_member = self.listed(shard).is_some_and(|it| it.state != EventualState::Retired);
+        let is_member =
+            self.shards.listed(shard).is_some_and(|it| it.state != EventualState::Retired);
         let log = &self.shards[shard].log;
-        let has_offered = self.local_replica(shard).is_some_and(|own| own.offered_at.is_some());
+        let has_offered =
+            self.shards.local_replica(shard).is_some_and(|own| own.offered_at.is_some());
         if is_member || !has_offered || log.commit() < log.last_index() {
             return;
         }
-        let copies = &self.eventual(shard).expect("the shard is an eventual one").copies;
+        let copies = &self.shards.eventual(shard).expect("the shard is an eventual one").copies;
         let is_copy = |id: ReplicaId| copies.members().any(|it| it.name.id == id);
         // Tokens and sessions also name a retired replica's batches that change nothing.
-        let offers_all = adopts && self.listed(shard).is_some();
+        let offers_all = adopts && self.shards.listed(shard).is_some();
         let lacks =
             |dot: Dot, changes| (changes || offers_all) && !seen.has(dot) && !is_copy(dot.copy);
         let has_successor =
@@ -336,7 +272,7 @@ impl Worker {
         let keyspace = self.shards.db.get(shard).expect("log and data stay together");
         match keyspace.backlog_between((0, log.commit()), BATCHES_BYTES, lacks) {
             Ok(stretch) if stretch.batches.is_empty() => self.drop_copy(shard),
-            Ok(stretch) if adopts => self.post_offer(from, shard, stretch.batches),
+            Ok(stretch) if adopts => self.replicator().post_offer(from, shard, stretch.batches),
             // Nothing is adopted until the successor has joined, which waits for this replica to go. One that
             // the map has dropped has no writes of its own left; retired authors offer theirs themselves.
             Ok(_) if has_successor => self.drop_copy(shard),
@@ -348,12 +284,14 @@ impl Worker {
     /// A former copy offers batches, or asks what this one has.
     pub(super) fn on_offer(&mut self, from: NodeId, shard: ShardId, epoch: u64, batches: &[Batch]) {
         // It must know which of their authors are copies.
-        if !self.may_make_batches(shard) || self.merged(shard).roster().epoch() < epoch {
+        if !self.eventual_view().may_make_batches(shard)
+            || self.shards.merged(shard).roster().epoch() < epoch
+        {
             return;
         }
-        if self.may_adopt(shard) && !batches.is_empty() {
+        if self.eventual_view().may_adopt(shard) && !batches.is_empty() {
             self.bound_turn();
-            self.propose_one(shard);
+            self.proposer().propose_one(shard);
             for batch in batches {
                 let (index, keyspace) =
                     (self.shards[shard].log.next_index(), self.shards.db.shard(shard));
@@ -362,7 +300,9 @@ impl Worker {
                     clock::advance(keyspace.now(), self.turn.now.wall),
                     batch,
                 ) {
-                    Ok(own) => own.into_iter().for_each(|own| self.log_merged(shard, own)),
+                    Ok(own) => {
+                        own.into_iter().for_each(|own| self.replicator().log_merged(shard, own))
+                    }
                     Err(_) if self.check_damage(shard) => return,
                     // It makes no sense, and will not when it is offered again.
                     Err(_) => return self.after_merging(shard),
@@ -373,26 +313,103 @@ impl Worker {
             self.after_merging(shard);
         }
         let last = self.shards[shard].log.last_index();
-        if let Some(own) = self.local_replica_mut(shard) {
+        if let Some(own) = self.shards.local_replica_mut(shard) {
             own.offers.insert(from, last);
         }
     }
+}
 
-    fn may_adopt(&self, shard: ShardId) -> bool {
-        let is_sealed = self.shards.db.get(shard).is_some_and(|it| it.ownership().is_sealed());
-        self.shards.is_primary(shard) && self.has_room_for_batches(shard) && !is_sealed
+impl Replicator<'_> {
+    /// Notes that the replica of a shard is a copy with data, if it is.
+    pub(crate) fn begin_own_copy(&mut self, shard: ShardId) {
+        let log = &self.shards[shard].log;
+        let (Some(name), true) = (log.copy(), log.accepts()) else { return };
+        let (index, is_whole) = (log.last_index(), self.shards.is_serving(shard));
+        if is_whole && self.shards.eventual(shard).is_some_and(|eventual| eventual.own.is_none()) {
+            self.shards.db.shard(shard).become_eventual(name.id);
+            let own = LocalReplica::new(name.id, index, self.shards.merged(shard).seen());
+            self.shards.eventual_mut(shard).own = Some(own);
+        }
+    }
+
+    /// The copy here ends, or has nothing any more that others could use.
+    pub(crate) fn end_own_copy(&mut self, shard: ShardId) {
+        if self.shards.eventual(shard).is_some() {
+            self.shards.eventual_mut(shard).own = None;
+            self.fail_held_deliveries(shard);
+        }
+    }
+
+    fn begin_joining(&mut self, shard: ShardId, wanted: Listed) {
+        if self.topology.kind(shard) != SpaceKind::Eventual || self.stopping {
+            return;
+        }
+        let copy = Some(ReplicaName { id: wanted.name.id, life: self.turn.prng.next_u64() | 1 });
+        self.shards.replica(shard).phase =
+            Phase::Opening { voters: Vec::new(), founds: false, copy };
+        self.turn.tell(shard, ShardEventKind::ReplicaBegun, None);
+        self.turn.effects.push(Effect::OpenTable { shard });
+    }
+
+    /// Asks the nearest copy for its table.
+    pub(crate) fn ask_copy_for_table(&mut self, shard: ShardId) {
+        if let Some((_, node)) = self.eventual_view().best_replica(shard) {
+            self.links.post(node, Address::Shard(shard), &PeerMessage::Want);
+        }
+    }
+
+    fn post_offer(&mut self, to: NodeId, shard: ShardId, batches: Vec<Batch>) {
+        let (now, merged) = (self.turn.now.mono, self.shards.merged(shard).roster().epoch());
+        let eventual = self.shards.eventual_mut(shard);
+        let epoch = eventual.copies.epoch.max(merged);
+        eventual.own.iter_mut().for_each(|own| own.offered_at = Some(now));
+        self.links.post_to_replica(to, shard, EventualMessage::Offer { epoch, batches });
     }
 
     /// Answers the former copies whose batches are on disk.
     pub(super) fn answer_offers(&mut self, shard: ShardId) {
-        let Some(own) = self.local_replica_mut(shard).filter(|own| !own.offers.is_empty()) else {
+        let Some(own) = self.shards.local_replica_mut(shard).filter(|own| !own.offers.is_empty())
+        else {
             return;
         };
         let (durable, seen) = (own.durable_index, own.durable.clone());
         let ready: Vec<_> = own.offers.extract_if(.., |_, index| *index <= durable).collect();
         for (node, _) in ready {
-            let (adopts, seen) = (self.may_adopt(shard), seen.clone());
-            self.post_to_replica(node, shard, EventualMessage::Taken { adopts, seen });
+            let (adopts, seen) = (self.eventual_view().may_adopt(shard), seen.clone());
+            self.links.post_to_replica(node, shard, EventualMessage::Taken { adopts, seen });
         }
+    }
+}
+
+impl EventualView<'_> {
+    /// Whether the copy here may add to what the others merge.
+    pub(super) fn may_make_batches(&self, shard: ShardId) -> bool {
+        self.shards.local_replica(shard).is_some()
+            && self.shards.may_execute(shard)
+            && self.shards.listed(shard).is_some_and(|listed| listed.state.writes())
+    }
+
+    /// Whether another copy may have what this one should have.
+    pub(crate) fn has_other_copy(&self, shard: ShardId) -> bool {
+        let copies = self.shards.eventual(shard).map(|eventual| &eventual.copies);
+        copies
+            .is_some_and(|it| it.nodes(EventualState::Serving).any(|node| node != self.links.node))
+    }
+
+    /// Whether the meta group may be asked for a change of this shard's copies now.
+    pub(super) fn may_ask_meta(&self, shard: ShardId) -> bool {
+        let is_due = |eventual: &crate::eventual::EventualShard| {
+            let is_over =
+                |(epoch, at)| epoch != eventual.copies.epoch || self.turn.now.mono >= at + AGAIN_MS;
+            eventual.asked.is_none_or(is_over)
+        };
+        self.topology.kind(shard) == SpaceKind::Eventual
+            && !self.stopping
+            && self.shards.eventual(shard).is_some_and(is_due)
+    }
+
+    fn may_adopt(&self, shard: ShardId) -> bool {
+        let is_sealed = self.shards.db.get(shard).is_some_and(|it| it.ownership().is_sealed());
+        self.shards.is_primary(shard) && self.has_room_for_batches(shard) && !is_sealed
     }
 }

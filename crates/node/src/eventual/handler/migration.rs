@@ -15,6 +15,7 @@
 
 use crate::cluster::replica_sets::Copies;
 use crate::eventual::delivery::Bringer;
+use crate::eventual::handler::{EventualView, Replicator};
 use crate::protocol::event::Effect;
 use crate::protocol::peer::delivery::{Delivery, Piece};
 use crate::protocol::peer::eventual::EventualMessage;
@@ -41,43 +42,11 @@ const NOT_NOW: &str = "TRYAGAIN the copies of this shard cannot take keys now";
 impl Worker {
     // --- who gives ---------------------------------------------------------------------------
 
-    /// Whether nothing can take back the entry at `index` any more.
-    pub(crate) fn is_agreed(&self, shard: ShardId, index: Index) -> bool {
-        let is_stable = || {
-            let merged = self.shards.db.get(shard).and_then(Keyspace::eventual);
-            merged.is_none_or(|merged| merged.is_stable(index))
-        };
-        index <= self.shards.commits[shard as usize]
-            && (is_stable() || active(Mutation::Copies(EventualBug::SealAlone)))
-    }
-
-    /// Whether nothing is known of the copies of two shards that would make a handover fail.
-    pub(crate) fn are_copies_ready(&self, migration: &Migration) -> bool {
-        let Some(map) = self.cluster_map() else { return true };
-        let is_here = |node| node == self.links.node || self.links.is_up(node);
-        let are_here = |copies: &Copies| {
-            !copies.all.is_empty()
-                && !copies.has_retired()
-                && copies.all.iter().all(|it| is_here(it.node))
-        };
-        [migration.from, migration.to]
-            .iter()
-            .filter_map(|shard| map.copies.get(shard))
-            .all(are_here)
-            && (self.eventual(migration.from).is_none() || self.is_at_rest(migration.from))
-    }
-
-    /// Whether the primary knows that its shard has no retired copy.
-    fn is_at_rest(&self, shard: ShardId) -> bool {
-        let epoch = self.merged(shard).roster().epoch();
-        self.eventual(shard).is_some_and(|it| it.copies.epoch == epoch && !it.copies.has_retired())
-    }
-
     /// Lifts a seal that some copy has not confirmed in time.
     pub(crate) fn lift_late_seal(&mut self, shard: ShardId, id: u64, since: Millis) {
-        if self.eventual(shard).is_some() && self.turn.now.mono >= since + SEAL_MS_MAX {
-            self.end_attempt(shard);
-            self.change_ownership(shard, |ownership| ownership.remove(id));
+        if self.shards.eventual(shard).is_some() && self.turn.now.mono >= since + SEAL_MS_MAX {
+            self.migrator().end_attempt(shard);
+            self.migrator().change_ownership(shard, |ownership| ownership.remove(id));
             self.serve_parked(shard);
         }
     }
@@ -97,13 +66,17 @@ impl Worker {
         origin: Origin,
         delivery: Box<Delivery>,
     ) {
-        let (now, eventual) = (self.turn.now.mono, self.eventual_mut(shard));
+        let (now, eventual) = (self.turn.now.mono, self.shards.eventual_mut(shard));
         let Some(node) = eventual.copies.members().next().map(|primary| primary.node) else {
-            return self.answer_bringer(shard, Bringer::Here(origin), replies::error(NOT_NOW));
+            return self.replicator().answer_bringer(
+                shard,
+                Bringer::Here(origin),
+                replies::error(NOT_NOW),
+            );
         };
         if let Some(link) = self.links.session(node) {
-            let ticket = self.eventual_mut(shard).courier.send(now, origin, node, link);
-            self.post_to_replica(node, shard, EventualMessage::Deliver { ticket, delivery });
+            let ticket = self.shards.eventual_mut(shard).courier.send(now, origin, node, link);
+            self.links.post_to_replica(node, shard, EventualMessage::Deliver { ticket, delivery });
         } else {
             self.take_as_primary(shard, Bringer::Here(origin), &delivery);
         }
@@ -122,27 +95,68 @@ impl Worker {
     }
 
     fn take_as_primary(&mut self, shard: ShardId, bringer: Bringer, delivery: &Delivery) {
-        if !self.shards.is_primary(shard) || self.stopping || !self.admits(shard, delivery) {
-            return self.answer_bringer(shard, bringer, replies::error(NOT_NOW));
+        if !self.shards.is_primary(shard)
+            || self.stopping
+            || !self.replicator().admits(shard, delivery)
+        {
+            return self.replicator().answer_bringer(shard, bringer, replies::error(NOT_NOW));
         }
         self.bound_turn();
-        let reply = self.take_delivery(shard, delivery).reply;
+        let reply = self.migrator().take_delivery(shard, delivery).reply;
         if self.check_damage(shard) {
-            return self.answer_bringer(shard, bringer, replies::error(NOT_NOW));
+            return self.replicator().answer_bringer(shard, bringer, replies::error(NOT_NOW));
         }
-        self.make_batch(shard, Keyspace::ask_copies);
+        self.replicator().make_batch(shard, Keyspace::ask_copies);
         let (now, index) = (self.turn.now.mono, self.shards[shard].log.last_index());
-        self.eventual_mut(shard).courier.hold(now, index, bringer, reply);
+        self.shards.eventual_mut(shard).courier.hold(now, index, bringer, reply);
+    }
+}
+
+impl EventualView<'_> {
+    /// Whether nothing can take back the entry at `index` any more.
+    pub(crate) fn is_agreed(&self, shard: ShardId, index: Index) -> bool {
+        let is_stable = || {
+            let merged = self.shards.db.get(shard).and_then(Keyspace::eventual);
+            merged.is_none_or(|merged| merged.is_stable(index))
+        };
+        index <= self.shards.commits[shard as usize]
+            && (is_stable() || active(Mutation::Copies(EventualBug::SealAlone)))
     }
 
+    /// Whether nothing is known of the copies of two shards that would make a handover fail.
+    pub(crate) fn are_copies_ready(&self, migration: &Migration) -> bool {
+        let Some(map) = self.topology.cluster_map() else { return true };
+        let is_here = |node| node == self.links.node || self.links.is_up(node);
+        let are_here = |copies: &Copies| {
+            !copies.all.is_empty()
+                && !copies.has_retired()
+                && copies.all.iter().all(|it| is_here(it.node))
+        };
+        [migration.from, migration.to]
+            .iter()
+            .filter_map(|shard| map.copies.get(shard))
+            .all(are_here)
+            && (self.shards.eventual(migration.from).is_none() || self.is_at_rest(migration.from))
+    }
+
+    /// Whether the primary knows that its shard has no retired copy.
+    fn is_at_rest(&self, shard: ShardId) -> bool {
+        let epoch = self.shards.merged(shard).roster().epoch();
+        self.shards
+            .eventual(shard)
+            .is_some_and(|it| it.copies.epoch == epoch && !it.copies.has_retired())
+    }
+}
+
+impl Replicator<'_> {
     /// Whether a piece may be taken. An attempt may always begin: that tells who gives whether its keys are served
     /// here.
     fn admits(&mut self, shard: ShardId, delivery: &Delivery) -> bool {
-        let attempt = (delivery.attempt, self.merged(shard).roster().epoch());
-        let (now, is_at_rest) = (self.turn.now.mono, self.is_at_rest(shard));
+        let attempt = (delivery.attempt, self.shards.merged(shard).roster().epoch());
+        let (now, is_at_rest) = (self.turn.now.mono, self.eventual_view().is_at_rest(shard));
         let share = self.shards.db.shard(shard).ownership().share(delivery.id);
         let is_opened = share.is_some_and(|share| share.role == Role::Opened);
-        let courier = &mut self.eventual_mut(shard).courier;
+        let courier = &mut self.shards.eventual_mut(shard).courier;
         let (Piece::Keys(items) | Piece::Open(items)) = &delivery.piece else {
             courier.attempts.remove(&delivery.from);
             courier.attempts.extend(is_at_rest.then_some((delivery.from, attempt)));
@@ -164,9 +178,9 @@ impl Worker {
 
     /// Answers for the pieces that all copies have.
     pub(super) fn release_deliveries(&mut self, shard: ShardId) {
-        let mut courier = std::mem::take(&mut self.eventual_mut(shard).courier);
-        let free = courier.release(|index| self.is_agreed(shard, index));
-        self.eventual_mut(shard).courier = courier;
+        let mut courier = std::mem::take(&mut self.shards.eventual_mut(shard).courier);
+        let free = courier.release(|index| self.eventual_view().is_agreed(shard, index));
+        self.shards.eventual_mut(shard).courier = courier;
         free.into_iter().for_each(|(bringer, reply)| self.answer_bringer(shard, bringer, reply));
     }
 
@@ -178,7 +192,7 @@ impl Worker {
     }
 
     pub(super) fn fail_held_deliveries(&mut self, shard: ShardId) {
-        let lost = self.eventual_mut(shard).courier.drop_held();
+        let lost = self.shards.eventual_mut(shard).courier.drop_held();
         lost.into_iter().for_each(|it| self.answer_bringer(shard, it, replies::error(NOT_NOW)));
     }
 
@@ -186,7 +200,11 @@ impl Worker {
         match bringer {
             Bringer::Here(origin) => self.turn.replies.push((origin, reply)),
             Bringer::Peer { node, link, ticket } if self.links.session(node) == Some(link) => {
-                self.post_to_replica(node, shard, EventualMessage::Delivered { ticket, reply });
+                self.links.post_to_replica(
+                    node,
+                    shard,
+                    EventualMessage::Delivered { ticket, reply },
+                );
             }
             Bringer::Peer { .. } => {}
         }

@@ -1,7 +1,9 @@
 //! Requests go to the nearest copy (`crate::eventual::nearest`).
 
 use crate::clients::conn::Conn;
+use crate::cluster::SpaceKind;
 use crate::cluster::replica_sets::{EventualState, Listed};
+use crate::eventual::handler::{EventualView, Replicator};
 use crate::eventual::nearest::{Old, Place, Step};
 use crate::gateway::Target;
 use crate::protocol::event::Effect;
@@ -15,66 +17,13 @@ use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_data::eventual::VersionVector;
 
 impl Worker {
-    /// Notes which eventual shards a client uses.
-    #[inline]
-    pub(crate) fn note_used(&self, conn: &mut Conn, shards: &[ShardId]) {
-        if self.has_eventual {
-            let eventual = shards.iter().filter(|shard| self.is_eventual(**shard));
-            eventual.for_each(|shard| conn.used_shards.note(*shard));
-        }
-    }
-
-    /// Whether the copy here executes requests.
-    #[inline]
-    pub(crate) fn is_open(&self, shard: ShardId) -> bool {
-        self.local_replica(shard).is_some_and(|own| own.is_open) && self.shards.may_execute(shard)
-    }
-
-    /// How requests get to a copy, if it takes any.
-    fn way_to(&self, shard: ShardId, (id, node): Place) -> Option<Target> {
-        if node == self.links.node {
-            let is_it = self.local_replica(shard).is_some_and(|own| own.id == id);
-            return (is_it && self.is_open(shard) && !self.stopping).then_some(Target::Here);
-        }
-        self.eventual(shard)?.copies.get(id).filter(|listed| listed.state.writes())?;
-        self.links.session(node).map(|link| Target::Peer { node, link })
-    }
-
-    /// The copy that gets this node's requests, or has got those that are under way.
-    pub(crate) fn copy_in_reach(&self, shard: ShardId) -> Option<Target> {
-        self.way_to(shard, self.eventual(shard)?.nearest.current?)
-    }
-
     /// Whether this node's requests for a shard go to its own copy, which is to stay.
     pub fn uses_local_replica(&self, shard: ShardId) -> bool {
         let stays = |eventual: &crate::eventual::EventualShard| {
             eventual.copies.at(self.links.node).is_some_and(|it| it.state == EventualState::Serving)
         };
-        matches!(self.copy_in_reach(shard), Some(Target::Here))
-            && self.eventual(shard).is_some_and(stays)
-    }
-
-    /// The nearest copy that takes requests.
-    pub(super) fn best_replica(&self, shard: ShardId) -> Option<Place> {
-        let (eventual, nodes) = (self.eventual(shard)?, &self.cluster_map()?.nodes);
-        let place = |copy: &Listed| (copy.name.id, copy.node);
-        let where_is = |node| nodes.get(&node).map(|member| (&member.region, &member.zone));
-        let here = where_is(self.links.node);
-        let distance = |copy: &&Listed| {
-            let there = where_is(copy.node);
-            let region =
-                |place: Option<(&String, &String)>| place.map(|(region, _)| region.clone());
-            let is_far =
-                [copy.node != self.links.node, region(there) != region(here), there != here];
-            (
-                copy.state != EventualState::Serving,
-                is_far,
-                Some(place(copy)) != eventual.nearest.current,
-            )
-        };
-        let in_reach =
-            eventual.copies.members().filter(|it| self.way_to(shard, place(it)).is_some());
-        in_reach.min_by_key(distance).map(place)
+        matches!(self.eventual_view().copy_in_reach(shard), Some(Target::Here))
+            && self.shards.eventual(shard).is_some_and(stays)
     }
 
     /// Looks which copy is to get the requests. Connections are closed only if it `is_time`: then none is
@@ -83,11 +32,14 @@ impl Worker {
         if self.stopping {
             return;
         }
-        let (best, is_there) = (self.best_replica(shard), self.copy_in_reach(shard).is_some());
+        let (best, is_there) = (
+            self.eventual_view().best_replica(shard),
+            self.eventual_view().copy_in_reach(shard).is_some(),
+        );
         let (now, is_waking) =
             (self.turn.now.mono, self.cluster.slowness.is_waking(self.turn.now.mono));
         let is_busy = is_there && self.shards.gateway(shard).awaits_answers();
-        let eventual = self.eventual_mut(shard);
+        let eventual = self.shards.eventual_mut(shard);
         let current = eventual.nearest.current.and_then(|(id, _)| eventual.copies.get(id));
         let stays = is_there && current.is_some_and(|it| it.state == EventualState::Serving);
         if active(Mutation::Copies(EventualBug::ForgetSessions)) {
@@ -103,19 +55,22 @@ impl Worker {
         }
         match step {
             Step::Ask(node) if node == self.links.node => {
-                let seen =
-                    self.local_replica(shard).map(|own| own.durable.clone()).unwrap_or_default();
-                self.eventual_mut(shard).nearest.on_seen(node, &seen);
+                let seen = self
+                    .shards
+                    .local_replica(shard)
+                    .map(|own| own.durable.clone())
+                    .unwrap_or_default();
+                self.shards.eventual_mut(shard).nearest.on_seen(node, &seen);
                 return self.steer(shard, is_time);
             }
             Step::Ask(node) => {
-                let floor = self.eventual_mut(shard).nearest.floor.clone();
-                self.post_to_replica(node, shard, EventualMessage::Await(floor));
+                let floor = self.shards.eventual_mut(shard).nearest.floor.clone();
+                self.links.post_to_replica(node, shard, EventualMessage::Await(floor));
             }
             Step::EndSessions if is_time => {
-                self.tell_all_others(&|| Message::SessionsLost(shard));
+                self.turn.broadcast(&self.topology, &|| Message::SessionsLost(shard));
                 self.end_sessions(shard);
-                self.eventual_mut(shard).nearest.forget_floor();
+                self.shards.eventual_mut(shard).nearest.forget_floor();
                 return self.steer(shard, is_time);
             }
             Step::Go | Step::Wait | Step::EndSessions => {}
@@ -125,7 +80,7 @@ impl Worker {
 
     /// Something was answered, or has come to the disk: requests may have waited for that.
     pub(crate) fn resume_switching(&mut self, shard: ShardId) {
-        if self.eventual(shard).is_some_and(|eventual| eventual.nearest.is_switching()) {
+        if self.shards.eventual(shard).is_some_and(|eventual| eventual.nearest.is_switching()) {
             self.steer(shard, false);
         }
     }
@@ -136,7 +91,7 @@ impl Worker {
         let follows = self.redis_sync.source().is_some();
         let has_used =
             |conn: &&Conn| conn.used_shards.all().contains(&shard) && (follows || !conn.is_trusted);
-        let conns = self.clients.values().map(|client| &client.conn);
+        let conns = self.clients.connected.values().map(|client| &client.conn);
         let mut ids: Vec<_> = conns.filter(has_used).map(|conn| conn.id).collect();
         ids.sort_unstable();
         if !ids.is_empty() {
@@ -147,34 +102,78 @@ impl Worker {
             self.on_disconnected(id);
         }
     }
+}
 
-    // --- at the copy -------------------------------------------------------------------------
+impl EventualView<'_> {
+    /// Notes which eventual shards a client uses.
+    #[inline]
+    pub(crate) fn note_used(&self, conn: &mut Conn, shards: &[ShardId]) {
+        if self.topology.has_eventual {
+            let eventual =
+                shards.iter().filter(|shard| self.topology.kind(**shard) == SpaceKind::Eventual);
+            eventual.for_each(|shard| conn.used_shards.note(*shard));
+        }
+    }
 
+    /// How requests get to a copy, if it takes any.
+    fn way_to(&self, shard: ShardId, (id, node): Place) -> Option<Target> {
+        if node == self.links.node {
+            let is_it = self.shards.local_replica(shard).is_some_and(|own| own.id == id);
+            return (is_it && self.shards.is_open(shard) && !self.stopping).then_some(Target::Here);
+        }
+        self.shards.eventual(shard)?.copies.get(id).filter(|listed| listed.state.writes())?;
+        self.links.session(node).map(|link| Target::Peer { node, link })
+    }
+
+    /// The copy that gets this node's requests, or has got those that are under way.
+    pub(crate) fn copy_in_reach(&self, shard: ShardId) -> Option<Target> {
+        self.way_to(shard, self.shards.eventual(shard)?.nearest.current?)
+    }
+
+    /// The nearest copy that takes requests.
+    pub(super) fn best_replica(&self, shard: ShardId) -> Option<Place> {
+        let eventual = self.shards.eventual(shard).filter(|_| self.topology.is_dynamic())?;
+        let place = |copy: &Listed| (copy.name.id, copy.node);
+        let rank = |copy: &&Listed| {
+            (
+                copy.state != EventualState::Serving,
+                self.topology.distance(copy.node),
+                Some(place(copy)) != eventual.nearest.current,
+            )
+        };
+        let in_reach =
+            eventual.copies.members().filter(|it| self.way_to(shard, place(it)).is_some());
+        in_reach.min_by_key(rank).map(place)
+    }
+}
+
+impl Replicator<'_> {
     /// Tells a node's gateway how much the answers that follow may show, if that is news.
     pub(crate) fn tell_seen(&mut self, shard: ShardId, node: NodeId, link: u64) {
-        let Some(own) = self.local_replica_mut(shard) else { return };
+        let Some(own) = self.shards.local_replica_mut(shard) else { return };
         let told = (link, own.durable_index);
         if own.told.insert(node, told) != Some(told) {
             let seen = own.durable.clone();
-            self.post_to_replica(node, shard, EventualMessage::Seen(seen));
+            self.links.post_to_replica(node, shard, EventualMessage::Seen(seen));
         }
     }
 
     pub(super) fn on_await(&mut self, from: NodeId, shard: ShardId, floor: VersionVector) {
-        if let Some(own) = self.local_replica_mut(shard) {
+        if let Some(own) = self.shards.local_replica_mut(shard) {
             own.awaited.insert(from, floor);
         }
     }
 
     /// Answers the gateways that have waited for what is on disk now.
     pub(super) fn answer_awaited(&mut self, shard: ShardId) {
-        let Some(own) = self.local_replica_mut(shard).filter(|own| !own.awaited.is_empty()) else {
+        let Some(own) = self.shards.local_replica_mut(shard).filter(|own| !own.awaited.is_empty())
+        else {
             return;
         };
         let seen = own.durable.clone();
         let ready: Vec<_> = own.awaited.extract_if(.., |_, floor| seen.covers(floor)).collect();
         for (node, _) in ready {
-            self.post_to_replica(node, shard, EventualMessage::Seen(seen.clone()));
+            self.links.post_to_replica(node, shard, EventualMessage::Seen(seen.clone()));
         }
     }
 }

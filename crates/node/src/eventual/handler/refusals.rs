@@ -1,10 +1,12 @@
 //! What eventual spaces do not execute, and what their clients are told instead.
 
 use crate::cluster::SpaceKind;
-use crate::config::Space;
+use crate::config::{Config, Space};
 use crate::executor::keys_of;
 use crate::protocol::peer::message::Body;
 use crate::protocol::request::Args;
+use crate::redis_sync::RedisSync;
+use crate::topology::Topology;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_base::ShardId;
@@ -23,6 +25,59 @@ const TURNED_AWAY: &str = "EVENTUAL The write was not executed: the cluster has 
      would reach no other replica. Use another node; the log of this one says what to do";
 
 impl Worker {
+    /// Refuses a command that is about to execute on a copy which could not merge it. Scripts come by here,
+    /// and so do keys that are still to move to the strong space that has them now.
+    #[cold]
+    pub(crate) fn check_copies(
+        &self,
+        spec: &Spec,
+        args: &[&[u8]],
+        shards: &[ShardId],
+    ) -> Result<(), String> {
+        let merging = self.space_rules().merging_of(spec, args);
+        let is_copy =
+            |shard: &&ShardId| self.shards.get(**shard).is_some_and(|it| it.log.copy().is_some());
+        if !matches!(merging, Some(Merging::NeedsAgreement | Merging::Refused))
+            || self.has_read_set()
+        {
+            return Ok(());
+        }
+        let Some(shard) = shards.iter().find(is_copy) else { return Ok(()) };
+        let map = &self.config.map;
+        // One that is merged into its neighbour is in no space any more.
+        let keys = keys_of(spec, args);
+        let space = map.space_of_shard(*shard).or_else(|| Some(map.space_of(keys.first()?)));
+        let space = space.and_then(|space| self.config.spaces.get(usize::from(space.id)));
+        check(space.unwrap_or(&Space::default()), spec.name, merging)
+    }
+
+    /// Why the copy here does not execute a request.
+    pub(crate) fn refusal_of_copy(&self, shard: ShardId, body: &Body) -> Option<&'static str> {
+        match body {
+            Body::Prepare { .. } | Body::Decide { .. } | Body::Settle { .. } | Body::Deliver(_) => {
+                Some(ACROSS_SHARDS)
+            }
+            _ if self.links.is_turned_away() => {
+                self.commands.changes_data(body).then_some(TURNED_AWAY)
+            }
+            _ if self.shards.merged(shard).backlog().bytes()
+                > 2 * self.eventual_view().backlog_bytes_max(shard) =>
+            {
+                self.commands.changes_data(body).then_some(FAR_APART)
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Decides which commands and transactions an eventual space accepts.
+pub(crate) struct SpaceRules<'a> {
+    pub(crate) config: &'a Config,
+    pub(crate) topology: &'a Topology,
+    pub(crate) redis_sync: &'a RedisSync,
+}
+
+impl SpaceRules<'_> {
     /// The space of a key, if that is an eventual one.
     fn eventual_space_of(&self, key: &[u8]) -> Option<&Space> {
         let space = self.config.spaces.get(usize::from(self.config.map.space_of(key).id))?;
@@ -47,7 +102,7 @@ impl Worker {
         }
         let keys = keys_of(spec, args);
         let mut spaces = keys.iter().filter_map(|key| self.eventual_space_of(key));
-        spaces.try_for_each(|space| check(space, spec.name, merging_of(self, spec, args)))?;
+        spaces.try_for_each(|space| check(space, spec.name, self.merging_of(spec, args)))?;
         if is_divided { Ok(()) } else { self.check_together(&keys) }
     }
 
@@ -57,7 +112,7 @@ impl Worker {
         queued: &[(Command, Args)],
         watched: impl Iterator<Item = Vec<u8>>,
     ) -> Result<(), String> {
-        if !self.has_eventual || !queued.iter().any(|(command, _)| command.may_write()) {
+        if !self.topology.has_eventual || !queued.iter().any(|(command, _)| command.may_write()) {
             return Ok(());
         }
         let keys = queued.iter().flat_map(|(command, args)| match command {
@@ -75,7 +130,7 @@ impl Worker {
             }
             Command::Server(_) => true,
         };
-        if !has_watched && splits_transactions(self, &keys) && queued.iter().all(is_divisible) {
+        if !has_watched && self.splits_transactions(&keys) && queued.iter().all(is_divisible) {
             return Ok(());
         }
         self.check_together(&keys)
@@ -94,57 +149,17 @@ impl Worker {
         if are_apart && is_eventual { Err(ACROSS_SHARDS.into()) } else { Ok(()) }
     }
 
-    /// Refuses a command that is about to execute on a copy which could not merge it. Scripts come by here,
-    /// and so do keys that are still to move to the strong space that has them now.
-    #[cold]
-    pub(crate) fn check_copies(
-        &self,
-        spec: &Spec,
-        args: &[&[u8]],
-        shards: &[ShardId],
-    ) -> Result<(), String> {
-        let merging = merging_of(self, spec, args);
-        let is_copy =
-            |shard: &&ShardId| self.shards.get(**shard).is_some_and(|it| it.log.copy().is_some());
-        if !matches!(merging, Some(Merging::NeedsAgreement | Merging::Refused))
-            || self.has_read_set()
-        {
-            return Ok(());
-        }
-        let Some(shard) = shards.iter().find(is_copy) else { return Ok(()) };
-        let map = &self.config.map;
-        // One that is merged into its neighbour is in no space any more.
-        let keys = keys_of(spec, args);
-        let space = map.space_of_shard(*shard).or_else(|| Some(map.space_of(keys.first()?)));
-        let space = space.and_then(|space| self.config.spaces.get(usize::from(space.id)));
-        check(space.unwrap_or(&Space::default()), spec.name, merging)
+    /// Whether all keys are in eventual spaces that execute transactions shard by shard.
+    pub(crate) fn splits_transactions(&self, keys: &[Vec<u8>]) -> bool {
+        keys.iter().all(|key| self.eventual_space_of(key).is_some_and(|it| it.splits_transactions))
     }
 
-    /// Why the copy here does not execute a request.
-    pub(crate) fn refusal_of_copy(&self, shard: ShardId, body: &Body) -> Option<&'static str> {
-        match body {
-            Body::Prepare { .. } | Body::Decide { .. } | Body::Settle { .. } | Body::Deliver(_) => {
-                Some(ACROSS_SHARDS)
-            }
-            _ if self.links.is_turned_away() => self.changes_data(body).then_some(TURNED_AWAY),
-            _ if self.merged(shard).backlog().bytes() > 2 * self.backlog_bytes_max(shard) => {
-                self.changes_data(body).then_some(FAR_APART)
-            }
-            _ => None,
+    /// How a command merges. A followed server is the only writer, so its commands need no agreement.
+    fn merging_of(&self, spec: &Spec, args: &[&[u8]]) -> Option<Merging> {
+        match spec.merging(args) {
+            Some(Merging::NeedsAgreement) if self.redis_sync.source().is_some() => None,
+            merging => merging,
         }
-    }
-}
-
-/// Whether all keys are in eventual spaces that execute transactions shard by shard.
-pub(crate) fn splits_transactions(worker: &Worker, keys: &[Vec<u8>]) -> bool {
-    keys.iter().all(|key| worker.eventual_space_of(key).is_some_and(|it| it.splits_transactions))
-}
-
-/// How a command merges. A followed server is the only writer, so its commands need no agreement.
-fn merging_of(worker: &Worker, spec: &Spec, args: &[&[u8]]) -> Option<Merging> {
-    match spec.merging(args) {
-        Some(Merging::NeedsAgreement) if worker.redis_sync.source().is_some() => None,
-        merging => merging,
     }
 }
 

@@ -1,6 +1,7 @@
 //! What is told of a copy: how far the others are behind it, and what has lost in conflicts.
 
 use crate::cluster::replica_sets::{EventualState, Listed};
+use crate::eventual::handler::{EventualView, Replicator};
 use crate::eventual::streams::Peer;
 use crate::protocol::request::PendingRequest;
 use crate::status::{EventualStatus, PeerReplicaStatus};
@@ -17,10 +18,39 @@ pub(crate) const CONFLICTS: &[u8] = b"copies|conflicts";
 const INDEX_BITS: u32 = 44;
 
 impl Worker {
+    /// Tells the conflicts that the copy here remembers, the newest first.
+    pub(crate) fn tell_conflicts(&mut self, asked: PendingRequest, proto: Proto) {
+        let shard = asked.shard;
+        let merged = self.shards.db.get(shard).and_then(|keyspace| keyspace.eventual());
+        let conflicts: Vec<_> = merged.into_iter().flat_map(|it| it.conflicts().last()).collect();
+        let mut out = Vec::new();
+        let mut reply = Reply::new(&mut out, proto);
+        reply.array(conflicts.len());
+        for conflict in conflicts {
+            reply.map(8);
+            let kind = conflict.kind.name().as_bytes();
+            let (key, field, value) =
+                (database::name(&conflict.key), &conflict.field, &conflict.value);
+            for (name, text) in [("key", key), ("type", kind), ("field", field), ("lost", value)] {
+                reply.bulk(name.as_bytes());
+                reply.bulk(text);
+            }
+            for (side, dot) in [("lost", conflict.loser), ("won", conflict.winner)] {
+                reply.bulk(format!("{side}-node").as_bytes());
+                reply.bulk(self.eventual_view().author_of(shard, dot).as_bytes());
+                reply.bulk(format!("{side}-at").as_bytes());
+                reply.int(dot.ms() as i64);
+            }
+        }
+        self.hold_behind_all(asked, out);
+    }
+}
+
+impl EventualView<'_> {
     /// What another copy has on disk, as far as is known here.
     pub(super) fn known_to_have(&self, shard: ShardId, id: ReplicaId) -> VersionVector {
-        let mut has = self.merged(shard).roster().stated(id).cloned().unwrap_or_default();
-        if let Some(peer) = self.local_replica(shard).and_then(|own| own.streams.get(id)) {
+        let mut has = self.shards.merged(shard).roster().stated(id).cloned().unwrap_or_default();
+        if let Some(peer) = self.shards.local_replica(shard).and_then(|own| own.streams.get(id)) {
             has.join(&peer.has);
         }
         has
@@ -28,42 +58,35 @@ impl Worker {
 
     /// Whether another copy has all changes that were logged here up to `index`.
     pub(super) fn has_changes_upto(&self, shard: ShardId, id: ReplicaId, index: Index) -> bool {
-        let Some(own) = self.local_replica(shard).filter(|own| own.streams.get(id).is_some())
+        let Some(own) =
+            self.shards.local_replica(shard).filter(|own| own.streams.get(id).is_some())
         else {
             return false;
         };
-        self.merged(shard).backlog().is_covered(own.id, index, &self.known_to_have(shard, id))
-    }
-
-    /// For WAIT: how many other copies have what this one held at `place`, or holds now if that is not a place
-    /// in its log. Returns the place as well; none if the shard is no eventual one.
-    pub(crate) fn count_copies(&mut self, shard: ShardId, place: u64) -> Option<(u64, usize)> {
-        let me = u64::from(self.local_replica(shard)?.id);
-        self.propose_one(shard);
-        let last = self.shards[shard].log.last_index();
-        let index = if place >> INDEX_BITS == me { place & ((1 << INDEX_BITS) - 1) } else { last };
-        let others = self.eventual(shard)?.copies.members().filter(|it| it.state.writes());
-        let count =
-            others.filter(|other| self.has_changes_upto(shard, other.name.id, index)).count();
-        Some((me << INDEX_BITS | index, count))
+        self.shards.merged(shard).backlog().is_covered(
+            own.id,
+            index,
+            &self.known_to_have(shard, id),
+        )
     }
 
     /// By how much the last batch of a copy is ahead of the clock here, if that is far.
     pub(super) fn clock_ahead_ms(&self, shard: ShardId, copy: ReplicaId) -> Millis {
-        let last = Dot { time: self.merged(shard).seen().time_of(copy), copy };
+        let last = Dot { time: self.shards.merged(shard).seen().time_of(copy), copy };
         let ahead = last.ms().saturating_sub(self.turn.now.wall);
         if ahead > CLOCK_AHEAD_MS_MAX { ahead } else { 0 }
     }
 
     /// How the copy here stands at the time `now`, if the shard is an eventual one.
     pub(crate) fn copy_status(&self, shard: ShardId, now: Millis) -> Option<EventualStatus> {
-        let (copies, id) = (&self.eventual(shard)?.copies, self.shards[shard].log.copy()?.id);
+        let (copies, id) =
+            (&self.shards.eventual(shard)?.copies, self.shards[shard].log.copy()?.id);
         let state = copies.get(id).map_or(EventualState::Retired, |listed| listed.state);
         let state = if id > copies.last_id { EventualState::Joining } else { state };
         let (state, backlog_bytes_max) = (state.name().into(), self.config.backlog_bytes);
         let status = EventualStatus { id, state, backlog_bytes_max, ..EventualStatus::default() };
-        let Some(own) = self.local_replica(shard) else { return Some(status) };
-        let merged = self.merged(shard);
+        let Some(own) = self.shards.local_replica(shard) else { return Some(status) };
+        let merged = self.shards.merged(shard);
         let other = |copy: &Listed| {
             let id = copy.name.id;
             let peer = own.streams.get(id);
@@ -93,40 +116,29 @@ impl Worker {
         })
     }
 
-    /// Tells the conflicts that the copy here remembers, the newest first.
-    pub(crate) fn tell_conflicts(&mut self, asked: PendingRequest, proto: Proto) {
-        let shard = asked.shard;
-        let merged = self.shards.db.get(shard).and_then(|keyspace| keyspace.eventual());
-        let conflicts: Vec<_> = merged.into_iter().flat_map(|it| it.conflicts().last()).collect();
-        let mut out = Vec::new();
-        let mut reply = Reply::new(&mut out, proto);
-        reply.array(conflicts.len());
-        for conflict in conflicts {
-            reply.map(8);
-            let kind = conflict.kind.name().as_bytes();
-            let (key, field, value) =
-                (database::name(&conflict.key), &conflict.field, &conflict.value);
-            for (name, text) in [("key", key), ("type", kind), ("field", field), ("lost", value)] {
-                reply.bulk(name.as_bytes());
-                reply.bulk(text);
-            }
-            for (side, dot) in [("lost", conflict.loser), ("won", conflict.winner)] {
-                reply.bulk(format!("{side}-node").as_bytes());
-                reply.bulk(self.author_of(shard, dot).as_bytes());
-                reply.bulk(format!("{side}-at").as_bytes());
-                reply.int(dot.ms() as i64);
-            }
-        }
-        self.hold_behind_all(asked, out);
-    }
-
     /// The node that made a batch, as far as that is known.
     fn author_of(&self, shard: ShardId, dot: Dot) -> String {
-        let listed = self.eventual(shard).and_then(|eventual| eventual.copies.get(dot.copy));
-        match listed.and_then(|listed| self.cluster_map()?.nodes.get(&listed.node)) {
+        let listed = self.shards.eventual(shard).and_then(|eventual| eventual.copies.get(dot.copy));
+        match listed.and_then(|listed| self.topology.cluster_map()?.nodes.get(&listed.node)) {
             Some(member) => member.name.clone(),
             None if dot.time == 0 => String::new(),
             None => format!("(former copy {})", dot.copy),
         }
+    }
+}
+
+impl Replicator<'_> {
+    /// For WAIT: how many other copies have what this one held at `place`, or holds now if that is not a place
+    /// in its log. Returns the place as well; none if the shard is no eventual one.
+    pub(crate) fn count_copies(&mut self, shard: ShardId, place: u64) -> Option<(u64, usize)> {
+        let me = u64::from(self.shards.local_replica(shard)?.id);
+        self.proposer().propose_one(shard);
+        let last = self.shards[shard].log.last_index();
+        let index = if place >> INDEX_BITS == me { place & ((1 << INDEX_BITS) - 1) } else { last };
+        let others = self.shards.eventual(shard)?.copies.members().filter(|it| it.state.writes());
+        let count = others
+            .filter(|other| self.eventual_view().has_changes_upto(shard, other.name.id, index))
+            .count();
+        Some((me << INDEX_BITS | index, count))
     }
 }

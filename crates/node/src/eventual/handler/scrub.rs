@@ -12,12 +12,16 @@ impl Worker {
     /// At the primary: acts on the last check, and begins the next one.
     pub(super) fn scrub(&mut self, shard: ShardId) {
         let now = self.turn.now.mono;
-        let is_due =
-            |worker: &Self| worker.local_replica(shard).is_some_and(|own| own.scrub.is_due(now));
-        if !is_due(self) || !self.shards.is_primary(shard) || !self.has_room_for_batches(shard) {
+        let is_due = |worker: &Self| {
+            worker.shards.local_replica(shard).is_some_and(|own| own.scrub.is_due(now))
+        };
+        if !is_due(self)
+            || !self.shards.is_primary(shard)
+            || !self.eventual_view().has_room_for_batches(shard)
+        {
             return;
         }
-        let eventual = self.eventual_mut(shard);
+        let eventual = self.shards.eventual_mut(shard);
         let (copies, Some(own)) = (&eventual.copies, &mut eventual.own) else { return };
         let serves = |id| copies.get(id).is_some_and(|it| it.state == EventualState::Serving);
         let peers = own.streams.iter().filter(|(id, peer)| peer.is_in_touch() && serves(*id));
@@ -32,16 +36,16 @@ impl Worker {
         if ids.is_empty() || !is_due(self) {
             return;
         }
-        self.propose_one(shard);
+        self.proposer().propose_one(shard);
         let Ok(digests) = self.shards.db.shard(shard).digests(round, from, CHECK_KEYS) else {
             self.check_damage(shard);
             return;
         };
-        let Some(own) = self.local_replica_mut(shard) else { return };
+        let Some(own) = self.shards.local_replica_mut(shard) else { return };
         let check = own.scrub.begin(now, &digests, &ids);
         for node in nodes {
             let digests = Box::new(digests.clone());
-            self.post_to_replica(
+            self.links.post_to_replica(
                 node,
                 shard,
                 EventualMessage::Compare { copy: me, check, digests },
@@ -51,15 +55,15 @@ impl Worker {
 
     /// At another copy: answers the primary's last digests, if it has applied as much.
     pub(super) fn compare(&mut self, shard: ShardId) {
-        let asked = self.local_replica_mut(shard).and_then(|own| own.scrub.asked.take());
+        let asked = self.shards.local_replica_mut(shard).and_then(|own| own.scrub.asked.take());
         let Some((primary, check, digests)) = asked.filter(|_| self.shards.is_serving(shard))
         else {
             return;
         };
-        self.propose_one(shard);
+        self.proposer().propose_one(shard);
         let comparison = self.shards.db.shard(shard).compare(&digests);
         self.check_damage(shard);
-        let Some(own) = self.local_replica_mut(shard) else { return };
+        let Some(own) = self.shards.local_replica_mut(shard) else { return };
         let same = match comparison {
             Ok(Comparison::Later) => return own.scrub.asked = Some((primary, check, digests)),
             Ok(Comparison::Missed) | Err(_) => return,
@@ -68,7 +72,11 @@ impl Worker {
         own.scrub.count(same);
         if let (copy, Some(peer)) = (own.id, own.streams.get(primary)) {
             let node = peer.node;
-            self.post_to_replica(node, shard, EventualMessage::Compared { copy, check, same });
+            self.links.post_to_replica(
+                node,
+                shard,
+                EventualMessage::Compared { copy, check, same },
+            );
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Batches leave, are merged, and settle.
 
 use crate::cluster::replica_sets::{EventualState, ReplicaSetChange};
+use crate::eventual::handler::{EventualView, Replicator};
 use crate::eventual::streams::{BATCHES_BYTES, Peer};
 use crate::protocol::peer::eventual::Batch;
 use crate::protocol::shard_event::ShardEventKind;
 use crate::worker::Worker;
-use quorate_base::ids::NodeId;
 use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Millis, ShardId};
 use quorate_data::Keyspace;
@@ -26,37 +26,235 @@ const SETTLE_MS: Millis = 20;
 const ASK_MS: Millis = 1_000;
 
 impl Worker {
-    /// The copy `id`, if it is one that this one exchanges batches with, at that node.
-    pub(super) fn peer_mut(
-        &mut self,
-        shard: ShardId,
-        node: NodeId,
-        id: ReplicaId,
-    ) -> Option<&mut Peer> {
-        self.local_replica_mut(shard)?.streams.get_mut(id).filter(|peer| peer.node == node)
+    // --- batches leave -----------------------------------------------------------------------
+
+    /// Sends the others what they want of all that is on disk here: what a crash could take back would get
+    /// the name of another batch.
+    pub(super) fn send_batches(&mut self, shard: ShardId) {
+        let log = &self.shards[shard].log;
+        let is_hasty = active(Mutation::Copies(EventualBug::SendBeforeSync));
+        let commit = if is_hasty { log.last_index() } else { log.commit() };
+        while let Some(own) = self.shards.local_replica(shard) {
+            let next =
+                own.streams.iter().find_map(|(id, it)| Some((id, it, it.wants_after(commit)?)));
+            let Some((id, peer, after)) = next else { return };
+            let (me, node) = (own.id, peer.node);
+            let keyspace = self.shards.db.get(shard).expect("log and data stay together");
+            let wanted = |dot: quorate_data::eventual::Dot, _| dot.copy != id && peer.wants(dot);
+            let Ok(stretch) = keyspace.backlog_between((after, commit), BATCHES_BYTES, wanted)
+            else {
+                return self.lose_backlog(shard);
+            };
+            let peer = self.shards.peer_mut(shard, node, id).expect("it was just found");
+            if let Some(message) = peer.send(me, stretch.batches, (stretch.upto, commit)) {
+                self.links.post_to_replica(node, shard, message);
+            }
+        }
     }
 
-    /// Has streams with the copies that both the cluster map and the batches here tell of, and with no others.
-    pub(crate) fn follow_peers(&mut self, shard: ShardId) {
-        let Some((eventual, own)) = self.eventual(shard).zip(self.local_replica(shard)) else {
+    // --- batches come ------------------------------------------------------------------------
+
+    /// Merges the batches that have come, as far as it is their turn.
+    pub(super) fn merge_waiting(&mut self, shard: ShardId) {
+        if !self.eventual_view().has_room_for_batches(shard) {
+            return;
+        }
+        self.bound_turn();
+        self.proposer().propose_one(shard);
+        let ownership = self.shards.db.shard(shard).ownership().clone();
+        let mut bytes = 0;
+        while let Some((from, batch, is_new)) = self.next_batch(shard) {
+            if bytes >= MERGE_BYTES_MAX {
+                self.migrator().hurry(shard);
+                break;
+            }
+            bytes += batch.len();
+            if is_new && !self.merge(shard, &batch) {
+                return;
+            }
+            let last = self.shards[shard].log.last_index();
+            let peer =
+                self.shards.local_replica_mut(shard).and_then(|own| own.streams.get_mut(from));
+            peer.expect("its batch was just taken").inflow.take(last);
+        }
+        if bytes == 0 {
+            return;
+        }
+        self.turn.changed_bytes += bytes;
+        self.after_merging(shard);
+        if *self.shards.db.shard(shard).ownership() != ownership {
+            self.follow_ownership(shard);
+        }
+    }
+
+    /// A batch that need not wait: from whom, and whether it is new here.
+    fn next_batch(&mut self, shard: ShardId) -> Option<(ReplicaId, Batch, bool)> {
+        let roster = self.shards.merged(shard).roster();
+        // Once this copy knows that another one is none any more, it takes nothing from it.
+        let peers =
+            self.shards.local_replica(shard)?.streams.iter().filter(|(id, _)| roster.has(*id));
+        let firsts: Vec<_> =
+            peers.filter_map(|(id, peer)| Some((id, peer.inflow.first()?))).collect();
+        let now = self.turn.now.mono;
+        for (from, batch) in firsts {
+            match self.shards.db.shard(shard).arrival(&batch) {
+                Ok(Arrival::Next) => return Some((from, batch, true)),
+                Ok(Arrival::Known) => {
+                    return Some((from, batch, active(Mutation::Copies(EventualBug::MergeTwice))));
+                }
+                Ok(Arrival::Early) => {
+                    self.shards
+                        .local_replica_mut(shard)?
+                        .streams
+                        .get_mut(from)?
+                        .inflow
+                        .note_early(now);
+                }
+                Ok(Arrival::Forked(author)) => self.retire(shard, author),
+                // No copy of ours makes it; the sender's table may have changed it.
+                Err(_) => self.retire(shard, from),
+            }
+        }
+        None
+    }
+
+    /// Merges a batch and logs it; false if the copy was given up for that.
+    fn merge(&mut self, shard: ShardId, batch: &[u8]) -> bool {
+        let index = self.shards[shard].log.next_index();
+        if let Err(error) = self.shards.db.shard(shard).replay(index, batch) {
+            self.abandon_table(shard, &format!("a batch of another copy: {error}"));
+            return false;
+        }
+        self.replicator().log_merged(shard, batch.to_vec());
+        true
+    }
+
+    /// Sees to all that may have waited for the batches that were merged.
+    pub(super) fn after_merging(&mut self, shard: ShardId) {
+        self.proposer().hold_events(&[shard]);
+        self.wake_waiters(shard);
+        self.check_epoch(shard);
+        self.compare(shard);
+        self.replicator().make_statement(shard, false);
+        if self
+            .shards
+            .local_replica(shard)
+            .is_some_and(|own| self.turn.now.mono >= own.settled_at + SETTLE_MS)
+        {
+            self.settle_changes(shard);
+        }
+        self.shards.mark_ready(shard);
+    }
+
+    // --- what all copies have ----------------------------------------------------------------
+
+    /// Forgets some of what every copy has.
+    pub(super) fn settle_changes(&mut self, shard: ShardId) {
+        if !self.shards.is_serving(shard) {
+            return;
+        }
+        self.proposer().propose_one(shard);
+        let now = self.turn.now.mono;
+        let Some(own) = self.shards.local_replica_mut(shard) else { return };
+        own.settled_at = now;
+        if self.shards.db.shard(shard).compact_stable(SETTLE_CHANGES_MAX) {
+            self.migrator().hurry(shard);
+        }
+        // Compaction reads the table, and may correct a sum that clients track.
+        self.proposer().hold_events(&[shard]);
+        self.check_damage(shard);
+    }
+
+    /// Has those retired for which too much is kept, and warns of clocks that are far ahead.
+    pub(super) fn watch_peers(&mut self, shard: ShardId) {
+        self.replicator().share_memory(shard);
+        self.retire_laggard(shard);
+        let peers = self.shards.local_replica(shard).into_iter().flat_map(|own| own.streams.iter());
+        let clocks: Vec<_> = peers
+            .map(|(id, it)| (id, it.node, self.eventual_view().clock_ahead_ms(shard, id) > 0))
+            .collect();
+        for (id, node, is_ahead) in clocks {
+            let Some(peer) = self.shards.peer_mut(shard, node, id) else { continue };
+            if !std::mem::replace(&mut peer.is_ahead, is_ahead) && is_ahead {
+                self.turn.tell(shard, ShardEventKind::ClockAhead, Some(node));
+            }
+        }
+    }
+
+    /// If the backlog is full, retires the stalled replica that lacks most of it.
+    fn retire_laggard(&mut self, shard: ShardId) {
+        let Some((eventual, own)) =
+            self.shards.eventual(shard).zip(self.shards.local_replica(shard))
+        else {
             return;
         };
-        let (me, roster) = (own.id, self.merged(shard).roster());
+        let leader = self.cluster.dynamic.as_ref().and_then(|dynamic| dynamic.meta_leader);
+        let has_majority = leader.is_some_and(|it| it == self.links.node || self.links.is_up(it));
+        let waits = has_majority
+            && self.eventual_view().may_make_batches(shard)
+            && self.shards.merged(shard).backlog().changes() > 0;
+        let observe = |(id, peer): (ReplicaId, &Peer)| {
+            let is_linked = self.links.is_up(peer.node);
+            // A new replica shows no progress until it has its table, and neither would its successor.
+            let joins =
+                eventual.copies.get(id).is_some_and(|it| it.state == EventualState::Joining);
+            (
+                id,
+                self.eventual_view().known_to_have(shard, id),
+                is_linked,
+                waits && !(joins && is_linked),
+            )
+        };
+        let peers: Vec<_> = own.streams.iter().map(observe).collect();
+        let (now, bytes_max, mut last) =
+            (self.turn.now.mono, self.eventual_view().backlog_bytes_max(shard), None);
+        for (id, has, is_linked, is_awaited) in peers {
+            let peer = self.shards.local_replica_mut(shard).and_then(|own| own.streams.get_mut(id));
+            let has_stalled =
+                peer.is_some_and(|it| it.progress.observe(now, &has, is_linked, is_awaited));
+            let backlog = self.shards.merged(shard).backlog();
+            if has_stalled && backlog.bytes() > bytes_max {
+                let bytes = backlog.lack(&has).bytes;
+                last = last.max((bytes > bytes_max / 2).then_some((bytes, id)));
+            }
+        }
+        if let Some((_, id)) = last {
+            self.retire(shard, id);
+        }
+    }
+
+    /// Asks the meta group that nobody waits for a copy any more.
+    fn retire(&mut self, shard: ShardId, id: ReplicaId) {
+        let Some(own) = self.shards.local_replica(shard) else { return };
+        let (me, node) = (own.id, own.streams.get(id).map(|peer| peer.node));
+        if node.is_some() && self.ask_meta_for(shard, ReplicaSetChange::Retire(id, me)) {
+            self.turn.tell(shard, ShardEventKind::ReplicaRetired, node);
+        }
+    }
+}
+
+impl Replicator<'_> {
+    /// Has streams with the copies that both the cluster map and the batches here tell of, and with no others.
+    pub(crate) fn follow_peers(&mut self, shard: ShardId) {
+        let Some((eventual, own)) =
+            self.shards.eventual(shard).zip(self.shards.local_replica(shard))
+        else {
+            return;
+        };
+        let (me, roster) = (own.id, self.shards.merged(shard).roster());
         let others =
             eventual.copies.members().filter(|it| it.name.id != me && roster.has(it.name.id));
         let peers: Vec<_> =
             others.map(|it| (it.name.id, it.node, self.links.session(it.node))).collect();
         let (now, merges) = (self.turn.now.mono, self.shards.is_serving(shard));
-        let Some(own) = self.local_replica_mut(shard) else { return };
+        let Some(own) = self.shards.local_replica_mut(shard) else { return };
         own.streams.follow(peers.into_iter());
         let subscriptions =
             if merges { own.streams.subscribe(me, now, &own.durable) } else { Vec::new() };
         for (node, message) in subscriptions {
-            self.post_to_replica(node, shard, message);
+            self.links.post_to_replica(node, shard, message);
         }
     }
-
-    // --- batches leave -----------------------------------------------------------------------
 
     /// Notes what the log of a copy has on disk, and tells those who wait for that. Answers leave only after
     /// this.
@@ -79,110 +277,10 @@ impl Worker {
         let has = peers
             .filter_map(|(_, peer)| Some((peer.node, peer.inflow.on_commit(me, index, seen)?)));
         for (to, message) in has.collect::<Vec<_>>() {
-            self.post_to_replica(to, shard, message);
+            self.links.post_to_replica(to, shard, message);
         }
         self.answer_offers(shard);
         self.answer_awaited(shard);
-    }
-
-    /// Sends the others what they want of all that is on disk here: what a crash could take back would get
-    /// the name of another batch.
-    pub(super) fn send_batches(&mut self, shard: ShardId) {
-        let log = &self.shards[shard].log;
-        let is_hasty = active(Mutation::Copies(EventualBug::SendBeforeSync));
-        let commit = if is_hasty { log.last_index() } else { log.commit() };
-        while let Some(own) = self.local_replica(shard) {
-            let next =
-                own.streams.iter().find_map(|(id, it)| Some((id, it, it.wants_after(commit)?)));
-            let Some((id, peer, after)) = next else { return };
-            let (me, node) = (own.id, peer.node);
-            let keyspace = self.shards.db.get(shard).expect("log and data stay together");
-            let wanted = |dot: quorate_data::eventual::Dot, _| dot.copy != id && peer.wants(dot);
-            let Ok(stretch) = keyspace.backlog_between((after, commit), BATCHES_BYTES, wanted)
-            else {
-                return self.lose_backlog(shard);
-            };
-            let peer = self.peer_mut(shard, node, id).expect("it was just found");
-            if let Some(message) = peer.send(me, stretch.batches, (stretch.upto, commit)) {
-                self.post_to_replica(node, shard, message);
-            }
-        }
-    }
-
-    // --- batches come ------------------------------------------------------------------------
-
-    /// Whether the log of a copy can take more that no client waits for.
-    pub(super) fn has_room_for_batches(&self, shard: ShardId) -> bool {
-        let is_held_up = self.stopping || self.disk_full || self.throttled;
-        self.shards.may_execute(shard) && !is_held_up && !self.journal.is_behind()
-    }
-
-    /// Merges the batches that have come, as far as it is their turn.
-    pub(super) fn merge_waiting(&mut self, shard: ShardId) {
-        if !self.has_room_for_batches(shard) {
-            return;
-        }
-        self.bound_turn();
-        self.propose_one(shard);
-        let ownership = self.shards.db.shard(shard).ownership().clone();
-        let mut bytes = 0;
-        while let Some((from, batch, is_new)) = self.next_batch(shard) {
-            if bytes >= MERGE_BYTES_MAX {
-                self.hurry(shard);
-                break;
-            }
-            bytes += batch.len();
-            if is_new && !self.merge(shard, &batch) {
-                return;
-            }
-            let last = self.shards[shard].log.last_index();
-            let peer = self.local_replica_mut(shard).and_then(|own| own.streams.get_mut(from));
-            peer.expect("its batch was just taken").inflow.take(last);
-        }
-        if bytes == 0 {
-            return;
-        }
-        self.turn.changed_bytes += bytes;
-        self.after_merging(shard);
-        if *self.shards.db.shard(shard).ownership() != ownership {
-            self.follow_ownership(shard);
-        }
-    }
-
-    /// A batch that need not wait: from whom, and whether it is new here.
-    fn next_batch(&mut self, shard: ShardId) -> Option<(ReplicaId, Batch, bool)> {
-        let roster = self.merged(shard).roster();
-        // Once this copy knows that another one is none any more, it takes nothing from it.
-        let peers = self.local_replica(shard)?.streams.iter().filter(|(id, _)| roster.has(*id));
-        let firsts: Vec<_> =
-            peers.filter_map(|(id, peer)| Some((id, peer.inflow.first()?))).collect();
-        let now = self.turn.now.mono;
-        for (from, batch) in firsts {
-            match self.shards.db.shard(shard).arrival(&batch) {
-                Ok(Arrival::Next) => return Some((from, batch, true)),
-                Ok(Arrival::Known) => {
-                    return Some((from, batch, active(Mutation::Copies(EventualBug::MergeTwice))));
-                }
-                Ok(Arrival::Early) => {
-                    self.local_replica_mut(shard)?.streams.get_mut(from)?.inflow.note_early(now);
-                }
-                Ok(Arrival::Forked(author)) => self.retire(shard, author),
-                // No copy of ours makes it; the sender's table may have changed it.
-                Err(_) => self.retire(shard, from),
-            }
-        }
-        None
-    }
-
-    /// Merges a batch and logs it; false if the copy was given up for that.
-    fn merge(&mut self, shard: ShardId, batch: &[u8]) -> bool {
-        let index = self.shards[shard].log.next_index();
-        if let Err(error) = self.shards.db.shard(shard).replay(index, batch) {
-            self.abandon_table(shard, &format!("a batch of another copy: {error}"));
-            return false;
-        }
-        self.log_merged(shard, batch.to_vec());
-        true
     }
 
     /// Logs a batch that is in memory already.
@@ -191,38 +289,24 @@ impl Worker {
         self.shards.replica(shard).memory = index;
     }
 
-    /// Sees to all that may have waited for the batches that were merged.
-    pub(super) fn after_merging(&mut self, shard: ShardId) {
-        self.hold_events(&[shard]);
-        self.wake_waiters(shard);
-        self.check_epoch(shard);
-        self.compare(shard);
-        self.make_statement(shard, false);
-        if self
-            .local_replica(shard)
-            .is_some_and(|own| self.turn.now.mono >= own.settled_at + SETTLE_MS)
-        {
-            self.settle_changes(shard);
-        }
-        self.mark_ready(shard);
-    }
-
-    // --- what all copies have ----------------------------------------------------------------
-
     /// Tells the others what this copy has applied, if they wait for that; from time to time also if it only
     /// lets them settle, and asks them for the same.
     pub(super) fn make_statement(&mut self, shard: ShardId, is_time: bool) {
-        if !self.may_make_batches(shard) || !self.has_room_for_batches(shard) {
+        if !self.eventual_view().may_make_batches(shard)
+            || !self.eventual_view().has_room_for_batches(shard)
+        {
             return;
         }
         let (now, wall) = (self.turn.now.mono, self.turn.now.wall);
-        let may_ask = is_time && self.local_replica(shard).is_some_and(|own| now >= own.asks_at);
+        let may_ask =
+            is_time && self.shards.local_replica(shard).is_some_and(|own| now >= own.asks_at);
         let asks = may_ask && self.shards.db.shard(shard).needs_statements(wall);
-        if let Some(own) = self.local_replica_mut(shard).filter(|_| may_ask) {
+        if let Some(own) = self.shards.local_replica_mut(shard).filter(|_| may_ask) {
             own.asks_at = now + ASK_MS;
         }
-        let is_alone = self.merged(shard).roster().copies().count() < 2;
-        let is_due = self.merged(shard).duty() >= if is_time { Duty::Soon } else { Duty::Now };
+        let is_alone = self.shards.merged(shard).roster().copies().count() < 2;
+        let is_due =
+            self.shards.merged(shard).duty() >= if is_time { Duty::Soon } else { Duty::Now };
         if !is_alone && (asks || is_due) {
             self.make_batch(shard, if asks { Keyspace::ask_copies } else { Keyspace::acknowledge });
         }
@@ -230,83 +314,16 @@ impl Worker {
 
     /// Logs what this turn has changed so far, and what `record` adds to it.
     pub(super) fn make_batch(&mut self, shard: ShardId, record: impl FnOnce(&mut Keyspace)) {
-        self.shards.touch(&mut self.turn, shard);
+        self.shards.touch(self.turn, shard);
         record(self.shards.db.shard(shard));
-        self.propose_one(shard);
+        self.proposer().propose_one(shard);
     }
+}
 
-    /// Forgets some of what every copy has.
-    pub(super) fn settle_changes(&mut self, shard: ShardId) {
-        if !self.shards.is_serving(shard) {
-            return;
-        }
-        self.propose_one(shard);
-        let now = self.turn.now.mono;
-        let Some(own) = self.local_replica_mut(shard) else { return };
-        own.settled_at = now;
-        if self.shards.db.shard(shard).compact_stable(SETTLE_CHANGES_MAX) {
-            self.hurry(shard);
-        }
-        // Compaction reads the table, and may correct a sum that clients track.
-        self.hold_events(&[shard]);
-        self.check_damage(shard);
-    }
-
-    /// Has those retired for which too much is kept, and warns of clocks that are far ahead.
-    pub(super) fn watch_peers(&mut self, shard: ShardId) {
-        self.share_memory(shard);
-        self.retire_laggard(shard);
-        let peers = self.local_replica(shard).into_iter().flat_map(|own| own.streams.iter());
-        let clocks: Vec<_> =
-            peers.map(|(id, it)| (id, it.node, self.clock_ahead_ms(shard, id) > 0)).collect();
-        for (id, node, is_ahead) in clocks {
-            let Some(peer) = self.peer_mut(shard, node, id) else { continue };
-            if !std::mem::replace(&mut peer.is_ahead, is_ahead) && is_ahead {
-                self.turn.tell(shard, ShardEventKind::ClockAhead, Some(node));
-            }
-        }
-    }
-
-    /// If the backlog is full, retires the stalled replica that lacks most of it.
-    fn retire_laggard(&mut self, shard: ShardId) {
-        let Some((eventual, own)) = self.eventual(shard).zip(self.local_replica(shard)) else {
-            return;
-        };
-        let leader = self.cluster.dynamic.as_ref().and_then(|dynamic| dynamic.meta_leader);
-        let has_majority = leader.is_some_and(|it| it == self.links.node || self.links.is_up(it));
-        let waits = has_majority
-            && self.may_make_batches(shard)
-            && self.merged(shard).backlog().changes() > 0;
-        let observe = |(id, peer): (ReplicaId, &Peer)| {
-            let is_linked = self.links.is_up(peer.node);
-            // A new replica shows no progress until it has its table, and neither would its successor.
-            let joins =
-                eventual.copies.get(id).is_some_and(|it| it.state == EventualState::Joining);
-            (id, self.known_to_have(shard, id), is_linked, waits && !(joins && is_linked))
-        };
-        let peers: Vec<_> = own.streams.iter().map(observe).collect();
-        let (now, bytes_max, mut last) = (self.turn.now.mono, self.backlog_bytes_max(shard), None);
-        for (id, has, is_linked, is_awaited) in peers {
-            let peer = self.local_replica_mut(shard).and_then(|own| own.streams.get_mut(id));
-            let has_stalled =
-                peer.is_some_and(|it| it.progress.observe(now, &has, is_linked, is_awaited));
-            let backlog = self.merged(shard).backlog();
-            if has_stalled && backlog.bytes() > bytes_max {
-                let bytes = backlog.lack(&has).bytes;
-                last = last.max((bytes > bytes_max / 2).then_some((bytes, id)));
-            }
-        }
-        if let Some((_, id)) = last {
-            self.retire(shard, id);
-        }
-    }
-
-    /// Asks the meta group that nobody waits for a copy any more.
-    fn retire(&mut self, shard: ShardId, id: ReplicaId) {
-        let Some(own) = self.local_replica(shard) else { return };
-        let (me, node) = (own.id, own.streams.get(id).map(|peer| peer.node));
-        if node.is_some() && self.ask_meta_for(shard, ReplicaSetChange::Retire(id, me)) {
-            self.turn.tell(shard, ShardEventKind::ReplicaRetired, node);
-        }
+impl EventualView<'_> {
+    /// Whether the log of a copy can take more that no client waits for.
+    pub(super) fn has_room_for_batches(&self, shard: ShardId) -> bool {
+        let is_held_up = self.stopping || self.disk.is_full || self.disk.throttled;
+        self.shards.may_execute(shard) && !is_held_up && !self.journal.is_behind()
     }
 }

@@ -1,6 +1,8 @@
 //! Tokens are made and waited for (`crate::eventual::tokens`).
 
 use crate::clients::conn::{Conn, Parked};
+use crate::cluster::SpaceKind;
+use crate::eventual::handler::EventualView;
 use crate::eventual::tokens::{Applied, SEEN, Token};
 use crate::gateway::REQUEST_MS;
 use crate::protocol::parts::bulks;
@@ -31,7 +33,7 @@ impl Worker {
     /// `QUORATE AFTER`.
     pub(crate) fn wait_for_token(&mut self, conn: &mut Conn, token: Token, timeout_ms: Millis) {
         // The session goes on here.
-        self.note_used(conn, &Vec::from_iter(token.0.keys().copied()));
+        self.eventual_view().note_used(conn, &Vec::from_iter(token.0.keys().copied()));
         self.begin_token_wait(conn, token, false, timeout_ms);
     }
 
@@ -42,7 +44,7 @@ impl Worker {
         makes: bool,
         timeout_ms: Millis,
     ) {
-        wanted.0.retain(|shard, _| self.may_lack(*shard));
+        wanted.0.retain(|shard, _| self.eventual_view().may_lack(*shard));
         if wanted.0.is_empty() {
             return conn.reply().raw(&done(makes.then(Token::default)));
         }
@@ -53,17 +55,16 @@ impl Worker {
         self.ask_for_token(number);
     }
 
-    /// Whether a copy of this shard may lack something. The keys of one that is over were handed on only when
-    /// all copies had everything.
-    fn may_lack(&self, shard: ShardId) -> bool {
-        self.cluster_map().is_some_and(|map| shard >= map.next_shard()) || self.is_eventual(shard)
-    }
-
     fn ask_for_token(&mut self, number: u64) {
         let Some(mut wait) = self.cluster.tokens.running.remove(&number) else { return };
-        wait.wanted.0.retain(|shard, _| self.may_lack(*shard));
+        wait.wanted.0.retain(|shard, _| self.eventual_view().may_lack(*shard));
         // Others are in a map that has not come here yet.
-        let known = wait.wanted.0.keys().copied().filter(|shard| self.is_eventual(*shard));
+        let known = wait
+            .wanted
+            .0
+            .keys()
+            .copied()
+            .filter(|shard| self.topology.kind(*shard) == SpaceKind::Eventual);
         let asked: Vec<ShardId> = known.collect();
         wait.note_asked(self.turn.now.mono, asked.len());
         self.cluster.tokens.running.insert(number, wait);
@@ -95,7 +96,7 @@ impl Worker {
 
     pub(crate) fn tick_tokens(&mut self) {
         let now = self.turn.now.mono;
-        let (waits, clients) = (&mut self.cluster.tokens.running, &self.clients);
+        let (waits, clients) = (&mut self.cluster.tokens.running, &self.clients.connected);
         waits.retain(|_, wait| clients.contains_key(&wait.conn));
         let due = waits.iter().filter(|(_, wait)| wait.deadline() <= now);
         let due =
@@ -111,11 +112,11 @@ impl Worker {
 
     /// At a copy: tells what it has applied, once that is on disk.
     pub(crate) fn tell_applied(&mut self, asked: PendingRequest) {
-        self.propose_one(asked.shard);
+        self.proposer().propose_one(asked.shard);
         let (mut applied, mut reply) = (Applied::default(), Vec::new());
         if let Some(merged) = self.shards.db.get(asked.shard).and_then(Keyspace::eventual) {
             applied.seen = merged.seen().clone();
-            if let Some(copies) = self.eventual(asked.shard).map(|eventual| &eventual.copies)
+            if let Some(copies) = self.shards.eventual(asked.shard).map(|eventual| &eventual.copies)
                 && !copies.has_retired()
                 && merged.is_complete_in(copies.epoch)
             {
@@ -125,6 +126,15 @@ impl Worker {
         }
         Reply::new(&mut reply, Proto::Resp2).bulk(&applied.encode());
         self.hold_behind_all(asked, reply);
+    }
+}
+
+impl EventualView<'_> {
+    /// Whether a copy of this shard may lack something. The keys of one that is over were handed on only when
+    /// all copies had everything.
+    fn may_lack(&self, shard: ShardId) -> bool {
+        self.topology.cluster_map().is_some_and(|map| shard >= map.next_shard())
+            || self.topology.kind(shard) == SpaceKind::Eventual
     }
 }
 

@@ -1,7 +1,8 @@
 //! The worker's side of `hosting.rs`.
 
-use crate::cluster::replica_sets::EventualState;
+use crate::cluster::SpaceKind;
 use crate::config::Durability;
+use crate::membership::Membership;
 use crate::membership::absent::NoLog;
 use crate::membership::hosting::names;
 use crate::protocol::event::Effect;
@@ -24,107 +25,36 @@ use quorate_log::{
 };
 
 impl Worker {
-    /// Makes room for shards that this node has no replica of, yet or any more; of the first
-    /// `known`, which it may have forgotten, only if they are in use.
-    pub(crate) fn fill_absent(&mut self, known: usize) {
-        let count = self.shards.db.map().shards();
-        let map = self.cluster.dynamic.as_ref().map(|dynamic| std::sync::Arc::clone(&dynamic.map));
-        let is_in_use = |shard| map.as_ref().is_none_or(|map| map.is_in_use(shard));
-        self.shards.grow(count as usize);
-        for shard in 0..count {
-            if self.shards.get(shard).is_none()
-                && home(shard, self.config.workers) == self.id
-                && (shard as usize >= known || is_in_use(shard))
-            {
-                self.put_absent(shard, Replica::absent());
-            }
-        }
-    }
-
-    /// Nothing is left of a shard that is over but its id, which no other gets, unless somebody
-    /// here still has to do with it.
-    pub(crate) fn forget_shard(&mut self, shard: ShardId) {
-        let slot = &self.shards[shard];
-        let replica = slot.replica.as_ref().expect("shards of a cluster have replicas");
-        let is_idle = matches!(replica.phase, Phase::Absent)
-            && !replica.dropping
-            && replica.deadline.is_none()
-            && !replica.gateway.has_requests()
-            && slot.persists == 0
-            && !self.turn.touched.contains(&shard)
-            && !self.cluster.ready.contains(&shard);
-        if is_idle {
-            drop(self.shards.take(shard));
-            drop(self.shards.db.remove(shard));
-        }
-    }
-
-    fn put_absent(&mut self, shard: ShardId, replica: Replica) {
-        let mut slot = Shard::new(shard, Box::new(NoLog::default()), Durability::Sync);
-        slot.replica = Some(Box::new(replica));
-        let table = Box::new(NoTable);
-        self.shards.db.insert(Box::new(Keyspace::new(shard, self.shards.db.map().seed(), table)));
-        self.shards.commits[shard as usize] = 0;
-        self.shards.put(Box::new(slot));
-    }
-
-    /// Whether this node has a replica of a shard at home here.
-    pub(crate) fn hosts(&self, shard: ShardId) -> bool {
-        let slot = self.shards.get(shard);
-        let replica = slot.and_then(|slot| slot.replica.as_ref());
-        replica.is_some_and(|replica| replica.is_here())
-    }
-
-    /// Who leads a shard at home here, as far as known.
-    pub(crate) fn leader_of(&self, shard: ShardId) -> Option<NodeId> {
-        let slot = self.shards.get(shard)?;
-        let replica = slot.replica.as_ref()?;
-        if replica.is_here() { slot.log.leader() } else { replica.locations.leader }
-    }
-
-    /// For tests: how many replicas of a shard vote, if it is led here.
-    #[cfg(test)]
-    pub(crate) fn voters_led(&self, shard: ShardId) -> Option<usize> {
-        let slot = self.shards.get(shard)?;
-        let members = slot.log.members();
-        (slot.log.is_leader() && members.outgoing.is_empty()).then_some(members.voters.len())
-    }
-
-    /// The nodes that keep the keys of a shard which is here: its voters, or its copies that serve.
-    pub(crate) fn keepers(&self, shard: ShardId) -> Vec<NodeId> {
-        match self.eventual(shard) {
-            Some(eventual) => eventual.copies.nodes(EventualState::Serving).collect(),
-            None => self.shards[shard].log.members().voters,
-        }
-    }
-
     /// Whether a majority of the replicas of a shard at home here is in reach, or any copy of an eventual
     /// one.
     pub(crate) fn reaches_quorum(&self, shard: ShardId) -> bool {
-        if let Some(eventual) = self.eventual(shard) {
-            return !eventual.nearest.is_lost;
-        } else if !self.is_dynamic() {
-            return self.links.has_quorum();
+        match self.shards.kind(shard) {
+            SpaceKind::Strong if !self.topology.is_dynamic() => self.links.has_quorum(),
+            SpaceKind::Strong => {
+                let replica = self.shards.get(shard).and_then(|slot| slot.replica.as_ref());
+                replica.is_none_or(|replica| replica.locations.reaches)
+            }
+            SpaceKind::Eventual => !self.shards.eventual_ref(shard).nearest.is_lost,
         }
-        let slot = self.shards.get(shard);
-        let replica = slot.and_then(|slot| slot.replica.as_ref());
-        replica.is_none_or(|replica| replica.locations.reaches)
     }
 
     /// Looks again which members are in reach.
     pub(crate) fn check_reachability(&mut self, shard: ShardId) {
         let Some(slot) = self.shards.get(shard) else { return };
         let Some(replica) = slot.replica.as_ref() else { return };
-        if replica.eventual.is_some() {
-            self.follow_peers(shard);
-            return self.steer(shard, false);
+        match replica.kind() {
+            SpaceKind::Strong => {}
+            SpaceKind::Eventual => {
+                self.replicator().follow_peers(shard);
+                return self.steer(shard, false);
+            }
         }
         let here = |node: NodeId| node == self.links.node || self.links.is_up(node);
         let most = |nodes: &[NodeId]| {
             nodes.is_empty() || nodes.iter().filter(|node| here(**node)).count() * 2 > nodes.len()
         };
         let members = &replica.locations.members;
-        let reaches = if self.is_dynamic() {
+        let reaches = if self.topology.is_dynamic() {
             most(&members.voters) && most(&members.outgoing)
         } else {
             self.links.has_quorum()
@@ -158,8 +88,8 @@ impl Worker {
                 for gone in before.into_iter().filter(|peer| *peer != node && !now.contains(peer)) {
                     self.links.post(gone, Address::Shard(shard), &PeerMessage::Removed { index });
                 }
-                self.tell_new_members(shard);
-                self.report(shard);
+                self.membership().tell_new_members(shard);
+                self.scheduler().report(shard);
             }
             self.check_reachability(shard);
         }
@@ -167,21 +97,9 @@ impl Worker {
         if leads && locations.told != (term, index) {
             locations.told = (term, index);
             for node in self.links.nodes.clone() {
-                self.tell_who_leads(shard, node);
+                self.membership().tell_who_leads(shard, node);
             }
         }
-    }
-
-    /// Tells a node that this one leads a shard, if it does.
-    pub(crate) fn tell_who_leads(&mut self, shard: ShardId, node: NodeId) {
-        let Some(slot) = self.shards.get(shard) else { return };
-        if !self.is_dynamic() || !slot.log.is_leader() || node == self.links.node {
-            return;
-        }
-        let (term, index, members) =
-            (slot.log.term(), slot.log.members_index(), slot.log.members());
-        let message = PeerMessage::Leads { term, index, members };
-        self.links.post(node, Address::Shard(shard), &message);
     }
 
     /// A node says that it leads a shard.
@@ -192,7 +110,7 @@ impl Worker {
         (term, index): (Term, Index),
         members: Members,
     ) {
-        let (here, node) = (self.hosts(shard), self.links.node);
+        let (here, node) = (self.shards.hosts(shard), self.links.node);
         let locations = &mut self.shards.replica(shard).locations;
         if term < locations.term {
             return;
@@ -208,9 +126,9 @@ impl Worker {
             self.check_reachability(shard);
             self.check_leader(shard);
             self.pump_requests(shard);
-            self.on_host(shard, index, members);
+            self.membership().on_host(shard, index, members);
         }
-        self.mark_ready(shard);
+        self.shards.mark_ready(shard);
     }
 
     /// From time to time: members that have no replica yet are told to begin one; a replica that
@@ -219,10 +137,12 @@ impl Worker {
         self.resume_leaving(shard);
         let Some(slot) = self.shards.get(shard) else { return };
         let Some(replica) = slot.replica.as_ref() else { return };
-        if replica.eventual.is_some() {
-            return self.tick_eventual(shard);
-        } else if slot.log.is_leader() {
-            return self.tell_new_members(shard);
+        match replica.kind() {
+            SpaceKind::Strong if slot.log.is_leader() => {
+                return self.membership().tell_new_members(shard);
+            }
+            SpaceKind::Strong => {}
+            SpaceKind::Eventual => return self.tick_eventual(shard),
         }
         let here = replica.is_here();
         let wanted = here || replica.gateway.has_requests();
@@ -232,10 +152,184 @@ impl Worker {
             && (replica.locations.term > slot.log.term()
                 || replica.locations.left_out > slot.log.members_index()
                 || !names(&slot.log.members(), self.links.node));
-        let knows_leader = self.leader_of(shard).is_some_and(|node| self.links.is_up(node));
+        let knows_leader = self.shards.leader_of(shard).is_some_and(|node| self.links.is_up(node));
         if wanted && (is_left_behind || !knows_leader) {
-            self.ask_who_leads(shard, here);
+            self.membership().ask_who_leads(shard, here);
         }
+    }
+
+    /// The table for a new replica is there, and empty.
+    pub(crate) fn on_table_opened(&mut self, shard: ShardId, table: Box<dyn Table>) {
+        let slot = self.shards.get(shard);
+        let replica = slot.and_then(|slot| slot.replica.as_ref());
+        let Some(Phase::Opening { voters, founds, copy }) = replica.map(|replica| &replica.phase)
+        else {
+            return;
+        };
+        let (voters, founds, copy) = (voters.clone(), *founds, *copy);
+        let (node, seed) = (self.links.node, self.turn.prng.next_u64());
+        let restored = Restored { lost: !founds, ..Restored::default() };
+        let (engine, durability) = (Engine::Raft, self.membership().promise_of(shard));
+        let map = self.topology.cluster_map();
+        let elections = map.map_or(ElectionRule::Raft, |map| map.elections_of(shard));
+        let opening =
+            Opening { engine, elections, shard, node, voters: &voters, may_join: true, seed };
+        let log = match copy {
+            Some(name) => {
+                LocalLog::open(shard, name, restored).map(|log| Box::new(log) as Box<dyn Log>)
+            }
+            None => opening.open(restored),
+        };
+        let log = log.expect("a log begins with nothing that could be wrong");
+        drop(self.shards.db.remove(shard));
+        self.shards.db.insert(Box::new(Keyspace::new(shard, self.shards.db.map().seed(), table)));
+        let slot = &mut self.shards[shard];
+        (slot.log, slot.durability) = (log, durability);
+        let mut outputs = Outputs::default();
+        slot.log.take(&mut outputs);
+        slot.log.applied(outputs.commit);
+        self.shards.commits[shard as usize] = outputs.commit;
+        let replica = self.shards.replica(shard);
+        (replica.memory, replica.told) = (outputs.commit, outputs.commit);
+        replica.phase = if founds { Phase::Founding } else { Phase::Serving };
+        replica.locations.members = Members::default();
+        if !outputs.persist.is_empty() {
+            let slot = &mut self.shards[shard];
+            slot.persists += 1;
+            self.journal.write(&mut outputs.persist);
+            self.journal.notify(shard, outputs.seq);
+        }
+        self.pump_requests(shard);
+        self.shards.mark_ready(shard);
+    }
+
+    /// The journal knows of a shard that was founded here: it serves.
+    pub(crate) fn begin_founded(&mut self, shard: ShardId) {
+        let replica = self.shards.replica(shard);
+        if matches!(replica.phase, Phase::Founding) {
+            replica.phase = Phase::Serving;
+            self.replicator().begin_own_copy(shard);
+            self.pump_requests(shard);
+        }
+    }
+
+    /// A leader says that this node is not a member of a shard, as of an index.
+    pub(crate) fn on_removed(&mut self, shard: ShardId, index: Index) {
+        let slot = &self.shards[shard];
+        let replica = slot.replica.as_ref().expect("shards of a cluster have replicas");
+        let can = match &replica.phase {
+            Phase::Serving | Phase::Damaged { .. } => true,
+            Phase::Installing(install) => !install.is_writing(),
+            _ => false,
+        };
+        let (members, known) = (slot.log.members(), slot.log.members_index());
+        let is_member = names(&members, self.links.node);
+        // If it cannot go now, it asks again.
+        let left_out = &mut self.shards.replica(shard).locations.left_out;
+        *left_out = index.max(*left_out);
+        let slot = &self.shards[shard];
+        if !can || slot.log.is_leader() || index < known || index == known && is_member {
+            return;
+        }
+        self.turn.mark(RarePath::ReplicaRemoved);
+        self.turn.tell(shard, ShardEventKind::ReplicaRemoved, None);
+        self.shards.replica(shard).locations.index = index;
+        self.leave(shard);
+    }
+
+    /// Begins to end a replica.
+    pub(crate) fn leave(&mut self, shard: ShardId) {
+        let replica = self.shards.replica(shard);
+        replica.phase = Phase::Leaving;
+        replica.held.forget();
+        replica.sending.clear();
+        self.proposer().drop_changes(shard);
+        self.replicator().end_own_copy(shard);
+        self.maintainer().drop_cut(shard);
+        self.stop_serving(shard);
+        self.resume_leaving(shard);
+    }
+
+    /// Ends a replica that leaves, once nothing of it is on its way to journal or table.
+    pub(crate) fn resume_leaving(&mut self, shard: ShardId) {
+        let Some(slot) = self.shards.logs.get_mut(shard) else { return };
+        let leaves = slot.replica.as_ref().is_some_and(|r| matches!(r.phase, Phase::Leaving));
+        if !leaves || slot.persists > 0 || self.shards.db.shard(shard).is_flushing() {
+            return;
+        }
+        self.turn.keep_reached(slot.log.reached());
+        slot.log = Box::new(NoLog::default());
+        slot.damage = Damage::default();
+        slot.persists += 1;
+        let replica = slot.replica.as_mut().expect("it was just seen");
+        (replica.memory, replica.told, replica.opening) = (0, 0, None);
+        (replica.phase, replica.dropping) = (Phase::Absent, true);
+        drop(self.shards.db.remove(shard));
+        let table = Box::new(NoTable);
+        self.shards.db.insert(Box::new(Keyspace::new(shard, self.shards.db.map().seed(), table)));
+        self.shards.commits[shard as usize] = 0;
+        self.journal.write(&mut vec![Record { shard, body: Body::State(Vec::new()) }]);
+        self.journal.notify(shard, 0);
+        self.set_deadline(shard);
+        self.check_leader(shard);
+    }
+}
+
+impl Membership<'_> {
+    /// Makes room for shards that this node has no replica of, yet or any more; of the first
+    /// `known`, which it may have forgotten, only if they are in use.
+    pub(crate) fn fill_absent(&mut self, known: usize) {
+        let count = self.shards.db.map().shards();
+        let map = self.topology.shared_map();
+        let is_in_use = |shard| map.as_ref().is_none_or(|map| map.is_in_use(shard));
+        self.shards.grow(count as usize);
+        for shard in 0..count {
+            if self.shards.get(shard).is_none()
+                && home(shard, self.config.workers) == self.id
+                && (shard as usize >= known || is_in_use(shard))
+            {
+                self.put_absent(shard, Replica::absent());
+            }
+        }
+    }
+
+    /// Nothing is left of a shard that is over but its id, which no other gets, unless somebody
+    /// here still has to do with it.
+    pub(crate) fn forget_shard(&mut self, shard: ShardId) {
+        let slot = &self.shards[shard];
+        let replica = slot.replica.as_ref().expect("shards of a cluster have replicas");
+        let is_idle = matches!(replica.phase, Phase::Absent)
+            && !replica.dropping
+            && replica.deadline.is_none()
+            && !replica.gateway.has_requests()
+            && slot.persists == 0
+            && !self.turn.touched.contains(&shard)
+            && !self.shards.ready.contains(&shard);
+        if is_idle {
+            drop(self.shards.take(shard));
+            drop(self.shards.db.remove(shard));
+        }
+    }
+
+    fn put_absent(&mut self, shard: ShardId, replica: Replica) {
+        let mut slot = Shard::new(shard, Box::new(NoLog::default()), Durability::Sync);
+        slot.replica = Some(Box::new(replica));
+        let table = Box::new(NoTable);
+        self.shards.db.insert(Box::new(Keyspace::new(shard, self.shards.db.map().seed(), table)));
+        self.shards.commits[shard as usize] = 0;
+        self.shards.put(Box::new(slot));
+    }
+
+    /// Tells a node that this one leads a shard, if it does.
+    pub(crate) fn tell_who_leads(&mut self, shard: ShardId, node: NodeId) {
+        let Some(slot) = self.shards.get(shard) else { return };
+        if !self.topology.is_dynamic() || !slot.log.is_leader() || node == self.links.node {
+            return;
+        }
+        let (term, index, members) =
+            (slot.log.term(), slot.log.members_index(), slot.log.members());
+        let message = PeerMessage::Leads { term, index, members };
+        self.links.post(node, Address::Shard(shard), &message);
     }
 
     /// Asks everybody; whoever leads answers, also whether a replica that is here is a member.
@@ -274,7 +368,7 @@ impl Worker {
         }
         // A leader that nobody follows any more notices: the round of messages that this takes
         // also wakes the group.
-        self.read_barrier(shard);
+        self.shards.read_barrier(shard);
     }
 
     /// A leader wants this node to have a replica.
@@ -284,7 +378,7 @@ impl Worker {
         if !matches!(replica.phase, Phase::Absent) || replica.dropping || !names(&members, node) {
             return;
         }
-        if self.cluster_map().is_some_and(|map| !map.is_in_use(shard)) {
+        if self.topology.cluster_map().is_some_and(|map| !map.is_in_use(shard)) {
             return;
         }
         let replica = self.shards.replica(shard);
@@ -306,127 +400,11 @@ impl Worker {
         self.turn.effects.push(Effect::OpenTable { shard });
     }
 
-    /// The table for a new replica is there, and empty.
-    pub(crate) fn on_table_opened(&mut self, shard: ShardId, table: Box<dyn Table>) {
-        let slot = self.shards.get(shard);
-        let replica = slot.and_then(|slot| slot.replica.as_ref());
-        let Some(Phase::Opening { voters, founds, copy }) = replica.map(|replica| &replica.phase)
-        else {
-            return;
-        };
-        let (voters, founds, copy) = (voters.clone(), *founds, *copy);
-        let (node, seed) = (self.links.node, self.turn.prng.next_u64());
-        let restored = Restored { lost: !founds, ..Restored::default() };
-        let (engine, durability) = (Engine::Raft, self.promise_of(shard));
-        let map = self.cluster_map();
-        let elections = map.map_or(ElectionRule::Raft, |map| map.elections_of(shard));
-        let opening =
-            Opening { engine, elections, shard, node, voters: &voters, may_join: true, seed };
-        let log = match copy {
-            Some(name) => {
-                LocalLog::open(shard, name, restored).map(|log| Box::new(log) as Box<dyn Log>)
-            }
-            None => opening.open(restored),
-        };
-        let log = log.expect("a log begins with nothing that could be wrong");
-        drop(self.shards.db.remove(shard));
-        self.shards.db.insert(Box::new(Keyspace::new(shard, self.shards.db.map().seed(), table)));
-        let slot = &mut self.shards[shard];
-        (slot.log, slot.durability) = (log, durability);
-        let mut outputs = Outputs::default();
-        slot.log.take(&mut outputs);
-        slot.log.applied(outputs.commit);
-        self.shards.commits[shard as usize] = outputs.commit;
-        let replica = self.shards.replica(shard);
-        (replica.memory, replica.told) = (outputs.commit, outputs.commit);
-        replica.phase = if founds { Phase::Founding } else { Phase::Serving };
-        replica.locations.members = Members::default();
-        if !outputs.persist.is_empty() {
-            let slot = &mut self.shards[shard];
-            slot.persists += 1;
-            self.journal.write(&mut outputs.persist);
-            self.journal.notify(shard, outputs.seq);
-        }
-        self.pump_requests(shard);
-        self.mark_ready(shard);
-    }
-
-    /// The journal knows of a shard that was founded here: it serves.
-    pub(crate) fn begin_founded(&mut self, shard: ShardId) {
-        let replica = self.shards.replica(shard);
-        if matches!(replica.phase, Phase::Founding) {
-            replica.phase = Phase::Serving;
-            self.begin_own_copy(shard);
-            self.pump_requests(shard);
-        }
-    }
-
     /// What the space of a shard promises, which may be younger than this worker's configuration.
     fn promise_of(&self, shard: ShardId) -> Durability {
-        let map = self.cluster_map();
+        let map = self.topology.cluster_map();
         let space = map.and_then(|map| map.space_of(shard));
         space.map_or_else(Default::default, |space| space.durability)
-    }
-
-    /// A leader says that this node is not a member of a shard, as of an index.
-    pub(crate) fn on_removed(&mut self, shard: ShardId, index: Index) {
-        let slot = &self.shards[shard];
-        let replica = slot.replica.as_ref().expect("shards of a cluster have replicas");
-        let can = match &replica.phase {
-            Phase::Serving | Phase::Damaged { .. } => true,
-            Phase::Installing(install) => !install.is_writing(),
-            _ => false,
-        };
-        let (members, known) = (slot.log.members(), slot.log.members_index());
-        let is_member = names(&members, self.links.node);
-        // If it cannot go now, it asks again.
-        let left_out = &mut self.shards.replica(shard).locations.left_out;
-        *left_out = index.max(*left_out);
-        let slot = &self.shards[shard];
-        if !can || slot.log.is_leader() || index < known || index == known && is_member {
-            return;
-        }
-        self.turn.mark(RarePath::ReplicaRemoved);
-        self.turn.tell(shard, ShardEventKind::ReplicaRemoved, None);
-        self.shards.replica(shard).locations.index = index;
-        self.leave(shard);
-    }
-
-    /// Begins to end a replica.
-    pub(crate) fn leave(&mut self, shard: ShardId) {
-        let replica = self.shards.replica(shard);
-        replica.phase = Phase::Leaving;
-        replica.held.forget();
-        replica.sending.clear();
-        self.drop_changes(shard);
-        self.end_own_copy(shard);
-        self.drop_cut(shard);
-        self.stop_serving(shard);
-        self.resume_leaving(shard);
-    }
-
-    /// Ends a replica that leaves, once nothing of it is on its way to journal or table.
-    pub(crate) fn resume_leaving(&mut self, shard: ShardId) {
-        let Some(slot) = self.shards.logs.get_mut(shard) else { return };
-        let leaves = slot.replica.as_ref().is_some_and(|r| matches!(r.phase, Phase::Leaving));
-        if !leaves || slot.persists > 0 || self.shards.db.shard(shard).is_flushing() {
-            return;
-        }
-        self.turn.keep_reached(slot.log.reached());
-        slot.log = Box::new(NoLog::default());
-        slot.damage = Damage::default();
-        slot.persists += 1;
-        let replica = slot.replica.as_mut().expect("it was just seen");
-        (replica.memory, replica.told, replica.opening) = (0, 0, None);
-        (replica.phase, replica.dropping) = (Phase::Absent, true);
-        drop(self.shards.db.remove(shard));
-        let table = Box::new(NoTable);
-        self.shards.db.insert(Box::new(Keyspace::new(shard, self.shards.db.map().seed(), table)));
-        self.shards.commits[shard as usize] = 0;
-        self.journal.write(&mut vec![Record { shard, body: Body::State(Vec::new()) }]);
-        self.journal.notify(shard, 0);
-        self.set_deadline(shard);
-        self.check_leader(shard);
     }
 
     /// The journal knows that a replica is gone: its table goes too. This node may have become a

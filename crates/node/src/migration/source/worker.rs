@@ -2,9 +2,10 @@
 
 use super::{AGAIN, OPENED, Pace, ParkedRequest, READY, TAKEN};
 use crate::clients::job::Work;
-use crate::cluster::{Change, PIECES_LEVEL};
+use crate::cluster::{Change, PIECES_LEVEL, SpaceKind};
 use crate::maintenance::read_ahead::Reader;
 use crate::membership::members::LOOK_MS;
+use crate::migration::Migrator;
 use crate::migration::source::{DROP_KEYS_MAX, Giving, NOTICE_MS, REST_MS, ROUNDS_MAX, TELL_MS};
 use crate::protocol::ids::{WorkerId, home};
 use crate::protocol::message::{Message, Requested};
@@ -41,7 +42,7 @@ impl Worker {
             self.on_client_request(shard, origin, proto, body);
         } else {
             let requested = Requested { shard, origin, proto, body };
-            self.tell(worker, Message::Request(Box::new(requested)));
+            self.turn.send(worker, Message::Request(Box::new(requested)));
         }
     }
 
@@ -67,24 +68,12 @@ impl Worker {
         Some(format!("{giving:?}, {ownership:?}, {members:?}, {followers:?}"))
     }
 
-    /// Forgets what only a leader knows.
-    pub(crate) fn stop_giving(&mut self, shard: ShardId) {
-        self.shards.replica(shard).moves.parked.clear();
-        self.end_attempt(shard);
-    }
-
-    /// Gives up the attempt under way; what it has sealed stays so.
-    pub(crate) fn end_attempt(&mut self, shard: ShardId) {
-        self.shards.replica(shard).moves.giving = None;
-        self.shards.db.shard(shard).interest().end_trail();
-    }
-
     /// Goes on with what a shard has to hand over, if this node leads it.
     pub(crate) fn tick_migrations(&mut self, shard: ShardId) {
         if !self.shards.is_primary(shard) || self.stopping {
             return;
         }
-        let map = self.cluster_map().map_or(0, |map| map.version);
+        let map = self.topology.cluster_map().map_or(0, |map| map.version);
         let ownership = self.shards.db.shard(shard).ownership();
         if map < ownership.floor {
             // An old map lists handovers that have ended long ago.
@@ -99,16 +88,16 @@ impl Worker {
             && self.shards.db.shard(shard).ownership().share(id).is_none()
         {
             // Another shard is to get the keys: nobody has founded the first.
-            self.end_attempt(shard);
+            self.migrator().end_attempt(shard);
         }
         if self.shards.replica(shard).moves.giving.is_none() {
-            let Some(migration) = self.next_migration(shard) else { return };
+            let Some(migration) = self.migrator().next_migration(shard) else { return };
             let is_sealed = self.shards.db.shard(shard).ownership().is_sealed();
             let rests = self.turn.now.mono < self.shards.replica(shard).moves.rests_until;
-            if rests || !is_sealed && !self.are_copies_ready(&migration) {
+            if rests || !is_sealed && !self.eventual_view().are_copies_ready(&migration) {
                 return;
             }
-            let last = self.cluster_map().map_or(0, |map| map.last_migration);
+            let last = self.topology.cluster_map().map_or(0, |map| map.last_migration);
             let notice = &mut self.shards.replica(shard).moves.notice;
             if migration.id > notice.0 {
                 *notice = (last, self.turn.now.mono + NOTICE_MS);
@@ -135,25 +124,12 @@ impl Worker {
         self.give(shard);
     }
 
-    /// One that was sealed goes first: nobody serves its keys.
-    fn next_migration(&self, shard: ShardId) -> Option<Migration> {
-        let ownership = self.shards.db.get(shard)?.ownership();
-        let sealed = ownership.shares.iter().find(|share| matches!(share.role, Role::Sealed(_)));
-        if let Some(Share { id, other, part, .. }) = sealed {
-            let (id, to, part) = (*id, *other, part.clone());
-            return Some(Migration { id, from: shard, to, part, done: false });
-        }
-        let moving = self.shards.db.map().moving().iter();
-        let own = moving.filter(|h| h.from == shard && !h.done && ownership.share(h.id).is_none());
-        own.min_by_key(|migration| migration.id).cloned()
-    }
-
     /// Sends the next piece, unless one is on its way.
     fn give(&mut self, shard: ShardId) {
-        let (now, throttled) = (self.turn.now.mono, self.throttled);
+        let (now, throttled) = (self.turn.now.mono, self.disk.throttled);
         let Some(giving) = &self.shards.replica(shard).moves.giving else { return };
         let (id, sealed, since) = (giving.migration.id, giving.sealed, giving.sealed_at);
-        let is_pending = sealed.is_some_and(|index| !self.is_agreed(shard, index));
+        let is_pending = sealed.is_some_and(|index| !self.eventual_view().is_agreed(shard, index));
         if is_pending && NodeGuard::SealCommitted.is_on() {
             return self.lift_late_seal(shard, id, since);
         }
@@ -178,7 +154,10 @@ impl Worker {
         }
         if let Some(place) = giving.from.filter(|_| giving.sealed.is_none())
             && self.shards.db.get(shard).is_some_and(|keyspace| !keyspace.resident())
-            && self.read_until(shard, Reader::Migration, &place.to_be_bytes()).is_none()
+            && self
+                .maintainer()
+                .read_until(shard, Reader::Migration, &place.to_be_bytes())
+                .is_none()
         {
             return;
         }
@@ -187,7 +166,7 @@ impl Worker {
             Ok(Some(piece)) => self.send_piece(shard, piece),
             Ok(None) => {}
             Err(error) => {
-                self.stop_giving(shard);
+                self.migrator().stop_giving(shard);
                 self.abandon_table(shard, &error.to_string());
             }
         }
@@ -202,7 +181,7 @@ impl Worker {
         if trail.is_none_or(|trail| trail.cleared) {
             // The copies are of what was dropped: it begins anew.
             self.shards.db.shard(shard).interest().end_trail();
-            self.hurry(shard);
+            self.migrator().hurry(shard);
             return Ok(None);
         }
         let part = &giving.migration.part;
@@ -212,7 +191,7 @@ impl Worker {
         let mut items = Vec::new();
         let is_last =
             self.shards.db.migrate_piece(shard, part, &mut giving.from, limits, &mut items)?;
-        if self.cluster_map().is_some_and(|map| map.discards(shard)) {
+        if self.topology.cluster_map().is_some_and(|map| map.discards(shard)) {
             // Written by replicas that had not heard of the drop.
             items.clear();
         }
@@ -241,7 +220,8 @@ impl Worker {
         let locked = self.shards.db.shard(shard).is_locked_within(&(places.start..=places.end - 1));
         // What is prepared here must be settled here.
         let locked = locked && !active(Mutation::SealLocked);
-        let may_seal = is_ready && !locked && self.are_copies_ready(&giving.migration);
+        let may_seal =
+            is_ready && !locked && self.eventual_view().are_copies_ready(&giving.migration);
         let (sealed, seals) = (giving.sealed.is_some(), enough && may_seal);
         let (attempt, now) = (giving.attempt, self.turn.now.mono);
         // While it may not seal yet, it asks for the replicas there from time to time.
@@ -265,7 +245,7 @@ impl Worker {
     /// From here on this shard serves none of the keys that it hands over.
     fn seal(&mut self, shard: ShardId, attempt: u64) {
         self.turn.mark(RarePath::MigrationSealed);
-        let index = self.log_index(shard);
+        let index = self.migrator().log_index(shard);
         let Some(giving) = &mut self.shards.replica(shard).moves.giving else { return };
         (giving.sealed, giving.sealed_at) = (Some(index), self.turn.now.mono);
         let (id, other) = (giving.migration.id, giving.migration.to);
@@ -273,14 +253,15 @@ impl Worker {
         if let Some(trail) = self.shards.db.shard(shard).interest().trail() {
             trail.finish();
         }
-        self.note_share(shard, Share { id, other, part, role: Role::Sealed(attempt), keys: 0 });
+        self.migrator()
+            .note_share(shard, Share { id, other, part, role: Role::Sealed(attempt), keys: 0 });
         self.park_sealed_waiters(shard);
     }
 
     /// Whoever waits for a key that is sealed waits where it goes.
     pub(crate) fn park_sealed_waiters(&mut self, shard: ShardId) {
-        for id in self.jobs_asked(shard, |_| true) {
-            let job = &self.jobs[&id];
+        for id in self.jobs.jobs_asked(shard, |_| true) {
+            let job = &self.jobs.by_id[&id];
             let (Origin::PendingRequest(asked), Work::Command { args, .. }) =
                 (job.origin, &job.work)
             else {
@@ -303,46 +284,8 @@ impl Worker {
         }
     }
 
-    /// The index that the entry of this turn gets.
-    fn log_index(&self, shard: ShardId) -> Index {
-        let slot = &self.shards[shard];
-        slot.log.next_index()
-    }
-
-    /// Notes in the shard's log how a handover stands.
-    pub(crate) fn note_share(&mut self, shard: ShardId, share: Share) {
-        self.change_ownership(shard, |ownership| ownership.put(share));
-    }
-
-    pub(crate) fn change_ownership(
-        &mut self,
-        shard: ShardId,
-        change: impl FnOnce(&mut quorate_data::slot_ownership::SlotOwnership),
-    ) {
-        self.shards.touch(&mut self.turn, shard);
-        let before = self.shards.batch_bytes(shard);
-        let keyspace = self.shards.db.shard(shard);
-        let mut ownership = keyspace.ownership().clone();
-        change(&mut ownership);
-        if ownership != *keyspace.ownership() {
-            keyspace.set_ownership(ownership);
-        }
-        self.shards.trace(&mut self.turn, shard, before);
-        self.mark_ready(shard);
-    }
-
-    /// On how many nodes the keys of a shard are, as far as that is of use: of an even number one
-    /// more survives nothing more, and a node that was forgotten has nothing.
-    fn safety(&self, shard: ShardId) -> u64 {
-        let map = self.cluster_map();
-        let is_known = |node: &&NodeId| map.is_none_or(|map| map.nodes.contains_key(*node));
-        let voters = self.keepers(shard).iter().filter(is_known).count() as u64;
-        let needs_majority = self.eventual(shard).is_none();
-        voters - u64::from(needs_majority && voters > 0 && voters.is_multiple_of(2))
-    }
-
     fn send_piece(&mut self, shard: ShardId, piece: Piece) {
-        let voters = self.safety(shard);
+        let voters = self.migrator().safety(shard);
         let time = self.shards.db.shard(shard).now().max(self.turn.now.wall);
         let Some(giving) = &mut self.shards.replica(shard).moves.giving else { return };
         giving.waits = true;
@@ -368,34 +311,40 @@ impl Worker {
         giving.waits = false;
         let (begun, migration) = (giving.begun, giving.migration.clone());
         match answer.map(|answer| (answer % 4, answer / 4)) {
-            Some((AGAIN, _)) if !begun => return self.hurry(shard),
+            Some((AGAIN, _)) if !begun => return self.migrator().hurry(shard),
             Some((OPENED, keys)) => return self.hand_on(shard, &migration, keys),
             Some((taken @ (TAKEN | READY), _)) => giving.ready = taken == READY,
             // Another attempt has begun, or nobody knows what became of this piece.
             _ => {
                 self.turn.mark(RarePath::MigrationAgain);
-                if self.is_eventual(migration.to) {
-                    self.shards.replica(shard).moves.rests_until = self.turn.now.mono + REST_MS;
+                match self.topology.kind(migration.to) {
+                    SpaceKind::Strong => {}
+                    SpaceKind::Eventual => {
+                        self.shards.replica(shard).moves.rests_until = self.turn.now.mono + REST_MS;
+                    }
                 }
-                return self.end_attempt(shard);
+                return self.migrator().end_attempt(shard);
             }
         }
         if !begun {
             let Some(giving) = &mut self.shards.replica(shard).moves.giving else { return };
             giving.begun = true;
             giving.from = Some(migration.part.places().start);
-            let all_know = self.cluster_map().is_some_and(|map| map.level >= PIECES_LEVEL);
+            let all_know = self.topology.cluster_map().is_some_and(|map| map.level >= PIECES_LEVEL);
             // Copies of an eventual shard would each log a whole string for every piece of it.
-            let takes_pieces = all_know && !self.is_eventual(migration.to);
+            let takes_pieces = match self.topology.kind(migration.to) {
+                SpaceKind::Strong => all_know,
+                SpaceKind::Eventual => false,
+            };
             let piece_bytes = if takes_pieces { self.config.piece_bytes } else { usize::MAX };
             self.shards.db.shard(shard).interest().begin_trail(piece_bytes);
             if self.shards.db.shard(shard).ownership().share(migration.id).is_some() {
                 self.turn.mark(RarePath::SealLifted);
-                self.change_ownership(shard, |ownership| ownership.remove(migration.id));
+                self.migrator().change_ownership(shard, |ownership| ownership.remove(migration.id));
                 self.serve_parked(shard);
             }
         }
-        self.hurry(shard);
+        self.migrator().hurry(shard);
     }
 
     /// The other shard serves the keys now.
@@ -403,7 +352,7 @@ impl Worker {
         self.turn.mark(RarePath::MigrationDone);
         self.turn.tell(shard, ShardEventKind::MigrationDone, None);
         let (id, other, part) = (migration.id, migration.to, migration.part.clone());
-        self.note_share(shard, Share { id, other, part, role: Role::Given, keys });
+        self.migrator().note_share(shard, Share { id, other, part, role: Role::Given, keys });
         let moves = &mut self.shards.replica(shard).moves;
         moves.giving = None;
         let parked = std::mem::take(&mut moves.parked);
@@ -411,14 +360,13 @@ impl Worker {
         for ParkedRequest { asked, .. } in parked {
             self.send_on(asked, migration.to);
         }
-        self.hurry(shard);
+        self.migrator().hurry(shard);
     }
 
     /// After a handover: tells the meta group, and drops what is left here, little by little, once
     /// the cluster map says that the keys are elsewhere.
     fn conclude_migrations(&mut self, shard: ShardId) {
-        let Some(dynamic) = &self.cluster.dynamic else { return };
-        let map = std::sync::Arc::clone(&dynamic.map);
+        let Some(map) = self.topology.shared_map() else { return };
         for share in self.shards.db.shard(shard).ownership().shares.clone() {
             let known = map.is_handed_over(share.id);
             match share.role {
@@ -426,7 +374,7 @@ impl Worker {
                 Role::Given
                     if !known
                         && (!map.stays(shard) || share.id > map.last_migration)
-                        && self.has_decisions(shard) => {}
+                        && self.migrator().has_decisions(shard) => {}
                 Role::Given if !known => {
                     let (now, told) =
                         (self.turn.now.mono, &mut self.shards.replica(shard).moves.told);
@@ -435,32 +383,20 @@ impl Worker {
                         self.tell_meta(Change::HandedOver(share.id));
                     }
                 }
-                Role::Given => self.change_ownership(shard, |ownership| {
+                Role::Given => self.migrator().change_ownership(shard, |ownership| {
                     ownership.floor = ownership.floor.max(map.version);
                     ownership.put(Share { role: Role::Left, ..share });
                 }),
-                Role::Opened if known => self.forget_share(shard, share.id, map.version),
+                Role::Opened if known => self.migrator().forget_share(shard, share.id, map.version),
                 // The replica that had heard of more is gone for good, and this one was told to go
                 // on.
                 Role::Incoming(_) if known && map.is_founded(shard) => {
-                    self.forget_share(shard, share.id, map.version);
+                    self.migrator().forget_share(shard, share.id, map.version);
                 }
                 Role::Left => return self.tidy(shard, share, !map.is_in_use(shard)),
                 Role::Opened | Role::Incoming(_) | Role::Sealed(_) => {}
             }
         }
-    }
-
-    /// Everybody knows that what came is served here.
-    fn forget_share(&mut self, shard: ShardId, id: u64, version: u64) {
-        self.change_ownership(shard, |ownership| {
-            ownership.floor = ownership.floor.max(version);
-            ownership.remove(id);
-        });
-    }
-
-    fn has_decisions(&self, shard: ShardId) -> bool {
-        self.shards.db.get(shard).is_some_and(|keyspace| keyspace.decisions().next().is_some())
     }
 
     fn tidy(&mut self, shard: ShardId, share: Share, over: bool) {
@@ -484,26 +420,105 @@ impl Worker {
             Some(_) => {
                 let keys = share.keys.saturating_sub(dropped as u64);
                 if dropped > 0 {
-                    self.note_share(shard, Share { keys, ..share });
+                    self.migrator().note_share(shard, Share { keys, ..share });
                 }
             }
-            None => self.change_ownership(shard, |ownership| ownership.remove(share.id)),
+            None => self.migrator().change_ownership(shard, |ownership| ownership.remove(share.id)),
         }
-        self.hurry(shard);
+        self.migrator().hurry(shard);
     }
 
     /// After the log of a shard was looked at: a seal may be committed.
     pub(crate) fn check_seal(&mut self, shard: ShardId) {
         let giving = self.shards.replica(shard).moves.giving.as_ref();
         let sealed = giving.filter(|giving| !giving.waits).and_then(|giving| giving.sealed);
-        if sealed.is_some_and(|index| self.is_agreed(shard, index)) {
-            self.hurry(shard);
+        if sealed.is_some_and(|index| self.eventual_view().is_agreed(shard, index)) {
+            self.migrator().hurry(shard);
         }
+    }
+}
+
+impl Migrator<'_> {
+    /// Forgets what only a leader knows.
+    pub(crate) fn stop_giving(&mut self, shard: ShardId) {
+        self.shards.replica(shard).moves.parked.clear();
+        self.end_attempt(shard);
+    }
+
+    /// Gives up the attempt under way; what it has sealed stays so.
+    pub(crate) fn end_attempt(&mut self, shard: ShardId) {
+        self.shards.replica(shard).moves.giving = None;
+        self.shards.db.shard(shard).interest().end_trail();
+    }
+
+    /// One that was sealed goes first: nobody serves its keys.
+    fn next_migration(&self, shard: ShardId) -> Option<Migration> {
+        let ownership = self.shards.db.get(shard)?.ownership();
+        let sealed = ownership.shares.iter().find(|share| matches!(share.role, Role::Sealed(_)));
+        if let Some(Share { id, other, part, .. }) = sealed {
+            let (id, to, part) = (*id, *other, part.clone());
+            return Some(Migration { id, from: shard, to, part, done: false });
+        }
+        let moving = self.shards.db.map().moving().iter();
+        let own = moving.filter(|h| h.from == shard && !h.done && ownership.share(h.id).is_none());
+        own.min_by_key(|migration| migration.id).cloned()
+    }
+
+    /// The index that the entry of this turn gets.
+    fn log_index(&self, shard: ShardId) -> Index {
+        let slot = &self.shards[shard];
+        slot.log.next_index()
+    }
+
+    /// Notes in the shard's log how a handover stands.
+    pub(crate) fn note_share(&mut self, shard: ShardId, share: Share) {
+        self.change_ownership(shard, |ownership| ownership.put(share));
+    }
+
+    pub(crate) fn change_ownership(
+        &mut self,
+        shard: ShardId,
+        change: impl FnOnce(&mut quorate_data::slot_ownership::SlotOwnership),
+    ) {
+        self.shards.touch(self.turn, shard);
+        let before = self.shards.batch_bytes(shard);
+        let keyspace = self.shards.db.shard(shard);
+        let mut ownership = keyspace.ownership().clone();
+        change(&mut ownership);
+        if ownership != *keyspace.ownership() {
+            keyspace.set_ownership(ownership);
+        }
+        self.shards.trace(self.turn, shard, before);
+        self.shards.mark_ready(shard);
+    }
+
+    /// On how many nodes the keys of a shard are, as far as that is of use: of an even number one
+    /// more survives nothing more, and a node that was forgotten has nothing.
+    fn safety(&self, shard: ShardId) -> u64 {
+        let map = self.topology.cluster_map();
+        let is_known = |node: &&NodeId| map.is_none_or(|map| map.nodes.contains_key(*node));
+        let voters = self.shards.keepers(shard).iter().filter(is_known).count() as u64;
+        match self.shards.kind(shard) {
+            SpaceKind::Strong => voters - u64::from(voters > 0 && voters.is_multiple_of(2)),
+            SpaceKind::Eventual => voters,
+        }
+    }
+
+    /// Everybody knows that what came is served here.
+    fn forget_share(&mut self, shard: ShardId, id: u64, version: u64) {
+        self.change_ownership(shard, |ownership| {
+            ownership.floor = ownership.floor.max(version);
+            ownership.remove(id);
+        });
+    }
+
+    fn has_decisions(&self, shard: ShardId) -> bool {
+        self.shards.db.get(shard).is_some_and(|keyspace| keyspace.decisions().next().is_some())
     }
 
     /// Has this shard's handovers looked at again at once, in another turn.
     pub(crate) fn hurry(&mut self, shard: ShardId) {
-        if let Some(dynamic) = &mut self.cluster.dynamic {
+        if let Some(dynamic) = self.dynamic.as_mut() {
             dynamic.hurried.insert(shard);
         }
     }

@@ -1,8 +1,10 @@
 //! The worker's side: events are taken from the shards that change, and told when that is committed.
 
 use super::{Told, channel};
+use crate::notify::Notifier;
 use crate::protocol::peer::Address;
 use crate::protocol::peer::message::PeerMessage;
+use crate::replication::proposer::Proposer;
 use crate::worker::Worker;
 use quorate_base::{Index, ShardId};
 use quorate_data::database;
@@ -10,12 +12,66 @@ use quorate_data::events::Classes;
 use quorate_data::interest::Changes;
 
 impl Worker {
-    /// Goes on with another value of `notify-keyspace-events`.
-    pub(crate) fn set_events(&mut self, classes: Classes) {
-        self.events.classes = classes;
-        self.shards.db.want_events(classes.noted());
+    /// Tells what happened and is committed.
+    #[inline]
+    pub(crate) fn tell_events(&mut self) {
+        if !self.notifications.events.is_empty() {
+            self.tell_committed_events();
+        }
     }
 
+    #[cold]
+    fn tell_committed_events(&mut self) {
+        let shards = &self.shards;
+        let Told { events, changes } = self.notifications.events.release(|shard, index| {
+            // What a damaged shard of a lone node has committed is not looked at any more.
+            let is_lost = shards.get(shard).is_some_and(|slot| slot.damage.is_unserved());
+            index <= shards.commits[shard as usize] || is_lost
+        });
+        if !changes.is_empty() {
+            self.tell_changes(changes);
+        }
+        if events.is_empty() {
+            return;
+        }
+        let events: Vec<(Vec<u8>, Vec<u8>)> =
+            events.into_iter().map(|event| (event.name.into_owned(), event.key)).collect();
+        let this = self.links.node;
+        for node in self.links.nodes.clone().into_iter().filter(|node| *node != this) {
+            let message = PeerMessage::Events(events.clone());
+            self.links.post_in_order(node, Address::Worker(0), message);
+        }
+        self.show_events(&events, false);
+    }
+
+    /// Sends events to the subscribers of this node; `foreign` ones are of keys that another leads.
+    pub(crate) fn show_events(&mut self, events: &[(Vec<u8>, Vec<u8>)], foreign: bool) {
+        let classes = self.notifications.events.classes;
+        if !self.notifications.pubsub.has_listeners() {
+            return;
+        }
+        for (event, key) in events {
+            let (inside, key) = database::split(key);
+            let database = self.databases.database_inside(inside).number;
+            if classes.has(Classes::KEYSPACE) {
+                self.publish_here(false, &channel("keyspace", database, key), event, foreign);
+            }
+            if classes.has(Classes::KEYEVENT) {
+                self.publish_here(false, &channel("keyevent", database, event), key, foreign);
+            }
+        }
+    }
+}
+
+impl Notifier<'_> {
+    /// Goes on with another value of `notify-keyspace-events`.
+    pub(crate) fn set_events(&mut self, classes: Classes) {
+        self.notifications.events.classes = classes;
+        self.shards.db.want_events(classes.noted());
+    }
+}
+
+impl Proposer<'_> {
     /// Takes what happened in these shards, before that is proposed.
     #[inline]
     pub(crate) fn hold_events(&mut self, shards: &[ShardId]) {
@@ -27,8 +83,8 @@ impl Worker {
 
     #[cold]
     fn take_events(&mut self, shards: &[ShardId]) {
-        let Self { events, shards: all, .. } = self;
-        events.hold(shards.iter().filter_map(|&shard| {
+        let all = &mut *self.shards;
+        self.events.hold(shards.iter().filter_map(|&shard| {
             all.db.get(shard)?;
             let index = all.latest_index(shard);
             let keyspace = all.db.shard(shard);
@@ -52,56 +108,6 @@ impl Worker {
         if self.shards.db.follows_changes() {
             let told = Told { events: Vec::new(), changes: Changes::everything() };
             self.events.hold(std::iter::once((shard, start, told)));
-        }
-    }
-
-    /// Tells what happened and is committed.
-    #[inline]
-    pub(crate) fn tell_events(&mut self) {
-        if !self.events.is_empty() {
-            self.tell_committed_events();
-        }
-    }
-
-    #[cold]
-    fn tell_committed_events(&mut self) {
-        let shards = &self.shards;
-        let Told { events, changes } = self.events.release(|shard, index| {
-            // What a damaged shard of a lone node has committed is not looked at any more.
-            let is_lost = shards.get(shard).is_some_and(|slot| slot.damage.is_unserved());
-            index <= shards.commits[shard as usize] || is_lost
-        });
-        if !changes.is_empty() {
-            self.tell_changes(changes);
-        }
-        if events.is_empty() {
-            return;
-        }
-        let events: Vec<(Vec<u8>, Vec<u8>)> =
-            events.into_iter().map(|event| (event.name.into_owned(), event.key)).collect();
-        let this = self.links.node;
-        for node in self.links.nodes.clone().into_iter().filter(|node| *node != this) {
-            let message = PeerMessage::Events(events.clone());
-            self.links.post_in_order(node, Address::Worker(0), message);
-        }
-        self.show_events(&events, false);
-    }
-
-    /// Sends events to the subscribers of this node; `foreign` ones are of keys that another leads.
-    pub(crate) fn show_events(&mut self, events: &[(Vec<u8>, Vec<u8>)], foreign: bool) {
-        let classes = self.events.classes;
-        if !self.pubsub.has_listeners() {
-            return;
-        }
-        for (event, key) in events {
-            let (inside, key) = database::split(key);
-            let database = self.database_inside(inside).number;
-            if classes.has(Classes::KEYSPACE) {
-                self.publish_here(false, &channel("keyspace", database, key), event, foreign);
-            }
-            if classes.has(Classes::KEYEVENT) {
-                self.publish_here(false, &channel("keyevent", database, event), key, foreign);
-            }
         }
     }
 }

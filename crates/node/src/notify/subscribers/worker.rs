@@ -3,6 +3,7 @@
 use super::{ANSWER_MS, Shape, Survey, write};
 use crate::clients::conn::{Conn, Parked};
 use crate::cluster::SUBSCRIBERS_LEVEL;
+use crate::notify::Notifier;
 use crate::notify::pubsub::PubSub;
 use crate::protocol::ids::WorkerId;
 use crate::protocol::message::{AskedSubscribers, SubscriberCounts};
@@ -14,49 +15,6 @@ use quorate_resp::Reply;
 use std::collections::BTreeSet;
 
 impl Worker {
-    /// Replies with the subscribers of all nodes; of this one only, where a command cannot wait.
-    pub(crate) fn tell_subscribers(
-        &mut self,
-        conn: &mut Conn,
-        asked: AskedSubscribers,
-        shape: Shape,
-    ) {
-        let found = self.pubsub.find(&asked);
-        let knows = |node: &NodeId| {
-            self.links.supports(*node, SUBSCRIBERS_LEVEL, self.cluster_map()) == Some(true)
-        };
-        let missing: BTreeSet<NodeId> = self.links.in_reach().filter(knows).collect();
-        if missing.is_empty() || conn.in_exec {
-            return write(conn.reply(), &asked, shape, &found);
-        }
-        let slot = conn.output.reserve(0);
-        conn.parked = Some(Parked::Soon(slot));
-        let surveys = &mut self.cluster.surveys;
-        surveys.last += 1;
-        let ticket = surveys.last;
-        for &node in &missing {
-            let message =
-                PeerMessage::Subscribers { ticket, worker: self.id, asked: asked.clone() };
-            self.links.post_in_order(node, Address::Worker(0), message);
-        }
-        let (conn, proto, until) = (conn.id, conn.proto, self.turn.now.mono + ANSWER_MS);
-        let survey = Survey { conn, slot, proto, asked, shape, found, missing, until };
-        surveys.running.insert(ticket, survey);
-    }
-
-    /// Another node's worker asks for the subscribers here.
-    pub(crate) fn answer_survey(
-        &mut self,
-        from: NodeId,
-        worker: WorkerId,
-        ticket: u64,
-        asked: &AskedSubscribers,
-    ) {
-        let found = self.pubsub.find(asked);
-        let message = PeerMessage::Subscribed { ticket, found };
-        self.links.post_in_order(from, Address::Worker(worker), message);
-    }
-
     pub(crate) fn on_subscribed(&mut self, from: NodeId, ticket: u64, found: SubscriberCounts) {
         let Some(survey) = self.cluster.surveys.running.get_mut(&ticket) else { return };
         if !survey.missing.remove(&from) {
@@ -88,6 +46,51 @@ impl Worker {
             write(reply, &survey.asked, survey.shape, &survey.found);
             self.on_reply(survey.conn, survey.slot, out);
         }
+    }
+}
+
+impl Notifier<'_> {
+    /// Replies with the subscribers of all nodes; of this one only, where a command cannot wait.
+    pub(crate) fn tell_subscribers(
+        &mut self,
+        conn: &mut Conn,
+        asked: AskedSubscribers,
+        shape: Shape,
+    ) {
+        let found = self.notifications.pubsub.find(&asked);
+        let knows = |node: &NodeId| {
+            self.links.supports(*node, SUBSCRIBERS_LEVEL, self.topology.cluster_map()) == Some(true)
+        };
+        let missing: BTreeSet<NodeId> = self.links.in_reach().filter(knows).collect();
+        if missing.is_empty() || conn.in_exec {
+            return write(conn.reply(), &asked, shape, &found);
+        }
+        let slot = conn.output.reserve(0);
+        conn.parked = Some(Parked::Soon(slot));
+        let surveys = &mut *self.surveys;
+        surveys.last += 1;
+        let ticket = surveys.last;
+        for &node in &missing {
+            let message =
+                PeerMessage::Subscribers { ticket, worker: self.id, asked: asked.clone() };
+            self.links.post_in_order(node, Address::Worker(0), message);
+        }
+        let (conn, proto, until) = (conn.id, conn.proto, self.turn.now.mono + ANSWER_MS);
+        let survey = Survey { conn, slot, proto, asked, shape, found, missing, until };
+        surveys.running.insert(ticket, survey);
+    }
+
+    /// Another node's worker asks for the subscribers here.
+    pub(crate) fn answer_survey(
+        &mut self,
+        from: NodeId,
+        worker: WorkerId,
+        ticket: u64,
+        asked: &AskedSubscribers,
+    ) {
+        let found = self.notifications.pubsub.find(asked);
+        let message = PeerMessage::Subscribed { ticket, found };
+        self.links.post_in_order(from, Address::Worker(worker), message);
     }
 }
 

@@ -4,6 +4,7 @@ use super::{ASK_AGAIN_MS, Asked, CONFIRM_MS, ClientTracking, Tracking};
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::memory;
 use crate::executor::keys_of;
+use crate::notify::Notifier;
 use crate::protocol::ids::{ConnId, WorkerId};
 use crate::protocol::message::{
     Forget, Message, Question, TrackingMode, TrackingOptions, UnnamedReads,
@@ -49,12 +50,12 @@ impl Worker {
 
     fn remember(&mut self, conn: &Conn, command: Command, args: &[&[u8]]) {
         if command.is(flag::SCRIPT) {
-            self.tracking.script_callers.insert(conn.id, conn.user.clone());
+            self.notifications.tracking.script_callers.insert(conn.id, conn.user.clone());
         }
         let keys = keys_read(command, args);
         if !keys.is_empty() {
             self.make_room(conn.id, keys.len());
-            keys.into_iter().for_each(|key| self.tracking.add_reader(key, conn.id));
+            keys.into_iter().for_each(|key| self.notifications.tracking.add_reader(key, conn.id));
         }
     }
 
@@ -63,32 +64,34 @@ impl Worker {
         if reads.keys.is_empty() {
             return;
         }
-        for &(node, worker) in self.tracking.elsewhere.keys() {
+        for &(node, worker) in self.notifications.tracking.elsewhere.keys() {
             let message = PeerMessage::UnnamedReads(reads.clone());
             self.links.post_in_order(node, Address::Worker(worker), message);
         }
-        for worker in self.tracking.here.clone() {
+        for worker in self.notifications.tracking.here.clone() {
             if worker == self.id {
                 self.on_unnamed_reads(reads.clone());
             } else {
-                self.tell(worker, Message::UnnamedReads(reads.clone()));
+                self.turn.send(worker, Message::UnnamedReads(reads.clone()));
             }
         }
     }
 
     /// The report does not say whose script it was, so it counts for every client that calls scripts.
     pub(crate) fn on_unnamed_reads(&mut self, UnnamedReads { keys, may_be_stale }: UnnamedReads) {
-        for (conn, user) in self.tracking.script_callers.clone() {
+        for (conn, user) in self.notifications.tracking.script_callers.clone() {
             let Some(user) = self.functions.known.definitions.users.get(&user).cloned() else {
                 continue;
             };
-            let rights = self.rights_of(&user);
+            let rights = self.authenticator().rights_of(&user);
             let readable = keys.iter().filter(|key| rights.may_read(database::name(key)));
             let readable: Vec<Vec<u8>> = readable.cloned().collect();
             if !may_be_stale {
-                readable.into_iter().for_each(|key| self.tracking.add_reader(key, conn));
+                readable
+                    .into_iter()
+                    .for_each(|key| self.notifications.tracking.add_reader(key, conn));
             } else if !readable.is_empty() {
-                self.tracking.late.push((conn, Forget::Keys(readable)));
+                self.notifications.tracking.late.push((conn, Forget::Keys(readable)));
             }
         }
     }
@@ -100,10 +103,10 @@ impl Worker {
         if max == 0 {
             return;
         }
-        for _ in max..self.tracking.keys.len() + more {
+        for _ in max..self.notifications.tracking.keys.len() + more {
             let from = self.turn.prng.next_u64().to_le_bytes();
-            let next = self.tracking.keys.range(from.to_vec()..).next();
-            let key = next.or_else(|| self.tracking.keys.first_key_value());
+            let next = self.notifications.tracking.keys.range(from.to_vec()..).next();
+            let key = next.or_else(|| self.notifications.tracking.keys.first_key_value());
             let Some(key) = key.map(|(key, _)| key.clone()) else { return };
             self.forget_key(key, None, Some(executing));
         }
@@ -114,33 +117,23 @@ impl Worker {
     /// Tells all listeners what has changed at this worker's shards and is committed.
     pub(crate) fn tell_changes(&mut self, changes: Changes) {
         let links = &self.links;
-        self.tracking.elsewhere.retain(|(node, _), link| links.session(*node) == Some(*link));
-        for (node, worker) in self.tracking.elsewhere.keys().copied().collect::<Vec<_>>() {
-            self.tell_changes_to(node, worker, &changes);
+        self.notifications
+            .tracking
+            .elsewhere
+            .retain(|(node, _), link| links.session(*node) == Some(*link));
+        for (node, worker) in
+            self.notifications.tracking.elsewhere.keys().copied().collect::<Vec<_>>()
+        {
+            self.notifier().tell_changes_to(node, worker, &changes);
         }
         let this = self.id;
-        for worker in self.tracking.here.clone().into_iter().filter(|worker| *worker != this) {
-            self.tell(worker, Message::Changed(changes.clone()));
+        for worker in
+            self.notifications.tracking.here.clone().into_iter().filter(|worker| *worker != this)
+        {
+            self.turn.send(worker, Message::Changed(changes.clone()));
         }
-        if self.tracking.here.contains(&this) {
+        if self.notifications.tracking.here.contains(&this) {
             self.on_changes(changes);
-        }
-    }
-
-    fn tell_changes_to(&mut self, node: NodeId, worker: WorkerId, changes: &Changes) {
-        let (mut keys, mut own) = (changes.keys.clone(), Vec::new());
-        for ((by, client), key) in &changes.own {
-            if *by == node {
-                own.push((*client, key.clone()));
-            } else {
-                keys.push(key.clone());
-            }
-        }
-        let changed = PeerMessage::Changed { all: changes.all, keys };
-        let changed = (changes.all || own.len() < changes.len()).then_some(changed);
-        let own = (!own.is_empty()).then_some(PeerMessage::ChangedOwn(own));
-        for message in changed.into_iter().chain(own) {
-            self.links.post_in_order(node, Address::Worker(worker), message);
         }
     }
 
@@ -155,7 +148,12 @@ impl Worker {
         // Each key, and the client that needs not forget it.
         let keys: BTreeSet<(Vec<u8>, Option<ConnId>)> =
             changes.keys.into_iter().map(|key| (key, None)).chain(own).collect();
-        let clients = self.tracking.trackers.iter().filter_map(|id| self.clients.get(id));
+        let clients = self
+            .notifications
+            .tracking
+            .trackers
+            .iter()
+            .filter_map(|id| self.clients.connected.get(id));
         let broadcasts: Vec<_> = clients.filter_map(|it| broadcast(&it.conn, &keys)).collect();
         for (id, keys) in broadcasts {
             self.have_forget(id, Forget::Keys(keys));
@@ -166,51 +164,46 @@ impl Worker {
     /// The replies to what the client has sent that is `executing` come before what it is told now.
     /// The `author` of a change goes on keeping the key.
     fn forget_key(&mut self, key: Vec<u8>, author: Option<ConnId>, executing: Option<ConnId>) {
-        let Some(mut readers) = self.tracking.keys.remove(&key) else { return };
-        self.tracking.key_bytes -= memory::cost(&key, 1);
+        let Some(mut readers) = self.notifications.tracking.keys.remove(&key) else { return };
+        self.notifications.tracking.key_bytes -= memory::cost(&key, 1);
         for id in readers.iter().filter(|id| Some(**id) != author) {
             let what = Forget::Keys(vec![key.clone()]);
             match executing {
                 // Not every client is in the map now.
-                Some(_) => self.tracking.late.push((*id, what)),
+                Some(_) => self.notifications.tracking.late.push((*id, what)),
                 None => self.have_forget(*id, what),
             }
         }
-        readers
-            .retain(|id| Some(*id) == author || Some(*id) != executing && self.may_read_later(*id));
+        readers.retain(|id| {
+            Some(*id) == author || Some(*id) != executing && self.notifier().may_read_later(*id)
+        });
         if !readers.is_empty() {
-            self.tracking.key_bytes += memory::cost(&key, 1);
-            self.tracking.keys.insert(key, readers);
+            self.notifications.tracking.key_bytes += memory::cost(&key, 1);
+            self.notifications.tracking.keys.insert(key, readers);
         }
     }
 
     /// Something may have changed of which nobody has told this worker.
     pub(crate) fn forget_all(&mut self) {
-        let mut keys = std::mem::take(&mut self.tracking.keys);
+        let mut keys = std::mem::take(&mut self.notifications.tracking.keys);
         keys.retain(|_, readers| {
-            readers.retain(|id| self.may_read_later(*id));
+            readers.retain(|id| self.notifier().may_read_later(*id));
             !readers.is_empty()
         });
-        self.tracking.key_bytes = keys.keys().map(|key| memory::cost(key, 1)).sum();
-        self.tracking.keys = keys;
-        let new: BTreeSet<ConnId> = self.tracking.waiting.iter().map(|(id, ..)| *id).collect();
-        for id in self.tracking.trackers.difference(&new).copied().collect::<Vec<_>>() {
+        self.notifications.tracking.key_bytes = keys.keys().map(|key| memory::cost(key, 1)).sum();
+        self.notifications.tracking.keys = keys;
+        let new: BTreeSet<ConnId> =
+            self.notifications.tracking.waiting.iter().map(|(id, ..)| *id).collect();
+        for id in self.notifications.tracking.trackers.difference(&new).copied().collect::<Vec<_>>()
+        {
             self.have_forget(id, Forget::All);
         }
     }
 
-    /// Whether a command of the client may still read, and write its reply behind what it is told
-    /// now.
-    fn may_read_later(&self, id: ConnId) -> bool {
-        let is_known = self.tracking.trackers.contains(&id);
-        // One that is not in the map is executing something.
-        is_known && self.clients.get(&id).is_none_or(|client| client.conn.parked.is_some())
-    }
-
     fn have_forget(&mut self, id: ConnId, what: Forget) {
-        let Some(client) = self.clients.get_mut(&id) else {
-            if self.tracking.trackers.contains(&id) {
-                self.tracking.late.push((id, what));
+        let Some(client) = self.clients.connected.get_mut(&id) else {
+            if self.notifications.tracking.trackers.contains(&id) {
+                self.notifications.tracking.late.push((id, what));
             }
             return;
         };
@@ -222,7 +215,7 @@ impl Worker {
         }
         if conn.proto == Proto::Resp3 {
             // Pushes come whether or not it reads, so pausing its commands does not bound them.
-            if conn.unsent + conn.output.len() > self.client_memory.client_bytes_max() {
+            if conn.unsent + conn.output.len() > self.clients.memory.client_bytes_max() {
                 return self.cut_off(id, "that is more than a client that tracks keys may");
             }
             write_behind(conn, |reply| {
@@ -230,7 +223,7 @@ impl Worker {
                 reply.bulk(b"invalidate");
                 write_keys(reply, &what);
             });
-            self.activate(id);
+            self.clients.activate(id);
         }
     }
 
@@ -238,17 +231,17 @@ impl Worker {
         if worker == self.id {
             self.have_other_forget(to, of, &what);
         } else {
-            self.tell(worker, Message::Invalidated { to, of, what });
+            self.turn.send(worker, Message::Invalidated { to, of, what });
         }
     }
 
     /// Tells a connection what another one is to forget.
     pub(crate) fn have_other_forget(&mut self, to: ConnId, of: (WorkerId, ConnId), what: &Forget) {
-        let Some(client) = self.clients.get_mut(&to) else {
+        let Some(client) = self.clients.connected.get_mut(&to) else {
             return if of.0 == self.id {
-                self.on_redirect_gone(of.1);
+                self.notifier().on_redirect_gone(of.1);
             } else {
-                self.tell(of.0, Message::RedirectGone(of.1));
+                self.turn.send(of.0, Message::RedirectGone(of.1));
             };
         };
         let conn = &mut client.conn;
@@ -270,12 +263,121 @@ impl Worker {
             }),
             Proto::Resp2 => return,
         }
-        self.activate(to);
+        self.clients.activate(to);
+    }
+
+    /// Tells clients that were executing something when it came.
+    pub(crate) fn tell_late(&mut self) {
+        if std::mem::take(&mut self.notifications.tracking.has_grown) {
+            self.trim_tracking();
+        }
+        for (id, what) in std::mem::take(&mut self.notifications.tracking.late) {
+            self.have_forget(id, what);
+        }
+    }
+
+    // --- who listens -------------------------------------------------------------------------
+
+    /// One of `of` workers of another node tells what changes there, from now on.
+    pub(crate) fn on_tracked(&mut self, from: NodeId, ticket: u64, by: WorkerId, of: WorkerId) {
+        let Some(asked) = self.notifications.tracking.asked.get_mut(&from) else { return };
+        if asked.ticket != ticket {
+            return;
+        }
+        asked.confirmed.insert(by);
+        if asked.confirmed.len() < usize::from(of) {
+            return;
+        }
+        self.notifications.tracking.asked.remove(&from);
+        // Until now it may have changed something in silence.
+        self.forget_all();
+        self.answer_confirmed();
+    }
+
+    fn answer_confirmed(&mut self) {
+        let (now, is_complete) = (self.turn.now.mono, self.notifications.tracking.asked.is_empty());
+        let is_over = |waits: &mut (ConnId, u64, u64)| is_complete || waits.2 <= now;
+        let over: Vec<_> = self.notifications.tracking.waiting.extract_if(.., is_over).collect();
+        for (conn, slot, _) in over {
+            self.on_reply(conn, slot, b"+OK\r\n".to_vec());
+        }
+    }
+
+    /// A link has come or gone.
+    pub(crate) fn track_link(&mut self, node: NodeId, is_up: bool) {
+        if self.notifications.tracking.trackers.is_empty() {
+            return;
+        }
+        if is_up {
+            self.notifier().ask_to_tell(node);
+        } else {
+            self.notifications.tracking.asked.remove(&node);
+            self.forget_all();
+            self.answer_confirmed();
+        }
+    }
+
+    pub(crate) fn tick_tracking(&mut self) {
+        let now = self.turn.now.mono;
+        let asked =
+            self.notifications.tracking.asked.iter().filter(|(_, asked)| asked.again <= now);
+        for node in asked.map(|(node, _)| *node).collect::<Vec<_>>() {
+            self.notifier().ask_to_tell(node);
+        }
+        self.answer_confirmed();
+    }
+
+    /// Has clients forget keys until the table keeps to its bounds, which one command may have exceeded.
+    fn trim_tracking(&mut self) {
+        let keys_max = self.settings.tracking_table_max_keys.div_ceil(self.config.workers.into());
+        let keys_max = if keys_max == 0 { usize::MAX } else { keys_max };
+        let bytes_max = self.clients.memory.tracking_bytes_max();
+        let (mut count, mut bytes) =
+            (self.notifications.tracking.keys.len(), self.notifications.tracking.key_bytes);
+        let mut excess = Vec::new();
+        for key in self.notifications.tracking.keys.keys() {
+            if count <= keys_max && bytes <= bytes_max {
+                break;
+            }
+            (count, bytes) = (count - 1, bytes - memory::cost(key, 1));
+            excess.push(key.clone());
+        }
+        excess.into_iter().for_each(|key| self.forget_key(key, None, None));
+    }
+}
+
+impl Notifier<'_> {
+    // --- what changes ------------------------------------------------------------------------
+
+    fn tell_changes_to(&mut self, node: NodeId, worker: WorkerId, changes: &Changes) {
+        let (mut keys, mut own) = (changes.keys.clone(), Vec::new());
+        for ((by, client), key) in &changes.own {
+            if *by == node {
+                own.push((*client, key.clone()));
+            } else {
+                keys.push(key.clone());
+            }
+        }
+        let changed = PeerMessage::Changed { all: changes.all, keys };
+        let changed = (changes.all || own.len() < changes.len()).then_some(changed);
+        let own = (!own.is_empty()).then_some(PeerMessage::ChangedOwn(own));
+        for message in changed.into_iter().chain(own) {
+            self.links.post_in_order(node, Address::Worker(worker), message);
+        }
+    }
+
+    /// Whether a command of the client may still read, and write its reply behind what it is told
+    /// now.
+    fn may_read_later(&self, id: ConnId) -> bool {
+        let is_known = self.notifications.tracking.trackers.contains(&id);
+        // One that is not in the map is executing something.
+        is_known
+            && self.clients.connected.get(&id).is_none_or(|client| client.conn.parked.is_some())
     }
 
     /// The connection that was told instead of this one is no more.
     pub(crate) fn on_redirect_gone(&mut self, id: ConnId) {
-        let Some(client) = self.clients.get_mut(&id) else { return };
+        let Some(client) = self.clients.connected.get_mut(&id) else { return };
         let conn = &mut client.conn;
         let Some(tracking) = &mut conn.tracking else { return };
         let gone = tracking.options.redirect;
@@ -286,17 +388,7 @@ impl Worker {
                 reply.bulk(b"tracking-redir-broken");
                 reply.int(gone as i64);
             });
-            self.activate(id);
-        }
-    }
-
-    /// Tells clients that were executing something when it came.
-    pub(crate) fn tell_late(&mut self) {
-        if std::mem::take(&mut self.tracking.has_grown) {
-            trim(self);
-        }
-        for (id, what) in std::mem::take(&mut self.tracking.late) {
-            self.have_forget(id, what);
+            self.clients.activate(id);
         }
     }
 
@@ -313,35 +405,35 @@ impl Worker {
         let (is_broken, is_marked) = (false, false);
         let tracking = ClientTracking { options, redirect_worker, is_broken, is_marked };
         conn.tracking = Some(Box::new(tracking));
-        self.tracking.trackers.insert(conn.id);
-        let asked = self.tracking.asked.len();
-        if self.tracking.trackers.len() == 1 {
+        self.notifications.tracking.trackers.insert(conn.id);
+        let asked = self.notifications.tracking.asked.len();
+        if self.notifications.tracking.trackers.len() == 1 {
             self.links.in_reach().collect::<Vec<_>>().into_iter().for_each(|n| self.ask_to_tell(n));
         }
-        if self.tracking.asked.is_empty() && asked == 0 || conn.in_exec {
+        if self.notifications.tracking.asked.is_empty() && asked == 0 || conn.in_exec {
             return conn.reply().ok();
         }
         let slot = conn.output.reserve(0);
         conn.parked = Some(Parked::Soon(slot));
-        self.tracking.waiting.push((conn.id, slot, self.turn.now.mono + CONFIRM_MS));
+        self.notifications.tracking.waiting.push((conn.id, slot, self.turn.now.mono + CONFIRM_MS));
     }
 
     /// It does not any more, or is gone.
     pub(crate) fn end_tracking(&mut self, conn: &mut Conn) {
         let Some(ended) = conn.tracking.take() else { return };
-        self.tracking.trackers.remove(&conn.id);
-        self.tracking.script_callers.remove(&conn.id);
+        self.notifications.tracking.trackers.remove(&conn.id);
+        self.notifications.tracking.script_callers.remove(&conn.id);
         conn.memory.prefixes = 0;
-        self.tracking.waiting.retain(|(id, ..)| *id != conn.id);
-        if ended.options.no_loop || self.tracking.trackers.is_empty() {
+        self.notifications.tracking.waiting.retain(|(id, ..)| *id != conn.id);
+        if ended.options.no_loop || self.notifications.tracking.trackers.is_empty() {
             self.tell_listening(conn);
         }
-        if !self.tracking.trackers.is_empty() {
+        if !self.notifications.tracking.trackers.is_empty() {
             return;
         }
-        self.tracking.keys.clear();
-        self.tracking.key_bytes = 0;
-        self.tracking.asked.clear();
+        self.notifications.tracking.keys.clear();
+        self.notifications.tracking.key_bytes = 0;
+        self.notifications.tracking.asked.clear();
         for node in self.links.in_reach().collect::<Vec<_>>() {
             let message = PeerMessage::Track { ticket: 0, worker: self.id };
             self.links.post_in_order(node, Address::Worker(0), message);
@@ -353,10 +445,11 @@ impl Worker {
     pub(crate) fn tell_listening(&mut self, conn: &Conn) {
         let (worker, client) = (self.id, conn.id);
         let options = conn.tracking.as_ref().map(|tracking| tracking.options.clone());
-        let others = (!self.tracking.trackers.is_empty()).then(TrackingOptions::default);
+        let others =
+            (!self.notifications.tracking.trackers.is_empty()).then(TrackingOptions::default);
         let options = options.or(others);
         self.listen_here(worker, client, options.as_ref());
-        self.tell_others(&Question::Track { worker, client, options });
+        self.turn.broadcast_question(self.topology, &Question::Track { worker, client, options });
     }
 
     /// A worker of this node wants to be told of changes, or, without options, not any more.
@@ -367,20 +460,20 @@ impl Worker {
         options: Option<&TrackingOptions>,
     ) {
         if options.is_some() {
-            self.tracking.here.insert(worker);
+            self.notifications.tracking.here.insert(worker);
         } else {
-            self.tracking.here.remove(&worker);
+            self.notifications.tracking.here.remove(&worker);
         }
         if options.is_some_and(|options| options.no_loop) {
-            self.tracking.spared.insert(client);
+            self.notifications.tracking.spared.insert(client);
         } else {
-            self.tracking.spared.remove(&client);
+            self.notifications.tracking.spared.remove(&client);
         }
         self.follow_listeners();
     }
 
     fn follow_listeners(&mut self) {
-        let on = self.tracking.has_listeners();
+        let on = self.notifications.tracking.has_listeners();
         if on != self.shards.db.follows_changes() {
             self.shards.db.follow_changes(on);
         }
@@ -388,10 +481,13 @@ impl Worker {
 
     /// Asks another node to tell what changes there.
     fn ask_to_tell(&mut self, node: NodeId) {
-        self.tracking.last_ticket += 1;
-        let ticket = self.tracking.last_ticket;
+        self.notifications.tracking.last_ticket += 1;
+        let ticket = self.notifications.tracking.last_ticket;
         let again = self.turn.now.mono + ASK_AGAIN_MS;
-        self.tracking.asked.insert(node, Asked { ticket, confirmed: BTreeSet::new(), again });
+        self.notifications
+            .tracking
+            .asked
+            .insert(node, Asked { ticket, confirmed: BTreeSet::new(), again });
         let message = PeerMessage::Track { ticket, worker: self.id };
         self.links.post_in_order(node, Address::Worker(0), message);
     }
@@ -400,69 +496,21 @@ impl Worker {
     pub(crate) fn on_track(&mut self, from: NodeId, worker: WorkerId, ticket: u64) {
         if self.id == 0 {
             for other in 1..self.config.workers {
-                self.tell(other, Message::Track { from, worker, ticket });
+                self.turn.send(other, Message::Track { from, worker, ticket });
             }
         }
         let listener = (from, worker);
         match self.links.session(from) {
             Some(link) if ticket > 0 => {
-                self.tracking.elsewhere.insert(listener, link);
+                self.notifications.tracking.elsewhere.insert(listener, link);
                 let (by, of) = (self.id, self.config.workers);
                 let message = PeerMessage::Tracked { ticket, by, of };
                 self.links.post_in_order(from, Address::Worker(worker), message);
             }
             // It asks again if the link is there later.
-            _ => drop(self.tracking.elsewhere.remove(&listener)),
+            _ => drop(self.notifications.tracking.elsewhere.remove(&listener)),
         }
         self.follow_listeners();
-    }
-
-    /// One of `of` workers of another node tells what changes there, from now on.
-    pub(crate) fn on_tracked(&mut self, from: NodeId, ticket: u64, by: WorkerId, of: WorkerId) {
-        let Some(asked) = self.tracking.asked.get_mut(&from) else { return };
-        if asked.ticket != ticket {
-            return;
-        }
-        asked.confirmed.insert(by);
-        if asked.confirmed.len() < usize::from(of) {
-            return;
-        }
-        self.tracking.asked.remove(&from);
-        // Until now it may have changed something in silence.
-        self.forget_all();
-        self.answer_confirmed();
-    }
-
-    fn answer_confirmed(&mut self) {
-        let (now, is_complete) = (self.turn.now.mono, self.tracking.asked.is_empty());
-        let is_over = |waits: &mut (ConnId, u64, u64)| is_complete || waits.2 <= now;
-        let over: Vec<_> = self.tracking.waiting.extract_if(.., is_over).collect();
-        for (conn, slot, _) in over {
-            self.on_reply(conn, slot, b"+OK\r\n".to_vec());
-        }
-    }
-
-    /// A link has come or gone.
-    pub(crate) fn track_link(&mut self, node: NodeId, is_up: bool) {
-        if self.tracking.trackers.is_empty() {
-            return;
-        }
-        if is_up {
-            self.ask_to_tell(node);
-        } else {
-            self.tracking.asked.remove(&node);
-            self.forget_all();
-            self.answer_confirmed();
-        }
-    }
-
-    pub(crate) fn tick_tracking(&mut self) {
-        let now = self.turn.now.mono;
-        let asked = self.tracking.asked.iter().filter(|(_, asked)| asked.again <= now);
-        for node in asked.map(|(node, _)| *node).collect::<Vec<_>>() {
-            self.ask_to_tell(node);
-        }
-        self.answer_confirmed();
     }
 }
 
@@ -495,23 +543,6 @@ fn keys_read(command: Command, args: &[&[u8]]) -> Vec<Vec<u8>> {
         }
         _ => Vec::new(),
     }
-}
-
-/// Has clients forget keys until the table keeps to its bounds, which one command may have exceeded.
-fn trim(worker: &mut Worker) {
-    let keys_max = worker.settings.tracking_table_max_keys.div_ceil(worker.config.workers.into());
-    let keys_max = if keys_max == 0 { usize::MAX } else { keys_max };
-    let bytes_max = worker.client_memory.tracking_bytes_max();
-    let (mut count, mut bytes) = (worker.tracking.keys.len(), worker.tracking.key_bytes);
-    let mut excess = Vec::new();
-    for key in worker.tracking.keys.keys() {
-        if count <= keys_max && bytes <= bytes_max {
-            break;
-        }
-        (count, bytes) = (count - 1, bytes - memory::cost(key, 1));
-        excess.push(key.clone());
-    }
-    excess.into_iter().for_each(|key| worker.forget_key(key, None, None));
 }
 
 /// The changed keys that a client in broadcast mode is told of; none if there are none.

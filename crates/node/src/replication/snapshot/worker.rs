@@ -1,5 +1,6 @@
 //! The worker's side of `snapshot.rs`.
 
+use crate::cluster::SpaceKind;
 use crate::maintenance::read_ahead::Reader;
 use crate::protocol::event::Effect;
 use crate::protocol::peer::Address;
@@ -10,6 +11,7 @@ use crate::replication::snapshot::{
     ASK_MS, Installing, KEPT_BYTES_MAX, Sending, Tail, WINDOW, keep_tails, note_network_progress,
 };
 use crate::shards::damage::Damage;
+use crate::shards::shard::log_kind;
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, NodeGuard};
@@ -24,17 +26,24 @@ use std::collections::VecDeque;
 impl Worker {
     /// A replica without state asks whoever leads.
     pub(crate) fn on_want(&mut self, shard: ShardId, peer: NodeId) {
-        if self.eventual(shard).is_some() {
-            if self.has_table_for(shard, peer) {
+        match self.shards.kind(shard) {
+            SpaceKind::Strong if self.shards[shard].log.is_leader() => {
+                self.turn.mark(RarePath::StateWanted);
+                // It has lost what it got before.
+                self.shards
+                    .replica(shard)
+                    .sending
+                    .retain(|of, one| *of != peer || !one.is_installed());
                 self.begin_sending(shard, peer);
+                // The round of messages that this takes wakes the group.
+                self.shards.read_barrier(shard);
             }
-        } else if self.shards[shard].log.is_leader() {
-            self.turn.mark(RarePath::StateWanted);
-            // It has lost what it got before.
-            self.shards.replica(shard).sending.retain(|of, one| *of != peer || !one.is_installed());
-            self.begin_sending(shard, peer);
-            // The round of messages that this takes wakes the group.
-            self.read_barrier(shard);
+            SpaceKind::Strong => {}
+            SpaceKind::Eventual => {
+                if self.has_table_for(shard, peer) {
+                    self.begin_sending(shard, peer);
+                }
+            }
         }
     }
 
@@ -42,7 +51,10 @@ impl Worker {
     pub(crate) fn begin_sending(&mut self, shard: ShardId, peer: NodeId) {
         // A new leader may depend on the follower to agree on anything.
         let slot = &self.shards[shard];
-        let may_send = slot.log.is_leader() || slot.log.copy().is_some();
+        let may_send = match log_kind(&*slot.log) {
+            SpaceKind::Strong => slot.log.is_leader(),
+            SpaceKind::Eventual => true,
+        };
         if !may_send || !self.shards.is_serving(shard) {
             return;
         }
@@ -50,7 +62,7 @@ impl Worker {
         let table = self.shards.db.shard(shard).table_snapshot();
         let transfer = self.turn.prng.next_u64();
         let reachable = self.links.is_up(peer);
-        let waits = self.ahead.is_waiting(shard, Reader::Snapshot(peer));
+        let waits = self.maintenance.ahead.is_waiting(shard, Reader::Snapshot(peer));
         let slot = &mut self.shards[shard];
         let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
         let running = replica.sending.get(&peer).map(|sending| &sending.tail).is_some_and(|tail| {
@@ -78,7 +90,7 @@ impl Worker {
                 return;
             }
             let from = sending.from.clone();
-            let until = self.read_until(shard, Reader::Snapshot(peer), &from);
+            let until = self.maintainer().read_until(shard, Reader::Snapshot(peer), &from);
             let sending = self.shards.replica(shard).sending.get_mut(&peer);
             let (Some(until), Some(sending)) = (until, sending) else { return };
             match sending.chunk(until.as_deref()) {
@@ -102,7 +114,7 @@ impl Worker {
 
     /// Lets go of the tables that new copies have got, or do not go on with.
     pub(crate) fn end_snapshots(&mut self, shard: ShardId) {
-        let (now, ahead) = (self.turn.now.mono, &self.ahead);
+        let (now, ahead) = (self.turn.now.mono, &self.maintenance.ahead);
         self.shards.replica(shard).sending.retain(|peer, one| {
             let goes_on =
                 !one.tail.is_stalled(now) || ahead.is_waiting(shard, Reader::Snapshot(*peer));
@@ -132,8 +144,12 @@ impl Worker {
         let slot = &mut self.shards[shard];
         let is_old = chunk.mark.applied <= slot.log.commit() && !slot.log.is_lost();
         // A copy takes a table only when it begins.
-        let old = is_old
-            || slot.log.copy().is_some_and(|it| !slot.log.is_lost() || it == ReplicaName::NONE);
+        let old = match log_kind(&*slot.log) {
+            SpaceKind::Strong => is_old,
+            SpaceKind::Eventual => {
+                !slot.log.is_lost() || slot.log.copy() == Some(ReplicaName::NONE)
+            }
+        };
         if chunk.number == 0 {
             // A stopping node would drop its table for a transfer that it may not finish.
             let keeps_table = self.stopping && !slot.log.is_lost();
@@ -170,7 +186,7 @@ impl Worker {
         let install = Installing { from, transfer, next: 0, chunks, ready, writing, mark, moved };
         self.shards.replica(shard).phase = Phase::Installing(Box::new(install));
         if !ready {
-            self.drop_cut(shard);
+            self.maintainer().drop_cut(shard);
             let slot = &mut self.shards[shard];
             slot.log.begin_install();
             self.drain(shard);
@@ -195,7 +211,10 @@ impl Worker {
         install.writing = Some((chunk.transfer, chunk.number, chunk.last));
         let mark = if chunk.last { chunk.mark } else { Checkpoint::default() };
         // Each copy of an eventual shard knows only the requests that it has executed itself.
-        let forget = slot.log.copy().is_some() || mutation::active(Mutation::ForgetRequests);
+        let forget = match log_kind(&*slot.log) {
+            SpaceKind::Strong => mutation::active(Mutation::ForgetRequests),
+            SpaceKind::Eventual => true,
+        };
         let pairs = chunk.pairs.into_iter().filter(|(key, _)| !forget || key != REQUESTS_KEY);
         let ops = pairs.map(|(key, value)| TableOp::Put(key, value)).collect();
         let (clear, durable) = (chunk.number == 0, chunk.last);
@@ -204,7 +223,7 @@ impl Worker {
 
     /// A chunk is in the table. False if no snapshot is being written.
     pub(crate) fn on_chunk_written(&mut self, shard: ShardId) -> bool {
-        if !self.in_cluster() {
+        if !self.topology.in_cluster() {
             return false;
         }
         let Phase::Installing(install) = &mut self.shards.replica(shard).phase else {
@@ -252,14 +271,14 @@ impl Worker {
         if let Err(error) = loaded {
             self.abandon_table(shard, &error.0);
         }
-        self.begin_own_copy(shard);
-        self.follow_peers(shard);
+        self.replicator().begin_own_copy(shard);
+        self.replicator().follow_peers(shard);
         self.drain(shard);
     }
 
     pub(crate) fn on_table_damaged(&mut self, shard: ShardId) {
-        if self.in_cluster()
-            && self.hosts(shard)
+        if self.topology.in_cluster()
+            && self.shards.hosts(shard)
             && self.shards.is_serving(shard)
             && self.has_peer(shard)
         {
@@ -276,15 +295,15 @@ impl Worker {
              it back from the other nodes. Look after the disk"
         )));
         self.shards[shard].damage = Damage::unserved(why.to_owned());
-        self.drop_changes(shard);
+        self.proposer().drop_changes(shard);
         let ask_at = self.turn.now.mono;
         let replica = self.shards.replica(shard);
         replica.phase = Phase::Damaged { told: false, ask_at };
         replica.held.forget();
         replica.sending.clear();
-        self.drop_cut(shard);
+        self.maintainer().drop_cut(shard);
         self.stop_serving(shard);
-        self.mark_ready(shard);
+        self.shards.mark_ready(shard);
     }
 
     /// Compacts the log of a leader that sends snapshots, and does not need `unneeded` itself.
@@ -318,15 +337,16 @@ impl Worker {
             return self.ask_for_state(shard);
         }
         let Phase::Damaged { told, ask_at } = &mut replica.phase else { return };
-        if slot.log.copy().is_some() {
-            // It is not repaired: it leaves, and another one begins.
-            return *ask_at = now + ASK_MS;
+        match log_kind(&*slot.log) {
+            SpaceKind::Strong => {}
+            // A damaged eventual replica is replaced, not repaired.
+            SpaceKind::Eventual => return *ask_at = now + ASK_MS,
         }
         let leads = slot.log.is_leader();
         if !leads && !std::mem::replace(told, true) {
             // At once: another damaged replica must not hand its leadership to this one.
             slot.log.begin_install();
-            return self.mark_ready(shard);
+            return self.shards.mark_ready(shard);
         }
         if *ask_at > now {
             return;
@@ -337,19 +357,20 @@ impl Worker {
                 slot.log.transfer(to);
                 self.turn.mark(RarePath::DamageHandedOver);
             }
-            return self.mark_ready(shard);
+            return self.shards.mark_ready(shard);
         }
         self.ask_for_state(shard);
     }
 
     /// Asks whoever leads; that one may sleep, so that this replica does not know who it is.
     fn ask_for_state(&mut self, shard: ShardId) {
-        if self.eventual(shard).is_some() {
-            return self.ask_copy_for_table(shard);
+        match self.shards.kind(shard) {
+            SpaceKind::Strong => {}
+            SpaceKind::Eventual => return self.replicator().ask_copy_for_table(shard),
         }
         for node in self.links.nodes.clone() {
             self.links.post(node, Address::Shard(shard), &PeerMessage::Want);
         }
-        self.mark_ready(shard);
+        self.shards.mark_ready(shard);
     }
 }

@@ -81,7 +81,7 @@ impl Worker {
     ) {
         let now = self.turn.now.wall;
         let short = |text: &[u8]| text[..text.len().min(NAME_BYTES_MAX)].to_vec();
-        let log = &mut self.denials;
+        let log = &mut self.clients.denials;
         let id = log.count * u64::from(self.config.workers) + u64::from(self.id);
         let mut denial = Denial {
             count: 1,
@@ -102,7 +102,7 @@ impl Worker {
             None => log.count += 1,
         }
         denial.client = self.client_line(conn);
-        let kept = &mut self.denials.kept;
+        let kept = &mut self.clients.denials.kept;
         kept.push_back(denial);
         while kept.len() > self.settings.acllog_max_len {
             kept.pop_front();

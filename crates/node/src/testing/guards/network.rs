@@ -146,7 +146,7 @@ impl Network {
     pub(super) fn begin_transfer(&mut self, shard: ShardId, from: usize, to: usize) {
         let node = &mut self.cluster.nodes[from];
         node.workers[0].shards[shard].log.transfer(node_id(to));
-        node.workers[0].mark_ready(shard);
+        node.workers[0].shards.mark_ready(shard);
         node.turn(0, Vec::new());
     }
 

@@ -6,37 +6,88 @@ use super::tokens::Token;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// Modules that know the worker, with those below them, besides `worker` itself and the files
-/// `worker.rs` beside a part. Commands about connection and server see all of it; the others are to
-/// become parts, and leave this list.
+/// Directories whose modules may all use `Worker`: the path of a request, and the server commands,
+/// which inspect the whole worker.
+const WORKER_DIRECTORIES: &[&str] = &["server_commands", "worker"];
+
+/// The other modules that may use `Worker`. An entry does not cover submodules. New code belongs in
+/// a part or a handler, not on this list.
 const KNOW_THE_WORKER: &[&str] = &[
-    "server_commands",
-    "script",
-    "users::rights",
+    "archive::worker",
     "clients::acquire",
     "clients::blocked",
-    "clients::conn",
+    "clients::databases::worker",
     "clients::fanout",
-    "clients::job",
-    "notify::pubsub",
     "clients::scan",
-    "clients::timed",
+    "clients::swap::worker",
     "clients::transaction",
     "clients::unread",
-    "distributed_txn::remote_key",
-    "distributed_txn::read_set",
+    "clients::wait::worker",
+    "cluster::rollout::worker",
     "distributed_txn::driver",
-    "distributed_txn::script_batches",
-    "distributed_txn::participant",
+    "distributed_txn::locks::worker",
     "distributed_txn::multi_pop",
+    "distributed_txn::order::worker",
+    "distributed_txn::participant",
+    "distributed_txn::read_set",
+    "distributed_txn::recovery::worker",
+    "distributed_txn::remote_key",
+    "distributed_txn::script_batches",
     "distributed_txn::waiting",
-    "membership::founding",
-    "membership::members",
-    "scheduler",
-    "membership::recovery",
-    "migration::target",
     "eventual::handler",
+    "eventual::handler::cache",
+    "eventual::handler::hosting",
+    "eventual::handler::migration",
+    "eventual::handler::nearest",
+    "eventual::handler::refusals",
+    "eventual::handler::report",
+    "eventual::handler::scrub",
+    "eventual::handler::streams",
+    "eventual::handler::tokens",
     "maintenance",
+    "maintenance::eviction",
+    "maintenance::read_ahead",
+    "membership::founding",
+    "membership::hosting::worker",
+    "membership::members",
+    "membership::recovery",
+    "migration::source::worker",
+    "migration::target",
+    "notify::events::worker",
+    "notify::pubsub",
+    "notify::subscribers::worker",
+    "notify::tracking::worker",
+    "redis_sync::worker",
+    "replication::snapshot::worker",
+    "scheduler",
+    "scheduler::leader_balance",
+    "scheduler::slow_node",
+    "script",
+    "script::commands",
+    "script::functions",
+    "script::host",
+    "script::reach",
+    "users::rights",
+];
+
+/// Modules that may import other items from the modules above, such as a handler or the command
+/// table, but not `Worker` itself.
+const SHARE_TYPES: &[&str] = &[
+    "clients::conn",
+    "clients::job",
+    "clients::registry",
+    "clients::timed",
+    "distributed_txn::one_by_one::handler",
+    "distributed_txn::read_set::answered",
+    "distributed_txn::resharded::handler",
+    "eventual::handler::memory",
+    "eventual::handler::sessions",
+    "membership",
+    "migration",
+    "scheduler::eventual",
+    "scheduler::input",
+    "script::cache",
+    "stats::metrics",
 ];
 
 /// What `protocol` may import: values, and a shard on its way between workers.
@@ -62,6 +113,10 @@ pub(crate) fn wrong_imports(src: &Path) -> Vec<String> {
 fn check(imports: &Imports) -> Vec<String> {
     let mut wrong = Vec::new();
     let knows = |module: &str| imports[module].iter().any(|other| is_within(other, "worker"));
+    let is_coupled = |module: &str| {
+        let is_listed = may_know(module) || SHARE_TYPES.contains(&module);
+        is_within(module, "worker") || is_listed && knows(module)
+    };
     for (module, others) in imports.iter().filter(|(module, _)| *module != "lib") {
         if is_within(module, "protocol") {
             let parts = others.iter().filter(|o| !VALUES.iter().any(|value| is_within(o, value)));
@@ -71,25 +126,30 @@ fn check(imports: &Imports) -> Vec<String> {
             continue;
         }
         for other in others {
-            if is_within(other, "worker") {
+            if other == "worker" {
                 wrong.push(format!("{module} knows the worker"));
-            } else if may_know(other) && knows(other) {
+            } else if is_coupled(other) && !SHARE_TYPES.contains(&module.as_str()) {
                 wrong.push(format!("{module} imports {other}, which knows the worker"));
             }
         }
     }
     for listed in KNOW_THE_WORKER {
-        if !imports.keys().any(|module| is_within(module, listed) && knows(module)) {
+        if !imports.get(*listed).is_some_and(|others| others.contains("worker")) {
             wrong.push(format!("{listed} does not know the worker any more: take it off the list"));
+        }
+    }
+    for listed in SHARE_TYPES {
+        if !imports.get(*listed).is_some_and(|others| others.iter().any(|other| is_coupled(other)))
+        {
+            wrong.push(format!("{listed} shares no types any more: take it off the list"));
         }
     }
     wrong
 }
 
 fn may_know(module: &str) -> bool {
-    is_within(module, "worker")
-        || module.ends_with("::worker")
-        || KNOW_THE_WORKER.iter().any(|listed| is_within(module, listed))
+    KNOW_THE_WORKER.contains(&module)
+        || WORKER_DIRECTORIES.iter().any(|directory| is_within(module, directory))
 }
 
 /// Whether a module is `other`, or below it.
@@ -158,6 +218,8 @@ fn parts_that_know_too_much_are_found() {
         of("gateway", "use super::maintenance::Maintenance;"),
         of("gateway::tests", "use super::Gateway;"),
         of("maintenance", "use crate::worker::Worker;"),
+        of("journal::worker", "use crate::worker::Worker;"),
+        of("maintenance::new", "use crate::worker::Worker;"),
         of("worker", "use crate::journal::Journal;"),
         of("protocol::event", "use crate::journal::Journal;"),
     ]
@@ -169,6 +231,8 @@ fn parts_that_know_too_much_are_found() {
         wrong,
         [
             "gateway imports maintenance, which knows the worker",
+            "journal::worker knows the worker",
+            "maintenance::new knows the worker",
             "protocol::event imports the part journal",
             "turn knows the worker",
         ]

@@ -87,17 +87,22 @@ const ITERATIONS: &[&str] = &[
 /// Hash maps that are iterated although their order is random: file below the crate's `src`,
 /// name, and why nothing depends on the order.
 const UNORDERED: &[(&str, &str, &str)] = &[
-    ("acquire.rs", "jobs", "the ids found are sorted before anything is done"),
-    ("clients/databases/worker.rs", "clients", "each is changed by itself"),
+    ("clients/databases/worker.rs", "connected", "each is changed by itself"),
     ("interest.rs", "keys", "the ready keys are sorted"),
-    ("membership/members.rs", "clients", "each is changed by itself"),
-    ("server_commands/answers.rs", "clients", "lines are sorted by client, the rest are sums"),
-    ("server_commands/client.rs", "clients", "the ids found are sorted before anything is closed"),
-    ("server_commands/client.rs", "jobs", "a client has one blocked command at most"),
-    ("users/rights.rs", "clients", "the ids found are sorted before anything is closed"),
+    ("membership/members.rs", "connected", "each is changed by itself"),
+    ("server_commands/answers.rs", "connected", "lines are sorted by client, the rest are sums"),
+    (
+        "server_commands/client.rs",
+        "connected",
+        "the ids found are sorted before anything is closed",
+    ),
+    ("users/rights.rs", "connected", "the ids found are sorted before anything is closed"),
     ("worker/command.rs", "by_name", "the commands found are sorted by name"),
-    ("worker/eventual/nearest.rs", "clients", "the ids found are sorted before anything is closed"),
-    ("worker.rs", "jobs", "whether all of them are of one kind does not depend on their order"),
+    (
+        "eventual/handler/nearest.rs",
+        "connected",
+        "the ids found are sorted before anything is closed",
+    ),
 ];
 
 /// Everything below `dir` that `rules` forbid, as `FILE:LINE: what`.

@@ -1,22 +1,22 @@
-//! The worker's side: it notes who subscribes, and tells the others.
+//! Records who subscribes to keyspace events, and announces it to other workers and nodes.
 
 use super::{ADDRESSES_MAX, EVENT_CHANNELS};
 use crate::cluster::EVENTS_LEVEL;
+use crate::notify::Notifier;
 use crate::protocol::ids::WorkerId;
 use crate::protocol::message::{Kind, Listening, Message};
 use crate::protocol::peer::Address;
 use crate::protocol::peer::message::PeerMessage;
-use crate::worker::Worker;
 use quorate_base::ids::NodeId;
 use std::collections::BTreeSet;
 
-impl Worker {
+impl Notifier<'_> {
     /// A client has begun, or stopped, to listen to something.
     pub(crate) fn note_listener(&mut self, peer: &str, kind: Kind, name: &[u8], on: bool) {
-        if !self.in_cluster() || !name.starts_with(EVENT_CHANNELS) {
+        if !self.topology.in_cluster() || !name.starts_with(EVENT_CHANNELS) {
             return;
         }
-        let all = &mut self.listeners.own.subscriptions;
+        let all = &mut self.notifications.listeners.own.subscriptions;
         let address = address_of(peer);
         if on && all.len() >= ADDRESSES_MAX && !all.contains_key(address) {
             return;
@@ -33,7 +33,7 @@ impl Worker {
 
     /// A client asks for the cluster's map.
     pub(crate) fn note_map_reader(&mut self, peer: &str) {
-        let readers = &mut self.listeners.own.readers;
+        let readers = &mut self.notifications.listeners.own.readers;
         if readers.len() < ADDRESSES_MAX && readers.insert(address_of(peer).to_vec()) {
             self.tell_listeners();
         }
@@ -41,8 +41,12 @@ impl Worker {
 
     fn tell_listeners(&mut self) {
         let (from, worker) = (self.links.node, self.id);
-        let listening = self.listeners.own.clone();
-        self.tell_all_others(&|| Message::Listening { from, worker, listening: listening.clone() });
+        let listening = self.notifications.listeners.own.clone();
+        self.turn.broadcast(self.topology, &|| Message::Listening {
+            from,
+            worker,
+            listening: listening.clone(),
+        });
         for node in self.links.in_reach().collect::<Vec<_>>() {
             self.tell_listeners_to(node);
         }
@@ -50,8 +54,8 @@ impl Worker {
 
     /// Tells another node, which may have forgotten it, or never have known it.
     pub(crate) fn tell_listeners_to(&mut self, node: NodeId) {
-        if self.has_level(EVENTS_LEVEL) {
-            let (worker, listening) = (self.id, self.listeners.own.clone());
+        if self.topology.has_level(EVENTS_LEVEL) {
+            let (worker, listening) = (self.id, self.notifications.listeners.own.clone());
             let message = PeerMessage::Listening { worker, listening };
             self.links.post_in_order(node, Address::Worker(0), message);
         }
@@ -60,31 +64,33 @@ impl Worker {
     /// A worker has told who listens there.
     pub(crate) fn on_listening(&mut self, from: NodeId, worker: WorkerId, listening: Listening) {
         if self.id == 0 && from != self.links.node {
-            self.tell_all_others(&|| Message::Listening {
+            self.turn.broadcast(self.topology, &|| Message::Listening {
                 from,
                 worker,
                 listening: listening.clone(),
             });
         }
-        self.listeners.others.insert((from, worker), listening);
+        self.notifications.listeners.others.insert((from, worker), listening);
     }
 
     /// What a node has told is not true any more.
     pub(crate) fn forget_listeners(&mut self, gone: NodeId) {
-        self.listeners.others.retain(|(node, _), _| *node != gone);
+        self.notifications.listeners.others.retain(|(node, _), _| *node != gone);
     }
 
     /// Whether a client gets the events of other nodes' keys from these nodes.
     pub(crate) fn hears_elsewhere(&self, peer: &str, kind: Kind, name: &[u8]) -> bool {
         let address = address_of(peer);
-        if !self.listeners.by_address || !self.listeners.own.subscriptions.contains_key(address) {
+        if !self.notifications.listeners.by_address
+            || !self.notifications.listeners.own.subscriptions.contains_key(address)
+        {
             return false;
         }
         let shards = self.shards.db.map().user_shards();
-        let leader = |shard| self.cluster.routes.get(&shard)?.leader;
+        let leader = |shard| self.routes.get(&shard)?.leader;
         let leaders: BTreeSet<NodeId> = shards.filter_map(leader).collect();
         let nodes = (self.links.node, &leaders);
-        self.listeners.are_everywhere(address, &subscription(kind, name), nodes)
+        self.notifications.listeners.are_everywhere(address, &subscription(kind, name), nodes)
     }
 }
 

@@ -1,34 +1,33 @@
-//! The worker's side of `resharded.rs`.
+//! Holds and resumes the requests whose keys a migration has spread over several shards.
 
+use crate::distributed_txn::driver::Driver;
 use crate::gateway::REQUEST_MS;
 use crate::protocol::ids::ConnId;
 use crate::protocol::message::{Message, TransactionRequest};
 use crate::protocol::peer::message::Body;
 use crate::protocol::plan::{Division, Step};
 use crate::protocol::request::Origin;
-use crate::worker::Worker;
 use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
 
 const OVERTAKEN: &str = "TRYAGAIN keys of this command went to another shard, and later commands of its \
                          pipeline did not wait for it; it was not executed";
 
-impl Worker {
+impl Driver<'_> {
     /// Whether a handover that this node knows of is about to part the keys of a request.
+    #[inline]
     pub(crate) fn will_be_parted(&self, body: &Body) -> bool {
         let map = self.shards.db.map();
         if map.moving().is_empty() {
             return false;
         }
         let (mut first, mut is_parted) = (None, false);
-        self.for_each_key(body, |key| {
+        self.commands.for_each_key(body, |key| {
             let shard = map.destination(key);
             is_parted |= *first.get_or_insert(shard) != shard;
         });
         is_parted
     }
-
-    // --- at the gateway ----------------------------------------------------------------------
 
     /// A request of one shard, whose keys are in several now; false if it is no client's.
     pub(crate) fn divide_request(&mut self, shard: ShardId, ticket: u64) -> bool {
@@ -72,43 +71,41 @@ impl Worker {
         if worker == self.id {
             self.keep_parted(what);
         } else {
-            self.tell(worker, Message::Parted(Box::new(what)));
+            self.turn.send(worker, Message::Parted(Box::new(what)));
         }
         true
     }
 
-    // --- at the client's worker --------------------------------------------------------------
-
     /// It goes on with the next map or look: by this map it might go back to the same shard.
     pub(crate) fn keep_parted(&mut self, what: TransactionRequest) {
         if let Origin::Slot { conn, slot } = what.origin {
-            self.cluster.transactions.parted.entry(conn).or_default().insert(slot, what);
+            self.transactions.parted.entry(conn).or_default().insert(slot, what);
         }
     }
 
     /// A client has got a reply: what is kept of it may go on, and is not late.
     pub(crate) fn resume_parted_after(&mut self, client: ConnId, slot: u64) {
-        let Some(kept) = self.cluster.transactions.parted.get_mut(&client) else { return };
+        let Some(kept) = self.transactions.parted.get_mut(&client) else { return };
         let now = self.turn.now.mono;
         for what in kept.values_mut().filter(|what| what.until > now) {
             what.until = now + REQUEST_MS;
         }
         self.resume_parted_of(client);
-        self.cluster.transactions.note_end(Origin::Slot { conn: client, slot });
+        self.transactions.note_end(Origin::Slot { conn: client, slot });
     }
 
     /// From time to time, and when there is a new map.
     pub(crate) fn resume_parted(&mut self) {
-        let clients: Vec<ConnId> = self.cluster.transactions.parted.keys().copied().collect();
+        let clients: Vec<ConnId> = self.transactions.parted.keys().copied().collect();
         clients.into_iter().for_each(|client| self.resume_parted_of(client));
     }
 
     /// Refuses what was overtaken or is late. The first of the rest is to be divided anew, once nothing
     /// else of its client is under way.
     fn resume_parted_of(&mut self, client: ConnId) {
-        let transactions = &mut self.cluster.transactions;
+        let transactions = &mut *self.transactions;
         let Some(mut kept) = transactions.parted.remove(&client) else { return };
-        let conn = self.clients.get_mut(&client).map(|client| &mut client.conn);
+        let conn = self.clients.connected.get_mut(&client).map(|client| &mut client.conn);
         let answered = conn.as_ref().and_then(|conn| conn.output.last_filled());
         let now = self.turn.now.mono;
         let is_hopeless =

@@ -1,0 +1,121 @@
+//! The clients of one worker, and the queues and limits that they share.
+
+use crate::clients::conn::{Client, Conn, Parked};
+use crate::clients::long_input::LongInput;
+use crate::clients::memory::ClientMemory;
+use crate::clients::unread::Unread;
+use crate::config::Config;
+use crate::protocol::ids::{ConnId, WorkerId};
+use crate::protocol::request::Args;
+use crate::server_commands::acl::log::DenialLog;
+use quorate_base::Millis;
+use rustc_hash::FxBuildHasher;
+use std::collections::HashMap;
+
+/// All client connections of a worker.
+pub(crate) struct Clients {
+    /// The node assigns the ids, so a cheap hash is safe. A client is taken out while it executes.
+    pub(crate) connected: HashMap<ConnId, Box<Client>, FxBuildHasher>,
+    /// Clients whose next command may execute now.
+    pub(crate) resumed: Vec<ConnId>,
+    /// Clients with output to send at the end of the turn.
+    pub(crate) active: Vec<ConnId>,
+    /// The `CLIENT PAUSE` in effect.
+    pub(crate) pause: Option<Pause>,
+    /// Clients that wait for a pause or for backpressure to end, in order of arrival.
+    pub(crate) held: Vec<ConnId>,
+    /// The `MONITOR` clients of all workers of this node.
+    pub(crate) monitors: Vec<(WorkerId, ConnId)>,
+    pub(crate) long_input: LongInput,
+    pub(crate) unread: Unread,
+    pub(crate) memory: ClientMemory,
+    pub(crate) denials: DenialLog,
+}
+
+impl Clients {
+    pub(crate) fn new(worker: WorkerId, config: &Config) -> Self {
+        Self {
+            connected: HashMap::default(),
+            resumed: Vec::new(),
+            active: Vec::new(),
+            pause: None,
+            held: Vec::new(),
+            monitors: Vec::new(),
+            long_input: LongInput::default(),
+            unread: Unread::new(config),
+            memory: ClientMemory::new(worker, config),
+            denials: DenialLog::default(),
+        }
+    }
+
+    /// Marks a client as having something to send.
+    #[inline]
+    pub(crate) fn activate(&mut self, id: ConnId) {
+        if let Some(client) = self.connected.get_mut(&id)
+            && !client.conn.active
+        {
+            client.conn.active = true;
+            self.active.push(id);
+        }
+    }
+
+    /// Lets a client wait for the end of the pause before it executes this command.
+    pub(crate) fn hold(&mut self, conn: &mut Conn, args: &[&[u8]]) {
+        conn.held = Some(Args::new(args));
+        conn.parked = Some(Parked::Paused);
+        self.held.push(conn.id);
+    }
+
+    /// Lets the clients go on that waited for the end of the pause.
+    pub(crate) fn end_pause(&mut self) {
+        self.pause = None;
+        // `resumed` is taken from its end.
+        for id in std::mem::take(&mut self.held).into_iter().rev() {
+            if let Some(client) = self.connected.get_mut(&id)
+                && client.conn.parked == Some(Parked::Paused)
+            {
+                client.conn.parked = None;
+                self.resumed.push(id);
+            }
+        }
+    }
+
+    /// Lets held clients look again whether they may go on.
+    pub(crate) fn release_held(&mut self) {
+        if let Some(pause) = self.pause {
+            self.end_pause();
+            self.pause = Some(pause);
+        } else {
+            self.end_pause();
+        }
+    }
+
+    /// How many clients wait for the end of the pause.
+    pub(crate) fn paused_clients(&self) -> u64 {
+        let waits = |id: &&crate::ConnId| {
+            self.connected.get(id).is_some_and(|client| client.conn.parked == Some(Parked::Paused))
+        };
+        self.held.iter().filter(waits).count() as u64
+    }
+}
+
+/// Commands of clients wait until a time comes (`CLIENT PAUSE`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Pause {
+    /// By the wall clock.
+    pub(crate) since: Millis,
+    pub(crate) until: Millis,
+    /// All commands wait, not only those that may write.
+    pub(crate) all: bool,
+}
+
+impl Pause {
+    /// The pause of a node that becomes part of a cluster, which it ends itself.
+    pub(crate) fn own(since: Millis) -> Self {
+        Self { since, until: Millis::MAX, all: true }
+    }
+
+    pub(crate) fn is_own(self) -> bool {
+        self.until == Millis::MAX
+    }
+}

@@ -1,0 +1,14 @@
+//! The condition of the node's disk.
+
+/// What the runtime last reported about the disk.
+#[derive(Debug, Default)]
+pub(crate) struct Disk {
+    /// Writes that need more space are rejected.
+    pub(crate) is_full: bool,
+    /// `None` until the first report.
+    pub(crate) free_bytes: Option<u64>,
+    /// See [`Event::ReserveUsed`](crate::Event::ReserveUsed).
+    pub(crate) reserve_used: bool,
+    /// Writes wait until the tables have caught up with the journal.
+    pub(crate) throttled: bool,
+}

@@ -1,0 +1,67 @@
+//! Accessors for the state that [`Shards`] holds for eventual shards.
+
+use crate::cluster::replica_sets::{EventualState, Listed};
+use crate::eventual::streams::Peer;
+use crate::eventual::{EventualShard, LocalReplica};
+use crate::shards::Shards;
+use quorate_base::ShardId;
+use quorate_base::ids::NodeId;
+use quorate_data::eventual::{Eventual, ReplicaId};
+
+impl Shards {
+    /// What this node has for a shard at home here, if that is an eventual one.
+    #[inline]
+    pub(crate) fn eventual(&self, shard: ShardId) -> Option<&EventualShard> {
+        self.get(shard)?.replica.as_ref()?.eventual.as_deref()
+    }
+
+    /// Returns the state of a shard that the caller knows to be eventual.
+    #[inline]
+    pub(crate) fn eventual_ref(&self, shard: ShardId) -> &EventualShard {
+        self.eventual(shard).expect("the shard is an eventual one")
+    }
+
+    /// Like [`Self::eventual_ref`], but mutable.
+    #[inline]
+    pub(crate) fn eventual_mut(&mut self, shard: ShardId) -> &mut EventualShard {
+        self.replica(shard).eventual.as_mut().expect("the shard is an eventual one")
+    }
+
+    /// The copy here, if there is one with data.
+    pub(super) fn local_replica(&self, shard: ShardId) -> Option<&LocalReplica> {
+        self.eventual(shard)?.own.as_ref()
+    }
+
+    pub(super) fn local_replica_mut(&mut self, shard: ShardId) -> Option<&mut LocalReplica> {
+        self.get_mut(shard)?.replica.as_mut()?.eventual.as_mut()?.own.as_mut()
+    }
+
+    /// What the data of that copy knows of the others.
+    pub(super) fn merged(&self, shard: ShardId) -> &Eventual {
+        let keyspace = self.db.get(shard).expect("log and data stay together");
+        keyspace.eventual().expect("the data of a copy knows that it is one")
+    }
+
+    /// Whether the copy here executes requests.
+    #[inline]
+    pub(crate) fn is_open(&self, shard: ShardId) -> bool {
+        self.local_replica(shard).is_some_and(|own| own.is_open) && self.may_execute(shard)
+    }
+
+    /// The copy `id`, if it is one that this one exchanges batches with, at that node.
+    pub(super) fn peer_mut(
+        &mut self,
+        shard: ShardId,
+        node: NodeId,
+        id: ReplicaId,
+    ) -> Option<&mut Peer> {
+        self.local_replica_mut(shard)?.streams.get_mut(id).filter(|peer| peer.node == node)
+    }
+
+    /// How the cluster map lists the copy that is here.
+    pub(super) fn listed(&self, shard: ShardId) -> Option<Listed> {
+        let name = self[shard].log.copy()?;
+        let listed = *self.eventual(shard)?.copies.get(name.id)?;
+        (listed.name == name || listed.state == EventualState::Joining).then_some(listed)
+    }
+}

@@ -1,0 +1,59 @@
+//! The step from executing commands to replicating their effects.
+
+use crate::cluster::LONG_LEVEL;
+use crate::config::Config;
+use crate::links::Links;
+use crate::notify::events::Events;
+use crate::shards::Shards;
+use crate::topology::Topology;
+use quorate_base::ShardId;
+
+/// Appends a turn's changes to a shard's log, and holds their keyspace events until they commit.
+pub(crate) struct Proposer<'a> {
+    pub(crate) config: &'a Config,
+    pub(crate) topology: &'a Topology,
+    pub(crate) shards: &'a mut Shards,
+    pub(crate) links: &'a Links,
+    pub(crate) events: &'a mut Events,
+}
+
+impl Proposer<'_> {
+    /// Proposes what the commands of this turn changed in a shard, before anything else can change
+    /// the role of its replica.
+    pub(crate) fn propose_one(&mut self, shard: ShardId) {
+        let slot = &mut self.shards[shard];
+        // The next command begins another batch, also after one that only read: the log may append
+        // an entry of its own now.
+        slot.turn = 0;
+        self.hold_events(&[shard]);
+        if !self.shards.has_changes(shard) {
+            return;
+        }
+        self.forget_settled(shard);
+        let keyspace = self.shards.db.shard(shard);
+        let (payload, meant) = (keyspace.take_batch(), keyspace.batch_index());
+        let long_bytes = self.config.long_bytes;
+        // A cluster of fixed nodes has no level: there each node must have told its own.
+        let all_know_pieces = match self.topology.cluster_map() {
+            Some(map) => map.level >= LONG_LEVEL,
+            None => self.links.all_know_pieces(),
+        };
+        let index = if payload.len() > long_bytes && all_know_pieces {
+            self.shards[shard].log.propose_in_pieces(payload, long_bytes)
+        } else {
+            self.shards[shard].log.propose(payload)
+        };
+        let index = index.expect("commands execute only where they lead");
+        assert!(index == meant, "shard {shard}: what was to be entry {meant} became {index}");
+        self.shards.replica(shard).memory = index;
+        self.shards.mark_ready(shard);
+    }
+
+    /// Drops what the commands of this turn changed in a shard, before it is proposed: the shard's
+    /// memory goes as well, or is built anew. True if there was anything.
+    pub(crate) fn drop_changes(&mut self, shard: ShardId) -> bool {
+        self.shards[shard].turn = 0;
+        self.drop_events(shard);
+        !self.shards.db.shard(shard).take_batch().is_empty()
+    }
+}

@@ -1,0 +1,154 @@
+//! Builds the planner's input from the cluster map and the reports of shards and nodes.
+
+use super::{Moving, all};
+use crate::cluster::SpaceKind;
+use crate::cluster::known::KnownMap;
+use crate::protocol::peer::placement::Report;
+use quorate_base::ids::NodeId;
+use quorate_base::{Millis, SpaceId};
+use quorate_log::Members;
+use quorate_placement::{Health, LeaderPreference, Node, Role, Space, State};
+use std::collections::BTreeMap;
+
+/// The free space assumed for a node that has not reported any. A full disk rejects writes itself.
+const UNREPORTED_BYTES: u64 = u64::MAX >> 8;
+
+/// What the leader of the meta group has observed.
+pub(crate) struct Reports<'a> {
+    /// The newest report of each shard, the steps under way and the unreachable nodes.
+    pub(crate) moving: &'a Moving,
+    /// Free bytes by node.
+    pub(crate) disks_free: &'a BTreeMap<NodeId, u64>,
+    /// The period over which leaders measure load.
+    pub(crate) load_window: Millis,
+}
+
+/// Returns the cluster as the planner sees it at `now`.
+pub(crate) fn state(map: &KnownMap, reports: &Reports<'_>, now: Millis) -> State {
+    let &Reports { moving, disks_free, load_window } = reports;
+    let mut used: BTreeMap<NodeId, u64> = BTreeMap::new();
+    for report in moving.reports.values() {
+        for node in all(&report.members) {
+            *used.entry(node).or_default() += report.bytes;
+        }
+    }
+    let nodes = map.nodes.iter().filter(|(_, member)| member.weight > 0);
+    let nodes = nodes.map(|(&id, member)| Node {
+        id,
+        name: member.name.as_str().into(),
+        region: member.region.as_str().into(),
+        zone: member.zone.as_str().into(),
+        health: moving.gone.get(&id).map_or(Health::Alive, |&since| Health::Gone { since }),
+        draining: member.draining,
+        resigned: moving.resigned.get(&id).is_some_and(|wary| !wary.is_over(now)),
+        weight: member.weight,
+        used_bytes: used.get(&id).copied().unwrap_or(0),
+        available_bytes: disks_free.get(&id).copied().unwrap_or(UNREPORTED_BYTES),
+    });
+    let spaces = map.spaces.iter().map(|space| Space {
+        id: space.id,
+        name: space.name.as_str().into(),
+        replicas: space.replicas,
+        regions: space.regions.iter().map(|region| region.as_str().into()).collect(),
+        leader: LeaderPreference::Anywhere,
+        shards_min: space.shards,
+    });
+    let shards = moving.reports.values();
+    let shards = shards.filter_map(|report| shard(moving, map, report, now, load_window));
+    State { now, nodes: nodes.collect(), spaces: spaces.collect(), shards: shards.collect() }
+}
+
+fn shard(
+    moving: &Moving,
+    map: &KnownMap,
+    report: &Report,
+    now: Millis,
+    load_window: Millis,
+) -> Option<quorate_placement::Shard> {
+    let shard = report.shard;
+    let space = map.space_of(shard)?;
+    let replica = |node: NodeId, role| quorate_placement::Replica {
+        node,
+        role,
+        caught_up: report.near.contains(&node),
+    };
+    let Members { voters, learners, .. } = &report.members;
+    let voters = voters.iter().map(|node| replica(*node, Role::Voter));
+    let learners = learners.iter().map(|node| {
+        let instead_of = moving.seats.get(&(shard, *node)).copied();
+        let instead_of = instead_of.filter(|old| report.members.voters.contains(old));
+        replica(*node, Role::Learner { instead_of })
+    });
+    match map.shard_kind(shard) {
+        SpaceKind::Strong => {}
+        // `plan_eventual` places these replicas.
+        SpaceKind::Eventual => return None,
+    }
+    if map.founders.contains_key(&shard) {
+        // Its members stay as they are until everybody knows that there is one.
+        return None;
+    }
+    let slots = map.slots(shard)?;
+    let leads = report.members.voters.contains(&report.leader);
+    Some(quorate_placement::Shard {
+        id: shard,
+        space: space.id as SpaceId,
+        first: slots.0,
+        last: slots.1,
+        epoch: report.epoch,
+        replicas: voters.chain(learners).collect(),
+        leader: (leads && !moving.gone.contains_key(&report.leader)).then_some(report.leader),
+        bytes: report.bytes,
+        load: report.load,
+        origin: None,
+        cut: report.cut,
+        unsettled: map.is_moving(shard) || !moving.calm.is_known(shard, now, load_window),
+        lumped: moving.calm.is_lumped(map, shard, (report.bytes, report.load)),
+        may_merge: moving.calm.may_merge(map, shard, now, load_window),
+        under_way: moving.steps.get(&shard).map(|(order, _)| order.action),
+        handing_over: map.is_giving(shard),
+        awaited: space.preparing,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::{self, ClusterMap, Member};
+    use crate::scheduler::sizing::limits;
+    use quorate_placement::{Action, plan};
+    use std::sync::Arc;
+
+    #[test]
+    fn a_missing_replica_is_planned_from_a_map_and_reports() {
+        let spaces = vec![cluster::Space { shards: 1, replicas: 3, ..Default::default() }];
+        let mut map = ClusterMap { meta: 1, spaces, ..ClusterMap::default() };
+        for node in 1..=3 {
+            let member = Member { name: format!("n{node}"), weight: 100, ..Member::default() };
+            map.nodes.insert(node, member);
+        }
+        let map = KnownMap::new(Arc::new(map));
+        let actions = |voters: &[NodeId]| {
+            let members = Members { voters: voters.to_vec(), ..Members::default() };
+            let report = Report {
+                shard: 0,
+                leader: 1,
+                term: 1,
+                epoch: 1,
+                members,
+                near: voters.to_vec(),
+                bytes: 1,
+                load: 1,
+                cut: None,
+            };
+            let mut moving = Moving::default();
+            moving.on_report(report, true, 0);
+            let reports =
+                Reports { moving: &moving, disks_free: &BTreeMap::new(), load_window: 1_000 };
+            let plan = plan(&state(&map, &reports, 0), &limits(&map)).unwrap();
+            Vec::from_iter(plan.moves.iter().map(|step| step.action))
+        };
+        assert_eq!(actions(&[1, 2]), [Action::AddReplica { node: 3, instead_of: None }]);
+        assert_eq!(actions(&[1, 2, 3]), []);
+    }
+}

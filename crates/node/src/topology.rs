@@ -1,0 +1,166 @@
+//! A worker's view of the cluster: its own place in it, the newest cluster map, and the facts that
+//! follow from the map, such as the feature level, the kind of a shard and the distance to a node.
+//!
+//! Which nodes are reachable is the business of [`Links`].
+
+use crate::cluster::known::KnownMap;
+use crate::cluster::{Member, SpaceKind};
+use crate::config::Config;
+use crate::links::Links;
+use crate::protocol::ids::WorkerId;
+use quorate_base::ShardId;
+use quorate_base::ids::NodeId;
+use std::sync::Arc;
+
+/// The layout of the cluster, as far as this worker knows it.
+#[derive(Debug, Default)]
+pub(crate) struct Topology {
+    /// This node; 0 if it is standalone.
+    node: NodeId,
+    /// This worker, and the number of workers of its node.
+    worker: WorkerId,
+    workers: WorkerId,
+    /// `None` on a standalone node and in a static cluster.
+    map: Option<Arc<KnownMap>>,
+    /// Whether any space is eventual. If none is, requests skip the checks for such spaces.
+    pub(crate) has_eventual: bool,
+}
+
+/// How far away a node is. Nearer compares as less.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Distance {
+    Local,
+    SameZone,
+    SameRegion,
+    OtherRegion,
+}
+
+impl Topology {
+    pub(crate) fn new(worker: WorkerId, config: &Config) -> Self {
+        let cluster = config.cluster.as_ref();
+        let map = cluster.and_then(|cluster| cluster.map.as_ref());
+        Self {
+            node: cluster.map_or(0, |cluster| cluster.node),
+            worker,
+            workers: config.workers,
+            map: map.map(|map| Arc::new(KnownMap::new(Arc::new((**map).clone())))),
+            has_eventual: false,
+        }
+    }
+
+    /// Returns whether this node belongs to a cluster, static or dynamic.
+    #[inline]
+    pub(crate) fn in_cluster(&self) -> bool {
+        self.node != 0
+    }
+
+    /// Returns whether the cluster has a map, so that nodes can join and leave.
+    #[inline]
+    pub(crate) fn is_dynamic(&self) -> bool {
+        self.map.is_some()
+    }
+
+    /// Returns the newest cluster map that this worker has received.
+    #[inline]
+    pub(crate) fn cluster_map(&self) -> Option<&KnownMap> {
+        self.map.as_deref()
+    }
+
+    /// Returns a handle to the current map that does not borrow `self`.
+    pub(crate) fn shared_map(&self) -> Option<Arc<KnownMap>> {
+        self.map.clone()
+    }
+
+    /// Returns the map of a cluster that the caller knows to be dynamic.
+    #[inline]
+    pub(crate) fn dynamic_map(&self) -> &Arc<KnownMap> {
+        self.map.as_ref().expect("a dynamic cluster has a map")
+    }
+
+    /// Installs a newer map and returns the previous one.
+    pub(crate) fn replace_map(&mut self, map: Arc<KnownMap>) -> Arc<KnownMap> {
+        self.map.replace(map).expect("only a dynamic cluster receives maps")
+    }
+
+    /// Returns whether the cluster has reached a feature level; always true without a map.
+    #[inline]
+    pub(crate) fn has_level(&self, level: u32) -> bool {
+        self.cluster_map().is_none_or(|map| map.level >= level)
+    }
+
+    /// Like [`Self::has_level`], but in a static cluster every reachable node must have announced
+    /// the level.
+    pub(crate) fn all_know(&self, links: &Links, level: u32) -> bool {
+        match self.cluster_map() {
+            Some(map) => map.level >= level,
+            None => links.all_know(level),
+        }
+    }
+
+    /// Returns the kind of `shard` according to the map, whichever worker is its home.
+    #[inline]
+    pub(crate) fn kind(&self, shard: ShardId) -> SpaceKind {
+        let map = self.cluster_map().filter(|_| self.has_eventual);
+        map.map_or(SpaceKind::Strong, |map| map.shard_kind(shard))
+    }
+
+    /// Returns the distance to `node`. Nodes that the map lacks count as one separate region.
+    pub(crate) fn distance(&self, node: NodeId) -> Distance {
+        let member = |node| self.cluster_map()?.nodes.get(&node);
+        let (here, there) = (member(self.node), member(node));
+        if node == self.node {
+            Distance::Local
+        } else if here.map(|it| &it.region) != there.map(|it| &it.region) {
+            Distance::OtherRegion
+        } else if here.map(|it| &it.zone) != there.map(|it| &it.zone) {
+            Distance::SameRegion
+        } else {
+            Distance::SameZone
+        }
+    }
+
+    /// Returns the other workers of this node, in ascending order.
+    pub(crate) fn other_workers(&self) -> impl Iterator<Item = WorkerId> {
+        (0..self.workers).filter(|worker| *worker != self.worker)
+    }
+
+    pub(crate) fn voters_wanted(&self, shard: ShardId) -> Option<usize> {
+        let map = self.cluster_map()?;
+        let space = map.space_of(shard)?;
+        let may_hold = |member: &&Member| {
+            let is_allowed = space.regions.is_empty() || space.regions.contains(&member.region);
+            member.weight > 0 && !member.draining && is_allowed
+        };
+        let most = map.nodes.values().filter(may_hold).count().min(usize::from(space.replicas));
+        Some(match space.kind {
+            SpaceKind::Strong => most.saturating_sub(usize::from(most.is_multiple_of(2))),
+            SpaceKind::Eventual => most,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::{ClusterMap, Member, Space};
+
+    #[test]
+    fn distance_grows_from_node_to_zone_to_region() {
+        let spaces = vec![Space { shards: 1, ..Space::default() }];
+        let mut map = ClusterMap { meta: 1, spaces, ..ClusterMap::default() };
+        for (node, region, zone) in [(1, "eu", "a"), (2, "eu", "a"), (3, "eu", "b"), (4, "us", "a")]
+        {
+            let member = Member { region: region.into(), zone: zone.into(), ..Member::default() };
+            map.nodes.insert(node, member);
+        }
+        let map = Some(Arc::new(KnownMap::new(Arc::new(map))));
+        let topology = Topology { node: 1, map, ..Topology::default() };
+        let distances = [1, 2, 3, 4].map(|node| topology.distance(node));
+        assert_eq!(
+            distances,
+            [Distance::Local, Distance::SameZone, Distance::SameRegion, Distance::OtherRegion]
+        );
+        assert!(distances.is_sorted());
+        assert_eq!(topology.distance(5), Distance::OtherRegion, "a node that the map lacks");
+    }
+}
