@@ -283,7 +283,7 @@ impl Archiver {
     }
 
     /// Records that everything up to `cut` is in the repository. Nodes show this in their status.
-    pub fn has_kept(&mut self, cut: Millis) {
+    pub fn on_cut_stored(&mut self, cut: Millis) {
         self.backed_up = cut;
     }
 

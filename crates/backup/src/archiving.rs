@@ -385,7 +385,7 @@ impl Archiving<'_> {
         for kept in self.keeping.news() {
             match kept {
                 Kept::Cut(_) if matches!(self.plan.caller, Caller::Node(_)) => {}
-                Kept::Cut(cut) => self.archiver.has_kept(cut),
+                Kept::Cut(cut) => self.archiver.on_cut_stored(cut),
                 Kept::TableBegun(shard) => self.collector.begin_again(shard),
                 Kept::TableLost(shard, why) => {
                     self.archiver.copy_again(shard, now() + COPY_AGAIN_MS);

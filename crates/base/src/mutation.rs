@@ -34,7 +34,7 @@ pub enum Mutation {
     /// Keys migrate while a distributed transaction has some of them locked.
     SealLocked,
     /// A node does not forward a backup marker.
-    KeepMoment,
+    WithholdMarker,
     /// The patterns of `SORT` read the cluster's own keys.
     SortReadsReserved,
     /// `SWAPDB` replies on commit, before the other nodes have switched.
@@ -109,7 +109,7 @@ pub enum NodeGuard {
     /// A read-only transaction in one shard waits for the commit of what it read.
     ExecAwaitsCommit,
     /// A shard's part of a read over several shards waits for the commit of what it read.
-    LookAwaitsCommit,
+    ReadAwaitsCommit,
     /// A coordinator that reports a transaction as not committed makes it void.
     VoidWhenAsked,
     /// A decision that waited for a lock is refused if its transaction became void meanwhile.
@@ -154,7 +154,7 @@ impl Mutation {
         Self::DenySent,
         Self::ServeSealed,
         Self::SealLocked,
-        Self::KeepMoment,
+        Self::WithholdMarker,
         Self::SortReadsReserved,
         Self::SwapInOnePhase,
         Self::ForwardServerCommands,

@@ -111,11 +111,11 @@ rare_paths! {
         "A rebuild found a flush in progress.";
     WrittenAgain, "entries written to the journal again",
         "A shard without a quorum rewrote its entries to free old journal segments.";
-    SlowHandedOver, "handed over by a slow node",
+    TransferBySlowNode, "handed over by a slow node",
         "A node with a slow disk or event loop transferred a leadership.";
-    StopHandedOver, "handed over before a stop",
+    TransferBeforeStop, "handed over before a stop",
         "A stopping node transferred a leadership.";
-    ShareHandedOver, "handed over to a node that asked",
+    TransferForBalance, "handed over to a node that asked",
         "A node requested a leadership to balance leaders.";
     ReplicaBegun, "replica begun on another node",
         "A node was asked to create a replica.";
@@ -145,7 +145,7 @@ rare_paths! {
         "A request arrived for sealed keys.";
     RequestSentOn, "request sent on to another shard",
         "A request arrived after its keys had migrated.";
-    GatheredAnew, "command over all keys begun anew",
+    FanoutRestarted, "command over all keys begun anew",
         "Keys migrated during a command over all shards.";
     MapTooOld, "cluster map too old to serve",
         "A new leader's cluster map predated the shard's last migration.";
@@ -193,7 +193,7 @@ rare_paths! {
         "A replica's table could not be read.";
     TableDamagedAtStart, "damaged table found at a start",
         "A table could not be read at startup.";
-    DamageHandedOver, "damaged leader handed over",
+    TransferAfterCorruption, "damaged leader handed over",
         "A leader could not read its table.";
     StateWanted, "state asked for",
         "A replica without a table requested a snapshot.";
@@ -206,7 +206,7 @@ rare_paths! {
         "A distributed transaction hit a conflict and locked its keys in order.";
     TransactionMoved, "command divided anew among shards",
         "A command or transaction restarted because its keys had migrated.";
-    LookRepeated, "read over several shards repeated",
+    MultiShardReadRetried, "read over several shards repeated",
         "A write conflicted with a multi-shard read.";
     TogetherLocked, "keys locked to be copied",
         "A multi-shard command locked its read set after repeated conflicts.";
@@ -216,7 +216,7 @@ rare_paths! {
         "A key was too large to fetch, so its shard ran the script's commands.";
     ScriptsTogether, "scripts committed together",
         "Concurrent scripts on the same keys shared one transaction.";
-    WokenInVain, "woken in vain",
+    SpuriousWakeup, "woken in vain",
         "A client blocked on several shards woke and found nothing.";
     OfferEnded, "offered element not taken in time",
         "An element's reservation for a blocked client expired.";

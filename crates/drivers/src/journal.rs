@@ -120,7 +120,7 @@ pub enum Notice<W> {
     /// trimmed.
     FlushWanted(ShardId),
     /// To the store: the disk is full.
-    MakeRoom,
+    ReclaimSpace,
 }
 
 /// The runtime's next action.
@@ -200,7 +200,7 @@ pub struct JournalDriver<W> {
     /// The time of the last activity.
     active_at: Micros,
     /// The end of the journal is marked.
-    is_resting: bool,
+    is_end_marked: bool,
     unsynced_since: Option<Micros>,
     pace: Pace,
     /// The store is waiting for disk space.
@@ -259,7 +259,7 @@ impl<W> JournalDriver<W> {
             space_checked_at: now,
             free_bytes: 0,
             active_at: now,
-            is_resting: false,
+            is_end_marked: false,
             unsynced_since: None,
             pace: Pace::default(),
             store_waits: false,
@@ -283,7 +283,7 @@ impl<W> JournalDriver<W> {
                 self.needs_space_check = true;
             }
             Request::Used => {
-                (self.active_at, self.is_resting) = (now, false);
+                (self.active_at, self.is_end_marked) = (now, false);
                 // The worker's append may have used much of the free space.
                 self.needs_space_check = true;
             }
@@ -292,8 +292,8 @@ impl<W> JournalDriver<W> {
     }
 
     /// Whether the end of the journal is marked, and nothing was appended since.
-    pub fn is_resting(&self) -> bool {
-        self.is_resting
+    pub fn is_end_marked(&self) -> bool {
+        self.is_end_marked
     }
 
     /// Returns the free bytes on disk at the last check.
@@ -352,7 +352,7 @@ impl<W> JournalDriver<W> {
         if now >= self.idle_until() {
             self.active_at = now;
             journal.mark()?;
-            self.is_resting = true;
+            self.is_end_marked = true;
             self.check_space(now, journal, notices)?;
         }
         Ok(Next::Wait(self.wait()))
@@ -406,7 +406,7 @@ impl<W> JournalDriver<W> {
             self.doing = Doing::Ended;
             return journal.mark();
         }
-        self.is_resting &= records == 0;
+        self.is_end_marked &= records == 0;
         self.doing = Doing::Nothing;
         if std::mem::take(&mut self.batch.is_awaited) {
             self.pace.took(began, now - began);
@@ -482,7 +482,7 @@ impl<W> JournalDriver<W> {
     fn idle_until(&self) -> Micros {
         match self.unsynced_since {
             Some(since) => since + RELAXED_SYNC,
-            None if !self.is_resting => self.active_at + IDLE_MARK,
+            None if !self.is_end_marked => self.active_at + IDLE_MARK,
             None if self.is_tight() => self.space_checked_at + SPACE_CHECK_TIGHT,
             None => self.space_checked_at + SPACE_CHECK_IDLE,
         }
@@ -545,7 +545,7 @@ impl<W> JournalDriver<W> {
         };
         self.report(now, notices);
         if now.full {
-            notices.push(Notice::MakeRoom);
+            notices.push(Notice::ReclaimSpace);
         }
         Ok(())
     }

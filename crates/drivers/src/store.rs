@@ -43,9 +43,9 @@ pub enum Request {
     /// Persist this shard, and again with its next flush: the journal waits for it.
     Hurry(ShardId),
     /// Persist this shard if compaction left unpersisted changes.
-    Tidied(ShardId),
+    CompactionDone(ShardId),
     /// The disk is full: persist and compact whatever may free space.
-    MakeRoom,
+    ReclaimSpace,
     /// Give the shard an empty table, dropping any earlier one.
     Open(ShardId),
     /// Drop the shard's table.
@@ -76,7 +76,7 @@ pub enum Notice {
     /// To the journal: see [`crate::journal::Request::StoreWaits`].
     Waits(bool),
     /// To the compactor: this shard's table may need work.
-    Untidy(ShardId),
+    CompactionWanted(ShardId),
 }
 
 /// The runtime's next action.
@@ -321,7 +321,7 @@ impl StoreDriver {
         let mark = match done {
             Err(StoreError::Full { .. }) => {
                 // This triggers the next compaction attempt.
-                notices.push(Notice::Untidy(shard));
+                notices.push(Notice::CompactionWanted(shard));
                 self.on_disk_full(shard, tables, notices);
                 return Ok(());
             }
@@ -331,7 +331,10 @@ impl StoreDriver {
         if self.deferred.iter().all(|flush| flush.shard != shard) {
             self.note_space(shard, true, notices);
         }
-        notices.extend([Notice::Durable { shard, applied: mark.applied }, Notice::Untidy(shard)]);
+        notices.extend([
+            Notice::Durable { shard, applied: mark.applied },
+            Notice::CompactionWanted(shard),
+        ]);
         match self.jobs.front() {
             Some(Job::Undurable) => {
                 let (shard, mark) =
@@ -404,14 +407,14 @@ impl StoreDriver {
                     self.jobs.push_back(Job::One(shard));
                 }
             }
-            Request::Tidied(shard) => {
+            Request::CompactionDone(shard) => {
                 if tables.unpersisted_bytes(shard) > 0 {
                     self.jobs.push_back(Job::One(shard));
                 }
             }
-            Request::MakeRoom => {
+            Request::ReclaimSpace => {
                 self.jobs.extend(self.unpersisted.keys().copied().map(Job::One));
-                notices.extend(tables.shards().into_iter().map(Notice::Untidy));
+                notices.extend(tables.shards().into_iter().map(Notice::CompactionWanted));
             }
             Request::Open(shard) => {
                 self.drop_table(shard, tables, notices)?;

@@ -330,7 +330,7 @@ impl Log for LocalLog {
         Err(NotLeader { leader: None })
     }
 
-    fn stand_alone(&mut self) -> Option<Index> {
+    fn force_sole_voter(&mut self) -> Option<Index> {
         None
     }
 

@@ -411,7 +411,7 @@ impl Log for RaftLog {
         Ok(self.change_members(members))
     }
 
-    fn stand_alone(&mut self) -> Option<Index> {
+    fn force_sole_voter(&mut self) -> Option<Index> {
         self.become_only_voter()
     }
 
@@ -588,7 +588,7 @@ impl Log for RaftLog {
         let follower = |(id, peer): (&NodeId, &raft::Progress)| Follower {
             node: *id,
             matched: peer.matched,
-            vouches: self.may_vote(*id),
+            can_vote: self.may_vote(*id),
         };
         let mut all: Vec<_> = peers.map(follower).collect();
         all.sort_unstable_by_key(|follower| follower.node);

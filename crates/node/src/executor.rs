@@ -132,7 +132,7 @@ mod tests {
         let (mut prng, mut replies) = (Prng::new(seed), Vec::new());
         for args in commands {
             let name = String::from_utf8_lossy(args[0]);
-            let mut specs = quorate_data::command::all();
+            let mut specs = quorate_data::commands::all();
             let spec = specs.find(|spec| spec.name == name).expect("a command");
             let (proto, mode) = (Proto::Resp2, Mode::default());
             let call = Call { spec, args, shards: &[0], proto, now, mode };

@@ -694,7 +694,7 @@ impl Scheduler<'_> {
 /// The followers that have nearly all of a log, and can vote.
 pub(crate) fn near(log: &dyn Log) -> Vec<NodeId> {
     let last = log.last_index();
-    let is_near = |f: &Follower| f.vouches && f.matched > 0 && f.matched + NEAR >= last;
+    let is_near = |f: &Follower| f.can_vote && f.matched > 0 && f.matched + NEAR >= last;
     log.followers().into_iter().filter(is_near).map(|follower| follower.node).collect()
 }
 

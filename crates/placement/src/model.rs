@@ -154,7 +154,7 @@ impl World {
             lumped: false,
             may_merge: true,
             under_way: None,
-            handing_over: false,
+            migrating: false,
             awaited: false,
         });
         self.weigh(self.state.shards.len() - 1);

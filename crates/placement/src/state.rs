@@ -132,7 +132,7 @@ pub struct Shard {
     /// aborts it.
     pub under_way: Option<Action>,
     /// The shard is the source of a migration: a split, a merge, or creating or dropping a space.
-    pub handing_over: bool,
+    pub migrating: bool,
     /// Clients are waiting for a majority of its replicas. A caught-up learner is promoted at once,
     /// although the number of voters may then stay even until a node returns.
     pub awaited: bool,

@@ -677,7 +677,7 @@ fn migrations_delay_splits_but_not_repairs() {
     let moves = |world: &World| plan(&world.state, &world.limits).unwrap().moves;
     assert_eq!(moves(&world).len(), 2);
     for shard in &mut world.state.shards[..2] {
-        (shard.bytes, shard.handing_over) = (256 * MIB, true);
+        (shard.bytes, shard.migrating) = (256 * MIB, true);
     }
     none(&world);
     world.shard_mut(0).replicas.pop();

@@ -163,7 +163,7 @@ fn options(args: &SimArgs) -> Result<Options, String> {
         elections: args.consensus.map(Consensus::rule),
         load,
         shrink_max: if args.no_shrink { 0 } else { defaults.shrink_max },
-        tells: args.seed.is_some() && args.html.is_some(),
+        records_story: args.seed.is_some() && args.html.is_some(),
         focus: args.at.map(|seconds| (seconds * SECOND as f64) as u64),
         ..defaults
     })

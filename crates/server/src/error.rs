@@ -79,7 +79,7 @@ pub(crate) enum ServeError {
     #[error("{0}")]
     Start(#[from] StartError),
     #[error("a shard cannot be recovered: {0}")]
-    Replay(#[from] quorate_data::effects::ReplayError),
+    Replay(#[from] quorate_data::keyspace::effects::ReplayError),
     #[error("{0}")]
     Tls(#[from] TlsError),
     #[error("cannot start a thread: {0}")]

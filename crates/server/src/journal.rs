@@ -161,7 +161,7 @@ impl JournalThread {
                 // Without that thread the node is stopping.
                 let _ = self.store.send(store::Request::Hurry(shard));
             }
-            Notice::MakeRoom => drop(self.store.send(store::Request::MakeRoom)),
+            Notice::ReclaimSpace => drop(self.store.send(store::Request::ReclaimSpace)),
         }
     }
 }

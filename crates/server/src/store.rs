@@ -150,7 +150,7 @@ impl TidyThread {
             tracing::info!(shard, "a shard that waited for room is compacted");
         }
         // An error means that the node is stopping.
-        let _ = self.tidied.send(Request::Tidied(shard));
+        let _ = self.tidied.send(Request::CompactionDone(shard));
     }
 
     fn tidy_some(&self, shard: ShardId) -> Result<bool, StoreError> {
@@ -244,7 +244,7 @@ impl StoreThread {
                 let _ = self.journal.send(journal::Request::Durable { shard, applied });
             }
             Notice::Waits(waits) => drop(self.journal.send(journal::Request::StoreWaits(waits))),
-            Notice::Untidy(shard) => drop(self.untidy.send(shard)),
+            Notice::CompactionWanted(shard) => drop(self.untidy.send(shard)),
         }
     }
 }

@@ -47,7 +47,7 @@ pub struct Options {
     /// How often a failing run is repeated with fewer faults.
     pub shrink_max: usize,
     /// Record a story even if the run passes.
-    pub tells: bool,
+    pub records_story: bool,
     /// The time that the story centres on; by default that of the last fault.
     pub focus: Option<Micros>,
 }
@@ -69,7 +69,7 @@ impl Default for Options {
             elections: None,
             load: None,
             shrink_max: 60,
-            tells: false,
+            records_story: false,
             focus: None,
         }
     }
@@ -180,7 +180,8 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
     }
     let faults = schedule(seed, &shape, options.faults_us);
     let focus = options.focus.or_else(|| faults.iter().map(|it| it.at).max()).unwrap_or(0);
-    let trace = if options.tells { Trace::with_story_around(focus) } else { Trace::default() };
+    let trace =
+        if options.records_story { Trace::with_story_around(focus) } else { Trace::default() };
     let run = run_once(seed, &shape, faults.clone(), options, trace);
     let failure = run.violation.clone().map(|what| explain(seed, &shape, faults, options, what));
     let story = run.story.filter(|_| failure.is_none());

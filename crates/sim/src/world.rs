@@ -516,7 +516,7 @@ impl World {
                 self.deliver(node, home, Input::FlushWanted(shard));
                 self.ask_store(node, store::Request::Hurry(shard));
             }
-            journal::Notice::MakeRoom => self.ask_store(node, store::Request::MakeRoom),
+            journal::Notice::ReclaimSpace => self.ask_store(node, store::Request::ReclaimSpace),
         }
     }
 
@@ -560,7 +560,7 @@ impl World {
                 self.ask_journal(node, journal::Request::StoreWaits(waits));
             }
             // Simulated tables need no compaction.
-            store::Notice::Untidy(_) => {}
+            store::Notice::CompactionWanted(_) => {}
         }
     }
 

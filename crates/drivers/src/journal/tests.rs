@@ -179,13 +179,13 @@ fn an_idle_journal_marks_its_end() {
     server.serve();
     for _ in 0..5 {
         server.run(server.now + IDLE_MARK / 2);
-        assert!(!server.driver.is_resting());
+        assert!(!server.driver.is_end_marked());
         server.ask(Request::Used);
     }
     server.run(server.now + IDLE_MARK);
-    assert!(server.driver.is_resting());
+    assert!(server.driver.is_end_marked());
     server.ask(Request::Used);
-    assert!(!server.driver.is_resting());
+    assert!(!server.driver.is_end_marked());
 }
 
 #[test]

@@ -289,7 +289,7 @@ impl RaftLog {
         self.raft.ping();
     }
 
-    /// See [`Log::stand_alone`]. The configuration gets the index of the next term's opening entry,
+    /// See [`Log::force_sole_voter`]. The configuration gets the index of the next term's opening entry,
     /// which makes it newer than the old one.
     pub(super) fn become_only_voter(&mut self) -> Option<Index> {
         let unfit = self.loss.as_ref().is_some_and(|loss| loss.installing) || self.rebuilding;

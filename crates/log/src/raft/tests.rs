@@ -341,14 +341,14 @@ fn a_forced_sole_voter_commits_its_whole_log() {
     log.step(clocks(0), 2, &wire::encode(&message, 0, &store).unwrap());
     let mut records = take(&mut log).persist;
     log.persisted(log.last_seq);
-    assert_eq!(log.stand_alone(), Some(5));
+    assert_eq!(log.force_sole_voter(), Some(5));
     let out = take(&mut log);
     records.extend(out.persist);
     log.persisted(out.seq);
     let out = take(&mut log);
     assert!(log.is_leader() && log.term() == 2, "term {}", log.term());
     assert_eq!((out.commit, log.members().voters, log.members_index()), (5, vec![1], 5));
-    assert_eq!(log.stand_alone(), None, "it leads");
+    assert_eq!(log.force_sole_voter(), None, "it leads");
     log.applied(5);
     assert_eq!(log.propose(vec![9]), Ok(6));
     let out = take(&mut log);
@@ -366,11 +366,11 @@ fn forcing_a_sole_voter_requires_a_durable_log() {
     let mut log = RaftLog::new(SHARD, 1, &[1, 2, 3], Restored::default(), 9).unwrap();
     log.tick(clocks(0));
     log.step(clocks(0), 2, &append(1, (0, 0), &[1, 1], 1));
-    assert_eq!(log.stand_alone(), None, "nothing was written");
+    assert_eq!(log.force_sole_voter(), None, "nothing was written");
     let out = take(&mut log);
-    assert_eq!(log.stand_alone(), None, "the journal hangs");
+    assert_eq!(log.force_sole_voter(), None, "the journal hangs");
     log.persisted(out.seq);
-    assert_eq!(log.stand_alone(), Some(3));
+    assert_eq!(log.force_sole_voter(), Some(3));
 }
 
 #[test]

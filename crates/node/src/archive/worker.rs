@@ -44,7 +44,7 @@ impl Worker {
 
     /// Somebody knows of this moment. It is noted before anything else is done that they tell.
     pub(crate) fn hear_moment(&mut self, moment: Moment) {
-        self.learn_moment(moment, !active(Mutation::KeepMoment));
+        self.learn_moment(moment, !active(Mutation::WithholdMarker));
     }
 
     fn learn_moment(&mut self, moment: Moment, passes_on: bool) {

@@ -293,7 +293,7 @@ impl Worker {
         }
         let gather = gathers.running.remove(&number).expect("it was just seen");
         if gather.anew {
-            self.turn.mark(RarePath::GatheredAnew);
+            self.turn.mark(RarePath::FanoutRestarted);
             return self.cluster.gathers.later.push(gather.whole);
         }
         let start = self.turn.prng.below(gather.parts.len() as u64) as usize;

@@ -1,6 +1,6 @@
 //! SCAN over shards.
 //!
-//! A walk goes through the places of keys (`data/src/keys.rs`), and at each of them several shards
+//! A walk goes through the places of keys (`data/src/db/scan.rs`), and at each of them several shards
 //! may have keys: one of each space that the pattern can match. All of them are asked for their next
 //! keys. The client gets those in front of the place that the slowest has come to, and goes on
 //! from there.
@@ -14,10 +14,11 @@ use crate::cluster::WALK_LEVEL;
 use crate::protocol::parts::bulks;
 use crate::protocol::request::Args;
 use crate::worker::Worker;
+use quorate_data::commands::element_scan::KeyWalk;
 use quorate_data::database;
-use quorate_data::keys::{cursor_at, group_start, place_at};
+use quorate_data::db::scan::{cursor_at, place_at};
+use quorate_data::place::group_start;
 use quorate_data::place::{PLACES, place_hash};
-use quorate_data::scan::KeyWalk;
 use quorate_resp::{Reply, Token};
 
 /// About how many keys a page has at most, whatever COUNT says.

@@ -29,8 +29,8 @@ use crate::worker::routing::{CROSS_SLOT, has_key_patterns};
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
-use quorate_data::distributed_txn::TransactionId;
 use quorate_data::events::Classes;
+use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
 use quorate_resp::{Proto, Reply};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -711,7 +711,7 @@ pub(crate) struct Driver<'a> {
 impl Driver<'_> {
     fn read_all(&mut self, number: u64, transaction: &mut Transaction) -> Next {
         if transaction.looks > 0 {
-            self.turn.mark(RarePath::LookRepeated);
+            self.turn.mark(RarePath::MultiShardReadRetried);
         }
         let parts = &transaction.what.division.parts;
         let seen = std::mem::take(&mut transaction.still_seen);

@@ -7,7 +7,7 @@
 //! this is durable: whoever leads next has the locks from the log, and is asked again by the
 //! gateways.
 //!
-//! A big value that only the table has is loaded little by little (`data/src/loading.rs`). Until it
+//! A big value that only the table has is loaded little by little (`data/src/keyspace/loading.rs`). Until it
 //! is there its key counts as locked, and other commands go on: nobody waits for it who does not
 //! name it, but for those that change the whole shard, as FLUSHALL. Who would wait too long is told
 //! so by the error `LOADING`.
@@ -25,7 +25,7 @@ use crate::protocol::peer::message::Body;
 use crate::protocol::request::{PendingRequest, ReplyTo};
 use quorate_base::Millis;
 use quorate_data::Keyspace;
-use quorate_data::distributed_txn::TransactionId;
+use quorate_data::prepared::TransactionId;
 use quorate_resp::Proto;
 use std::collections::{BTreeMap, VecDeque};
 

@@ -15,7 +15,7 @@ use quorate_base::ShardId;
 use quorate_base::codec::put_bytes;
 use quorate_base::mutation::NodeGuard;
 use quorate_data::command::Split;
-use quorate_data::distributed_txn::{Foreseen, Foresight, TransactionId};
+use quorate_data::prepared::{Foreseen, Foresight, TransactionId};
 use quorate_data::requests::RequestState;
 use quorate_data::table::TableError;
 use quorate_resp::{Proto, Reply};
@@ -44,7 +44,7 @@ impl Worker {
         // Counting may leave what it has counted with the key.
         let changed = done.changed || read.changed;
         let observed = done.observed.max(read.observed);
-        let observed = if NodeGuard::LookAwaitsCommit.is_on() { observed } else { 0 };
+        let observed = if NodeGuard::ReadAwaitsCommit.is_on() { observed } else { 0 };
         Done { reply, changed, observed }
     }
 

@@ -52,14 +52,15 @@ use quorate_base::limits::COMMAND_BYTES_MAX;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_data::command::flag;
-use quorate_data::copies::{PROBE, TOO_MUCH};
-use quorate_data::distributed_txn::PREPARED_BYTES_MAX;
+use quorate_data::db::TOO_MUCH;
+use quorate_data::prepared::PREPARED_BYTES_MAX;
+use quorate_data::read_set::PROBE;
 use quorate_data::{Db, Spec};
 use quorate_resp::Proto;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Has a shard make effects true.
-pub(crate) const ADOPT: &[u8] = quorate_data::copies::ADOPT.name.as_bytes();
+pub(crate) const ADOPT: &[u8] = quorate_data::read_set::ADOPT.name.as_bytes();
 
 /// The reply to a script that is never content.
 const TOO_MANY_STEPS: &str = "ERR Too many keys of this script show only one after the other which is \
@@ -69,7 +70,7 @@ const TOO_MANY_STEPS: &str = "ERR Too many keys of this script show only one aft
 pub(crate) const INVALID: &str = "ERR invalid answer from another node";
 
 /// Asks a shard for copies.
-pub(crate) const COPY: &[u8] = quorate_data::copies::COPY.name.as_bytes();
+pub(crate) const COPY: &[u8] = quorate_data::read_set::COPY.name.as_bytes();
 
 /// How often the scripts of one command or transaction may show that they need further keys. They execute
 /// anew each time, with all of them.
@@ -284,7 +285,7 @@ impl Worker {
             return end(replies::error(&text));
         }
         if executed.again.is_some() && transaction.what.in_vain.is_some() {
-            self.turn.mark(RarePath::WokenInVain);
+            self.turn.mark(RarePath::SpuriousWakeup);
             if is_read {
                 // These are `keymiss` events. Committing them would lead to another look, for ever.
                 executed.effects.clear();

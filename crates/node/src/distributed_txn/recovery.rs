@@ -9,9 +9,9 @@
 mod worker;
 
 use quorate_base::{Index, Millis, ShardId};
-use quorate_data::distributed_txn::TransactionId;
-use quorate_data::interest::Author;
+use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
+use quorate_data::watchers::Author;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// How long a transaction may stay prepared before its coordinator is asked.

@@ -6,7 +6,7 @@
 //!     │ commands on it are executed on the preview,  │
 //!     │ and what they say is a guess                 │
 //!     ├── look, with all of these commands ─────────▶│ executes them, and takes that back
-//!     │◀── their replies and effects ────────────────┤ (`data/src/apart.rs`)
+//!     │◀── their replies and effects ────────────────┤ (`data/src/commands/internal/remote_key.rs`)
 //!     │ executes everything again, with these replies
 //!     │ the same commands: done. Others: once more
 //! ```
@@ -29,9 +29,10 @@ use crate::protocol::request::Args;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_data::Error;
-use quorate_data::apart::{Halves, TRY, encode, is_on_one_key};
+use quorate_data::command::Halves;
 use quorate_data::command::{Block, Keys, Split};
-use quorate_data::copies::COPIED_BYTES_MAX;
+use quorate_data::db::COPIED_BYTES_MAX;
+use quorate_data::remote_key::{TRY, encode, is_on_one_key};
 use quorate_resp::Reply;
 
 /// Keys with more bytes than this are not copied, unless they must be.

@@ -33,11 +33,11 @@ use quorate_base::codec::Reader;
 use quorate_base::{Millis, ShardId};
 use quorate_data::Spec;
 use quorate_data::command::{Block, OnTimeout, Wait};
-use quorate_data::entry::Kind;
+use quorate_data::value::entry::Kind;
 use quorate_resp::{Proto, Reply};
 
 /// Has a shard wait.
-const AWAIT: &[u8] = quorate_data::copies::AWAIT.name.as_bytes();
+const AWAIT: &[u8] = quorate_data::read_set::AWAIT.name.as_bytes();
 
 /// A command that has found nothing: the arguments to try again, and how it waits.
 pub(crate) type Again = (Args, Block);

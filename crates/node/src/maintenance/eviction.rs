@@ -27,8 +27,8 @@ use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId, SpaceId};
 use quorate_data::Keyspace;
 use quorate_data::eviction::{Eviction, KEEP_ALL};
+use quorate_data::keyspace::slot_ownership::Role;
 use quorate_data::place::{Migration, SpaceShards};
-use quorate_data::slot_ownership::Role;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Keys that one shard evicts in one go.

@@ -99,7 +99,7 @@ impl Log for NoLog {
         Err(NotLeader { leader: None })
     }
 
-    fn stand_alone(&mut self) -> Option<Index> {
+    fn force_sole_voter(&mut self) -> Option<Index> {
         None
     }
 

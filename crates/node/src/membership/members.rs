@@ -37,7 +37,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::text::shell_quote;
 use quorate_base::{Index, Millis, ShardId};
-use quorate_data::database;
+use quorate_data::commands::in_database;
 use quorate_data::keyspace::Expiry;
 use quorate_resp::{Proto, Reply};
 use std::collections::{BTreeMap, BTreeSet};
@@ -163,7 +163,7 @@ impl Worker {
         }
         if self.stopping {
             // Whoever plans may not know it, and have given this node something to lead.
-            self.hand_over(RarePath::StopHandedOver);
+            self.hand_over(RarePath::TransferBeforeStop);
         }
         self.tick_databases();
         self.send_homeless();
@@ -482,7 +482,7 @@ impl Worker {
                         // It is taken in anew, as its client wrote it.
                         let crate::worker::command::Command::Data(spec) = command else { continue };
                         let args = args.slices();
-                        let args = Args::new(&database::without(spec, &args).1);
+                        let args = Args::new(&in_database::without(spec, &args).1);
                         (client.conn.parked, client.conn.held) = (None, Some(args));
                         self.clients.resumed.push(conn);
                     }

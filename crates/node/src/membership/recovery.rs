@@ -7,7 +7,7 @@
 //! 0. if no replica of the meta group is left, a node begins it anew with the cluster map that it
 //!    knows: every node has one;
 //! 1. of each shard without a majority, the replica whose log is the newest goes on alone
-//!    (`Log::stand_alone`); the planner gives it company again;
+//!    (`Log::force_sole_voter`); the planner gives it company again;
 //! 2. the nodes that are gone are forgotten, so that none of them can come back with what it had;
 //! 3. a shard of which no replica is left begins anew, empty.
 //!
@@ -94,7 +94,7 @@ impl Worker {
             if slot.log.is_leader() {
                 return Err("it is led here until it is seen that nobody follows; try again".into());
             }
-            if slot.log.stand_alone().is_none() {
+            if slot.log.force_sole_voter().is_none() {
                 return Err("the copy here is not whole, or not on disk yet; try again".into());
             }
             self.shards.mark_ready(shard);

@@ -3,7 +3,7 @@
 //! The cluster map lists what is to be handed over (`cluster/layout.rs`). The leader of the shard
 //! that gives drives it; what it sends are requests to the other shard like those of clients, so
 //! they find its leader, are committed there, and execute once. Each side's log says how it stands
-//! (`data/src/slot_ownership.rs`).
+//! (`data/src/keyspace/slot_ownership.rs`).
 //!
 //! ```text
 //!  who gives                                         who gets
@@ -41,7 +41,7 @@
 //!
 //! No piece has much more than [`PIECE_BYTES`], so that neither side works on one for long, and
 //! other requests go between. A value with more goes over in several, and what changes of it
-//! meanwhile follows element by element (`data/src/trail.rs`). What is left for the time behind the
+//! meanwhile follows element by element (`data/src/keyspace/change_tracker.rs`). What is left for the time behind the
 //! seal is what changed last. A value that is replaced as a whole again and again goes once behind
 //! the seal. Pieces grow only where a handover would not end otherwise (`source/pace.rs`).
 

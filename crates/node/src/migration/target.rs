@@ -20,7 +20,7 @@ use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_data::Spec;
 use quorate_data::command::KeyPositions;
-use quorate_data::slot_ownership::{Role, Share, Standing};
+use quorate_data::keyspace::slot_ownership::{Role, Share, Standing};
 use quorate_resp::{Proto, Reply};
 
 /// Keys of earlier attempts that are dropped in one go.

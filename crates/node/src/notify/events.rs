@@ -1,14 +1,14 @@
 //! Keyspace events on their way to subscribers, and changes on their way to clients that keep values:
 //! held until what they tell of is committed.
 //!
-//! The data layer notes them with each change (`data/src/events.rs`). The worker that commits the
+//! The data layer notes them with each change (`data/src/keyspace/events.rs`). The worker that commits the
 //! change tells its own node, and the other nodes of a cluster; followers tell nothing.
 
 mod worker;
 
 use quorate_base::{Index, ShardId};
 use quorate_data::events::{Classes, Event, in_order};
-use quorate_data::interest::Changes;
+use quorate_data::watchers::Changes;
 
 /// So many events wait for the commit of their changes.
 /// At the bound: further ones are dropped, as messages for subscribers in a failover are.

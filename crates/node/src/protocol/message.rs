@@ -17,7 +17,7 @@ use crate::status::PeerAbout;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId, SpaceId};
 use quorate_data::Keyspace;
-use quorate_data::interest::Changes;
+use quorate_data::watchers::Changes;
 use quorate_resp::Proto;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

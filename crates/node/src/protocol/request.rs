@@ -3,9 +3,9 @@
 use crate::{ConnId, WorkerId};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
-use quorate_data::distributed_txn::TransactionId;
-use quorate_data::interest::Author;
+use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
+use quorate_data::watchers::Author;
 use smallvec::SmallVec;
 use std::ops::Range;
 use std::sync::Arc;

@@ -208,8 +208,8 @@ mod tests {
     use crate::protocol::redis_sync::{SourceFacts, SyncTask};
     use crate::testing::{Node, SHARDS};
     use quorate_base::Prng;
-    use quorate_data::entry::Entry;
-    use quorate_data::export::each_key;
+    use quorate_data::keyspace::export::each_key;
+    use quorate_data::value::entry::Entry;
     use std::collections::BTreeMap;
 
     fn cut(node: &mut Node, on: bool) {

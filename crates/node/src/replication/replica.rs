@@ -22,7 +22,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::mutation::Mutation;
 use quorate_base::{Index, Millis, ShardId, mutation};
 use quorate_data::Keyspace;
-use quorate_data::effects::ReplayError;
+use quorate_data::keyspace::effects::ReplayError;
 use quorate_log::{Outputs, ReplicaName};
 use std::collections::{BTreeMap, VecDeque};
 

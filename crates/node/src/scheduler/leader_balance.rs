@@ -107,7 +107,7 @@ impl Worker {
         let slot = &mut self.shards[shard];
         if near(&*slot.log).contains(&from) {
             slot.log.transfer(from);
-            self.turn.mark(RarePath::ShareHandedOver);
+            self.turn.mark(RarePath::TransferForBalance);
             self.turn.tell(shard, ShardEventKind::LeadershipHandedOver, Some(from));
             self.drain(shard);
         }

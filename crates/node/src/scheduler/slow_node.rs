@@ -78,7 +78,7 @@ impl Worker {
             return;
         }
         slowness.next = (now < slowness.until).then_some(now + RETRY_MS);
-        if self.hand_over(RarePath::SlowHandedOver) {
+        if self.hand_over(RarePath::TransferBySlowNode) {
             self.scheduler().balance_after_slowness();
         }
     }

@@ -1,7 +1,7 @@
 //! FUNCTION and FCALL: functions that the node keeps, and what every worker knows of them.
 //!
 //! Unlike scripts, functions are data. A node that stands alone, and a cluster of fixed nodes, keep
-//! them with the shard of the empty key (`data/src/kept.rs`), out of reach of clients' commands; a
+//! them with the shard of the empty key (`data/src/keyspace/metadata.rs`), out of reach of clients' commands; a
 //! cluster whose nodes come and go keeps them in its map. So they survive what keys survive.
 //!
 //! ```text

@@ -12,7 +12,7 @@
 
 use crate::protocol::event::Effect;
 use quorate_base::ShardId;
-use quorate_data::effects::ReplayError;
+use quorate_data::keyspace::effects::ReplayError;
 
 /// What is known of a shard's damage.
 #[derive(Debug, Default)]

@@ -9,7 +9,7 @@ use crate::replication::replica::Replica;
 use crate::shards::damage::Damage;
 use quorate_base::{Index, ShardId, Term};
 use quorate_data::Keyspace;
-use quorate_data::effects::ReplayError;
+use quorate_data::keyspace::effects::ReplayError;
 use quorate_data::table::Flush;
 use quorate_log::{Log, Outputs};
 use std::collections::{HashMap, VecDeque};

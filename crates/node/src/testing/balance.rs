@@ -35,7 +35,7 @@ fn terms(cluster: &Cluster) -> Vec<u64> {
 
 fn given(cluster: &Cluster) -> u64 {
     let workers = cluster.nodes.iter().flat_map(|node| &node.workers);
-    workers.map(|worker| worker.reached().count(RarePath::ShareHandedOver)).sum()
+    workers.map(|worker| worker.reached().count(RarePath::TransferForBalance)).sum()
 }
 
 #[track_caller]

@@ -811,7 +811,7 @@ mod tests {
         cluster.isolate(away, false);
         cluster.advance(5_000);
         let reached = cluster.nodes[leader].workers[0].reached();
-        assert_eq!(reached.count(RarePath::DamageHandedOver), 1);
+        assert_eq!(reached.count(RarePath::TransferAfterCorruption), 1);
         assert!(cluster.leader(0).is_some_and(|now| now != leader));
         assert!(has_installed(&cluster, leader) && has_installed(&cluster, away));
         assert_equal(&mut cluster);

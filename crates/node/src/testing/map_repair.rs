@@ -7,7 +7,7 @@ use crate::cluster::{Change, ClusterMap, MAP_KEY};
 use crate::config::{self, Durability};
 use crate::protocol::event::Event;
 use quorate_base::ShardId;
-use quorate_data::entry::Kind;
+use quorate_data::value::entry::Kind;
 
 const META: ShardId = 1;
 

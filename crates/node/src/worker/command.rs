@@ -195,7 +195,7 @@ impl Commands {
     pub(crate) fn new() -> Self {
         let by_name = HashMap::default();
         let mut it = Self { by_name };
-        for family in quorate_data::command::FAMILIES.iter().chain([&crate::script::FAMILY]) {
+        for family in quorate_data::commands::FAMILIES.iter().chain([&crate::script::FAMILY]) {
             it.add(family, Command::Data);
         }
         for family in server_commands::FAMILIES {
@@ -203,7 +203,7 @@ impl Commands {
         }
         for commands in [
             quorate_data::commands::INTERNAL,
-            quorate_data::copies::COMMANDS,
+            quorate_data::read_set::COMMANDS,
             crate::script::INTERNAL,
         ] {
             it.add(&Family::new("", "", commands), Command::Data);

@@ -16,6 +16,7 @@ use crate::worker::dispatch::{Command, ShardList};
 use crate::worker::{TURN_BYTES_MAX, Worker};
 use quorate_base::ShardId;
 use quorate_data::command::{Block, flag};
+use quorate_data::commands::in_database;
 use quorate_data::events::Classes;
 use quorate_data::keyspace::LookUps;
 use quorate_data::{Error, Spec, database};
@@ -218,7 +219,7 @@ impl Worker {
         reply: &[u8],
         caller: Option<Caller>,
     ) {
-        if let Some((spec, [key, moved])) = database::moved(spec, args) {
+        if let Some((spec, [key, moved])) = in_database::moved(spec, args) {
             // Clients know it with the number of the database.
             let number =
                 self.databases.database_inside(database::split(moved).0).number.to_string();

@@ -16,7 +16,7 @@ use crate::worker::Worker;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
-use quorate_data::interest::Changes;
+use quorate_data::watchers::Changes;
 
 /// How often gateways hear that a long entry comes along.
 const GOES_ON_MS: Millis = 500;

@@ -1,11 +1,12 @@
 //! Looks ahead in what clients have sent, and has the keys of several commands fetched side by side
-//! (`quorate_data::warm`). It changes nothing but how long they take.
+//! (`quorate_data::db::prefetch`). It changes nothing but how long they take.
 
 use crate::protocol::ids::ConnId;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_data::command::Keys;
-use quorate_data::warm::{LookUps, WARM_MAX};
+use quorate_data::db::prefetch::LookUps;
+use quorate_data::value::WARM_MAX;
 use quorate_resp::look_ahead;
 
 /// A command with fewer arguments has too few keys to be worth looking up where they are.

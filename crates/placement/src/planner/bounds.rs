@@ -147,7 +147,7 @@ impl Planner<'_> {
     /// Returns the number of changing shards. Migration sources do not count against urgent moves,
     /// because they wait for the replicas of their targets.
     fn changing(&self, urgency: Urgency) -> usize {
-        self.moving_shards + if urgency.is_deferrable() { self.handing_over } else { 0 }
+        self.moving_shards + if urgency.is_deferrable() { self.migrating } else { 0 }
     }
 
     /// Whether the limit of changing shards is reached at this urgency.

@@ -153,8 +153,12 @@ fn the_ports_serve_redis_clients_and_ctrl_c_leaves_nothing() {
 
     // What a visitor deletes is not lost.
     assert!(!near.line("FLUSHALL").is_error());
-    let tells = |view: &Json| view["events"].to_string().matches("begins anew").count() >= 2;
-    assert_eq!(demo.until("/api/demo", "both checks begin anew", tells)["counts"]["lost"], 0);
+    let records_story =
+        |view: &Json| view["events"].to_string().matches("begins anew").count() >= 2;
+    assert_eq!(
+        demo.until("/api/demo", "both checks begin anew", records_story)["counts"]["lost"],
+        0
+    );
 
     kill_process(Pid::from_child(&demo.child), Signal::INT).unwrap();
     assert!(demo.child.wait().unwrap().success());

@@ -70,7 +70,7 @@ impl SharedJournal {
             driver.ask(now, Request::Used);
         }
         let done = go(driver, &mut journal);
-        self.resting.store(driver.is_resting(), Relaxed);
+        self.resting.store(driver.is_end_marked(), Relaxed);
         done
     }
 

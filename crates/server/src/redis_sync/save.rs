@@ -6,7 +6,7 @@ use crate::observed::Observed;
 use crate::rdb_file::{self, DUMP_NAME, ExportCluster, Sink};
 use quorate_client::host::Host;
 use quorate_data::commands::read_libraries;
-use quorate_data::export::each_key;
+use quorate_data::keyspace::export::each_key;
 use quorate_node::{CutTable, DISK_RESERVE_BYTES};
 use quorate_resp::Value;
 use std::fs;

@@ -3,7 +3,8 @@
 use super::trusted::Trusted;
 use quorate_base::slot::slot_of;
 use quorate_data::Spec;
-use quorate_data::command::{KeyPositions, Split, all};
+use quorate_data::command::{KeyPositions, Split};
+use quorate_data::commands::all;
 use quorate_resp::{Token, Value};
 use std::collections::HashMap;
 

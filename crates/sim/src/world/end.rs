@@ -8,7 +8,7 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::store;
 use crate::table::SimTable;
 use quorate_data::Keyspace;
-use quorate_data::disk::{REQUESTS_KEY, TRANSACTIONS_KEY};
+use quorate_data::keyspace::flush::{REQUESTS_KEY, TRANSACTIONS_KEY};
 use quorate_data::table::Table;
 use quorate_data::testing::{Dump, KeyDump, dump};
 

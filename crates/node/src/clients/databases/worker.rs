@@ -17,6 +17,7 @@ use quorate_base::mutation::{self, Mutation};
 use quorate_base::{Millis, ShardId};
 use quorate_data::Spec;
 use quorate_data::command::flag;
+use quorate_data::commands::in_database;
 use quorate_data::database::{self, DATABASES};
 use quorate_data::parse::integer;
 use std::ops::ControlFlow;
@@ -70,7 +71,7 @@ impl Worker {
         let named = match command {
             Command::Data(spec) => {
                 let named =
-                    database::named(spec, args).map(|number| self.databases.database(number));
+                    in_database::named(spec, args).map(|number| self.databases.database(number));
                 [Some(conn.selected), named]
             }
             Command::Server(spec) if spec.name == SELECT.name => {
@@ -178,21 +179,21 @@ impl Worker {
         flow
     }
 
-    /// See [`database::within`]; refuses reserved names.
+    /// See [`in_database::within`]; refuses reserved names.
     fn within<'a>(
         &mut self,
         spec: &'static Spec,
         args: &[&'a [u8]],
         inside: u8,
         names: &'a mut Vec<u8>,
-    ) -> Result<database::Call<'a>, &'static str> {
-        let is_other = || database::named(spec, args).is_some_and(|number| number > 0);
+    ) -> Result<in_database::Call<'a>, &'static str> {
+        let is_other = || in_database::named(spec, args).is_some_and(|number| number > 0);
         if !self.databases.is_told && !self.topology.in_cluster() && (inside > 0 || is_other()) {
             self.databases.is_told = true;
             self.turn.effects.push(Effect::UsesDatabases);
         }
         let inside_of = |number| self.databases.database(number).inside;
-        let (spec, args) = database::within(spec, args, inside, inside_of, names);
+        let (spec, args) = in_database::within(spec, args, inside, inside_of, names);
         key_names::check(
             self.shards.db.map(),
             self.topology.all_know(&self.links, ESCAPE_LEVEL),
@@ -209,7 +210,7 @@ impl Worker {
         spec: &'static Spec,
         args: &[&'a [u8]],
         names: &'a mut Vec<u8>,
-    ) -> Result<database::Call<'a>, String> {
+    ) -> Result<in_database::Call<'a>, String> {
         self.check_named(conn, spec, args)?;
         if self.unready(conn, Command::Data(spec), args).is_some() {
             return Err(UNUSED.into());
@@ -227,7 +228,7 @@ impl Worker {
         match command {
             Command::Data(spec) if !matches!(access, Access::Free) => {
                 let args = args.slices();
-                let (spec, args) = database::without(spec, &args);
+                let (spec, args) = in_database::without(spec, &args);
                 self.check_access(access, Command::Data(spec), &args)
             }
             _ => self.check_access(access, command, &args.slices()),
@@ -245,7 +246,7 @@ impl Worker {
 
     /// Whether a client may use the database that `COPY … DB db` or `MOVE key db` names.
     fn check_named(&self, conn: &Conn, spec: &'static Spec, args: &[&[u8]]) -> Result<(), String> {
-        let names_other = database::named(spec, args).is_some_and(|number| number > 0);
+        let names_other = in_database::named(spec, args).is_some_and(|number| number > 0);
         if names_other && conn.redirects != Redirects::Never {
             let what = if spec.is(flag::FAST) { "MOVE" } else { "Copying to another database" };
             return Err(format!("ERR {what} {ONLY_0}"));

@@ -17,8 +17,8 @@ use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId, mutation};
 use quorate_data::Keyspace;
 use quorate_data::command::{KeyPositions, flag};
-use quorate_data::distributed_txn::TransactionId;
-use quorate_data::migration::continued_keys;
+use quorate_data::db::migration::continued_keys;
+use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestState;
 use quorate_resp::{Proto, Reply};
 

@@ -7,8 +7,8 @@ use crate::protocol::plan::{Division, Whole};
 use crate::protocol::replies;
 use quorate_base::codec::Reader;
 use quorate_base::{Millis, ShardId};
-use quorate_data::apart::{APART, WHOLE};
-use quorate_data::copies::{COPIED_BYTES_MAX, TOO_MUCH};
+use quorate_data::db::{COPIED_BYTES_MAX, TOO_MUCH};
+use quorate_data::remote_key::{APART, WHOLE};
 use std::collections::BTreeMap;
 
 /// What shards have copied.

@@ -11,7 +11,7 @@ use crate::worker::Worker;
 use quorate_base::mutation::NodeGuard;
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId};
-use quorate_data::distributed_txn::TransactionId;
+use quorate_data::prepared::TransactionId;
 use quorate_data::requests::{RequestId, RequestState};
 use std::collections::{BTreeSet, VecDeque};
 

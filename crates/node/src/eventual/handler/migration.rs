@@ -26,9 +26,9 @@ use quorate_base::ids::NodeId;
 use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Index, Millis, ShardId};
 use quorate_data::Keyspace;
-use quorate_data::migration::first_stream;
+use quorate_data::db::migration::first_stream;
+use quorate_data::keyspace::slot_ownership::Role;
 use quorate_data::place::Migration;
-use quorate_data::slot_ownership::Role;
 
 /// How long keys stay sealed while some copy has not said that it has stopped serving them.
 /// At the bound: they are served again, and the handover begins anew.

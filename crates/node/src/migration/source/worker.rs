@@ -18,9 +18,9 @@ use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, NodeGuard, active};
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId};
-use quorate_data::migration::Limits;
+use quorate_data::db::migration::Limits;
+use quorate_data::keyspace::slot_ownership::{Role, Share, Standing};
 use quorate_data::place::Migration;
-use quorate_data::slot_ownership::{Role, Share, Standing};
 use quorate_resp::Proto;
 
 impl Worker {
@@ -478,7 +478,7 @@ impl Migrator<'_> {
     pub(crate) fn change_ownership(
         &mut self,
         shard: ShardId,
-        change: impl FnOnce(&mut quorate_data::slot_ownership::SlotOwnership),
+        change: impl FnOnce(&mut quorate_data::keyspace::slot_ownership::SlotOwnership),
     ) {
         self.shards.touch(self.turn, shard);
         let before = self.shards.batch_bytes(shard);

@@ -9,7 +9,7 @@ use crate::worker::Worker;
 use quorate_base::{Index, ShardId};
 use quorate_data::database;
 use quorate_data::events::Classes;
-use quorate_data::interest::Changes;
+use quorate_data::watchers::Changes;
 
 impl Worker {
     /// Tells what happened and is committed.

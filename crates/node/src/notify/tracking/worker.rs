@@ -16,7 +16,7 @@ use crate::worker::command::Command;
 use quorate_base::ids::NodeId;
 use quorate_data::command::flag;
 use quorate_data::database;
-use quorate_data::interest::Changes;
+use quorate_data::watchers::Changes;
 use quorate_resp::{Proto, Reply};
 use std::collections::BTreeSet;
 

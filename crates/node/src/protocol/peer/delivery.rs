@@ -5,7 +5,7 @@
 //! piece      1 it begins   2 some keys   3 the last ones: they are all there
 //! ```
 //!
-//! `data/src/migration.rs` draws the items.
+//! `data/src/db/migration.rs` draws the items.
 
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::{Millis, ShardId};

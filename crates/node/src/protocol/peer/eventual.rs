@@ -16,8 +16,8 @@
 use crate::protocol::peer::delivery::Delivery;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
+use quorate_data::eventual::reads::Reads;
 use quorate_data::eventual::{Digests, ReplicaId, VersionVector};
-use quorate_data::reads::Reads;
 use std::sync::Arc;
 
 /// A batch, as the backlog of a copy has it.

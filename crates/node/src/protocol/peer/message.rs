@@ -77,7 +77,7 @@ use crate::status::PeerAbout;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, ShardId, Term};
-use quorate_data::distributed_txn::TransactionId;
+use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
 use quorate_data::table::Checkpoint;
 use quorate_log::Members;

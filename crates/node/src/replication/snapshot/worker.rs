@@ -18,7 +18,7 @@ use quorate_base::mutation::{Mutation, NodeGuard};
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId, mutation};
 use quorate_data::Keyspace;
-use quorate_data::disk::REQUESTS_KEY;
+use quorate_data::keyspace::flush::REQUESTS_KEY;
 use quorate_data::table::{Checkpoint, Flush, TableOp};
 use quorate_log::ReplicaName;
 use std::collections::VecDeque;
@@ -355,7 +355,7 @@ impl Worker {
         if leads {
             if let Some(to) = slot.log.successor() {
                 slot.log.transfer(to);
-                self.turn.mark(RarePath::DamageHandedOver);
+                self.turn.mark(RarePath::TransferAfterCorruption);
             }
             return self.shards.mark_ready(shard);
         }

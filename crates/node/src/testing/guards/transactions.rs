@@ -76,7 +76,7 @@ fn a_transaction_in_one_shard_does_not_read_a_write_that_a_failover_loses() {
 fn a_read_over_several_shards_does_not_read_a_write_that_a_failover_loses() {
     let scenario = || read_during_failover(|a, b| format!("MGET {a} {b}"));
     assert_eq!(scenario(), "*2|$3|new|$3|old|+PONG|");
-    assert_eq!(without(NodeGuard::LookAwaitsCommit, scenario), "*2|$4|lost|$3|old|+PONG|");
+    assert_eq!(without(NodeGuard::ReadAwaitsCommit, scenario), "*2|$4|lost|$3|old|+PONG|");
 }
 
 /// Sends a read while the leader of shard 0 has a write that never commits; returns the replies.

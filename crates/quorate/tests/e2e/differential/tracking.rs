@@ -155,10 +155,10 @@ fn clients_forget_what_redis_7_2_has_them_forget() {
     let mut wrong = Vec::new();
     for step in STEPS.lines() {
         // Only what tells of the redirection has the id.
-        let tells = step.contains("TRACKINGINFO") || step.contains("GETREDIR");
+        let records_story = step.contains("TRACKINGINFO") || step.contains("GETREDIR");
         let show = |values: Vec<Value>, id: &str| {
             let text = format!("{values:?}");
-            if tells { text.replace(&format!(":{id},"), ":$c,") } else { text }
+            if records_story { text.replace(&format!(":{id},"), ":$c,") } else { text }
         };
         let (got, expected) = (ours.run(step), theirs.run(step));
         let (got, expected) = (show(got, &ours.id), show(expected, &theirs.id));

@@ -5,7 +5,8 @@
 
 use crate::support::Client;
 use quorate_base::Prng;
-use quorate_data::command::{all, flag};
+use quorate_data::command::flag;
+use quorate_data::commands::all;
 
 pub(super) const DATABASES: [&str; 3] = ["0", "0", "3"];
 

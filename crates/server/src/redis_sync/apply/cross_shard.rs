@@ -6,9 +6,9 @@
 
 use super::Command;
 use crate::redis_sync::target::items;
+use quorate_data::commands::scratch::Scratch;
 use quorate_data::database::DATABASES;
 use quorate_data::parse::{integer, is_word};
-use quorate_data::scratch::Scratch;
 use quorate_resp::Value;
 
 /// Executes a read in a database; `None` if it fails.
