@@ -5,6 +5,7 @@
 
 mod machine;
 mod pages;
+mod tutorial;
 
 use crate::support::{Redis, eventually};
 use machine::{CLIENTS, Machine};
@@ -14,17 +15,17 @@ use std::fs;
 
 /// Commands that are not run: the page, the heading above them, and the reason.
 const NOT_RUN: [(&str, &str, &str); 11] = [
-    ("README.md", "See it, break it", "runs until it is stopped; demo.rs does the same"),
+    ("README.md", "Demo", "runs until it is stopped; demo.rs does the same"),
     ("docs/demo.md", "The demo", "the same"),
     ("docs/demo.md", "Scripting", "the same"),
     ("README.md", "Install", "takes minutes, and the tests are of a binary that was built before"),
     ("docs/installing.md", "Build", "the same"),
     ("docs/installing.md", "Docker", "no engine runs where the tests do"),
-    ("docs/backups.md", "Any moment", "runs until it is stopped; backup.rs does the same"),
+    ("docs/backups.md", "Continuous archiving", "runs until it is stopped; backup.rs does the same"),
     ("docs/benchmarks.md", "Benchmarks", "takes up to an hour"),
     ("docs/lab.md", "The lab", "lab.rs runs them"),
     ("docs/simulation.md", "The simulator", "takes minutes; the tests of quorate-sim do the same"),
-    ("docs/simulation.md", "The same with real processes", "these are tests themselves"),
+    ("docs/simulation.md", "Tests with real processes", "these are tests themselves"),
 ];
 
 /// Tests, each with the pages and headings of the commands that it gets.
@@ -41,32 +42,32 @@ macro_rules! procedures {
 }
 
 procedures! {
-    a_newcomer_starts_a_node("README.md": "Start");
+    a_newcomer_starts_a_node("README.md": "Run and test");
     one_machine_has_a_cluster("README.md": "A cluster");
     a_file_gives_prefixes_spaces("docs/configuration.md": "Spaces");
     a_service_is_backed_up_and_restored(
-        "docs/installing.md": "Start", "docs/installing.md": "systemd", "docs/backups.md": "Copies of directories",
-        "docs/backups.md": "Put a copy back");
+        "docs/installing.md": "Start", "docs/installing.md": "systemd", "docs/backups.md": "Copy a data directory",
+        "docs/backups.md": "Restore a directory copy");
     machines_become_a_cluster_and_are_replaced(
         "docs/clusters.md": "Form a cluster", "docs/clusters.md": "Remove or replace a node", "docs/clusters.md": "Gateways");
     spaces_and_shards_change(
-        "docs/spaces.md": "Spaces and shards", "docs/spaces.md": "Caches", "docs/spaces.md": "Shards split and merge");
+        "docs/spaces.md": "Spaces and shards", "docs/spaces.md": "Caches", "docs/spaces.md": "Splits and merges");
     a_space_is_eventual("docs/eventual.md": "Eventual spaces");
-    a_cluster_continues_without_its_majority("docs/recovery.md": "The majority is lost");
-    a_moment_is_restored("docs/backups.md": "Make a backup", "docs/backups.md": "Restore");
-    a_backup_runs_beside_the_original("docs/backups.md": "Try copies of a cluster");
+    a_cluster_continues_without_its_majority("docs/recovery.md": "Lost quorum");
+    a_moment_is_restored("docs/backups.md": "Create a backup", "docs/backups.md": "Restore");
+    a_backup_runs_beside_the_original("docs/backups.md": "Run a drill");
     nodes_have_certificates_of_their_own("docs/clusters.md": "Tokens and certificates");
-    the_authority_is_replaced("docs/clusters.md": "Replace the authority");
+    the_authority_is_replaced("docs/clusters.md": "Rotate the CA");
     fixed_nodes_restart_and_lose_a_directory(
-        "docs/clusters.md": "Clusters of fixed nodes", "docs/recovery.md": "The data directory is lost");
+        "docs/clusters.md": "Static clusters", "docs/recovery.md": "Lost data directory");
     nodes_are_watched(
         "docs/monitoring.md": "quorate status", "docs/monitoring.md": "Metrics and health over HTTP");
-    a_page_has_its_own_user("docs/page.md": "The page", "docs/page.md": "Login");
+    a_page_has_its_own_user("docs/dashboard.md": "Dashboard", "docs/dashboard.md": "Login");
     clients_speak_tls(
-        "docs/tls.md": "Certificates of your own", "docs/tls.md": "TLS for clients",
-        "docs/tls.md": "Commands that ask a node");
+        "docs/tls.md": "Create certificates", "docs/tls.md": "TLS for clients",
+        "docs/tls.md": "Admin commands");
     scripts_and_functions_run("docs/scripting.md": "Scripts and functions");
-    a_node_follows_until_the_clients_move("docs/migrating.md": "Live");
+    a_node_follows_until_the_clients_move("docs/migrating.md": "Live migration");
     keys_move_in_from_a_file("docs/migrating.md": "From a file");
     users_have_passwords("docs/users.md": "Users", "docs/users.md": "A forgotten password");
 }
@@ -75,7 +76,8 @@ procedures! {
 fn every_command_is_run_or_there_is_a_reason() {
     let not_run = NOT_RUN.iter().map(|(page, heading, _)| (*page, *heading));
     let known: BTreeSet<_> = RUN.iter().copied().chain(not_run).collect();
-    for page in pages() {
+    // The tutorial's test runs that whole page.
+    for page in pages().into_iter().filter(|page| page != tutorial::PAGE) {
         let page = page.as_str();
         for block in blocks(page).iter().filter(|block| block.language == "sh") {
             let heading = block.heading.as_str();
