@@ -7,14 +7,24 @@
 //! without `testing` modules (helpers that the tests of other crates share); tests, examples and
 //! fuzz targets may do what they like.
 
+mod measure;
 mod parts;
 mod source;
 mod tokens;
 
-use parts::wrong_imports;
+use crate::documents::{files, read};
+use parts::{import_graph, wrong_imports};
 use source::{Rules, violations};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+
+// A limit rises only for a new subcommand or a feature's entry point, with the reason in the commit.
+// A new feature of the node keeps its state in its own module and brings a handler.
+const WORKER_FIELDS_MAX: usize = 30;
+const WORKER_METHODS_MAX: usize = 650;
+const BINARY_LINES_MAX: usize = 9_000;
+const DATA_TOP_FILES_MAX: usize = 15;
+const TEST_BINARIES_MAX: usize = 8;
 
 /// What one crate may know.
 struct Policy {
@@ -274,6 +284,57 @@ fn nothing_below_the_edge_touches_the_outside() {
 fn the_parts_of_a_node_know_neither_the_worker_nor_what_does() {
     let wrong = wrong_imports(&crates_dir().join("node/src"));
     assert!(wrong.is_empty(), "see crates/node/src/worker.rs:\n{}", wrong.join("\n"));
+}
+
+#[test]
+fn the_worker_stays_within_its_limits() {
+    let node = measure::sources(&crates_dir().join("node/src"));
+    let total = |count: fn(&[tokens::Token], &str) -> usize| -> usize {
+        node.iter().map(|(_, tokens)| count(tokens, "Worker")).sum()
+    };
+    let (fields, methods) = (total(measure::fields), total(measure::methods));
+    assert!((1..=WORKER_FIELDS_MAX).contains(&fields), "Worker has {fields} fields");
+    assert!((1..=WORKER_METHODS_MAX).contains(&methods), "Worker has {methods} methods");
+}
+
+#[test]
+fn the_node_matches_on_the_kind_of_a_shard() {
+    for (path, tokens) in measure::sources(&crates_dir().join("node/src")) {
+        let may_test = path.contains("eventual") || path.starts_with("cluster");
+        assert!(
+            may_test || !measure::tests_for_eventual(&tokens),
+            "{path} assumes that a shard which is not eventual is strong: match on Shards::kind"
+        );
+    }
+}
+
+#[test]
+fn the_storage_layers_of_data_do_not_import_commands() {
+    let graph = measure::top_level(&import_graph(&crates_dir().join("data/src"), "lib.rs"));
+    assert!(graph.len() <= DATA_TOP_FILES_MAX, "top-level modules: {:?}", graph.keys());
+    let is_upper = |module: &String| ["lib", "command", "commands", "rdb"].contains(&&**module);
+    for (module, imports) in graph.iter().filter(|(module, _)| !is_upper(module)) {
+        assert!(!imports.iter().any(is_upper), "{module} imports {imports:?}");
+    }
+}
+
+#[test]
+fn the_binary_crate_is_small_and_has_no_cycle() {
+    let src = crates_dir().join("quorate/src");
+    let lines: usize = files(&src, ".rs").iter().map(|file| read(file).lines().count()).sum();
+    assert!(lines <= BINARY_LINES_MAX, "crates/quorate/src has {lines} lines");
+    let cyclic = measure::cyclic(measure::top_level(&import_graph(&src, "main.rs")));
+    assert!(cyclic.is_empty(), "these modules are in an import cycle or depend on one: {cyclic:?}");
+}
+
+#[test]
+fn there_are_few_integration_test_binaries() {
+    let is_root = |file: &PathBuf| {
+        let path = file.strip_prefix(crates_dir()).unwrap().to_string_lossy();
+        matches!(*Vec::from_iter(path.split('/')), [_, "tests", _] | [_, "tests", _, "main.rs"])
+    };
+    let roots = Vec::from_iter(files(&crates_dir(), ".rs").into_iter().filter(is_root));
+    assert!((1..=TEST_BINARIES_MAX).contains(&roots.len()), "each costs a link: {roots:?}");
 }
 
 // --- the checker can fail ------------------------------------------------------------------------

@@ -94,12 +94,17 @@ const SHARE_TYPES: &[&str] = &[
 const VALUES: &[&str] = &["cluster", "config", "protocol", "shards::shard", "stats", "status"];
 
 /// What each module imports of its crate.
-type Imports = BTreeMap<String, BTreeSet<String>>;
+pub(super) type Imports = BTreeMap<String, BTreeSet<String>>;
 
 /// What is wrong with the imports of the node in `src`.
 pub(crate) fn wrong_imports(src: &Path) -> Vec<String> {
+    check(&import_graph(src, "lib.rs"))
+}
+
+/// Returns the imports of each module of the crate whose root file is `root`.
+pub(super) fn import_graph(src: &Path, root: &str) -> Imports {
     let mut files = Vec::new();
-    visit(&src.join("lib.rs"), &mut files);
+    visit(&src.join(root), &mut files);
     let name = |file: &Path| {
         let path = file.strip_prefix(src).expect("visited from there").with_extension("");
         path.iter().map(|part| part.to_string_lossy()).collect::<Vec<_>>().join("::")
@@ -107,7 +112,7 @@ pub(crate) fn wrong_imports(src: &Path) -> Vec<String> {
     let files: BTreeMap<String, Vec<Token>> =
         files.into_iter().map(|(file, tokens)| (name(&file), tokens)).collect();
     let all: BTreeSet<String> = files.keys().cloned().collect();
-    check(&files.iter().map(|(name, t)| (name.clone(), imports(name, t, &all))).collect())
+    files.iter().map(|(name, t)| (name.clone(), imports(name, t, &all))).collect()
 }
 
 fn check(imports: &Imports) -> Vec<String> {

@@ -127,7 +127,7 @@ pub(super) fn visit(file: &Path, files: &mut Vec<(PathBuf, Vec<Token>)>) {
     let source =
         std::fs::read_to_string(file).unwrap_or_else(|e| panic!("{}: {e}", file.display()));
     let tokens = without_tests(&tokens(&source));
-    let dir = if file.ends_with("lib.rs") || file.ends_with("mod.rs") {
+    let dir = if ["lib.rs", "main.rs", "mod.rs"].iter().any(|root| file.ends_with(root)) {
         file.with_file_name("")
     } else {
         file.with_extension("")
