@@ -435,7 +435,7 @@ impl Maintainer<'_> {
         }
         let (is_impatient, may_flush) = (self.flush_view().is_impatient(), self.may_flush());
         let Some(slot) = self.shards.logs.get_mut(shard) else { return };
-        if is_impatient && slot.applied().0 > self.shards.commits[shard as usize] {
+        if is_impatient && slot.applied_index() > self.shards.commits[shard as usize] {
             return;
         }
         let keyspace = self.shards.db.shard(shard);
@@ -696,13 +696,13 @@ impl FlushView<'_> {
             (Some(slot), Some(keyspace)) => {
                 if let Some(replica) = slot.replica.as_ref().filter(|_| self.stopping) {
                     let waits_for_others = !self.shards.is_serving(shard)
-                        || slot.applied().0 > self.shards.commits[shard as usize];
+                        || slot.applied_index() > self.shards.commits[shard as usize];
                     return keyspace.durable().applied >= replica.stop_at
                         || self.is_impatient() && waits_for_others;
                 }
                 keyspace.batch().is_empty()
                     && !keyspace.is_flushing()
-                    && keyspace.durable().applied == slot.applied().0
+                    && keyspace.durable().applied == slot.applied_index()
             }
             _ => self.topology.in_cluster() || home(shard, self.config.workers) != self.id,
         }

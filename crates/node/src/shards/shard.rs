@@ -94,6 +94,12 @@ impl Shard {
             }
         }
     }
+
+    /// The index of [`Shard::applied`]. A replica that rolls back or installs a snapshot has no term
+    /// for it, because its log may have dropped that entry.
+    pub(crate) fn applied_index(&self) -> Index {
+        self.replica.as_ref().map_or_else(|| self.log.last_index(), |replica| replica.memory)
+    }
 }
 
 /// Returns the kind of shard that `log` implements. The placeholder log of a shard without a local

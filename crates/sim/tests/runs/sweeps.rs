@@ -498,3 +498,10 @@ fn rare_paths_are_documented() {
         assert_eq!(found, list, "regenerate the list with QUORATE_BLESS=1");
     }
 }
+
+#[test]
+#[ignore = "long"]
+fn a_replica_that_waits_to_roll_back_can_be_asked_to_flush() {
+    let options = Options { faults_us: 10 * SECOND, ..Options::default() };
+    assert_sound(&run_seed(205_174_509_304, &options));
+}
