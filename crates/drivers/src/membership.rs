@@ -26,7 +26,7 @@ use quorate_node::Config;
 use quorate_node::cluster::ca::{CaChange, Step};
 use quorate_node::cluster::change::{BEING_FOUNDED, BEING_REPAIRED};
 use quorate_node::cluster::{
-    Change, ClusterMap, Member, SHARD_BYTES_MAX, SHARD_LOAD_MAX, SIZES_LEVEL,
+    Change, ClusterMap, FENCED_JOIN_LEVEL, Member, SHARD_BYTES_MAX, SHARD_LOAD_MAX, SIZES_LEVEL,
     SPLIT_TRANSACTIONS_LEVEL, Space, elections,
 };
 use quorate_node::config::SizeLimit;
@@ -413,13 +413,16 @@ impl<W> MembershipDriver<W> {
             self.pending.insert(ticket, pending);
             return;
         }
-        if let (Change::Admit { hash, candidate }, Then::Welcome { any_name: true, .. }, Err(why)) =
-            (&pending.change, &pending.then, &result)
+        if let (
+            Change::Admit { hash, candidate, newer_than },
+            Then::Welcome { any_name: true, .. },
+            Err(why),
+        ) = (&pending.change, &pending.then, &result)
             && why.contains("has the name")
         {
             let name = free_name(&self.map, &candidate.name);
             let candidate = Box::new(Member { name, ..(**candidate).clone() });
-            let change = Change::Admit { hash: hash.clone(), candidate };
+            let change = Change::Admit { hash: hash.clone(), candidate, newer_than: *newer_than };
             return self.ask(now, change, pending.then, notices);
         }
         self.answered(now, pending.then, result, notices);
@@ -429,7 +432,11 @@ impl<W> MembershipDriver<W> {
     pub fn on_call(&mut self, now: Micros, call: Call, who: W, notices: &mut Vec<Notice<W>>) {
         let answer = match call {
             Call::Join { hash, candidate, any_name } => {
-                let change = Change::Admit { hash, candidate };
+                let known =
+                    self.map.nodes.iter().find(|(_, it)| it.directory == candidate.directory);
+                let before = known.map_or(self.map.last_node, |(node, _)| node - 1);
+                let newer_than = (self.map.level >= FENCED_JOIN_LEVEL).then_some(before);
+                let change = Change::Admit { hash, candidate, newer_than };
                 return self.ask(now, change, Then::Welcome { who, any_name }, notices);
             }
             // The caller belongs to another cluster with the same CA.

@@ -137,6 +137,9 @@ pub(crate) const CACHE_REPORTS_LEVEL: u32 = 14;
 /// Reports on a followed server list its primaries and say why the data is incomplete.
 pub(crate) const SOURCE_DETAILS_LEVEL: u32 = 14;
 
+/// From this level on, a delayed request to join cannot bring a removed node back.
+pub const FENCED_JOIN_LEVEL: u32 = 14;
+
 /// The level from which on request ids carry a signature.
 pub(crate) const SIGNED_IDS_LEVEL: u32 = 13;
 

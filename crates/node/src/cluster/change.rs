@@ -58,6 +58,9 @@ pub enum Change {
         hash: Vec<u8>,
         /// Who it is.
         candidate: Box<Candidate>,
+        /// The candidate has no id up to this one. If a later node was removed, that may have been the
+        /// candidate, and a delayed request must not bring it back.
+        newer_than: Option<NodeId>,
     },
     /// A node started, maybe at other addresses or as another release.
     Introduce {
@@ -191,10 +194,11 @@ impl Change {
                 out.push(1);
                 put_bytes(out, &map.encode());
             }
-            Self::Admit { hash, candidate } => {
-                out.push(2);
+            Self::Admit { hash, candidate, newer_than } => {
+                out.push(if newer_than.is_some() { 52 } else { 2 });
                 put_bytes(out, hash);
                 put_member(out, candidate);
+                newer_than.iter().for_each(|node| put_varint(out, *node));
             }
             Self::Introduce { node, candidate } => {
                 out.push(3);
@@ -294,7 +298,11 @@ impl Change {
         }
         let mut change = match kind {
             1 => Self::Found(Box::new(ClusterMap::decode(reader.bytes()?)?)),
-            2 => Self::Admit { hash: reader.bytes()?.to_vec(), candidate: member(reader)? },
+            kind @ (2 | 52) => Self::Admit {
+                hash: reader.bytes()?.to_vec(),
+                candidate: member(reader)?,
+                newer_than: if kind == 2 { None } else { Some(reader.varint()?) },
+            },
             3 => Self::Introduce { node: reader.varint()?, candidate: member(reader)? },
             4 => Self::AddToken { hash: reader.bytes()?.to_vec(), lasts: reader.varint()? },
             5 => Self::Drain { node: text(reader)?, on: reader.u8()? == 1 },
@@ -430,7 +438,9 @@ impl Change {
     fn change(&self, map: &mut ClusterMap, now: Millis) -> Result<i64, String> {
         match self {
             Self::Found(_) => {}
-            Self::Admit { hash, candidate } => return admit(map, hash, candidate, now),
+            Self::Admit { hash, candidate, newer_than } => {
+                return admit(map, hash, candidate, *newer_than, now);
+            }
             Self::Introduce { node, candidate } => introduce(map, *node, candidate)?,
             Self::AddToken { hash, lasts } => {
                 map.tokens.retain(|token| token.expires > now && token.hash != *hash);
@@ -524,6 +534,7 @@ fn admit(
     map: &mut ClusterMap,
     hash: &[u8],
     candidate: &Candidate,
+    newer_than: Option<NodeId>,
     now: Millis,
 ) -> Result<i64, String> {
     if !map.tokens.iter().any(|token| token.hash == hash && token.expires > now) {
@@ -549,6 +560,11 @@ fn admit(
         _ if map.nodes.len() >= NODES_MAX => {
             return Err(format!("ERR a cluster has at most {NODES_MAX} nodes"));
         }
+        _ if newer_than.is_some_and(|node| has_removed_after(map, node)) => {
+            return Err(
+                "ERR a node was removed while this request to join was pending; try again".into()
+            );
+        }
         _ => {
             map.last_node += 1;
             map.last_node
@@ -557,6 +573,10 @@ fn admit(
     check_level(map, candidate)?;
     map.nodes.insert(node, candidate.clone());
     Ok(node as i64)
+}
+
+fn has_removed_after(map: &ClusterMap, node: NodeId) -> bool {
+    (node..map.last_node).any(|before| !map.nodes.contains_key(&(before + 1)))
 }
 
 fn introduce(map: &mut ClusterMap, node: NodeId, now: &Candidate) -> Result<(), String> {

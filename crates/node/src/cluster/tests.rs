@@ -63,7 +63,11 @@ fn apply(map: &mut Option<ClusterMap>, change: &Change, now: Millis) -> Result<i
 }
 
 fn admit(name: &str, directory: u64) -> Change {
-    Change::Admit { hash: vec![1; 32], candidate: Box::new(candidate(name, directory)) }
+    Change::Admit {
+        hash: vec![1; 32],
+        candidate: Box::new(candidate(name, directory)),
+        newer_than: None,
+    }
 }
 
 #[test]
@@ -98,7 +102,11 @@ fn a_token_admits_nodes_until_it_expires_and_one_node_once() {
     assert_eq!(state.as_ref().unwrap().version, 9, "two changes");
     let late = apply(&mut state, &admit("d", 14), 1_000).unwrap_err();
     assert!(late.contains("the token is not valid"), "{late}");
-    let wrong = Change::Admit { hash: vec![2; 32], candidate: Box::new(candidate("d", 14)) };
+    let wrong = Change::Admit {
+        hash: vec![2; 32],
+        candidate: Box::new(candidate("d", 14)),
+        newer_than: None,
+    };
     assert!(apply(&mut state, &wrong, 5).is_err());
 }
 
@@ -361,4 +369,22 @@ fn what_is_known_of_each_shard_is_what_the_map_says() {
     let first = state.as_ref().unwrap().moving[0].id;
     apply(&mut state, &Change::HandedOver(first), 5).unwrap();
     check(&state);
+}
+
+/// Found by seed 205174509103 of `--grow`.
+#[test]
+fn a_delayed_request_to_join_does_not_bring_a_removed_node_back() {
+    let request = |newer_than| {
+        let (candidate, mut bytes) = (Box::new(candidate("c", 13)), Vec::new());
+        Change::Admit { hash: vec![1; 32], candidate, newer_than: Some(newer_than) }
+            .encode(&mut bytes);
+        Change::decode(&mut quorate_base::codec::Reader::new(&bytes)).unwrap()
+    };
+    let (mut state, last) = (Some(map()), map().last_node);
+    for _ in 0..2 {
+        assert_eq!(apply(&mut state, &request(last), 5), Ok(last as i64 + 1));
+    }
+    state.as_mut().unwrap().nodes.remove(&(last + 1));
+    assert!(apply(&mut state, &request(last), 5).unwrap_err().contains("was removed"));
+    assert_eq!(apply(&mut state, &request(last + 1), 5), Ok(last as i64 + 2));
 }

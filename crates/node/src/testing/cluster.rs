@@ -270,7 +270,8 @@ impl Cluster {
     /// The same, as a node that says this of itself.
     pub fn join_as(&mut self, at: usize, workers: WorkerId, member: Member) -> usize {
         let id = self.nodes.len() as NodeId + 1;
-        let change = Change::Admit { hash: TOKEN.to_vec(), candidate: Box::new(member) };
+        let change =
+            Change::Admit { hash: TOKEN.to_vec(), candidate: Box::new(member), newer_than: None };
         assert_eq!(self.change(at, change), format!(":{id}\r\n"));
         let map = self.nodes[at].map().expect("its nodes come and go").clone();
         let mut config = Config::clone(&self.nodes[at].config);

@@ -64,7 +64,7 @@ fn add_token(map: &mut ClusterMap) {
 }
 
 fn admit(map: &mut ClusterMap) -> Result<i64, String> {
-    apply(map, &Change::Admit { hash: vec![1], candidate: Box::new(gateway(3)) })
+    apply(map, &Change::Admit { hash: vec![1], candidate: Box::new(gateway(3)), newer_than: None })
 }
 
 fn phase(map: &ClusterMap) -> Option<Phase> {
