@@ -113,8 +113,9 @@ fn the_documented_commands_are_those_of_the_tables() {
     } else {
         assert!(
             documented == table,
-            "docs/compatibility.md lists other commands than the tables have:\n\n{table}\n\
-             QUORATE_BLESS=1 cargo test -p quorate-node compatibility   writes it anew"
+            "the command list in docs/compatibility.md is out of date; \
+             expected:\n\n{table}\nRegenerate it with QUORATE_BLESS=1 cargo test -p quorate-node \
+             compatibility"
         );
     }
 }

@@ -520,7 +520,7 @@ impl Maintainer<'_> {
             self.shards.db.shard(shard).drop_cut();
             if std::mem::take(&mut self.shards[shard].is_cut) {
                 // Whoever writes an RDB file waits for this table.
-                let why = format!("shard {shard} was given up while its table was written");
+                let why = format!("the flush of shard {shard} was abandoned");
                 self.turn.effects.push(Effect::NoCut(why));
             }
         }

@@ -201,11 +201,11 @@ impl Change {
                 next.0.insert(name, Arc::new(user));
                 let bytes = next.encode();
                 if Users::decode(&bytes).as_ref() != Some(&next) {
-                    return Err("ERR These rules cannot be kept".into());
+                    return Err("ERR These ACL rules cannot be stored".into());
                 }
                 if bytes.len() > USERS_BYTES_MAX {
                     return Err(format!(
-                        "ERR The users would take more than {USERS_BYTES_MAX} bytes together"
+                        "ERR The users would exceed the total limit of {USERS_BYTES_MAX} bytes"
                     ));
                 }
                 *users = next;

@@ -142,7 +142,7 @@ impl Worker {
                 (answer.map(|answer| answer.encode()).map_err(|error| error.0), 0)
             }
             (b"unshared", _) if args.len() == 4 => (self.unshared_answer(shard, args[3]), 0),
-            _ => (Err("the leader of this shard does not know this question".into()), 0),
+            _ => (Err("the shard's leader does not support this archive request".into()), 0),
         };
         let mut reply = Vec::new();
         match answer {
@@ -238,9 +238,9 @@ impl Worker {
 
     /// The batches that the copy here keeps for others, and that are not in an archiver's `context`.
     fn unshared_answer(&mut self, shard: ShardId, context: &[u8]) -> Result<Vec<u8>, String> {
-        let has = VersionVector::decode(&mut Bytes::new(context)).ok_or("this is no context")?;
+        let has = VersionVector::decode(&mut Bytes::new(context)).ok_or("malformed version vector")?;
         let (log, commit) = (&self.shards[shard].log, self.shards.commits[shard as usize]);
-        let copy = log.copy().ok_or("this shard is not of an eventual space")?.id;
+        let copy = log.copy().ok_or("the shard does not belong to an eventual space")?.id;
         let keyspace = self.shards.db.shard(shard);
         let stretch =
             keyspace.backlog_between((0, commit), TABLE_BYTES_MAX, |dot, _| !has.has(dot));

@@ -93,7 +93,7 @@ impl Worker {
             (self.id, self.redis_sync.is_followed_here, &self.redis_sync.authority.server)
             && server.node == self.links.node
         {
-            let why = "this node was started again, and no longer follows";
+            let why = "this node has restarted and no longer follows";
             self.turn.effects.push(Effect::Notice(ended(why, server)));
         }
     }
@@ -102,7 +102,7 @@ impl Worker {
     pub(crate) fn on_follower_gone(&mut self, node: NodeId) {
         let server = self.redis_sync.authority.server.as_ref();
         if let (0, Some(server)) = (self.id, server.filter(|server| server.node == node)) {
-            let why = format!("node {node} is out of reach, by which the cluster followed");
+            let why = format!("node {node} is unreachable, and it held the cluster's connection to");
             self.turn.effects.push(Effect::Notice(ended(&why, server)));
         }
         self.on_source(node, &SourceFacts::default());
@@ -191,8 +191,8 @@ impl Worker {
 /// That nothing comes from a server, and what to do.
 fn ended(why: &str, Server { host, port, .. }: &Server) -> String {
     format!(
-        "{why} {host}:{port}: clients cannot write; begin anew with REPLICAOF {host} {port} REPLACE, \
-         or end it with REPLICAOF NO ONE"
+        "{why} {host}:{port}: clients cannot write; resync with REPLICAOF {host} {port} \
+         REPLACE, or stop following with REPLICAOF NO ONE"
     )
 }
 

@@ -36,17 +36,17 @@ pub(crate) const FAMILY: Family = Family::new("scripting", "scripting", COMMANDS
 const COMMANDS: &[Spec] = &[
     script("eval", WRITES).doc("script numkeys [key...] [arg...]", "Runs a Lua script."),
     script("eval_ro", READS)
-        .doc("script numkeys [key...] [arg...]", "Runs a Lua script that only reads."),
+        .doc("script numkeys [key...] [arg...]", "Runs a read-only Lua script."),
     script("evalsha", WRITES | flag::BY_SHA)
-        .doc("sha1 numkeys [key...] [arg...]", "Runs a Lua script that was run or loaded before."),
+        .doc("sha1 numkeys [key...] [arg...]", "Runs a cached Lua script."),
     script("evalsha_ro", READS | flag::BY_SHA).doc(
         "sha1 numkeys [key...] [arg...]",
-        "Runs a Lua script that was run or loaded before and only reads.",
+        "Runs a cached read-only Lua script.",
     ),
     script("fcall", WRITES | flag::FUNCTION)
         .doc("function numkeys [key...] [arg...]", "Calls a function."),
     script("fcall_ro", READS | flag::FUNCTION)
-        .doc("function numkeys [key...] [arg...]", "Calls a function that only reads."),
+        .doc("function numkeys [key...] [arg...]", "Calls a read-only function."),
 ];
 
 /// What nodes and workers ask each other for.
@@ -84,11 +84,11 @@ pub(crate) const SERVER_COMMANDS: &[ServerSpec] = &[FUNCTION, SCRIPT];
 const FUNCTION: ServerSpec = container("function", FUNCTION_SUBS, |worker, conn, args| {
     run_sub(worker, conn, &FUNCTION, args);
 })
-.doc("", "The libraries of functions that are kept.");
+.doc("", "Manages function libraries.");
 
 const SCRIPT: ServerSpec =
     container("script", SUBS, |worker, conn, args| run_sub(worker, conn, &SCRIPT, args))
-        .doc("", "The Lua scripts that the node knows.");
+        .doc("", "Manages the script cache.");
 
 const CHANGES: u32 = flag::WRITE | flag::NOSCRIPT;
 
@@ -109,7 +109,7 @@ const FUNCTION_SUBS: &[ServerSpec] = &[
 const SUBS: &[ServerSpec] = &[DEBUG, EXISTS, FLUSH, Spec::help(help), KILL, LOAD];
 
 const LOAD: ServerSpec = command("load", 3, flag::NOSCRIPT | flag::STALE, load)
-    .doc("script", "Keeps a script without running it.");
+    .doc("script", "Caches a script without running it.");
 
 fn load(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     match worker.learn_script(args[2]) {
@@ -119,7 +119,7 @@ fn load(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 const EXISTS: ServerSpec =
-    command("exists", -3, flag::NOSCRIPT, exists).doc("sha1...", "Tells which scripts are known.");
+    command("exists", -3, flag::NOSCRIPT, exists).doc("sha1...", "Checks whether scripts are cached.");
 
 fn exists(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let known: Vec<bool> = args[2..]
@@ -132,7 +132,7 @@ fn exists(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 const FLUSH: ServerSpec =
-    command("flush", -2, flag::NOSCRIPT, flush).doc("[ASYNC|SYNC]", "Forgets all scripts.");
+    command("flush", -2, flag::NOSCRIPT, flush).doc("[ASYNC|SYNC]", "Empties the script cache.");
 
 fn flush(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let valid = match args {
@@ -147,10 +147,10 @@ fn flush(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 const FUNCTION_KILL: ServerSpec = command("kill", 2, flag::NOSCRIPT | flag::ALLOW_BUSY, kill)
-    .doc("", "Answers that no function is running.");
+    .doc("", "Always replies NOTBUSY.");
 
 const KILL: ServerSpec = command("kill", 2, flag::NOSCRIPT | flag::ALLOW_BUSY, kill)
-    .doc("", "Answers that no script is running.");
+    .doc("", "Always replies NOTBUSY.");
 
 /// A script ends by itself before another command executes here.
 fn kill(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
@@ -158,7 +158,7 @@ fn kill(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 }
 
 const DEBUG: ServerSpec = command("debug", 3, flag::NOSCRIPT, debug)
-    .doc("YES|SYNC|NO", "Answers with an error: there is no debugger.");
+    .doc("YES|SYNC|NO", "Not supported: there is no script debugger.");
 
 fn debug(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     conn.error("ERR Scripts cannot be debugged on this server: try them on a Redis server");
@@ -169,11 +169,11 @@ fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         &mut conn.reply(),
         "SCRIPT",
         &[
-            ("DEBUG (YES|SYNC|NO)", "Answers with an error: there is no debugger."),
-            ("EXISTS <sha1> [<sha1> ...]", "Show which of the scripts are known."),
-            ("FLUSH [ASYNC|SYNC]", "Forget all scripts of this node."),
-            ("KILL", "Answers that no script is running: scripts end by themselves."),
-            ("LOAD <script>", "Keep a script without running it."),
+            ("DEBUG (YES|SYNC|NO)", "Not supported: there is no script debugger."),
+            ("EXISTS <sha1> [<sha1> ...]", "Check whether scripts are cached."),
+            ("FLUSH [ASYNC|SYNC]", "Empty this node's script cache."),
+            ("KILL", "Always reply NOTBUSY: long scripts are aborted automatically."),
+            ("LOAD <script>", "Cache a script without running it."),
         ],
     );
 }
@@ -181,7 +181,7 @@ fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 // --- functions -------------------------------------------------------------------------------
 
 const FUNCTION_LOAD: ServerSpec = command("load", -3, CHANGES | flag::DENYOOM, load_functions)
-    .doc("[REPLACE] code", "Keeps a library.");
+    .doc("[REPLACE] code", "Loads a library.");
 
 /// `FUNCTION LOAD [REPLACE] code`.
 fn load_functions(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -196,7 +196,7 @@ fn load_functions(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 const FUNCTION_DELETE: ServerSpec =
-    command("delete", 3, CHANGES, delete).doc("library", "Forgets a library.");
+    command("delete", 3, CHANGES, delete).doc("library", "Deletes a library.");
 
 /// `FUNCTION DELETE library`.
 fn delete(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -204,7 +204,7 @@ fn delete(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 const FUNCTION_FLUSH: ServerSpec =
-    command("flush", -2, CHANGES, flush_functions).doc("[ASYNC|SYNC]", "Forgets all libraries.");
+    command("flush", -2, CHANGES, flush_functions).doc("[ASYNC|SYNC]", "Deletes all libraries.");
 
 /// `FUNCTION FLUSH [ASYNC|SYNC]`.
 fn flush_functions(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -295,7 +295,7 @@ fn stats(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 }
 
 const FUNCTION_DUMP: ServerSpec =
-    command("dump", 2, flag::NOSCRIPT, dump).doc("", "Gives all libraries as bytes for RESTORE.");
+    command("dump", 2, flag::NOSCRIPT, dump).doc("", "Serializes all libraries for FUNCTION RESTORE.");
 
 fn dump(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     let codes =
@@ -304,7 +304,7 @@ fn dump(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 }
 
 const FUNCTION_RESTORE: ServerSpec = command("restore", -3, CHANGES | flag::DENYOOM, restore)
-    .doc("payload [FLUSH|APPEND|REPLACE]", "Keeps what DUMP gave.");
+    .doc("payload [FLUSH|APPEND|REPLACE]", "Loads libraries from a FUNCTION DUMP payload.");
 
 /// `FUNCTION RESTORE payload [FLUSH|APPEND|REPLACE]`.
 fn restore(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -328,13 +328,13 @@ fn help_functions(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         &mut conn.reply(),
         "FUNCTION",
         &[
-            ("DELETE <library>", "Forget a library."),
-            ("DUMP", "Give all libraries as a text of bytes for RESTORE."),
-            ("FLUSH [ASYNC|SYNC]", "Forget all libraries."),
-            ("KILL", "Answers that no function is running: functions end by themselves."),
+            ("DELETE <library>", "Delete a library."),
+            ("DUMP", "Serialize all libraries for RESTORE."),
+            ("FLUSH [ASYNC|SYNC]", "Delete all libraries."),
+            ("KILL", "Always reply NOTBUSY: long functions are aborted automatically."),
             ("LIST [LIBRARYNAME <pattern>] [WITHCODE]", "Show libraries and their functions."),
-            ("LOAD [REPLACE] <code>", "Keep a library."),
-            ("RESTORE <payload> [FLUSH|APPEND|REPLACE]", "Keep what DUMP gave."),
+            ("LOAD [REPLACE] <code>", "Load a library."),
+            ("RESTORE <payload> [FLUSH|APPEND|REPLACE]", "Load libraries from a DUMP payload."),
             ("STATS", "Count libraries and functions."),
         ],
     );

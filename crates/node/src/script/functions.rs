@@ -266,7 +266,7 @@ impl Worker {
         let since = spec.is(flag::INTERNAL).then(|| Since::parse(args[1])).flatten();
         let Some(name) = since.and_then(|since| since.user) else { return Ok(None) };
         let user = self.functions.known.definitions.users.get(name).cloned();
-        let user = user.ok_or(Error::text("ERR The user who called the script is no more"))?;
+        let user = user.ok_or(Error::text("ERR The user who called the script has been deleted"))?;
         Ok(Some(self.authenticator().rights_of(&user)))
     }
 
@@ -405,8 +405,7 @@ impl Worker {
             && matches!(change, Change::Users(_))
         {
             return conn.error(
-                "ERR There are no users in a cluster of fixed nodes (--peers), but in one that nodes can \
-                 join",
+                "ERR A static cluster (--peers) does not support users",
             );
         }
         if self.shards.db.map().meta().is_some() {

@@ -173,7 +173,7 @@ impl Change {
                 let bytes: usize = next.0.values().map(|library| library.code.len()).sum();
                 if bytes > LIBRARIES_BYTES_MAX {
                     return Err(format!(
-                        "ERR The libraries would have {bytes} bytes together; they may have \
+                        "ERR The libraries would total {bytes} bytes; the limit is \
                          {LIBRARIES_BYTES_MAX}"
                     ));
                 }

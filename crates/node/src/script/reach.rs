@@ -39,13 +39,12 @@ use std::collections::{BTreeMap, BTreeSet};
 const REACHES_MAX: usize = 16_384;
 
 /// The error for a script that could not be kept in the order of its pipeline.
-const FOLLOWED: &str = "TRYAGAIN The script was not executed: it needs keys of several shards that it \
-                        does not name, and later commands of its pipeline did not wait for it, as they \
-                        will from now on";
+const FOLLOWED: &str = "TRYAGAIN The script was not executed: it needs undeclared keys in other \
+     shards, and later commands of its pipeline did not wait for it; they will from now on";
 
 /// The error for a script whose gateway may be too old to execute it on copies.
-const NOT_INTRODUCED: &str = "TRYAGAIN The script was not executed: it needs keys of several shards \
-                              that it does not name, and the nodes are still connecting";
+const NOT_INTRODUCED: &str = "TRYAGAIN The script was not executed: it needs undeclared keys in \
+     other shards, and the nodes are still connecting";
 
 /// Which keys a script or function uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -140,8 +140,8 @@ fn a_script_that_is_ended_leaves_nothing() {
     let endless = "redis.call('DEL', KEYS[1]) redis.call('SET', KEYS[2], 'after') \
                    redis.call('HSET', KEYS[3], 'f', 'v') while true do end";
     let text = format!(
-        "-ERR The script was ended: it may execute {SCRIPT_INSTRUCTIONS_MAX} instructions, and \
-         did; nothing that it did was kept|"
+        "-ERR The script was aborted at the limit of {SCRIPT_INSTRUCTIONS_MAX} instructions; \
+         its writes were rolled back|"
     );
     bench.check(&["EVAL", endless, "3", "a", "b", "c"], &text);
     for restarted in [false, true] {
@@ -166,7 +166,7 @@ fn who_watches_a_key_does_not_see_what_was_taken_back() {
     for key in KEYS {
         let endless = "redis.call('SET', KEYS[1], 1) while true do end";
         assert_eq!(bench.ask(0, &["WATCH", key]), "+OK|");
-        assert!(bench.ask(1, &["EVAL", endless, "1", key]).contains("nothing that it did"));
+        assert!(bench.ask(1, &["EVAL", endless, "1", key]).contains("were rolled back"));
         assert_eq!(bench.ask(0, &["MULTI"]), "+OK|");
         assert_eq!(bench.ask(0, &["EXEC"]), "*0|");
     }
@@ -327,7 +327,7 @@ fn functions_reach_keys_they_are_not_given_and_read_only_ones_do_not_write() {
     bench.check(&["FCALL_RO", "all", "0"], text);
     let text = bench.ask(1, &["FCALL", "set", "1", "a"]);
     assert!(text.starts_with("-ERR Write commands are not allowed from read-only"), "{text}");
-    assert!(bench.ask(1, &["FCALL", "never", "0"]).starts_with("-ERR The script was ended"));
+    assert!(bench.ask(1, &["FCALL", "never", "0"]).starts_with("-ERR The script was aborted"));
     bench.check(&["FCALL", "says", "0"], "$-1|");
     assert_eq!(bench.node.logged, [(3, "hello".into()), (3, "hello".into())]);
     let mut said = bench.ask(0, &["MULTI"]);
@@ -380,7 +380,7 @@ mod in_a_cluster {
         assert_eq!(cluster.wait(0, clients[0], two, 5_000), ":0|");
         let whole = "EVAL \"return redis.pcall('DBSIZE').err\" 1 a";
         let text = cluster.wait(0, clients[0], whole, 5_000);
-        assert!(text.contains("which a script of a cluster does not have"), "{text}");
+        assert!(text.contains("which scripts cannot access in a cluster"), "{text}");
         let no_cluster = "EVAL \"#!lua flags=no-cluster\\nreturn 1\" 0";
         let text = cluster.wait(0, clients[0], no_cluster, 5_000);
         assert_eq!(text, "-ERR Can not run script on cluster, 'no-cluster' flag is set.|");

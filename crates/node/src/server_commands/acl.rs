@@ -22,7 +22,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[ACL];
 
 const ACL: ServerSpec =
     container("acl", SUBS, |worker, conn, args| run_sub(worker, conn, &ACL, args))
-        .doc("", "Users and what they may do.");
+        .doc("", "Manages users and their permissions.");
 
 const SUBS: &[ServerSpec] = &[
     CAT,
@@ -33,14 +33,14 @@ const SUBS: &[ServerSpec] = &[
     Spec::help(help),
     LIST,
     command("load", 2, ADMIN, no_file)
-        .doc("", "Answers with an error: users are in the data, not in a file."),
+        .doc("", "Not supported: there is no ACL file."),
     log::LOG,
     command("save", 2, ADMIN, no_file)
-        .doc("", "Answers with an error: users are in the data, not in a file."),
+        .doc("", "Not supported: there is no ACL file."),
     SETUSER,
     USERS,
     command("whoami", 2, USER, |_, conn, _| who(conn))
-        .doc("", "Names the user of this connection."),
+        .doc("", "Returns the user of this connection."),
 ];
 
 /// Bits of a password that is drawn, unless the client says how many; and the most.
@@ -53,7 +53,7 @@ fn who(conn: &mut Conn) {
 }
 
 const CAT: ServerSpec = command("cat", -2, USER, cat)
-    .doc("[category]", "Names the categories of commands, or the commands of one.");
+    .doc("[category]", "Lists the ACL categories, or the commands in one.");
 
 fn cat(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let [category] = &args[2..] else {
@@ -87,7 +87,7 @@ fn list(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     }
 }
 
-const USERS: ServerSpec = command("users", 2, ADMIN, names).doc("", "Names all users.");
+const USERS: ServerSpec = command("users", 2, ADMIN, names).doc("", "Lists all usernames.");
 
 fn names(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     let users = &worker.functions.known.definitions.users;
@@ -217,7 +217,7 @@ impl Worker {
 
 const SETUSER: ServerSpec = command("setuser", -3, ADMIN, set)
     .with(flag::HAS_SECRETS)
-    .doc("username [rule...]", "Creates a user, or gives one further rules.");
+    .doc("username [rule...]", "Creates or modifies a user.");
 
 fn set(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     if args[2].is_empty() || args[2].iter().any(|byte| byte.is_ascii_whitespace() || *byte == 0) {
@@ -246,7 +246,7 @@ fn remove(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 const DRYRUN: ServerSpec = command("dryrun", -4, ADMIN, dry_run)
-    .doc("username command [arg...]", "Tells whether a user may execute a command.");
+    .doc("username command [arg...]", "Checks whether a user may execute a command.");
 
 fn dry_run(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let (name, args) = (args[2], &args[3..]);
@@ -269,7 +269,7 @@ fn dry_run(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 const GENPASS: ServerSpec =
-    command("genpass", -2, USER | flag::NO_MULTI, draw_password).doc("[bits]", "Draws a password.");
+    command("genpass", -2, USER | flag::NO_MULTI, draw_password).doc("[bits]", "Generates a random password.");
 
 /// The outside draws it: what is random here can be foretold.
 fn draw_password(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -295,8 +295,7 @@ fn draw_password(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 
 fn no_file(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     conn.error(
-        "ERR There is no ACL file: users are kept with the data, and every node of a cluster knows \
-         them",
+        "ERR There is no ACL file: users are stored with the data and replicated to every node",
     );
 }
 
@@ -305,19 +304,19 @@ fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         &mut conn.reply(),
         "ACL",
         &[
-            ("CAT [<category>]", "Name the categories, or the commands of one."),
+            ("CAT [<category>]", "List the categories, or the commands in one."),
             ("DELUSER <username> [<username> ...]", "Remove users, and close their connections."),
             (
                 "DRYRUN <username> <command> [<arg> ...]",
-                "Say whether a user may execute a command.",
+                "Check whether a user may execute a command.",
             ),
-            ("GENPASS [<bits>]", "Draw a password."),
+            ("GENPASS [<bits>]", "Generate a random password."),
             ("GETUSER <username>", "Show what a user may do."),
             ("LIST", "Show all users as rules."),
-            ("LOG [<count>|RESET]", "Show what was refused because of who asked, or forget it."),
-            ("SETUSER <username> [<rule> ...]", "Create a user, or give one further rules."),
-            ("USERS", "Name all users."),
-            ("WHOAMI", "Name the user of this connection."),
+            ("LOG [<count>|RESET]", "Show or clear the log of denied commands and logins."),
+            ("SETUSER <username> [<rule> ...]", "Create or modify a user."),
+            ("USERS", "List all usernames."),
+            ("WHOAMI", "Return the user of this connection."),
         ],
     );
 }

@@ -11,11 +11,11 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[LATENCY, MODULE, SLOWLOG];
 
 const MODULE: ServerSpec =
     container("module", MODULE_SUBS, |worker, conn, args| run_sub(worker, conn, &MODULE, args))
-        .doc("", "Belongs to Redis' modules.");
+        .doc("", "Exists for compatibility: modules are not supported.");
 
 const MODULE_SUBS: &[ServerSpec] =
     &[command("list", 2, flag::ADMIN | flag::NOSCRIPT, |_, conn, _| conn.reply().array(0))
-        .doc("", "Names the modules: there are none.")];
+        .doc("", "Returns an empty list.")];
 
 #[cfg(test)]
 mod tests {

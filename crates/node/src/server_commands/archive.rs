@@ -48,7 +48,8 @@ pub(super) fn archive(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
             let (time, of) = (numbers[0], |at: usize| numbers.get(at).copied().unwrap_or(0));
             if time > worker.turn.now.wall + AHEAD_MS {
                 return conn.error(
-                    "ERR This time lies more than a minute ahead of this node's clock: set the clocks",
+                    "ERR The marker's time is more than a minute ahead of this node's clock: \
+                     synchronize the clocks",
                 );
             }
             let moment = worker.begin_moment(Moment { time, backed_up: of(1), verified: of(2) });
@@ -58,8 +59,9 @@ pub(super) fn archive(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         (3, 3) | (4, 3..) if is_word(verb, "table") => ask(b"table"),
         (2, 1..) if is_word(verb, "unshared") && knows_copies => ask(b"unshared"),
         _ => conn.error(
-            "ERR QUORATE ARCHIVE has ABOUT, MOMENT time [backed-up verified], LOG shard archiver [after term], TABLE shard \
-             archiver since [from], UNSHARED shard context, HISTORY and DATABASES",
+            "ERR QUORATE ARCHIVE expects ABOUT, MOMENT time [backed-up verified], LOG shard \
+             archiver [after term], TABLE shard archiver since [from], UNSHARED shard context, \
+             HISTORY or DATABASES",
         ),
     }
 }

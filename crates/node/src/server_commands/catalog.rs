@@ -29,9 +29,9 @@ const SUBS: &[ServerSpec] = &[
     COUNT,
     DOCS,
     command("getkeys", -3, ANY, |w, conn, args| keys(w, conn, args, false))
-        .doc("command [arg...]", "Finds the keys of a whole command."),
+        .doc("command [arg...]", "Extracts the keys from a command."),
     command("getkeysandflags", -3, ANY, |w, conn, args| keys(w, conn, args, true))
-        .doc("command [arg...]", "The same, with what happens to each key."),
+        .doc("command [arg...]", "Extracts the keys and their access flags from a command."),
     Spec::help(help),
     INFO,
     LIST,
@@ -367,7 +367,7 @@ fn keys(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]], with_flags: bool) 
 // --- LIST and DOCS ---------------------------------------------------------------------------
 
 const LIST: ServerSpec = command("list", -2, ANY, list)
-    .doc("[FILTERBY MODULE|ACLCAT|PATTERN value]", "Names the commands.");
+    .doc("[FILTERBY MODULE|ACLCAT|PATTERN value]", "Lists command names.");
 
 fn list(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let mut names: Vec<String>;
@@ -428,12 +428,12 @@ fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
             ("(no subcommand)", "Describe all commands."),
             ("COUNT", "Count the commands."),
             ("DOCS [<command> ...]", "Document commands."),
-            ("GETKEYS <command> [<arg> ...]", "Find the keys of a whole command."),
-            ("GETKEYSANDFLAGS <command> [<arg> ...]", "The same, with what happens to each key."),
+            ("GETKEYS <command> [<arg> ...]", "Extract the keys from a command."),
+            ("GETKEYSANDFLAGS <command> [<arg> ...]", "Extract the keys and their access flags."),
             ("INFO [<command> ...]", "Describe commands: flags, keys, categories."),
             (
                 "LIST [FILTERBY (MODULE <name>|ACLCAT <category>|PATTERN <pattern>)]",
-                "Name the commands.",
+                "List command names.",
             ),
         ],
     );

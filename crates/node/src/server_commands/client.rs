@@ -43,14 +43,14 @@ const SUBS: &[ServerSpec] = &[
         let id = conn.id as i64;
         conn.reply().int(id);
     })
-    .doc("", "Tells the id of this connection."),
+    .doc("", "Returns the id of this connection."),
     INFO,
     KILL,
     LIST,
     command("no-evict", 3, ADMIN, |_, conn, args| switch(conn, args, |c| &mut c.no_evict))
-        .doc("ON|OFF", "Keeps this connection, or not, when memory is short."),
+        .doc("ON|OFF", "Sets the no-evict flag of this connection."),
     command("no-touch", 3, ANY, |_, conn, args| switch(conn, args, |c| &mut c.no_touch))
-        .doc("ON|OFF", "Leaves the last use of keys as it is, or not."),
+        .doc("ON|OFF", "Sets the no-touch flag of this connection."),
     PAUSE,
     REPLY,
     SETINFO,
@@ -67,7 +67,7 @@ const SUBS: &[ServerSpec] = &[
 pub(super) const SYNTAX: &str = "ERR syntax error";
 
 const GETNAME: ServerSpec =
-    command("getname", 2, ANY, getname).doc("", "Tells the name of this connection.");
+    command("getname", 2, ANY, getname).doc("", "Returns the name of this connection.");
 
 fn getname(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     let name = std::mem::take(&mut conn.name);
@@ -92,7 +92,7 @@ fn setname(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 const SETINFO: ServerSpec =
-    command("setinfo", 4, ANY, setinfo).doc("LIB-NAME|LIB-VER value", "Names the client library.");
+    command("setinfo", 4, ANY, setinfo).doc("LIB-NAME|LIB-VER value", "Sets the client library's name or version.");
 
 fn setinfo(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let (name, field) = match args[2] {
@@ -155,7 +155,7 @@ fn info(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 }
 
 const LIST: ServerSpec = command("list", -2, ADMIN, list)
-    .doc("[TYPE type] [ID id...]", "Describes each connection in a line.");
+    .doc("[TYPE type] [ID id...]", "Lists connections, one per line.");
 
 fn list(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let mut filter = ClientFilter::default();
@@ -349,7 +349,7 @@ impl Worker {
 // --- UNBLOCK ---------------------------------------------------------------------------------
 
 const UNBLOCK: ServerSpec = command("unblock", -3, ADMIN, unblock)
-    .doc("id [TIMEOUT|ERROR]", "Ends the wait of a blocked client.");
+    .doc("id [TIMEOUT|ERROR]", "Unblocks a blocked client.");
 
 fn unblock(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let with_error = match &args[3..] {
@@ -408,7 +408,7 @@ impl Worker {
 // --- PAUSE -----------------------------------------------------------------------------------
 
 const PAUSE: ServerSpec = command("pause", -3, ADMIN, pause)
-    .doc("timeout [WRITE|ALL]", "Lets commands wait for so many milliseconds.");
+    .doc("timeout [WRITE|ALL]", "Suspends commands for a time in milliseconds.");
 
 fn pause(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let all = match &args[3..] {
@@ -462,7 +462,7 @@ fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         &mut conn.reply(),
         "CLIENT",
         &[
-            ("CACHING (YES|NO)", "Track, or not, the keys of the next command."),
+            ("CACHING (YES|NO)", "Choose whether the next command's keys are tracked."),
             ("GETNAME", "Show the name of this connection."),
             ("GETREDIR", "Show the client that gets the invalidation messages."),
             ("ID", "Show the id of this connection."),
@@ -470,22 +470,22 @@ fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
             ("KILL <ip:port>", "Close the connection from this address."),
             (
                 "KILL <option> <value> [<option> <value> ...]",
-                "Close the connections that fit every option: ADDR, LADDR, TYPE, USER, ID; \
-                 SKIPME (yes|no) says whether this one stays.",
+                "Close the connections that match every option: ADDR, LADDR, TYPE, USER, ID; \
+                 SKIPME (yes|no) controls whether this one is spared.",
             ),
             (
                 "LIST [TYPE (NORMAL|MASTER|REPLICA|PUBSUB)] [ID <id> [<id> ...]]",
-                "Describe the connections, each in a line.",
+                "List connections, one per line.",
             ),
-            ("NO-EVICT (ON|OFF)", "Keep this connection, or not, when memory is short."),
-            ("NO-TOUCH (ON|OFF)", "Leave the last use of keys as it is, or not."),
-            ("PAUSE <timeout> [WRITE|ALL]", "Let commands wait for so many milliseconds."),
+            ("NO-EVICT (ON|OFF)", "Set the no-evict flag of this connection."),
+            ("NO-TOUCH (ON|OFF)", "Set the no-touch flag of this connection."),
+            ("PAUSE <timeout> [WRITE|ALL]", "Suspend commands for <timeout> milliseconds."),
             ("REPLY (ON|OFF|SKIP)", "Choose whether commands are replied to."),
             ("SETINFO <option> <value>", "Name the client library: LIB-NAME, LIB-VER."),
             ("SETNAME <name>", "Name this connection."),
-            ("TRACKING (ON|OFF) [options ...]", "Have changes of used keys told, or not."),
-            ("TRACKINGINFO", "Show how tracking is set."),
-            ("UNBLOCK <id> [TIMEOUT|ERROR]", "End the wait of a blocked client."),
+            ("TRACKING (ON|OFF) [options ...]", "Control key tracking for client-side caching."),
+            ("TRACKINGINFO", "Show the tracking settings."),
+            ("UNBLOCK <id> [TIMEOUT|ERROR]", "Unblock a blocked client."),
             ("UNPAUSE", "End a pause."),
         ],
     );

@@ -35,12 +35,12 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
     CLUSTER,
     command("asking", 1, flag::FAST, |worker, conn, _| understands(worker, conn, Redirects::All))
         .categories(&["connection"])
-        .doc("", "Says that the client knows redirects."),
+        .doc("", "Enables redirects for this connection."),
     command("readonly", 1, ANY | flag::FAST, |worker, conn, _| {
         understands(worker, conn, Redirects::Writes);
     })
     .categories(&["connection"])
-    .doc("", "Has reads answered at this node."),
+    .doc("", "Disables redirects for this connection's reads."),
     command("readwrite", 1, ANY | flag::FAST, |worker, conn, _| {
         understands(worker, conn, Redirects::All);
     })
@@ -53,58 +53,58 @@ const CLUSTER: ServerSpec =
         true => run_sub(worker, conn, &CLUSTER, args),
         false => conn.error(DISABLED),
     })
-    .doc("", "The cluster in the words of Redis Cluster.");
+    .doc("", "Describes the cluster to Redis Cluster clients.");
 
 /// What a node that stands alone says, as a Redis that is in no cluster.
 const DISABLED: &str = "ERR This instance has cluster support disabled";
 
 /// What commands are told that would arrange a Redis Cluster by hand.
-const ARRANGED: &str = "ERR This cluster arranges its nodes, slots and leaders itself. Nodes join with \
-                        `quorate serve --join`, and leave with `quorate node drain` and `remove`";
+const ARRANGED: &str = "ERR This cluster manages its nodes, slots and leaders automatically. \
+     Add nodes with `quorate serve --join`; remove them with `quorate node drain` and `remove`";
 
 const SUBS: &[ServerSpec] = &[
     command("addslots", -3, CHANGES, arranged)
-        .doc("slot...", "Answers with an error: the cluster places slots itself."),
+        .doc("slot...", "Not supported: slots are assigned automatically."),
     command("addslotsrange", -4, CHANGES, arranged)
-        .doc("(start end)...", "Answers with an error, as ADDSLOTS."),
+        .doc("(start end)...", "Not supported: slots are assigned automatically."),
     command("bumpepoch", 2, CHANGES, arranged)
-        .doc("", "Answers with an error: there are no epochs."),
+        .doc("", "Not supported: there are no epochs."),
     COUNT_FAILURE_REPORTS,
     COUNTKEYSINSLOT,
     command("delslots", -3, CHANGES, arranged)
-        .doc("slot...", "Answers with an error, as ADDSLOTS."),
+        .doc("slot...", "Not supported: slots are assigned automatically."),
     command("delslotsrange", -4, CHANGES, arranged)
-        .doc("(start end)...", "Answers with an error, as ADDSLOTS."),
+        .doc("(start end)...", "Not supported: slots are assigned automatically."),
     command("failover", -2, CHANGES, arranged)
-        .doc("[FORCE|TAKEOVER]", "Answers with an error: leaders change by themselves."),
-    command("flushslots", 2, CHANGES, arranged).doc("", "Answers with an error, as ADDSLOTS."),
+        .doc("[FORCE|TAKEOVER]", "Not supported: failover is automatic."),
+    command("flushslots", 2, CHANGES, arranged).doc("", "Not supported: slots are assigned automatically."),
     command("forget", 3, CHANGES, arranged)
-        .doc("node", "Answers with an error: QUORATE NODE removes nodes."),
+        .doc("node", "Not supported: use QUORATE NODE."),
     GETKEYSINSLOT,
     Spec::help(help),
     INFO,
     command("keyslot", 3, SEES, |_, conn, args| conn.reply().int(i64::from(slot_of(args[2]))))
-        .doc("key", "Tells the slot of a key."),
+        .doc("key", "Returns the hash slot of a key."),
     LINKS,
     command("meet", -4, CHANGES, arranged)
-        .doc("ip port", "Answers with an error: nodes join by themselves."),
+        .doc("ip port", "Not supported: use quorate serve --join."),
     command("myid", 2, SEES, |worker, conn, _| {
         conn.reply().bulk(name(worker.links.node).as_bytes());
     })
-    .doc("", "Names this node."),
+    .doc("", "Returns the id of this node."),
     MYSHARDID,
     NODES,
     command("replicas", 3, LOOKS, replicas).doc("node", "Shows the replicas of a master."),
     command("replicate", 3, CHANGES, arranged)
-        .doc("node", "Answers with an error: the cluster places replicas itself."),
+        .doc("node", "Not supported: replicas are placed automatically."),
     command("reset", -2, LOOKS | flag::NOSCRIPT, arranged)
-        .doc("[HARD|SOFT]", "Answers with an error: a node cannot leave like this."),
+        .doc("[HARD|SOFT]", "Not supported: use QUORATE NODE."),
     command("saveconfig", 2, CHANGES, |_, conn, _| conn.reply().ok())
-        .doc("", "Does nothing: what is agreed on is saved."),
+        .doc("", "Does nothing: the configuration is always durable."),
     command("set-config-epoch", 3, CHANGES, arranged)
-        .doc("epoch", "Answers with an error: there are no epochs."),
+        .doc("epoch", "Not supported: there are no epochs."),
     command("setslot", -4, CHANGES, arranged)
-        .doc("slot action [node]", "Answers with an error, as ADDSLOTS."),
+        .doc("slot action [node]", "Not supported: slots are assigned automatically."),
     SHARDS,
     command("slaves", 3, LOOKS, replicas).doc("node", "Shows the replicas of a master."),
     SHOW_SLOTS,
@@ -340,7 +340,7 @@ fn unknown_node(conn: &mut Conn, id: &[u8]) {
 }
 
 const COUNT_FAILURE_REPORTS: ServerSpec = command("count-failure-reports", 3, LOOKS, count_reports)
-    .doc("node", "Counts who takes a node for dead.");
+    .doc("node", "Returns 0: nodes exchange no failure reports.");
 
 /// Nodes judge for themselves whom they reach.
 fn count_reports(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -351,7 +351,7 @@ fn count_reports(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 const MYSHARDID: ServerSpec =
-    command("myshardid", 2, SEES, my_shard).doc("", "Names the master that this node belongs to.");
+    command("myshardid", 2, SEES, my_shard).doc("", "Returns the id of this node's master, or its own.");
 
 fn my_shard(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     let own = worker.links.node;
@@ -360,7 +360,7 @@ fn my_shard(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 }
 
 const INFO: ServerSpec =
-    command("info", 2, SEES, info).doc("", "Tells whether every slot has a leader.");
+    command("info", 2, SEES, info).doc("", "Reports whether every slot has a leader.");
 
 fn info(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     let all = look(worker, conn);
@@ -430,7 +430,7 @@ fn count_keys(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 const GETKEYSINSLOT: ServerSpec =
-    command("getkeysinslot", 4, SEES, get_keys).doc("slot count", "Names keys of a slot.");
+    command("getkeysinslot", 4, SEES, get_keys).doc("slot count", "Lists keys in a slot.");
 
 /// `CLUSTER GETKEYSINSLOT slot count`.
 fn get_keys(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -456,12 +456,12 @@ fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         "CLUSTER",
         &[
             ("COUNTKEYSINSLOT <slot>", "Count the keys of a slot, in the whole cluster."),
-            ("GETKEYSINSLOT <slot> <count>", "Name keys of a slot."),
-            ("INFO", "Tell whether every slot has a leader."),
-            ("KEYSLOT <key>", "Tell the slot of a key."),
+            ("GETKEYSINSLOT <slot> <count>", "List keys in a slot."),
+            ("INFO", "Report whether every slot has a leader."),
+            ("KEYSLOT <key>", "Return the hash slot of a key."),
             ("LINKS", "Show the links of this node to others."),
-            ("MYID", "Name this node."),
-            ("MYSHARDID", "Name the master that this node belongs to."),
+            ("MYID", "Return the id of this node."),
+            ("MYSHARDID", "Return the id of this node's master, or its own."),
             (
                 "NODES",
                 "Show all nodes: <id> <address> <flags> <master> 0 <heard> 0 <link> <slots>.",

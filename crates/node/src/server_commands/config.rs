@@ -36,7 +36,7 @@ const SUBS: &[ServerSpec] = &[
     GET,
     Spec::help(help),
     command("resetstat", 2, ADMIN, |worker, conn, _| worker.ask(conn, &Question::ResetStats))
-        .doc("", "Begins to count anew what INFO shows."),
+        .doc("", "Resets the statistics that INFO reports."),
     REWRITE,
     SET,
 ];
@@ -260,7 +260,7 @@ fn why_fixed(name: &str) -> &'static str {
         | "maxclients"
         | "maxmemory-clients" => "this limit cannot change while the server runs",
         "min-replicas-to-write" | "min-slaves-to-write" => {
-            "the replicas of a space decide how many have a write before its reply"
+            "the write quorum follows from the space's number of replicas"
         }
         _ => "can't set immutable config",
     }
@@ -384,8 +384,8 @@ fn change(worker: &mut Worker, conn: &mut Conn, mut values: Vec<(String, String)
     if size != NewSize::default() && worker.topology.cluster_map().is_some() {
         if values.iter().any(|(name, _)| ![MAXMEMORY, MAXMEMORY_POLICY].contains(&&**name)) {
             return conn.error(
-                "ERR CONFIG SET failed - maxmemory and maxmemory-policy are settings of the whole \
-                 cluster: set them without others",
+                "ERR CONFIG SET failed - maxmemory and maxmemory-policy are settings of the \
+                 whole cluster: set them in a separate command",
             );
         }
         return worker.ask_meta(conn, Change::SizeDefault(new_size(&values)), true);
@@ -471,7 +471,7 @@ fn appendfsync(worker: &Worker, text: &[u8]) -> Result<String, String> {
 }
 
 const REWRITE: ServerSpec =
-    command("rewrite", 2, ADMIN, rewrite).doc("", "Writes the settings to the configuration file.");
+    command("rewrite", 2, ADMIN, rewrite).doc("", "Not supported: the server never writes its configuration file.");
 
 /// The configuration file is the operator's: what `CONFIG SET` changed lasts until a restart.
 fn rewrite(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
@@ -488,8 +488,8 @@ fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         "CONFIG",
         &[
             ("GET <pattern>", "Show the settings whose names match, with their values."),
-            ("RESETSTAT", "Begin to count anew what INFO shows."),
-            ("REWRITE", "Write the settings to the configuration file."),
+            ("RESETSTAT", "Reset the statistics that INFO reports."),
+            ("REWRITE", "Not supported: the server never writes its configuration file."),
             ("SET <setting> <value>", "Change a setting until the next start."),
         ],
     );

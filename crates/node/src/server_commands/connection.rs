@@ -31,7 +31,7 @@ const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user i
 
 pub(crate) const PING: ServerSpec = command("ping", -1, flag::FAST | flag::FOR_SUBSCRIBERS, ping)
     .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-    .doc("[message]", "Tells that the server is there.");
+    .doc("[message]", "Checks that the server responds.");
 
 fn ping(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     if args.len() > 2 {
@@ -51,7 +51,7 @@ fn ping(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 
 const HELLO: ServerSpec = command("hello", -1, BEFORE_AUTH, hello).with(flag::HAS_SECRETS).doc(
     "[protover [AUTH username password] [SETNAME name]]",
-    "Chooses the protocol version and tells who is there.",
+    "Selects the protocol version and describes the server.",
 );
 
 /// `HELLO [2|3 [AUTH user password] [SETNAME name]]`. Nothing changes unless all of it is valid.
@@ -183,7 +183,7 @@ const SWAPDB: ServerSpec =
         worker.swap_databases(conn, args);
     })
     .categories(&["keyspace", "dangerous"])
-    .doc("index1 index2", "Gives two databases each other's number.");
+    .doc("index1 index2", "Swaps two databases.");
 
 /// What is documented among the commands about the server.
 pub(crate) const SERVER: &[ServerSpec] = &[SWAPDB];
@@ -199,7 +199,7 @@ fn quit(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 
 const RESET: ServerSpec =
     command("reset", 1, BEFORE_AUTH | flag::FOR_SUBSCRIBERS | flag::UNQUEUED, reset)
-        .doc("", "Brings the connection back to how it began.");
+        .doc("", "Resets the connection to its initial state.");
 
 fn reset(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     conn.end_multi();

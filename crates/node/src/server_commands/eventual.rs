@@ -13,7 +13,7 @@ use quorate_base::{Millis, SpaceId, units};
 /// `QUORATE AFTER token [timeout]`; as for WAIT, a bare timeout is in milliseconds, and 0 is none.
 pub(super) fn after(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let Some(token) = Token::parse(args[2]) else {
-        return conn.error("ERR Invalid token: it is what QUORATE SEEN has answered, whole");
+        return conn.error("ERR Invalid token: expected the complete reply of QUORATE SEEN");
     };
     let timeout_ms = match args[3..] {
         [] => Ok(REQUEST_MS),
@@ -34,7 +34,7 @@ pub(super) fn conflicts(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     match spaces.find(|(_, space)| !args[2].is_empty() && space.name.as_bytes() == args[2]) {
         None => conn.error("ERR no such space; `quorate space list` shows all"),
         Some((_, space)) if space.kind == SpaceKind::Strong => {
-            conn.error("ERR This space is strong: its writes have one order, and none loses");
+            conn.error("ERR This space is strong: only eventual spaces have conflicts");
         }
         Some((id, _)) if worker.topology.in_cluster() => {
             worker.begin_gather(conn, How::Join, Scope::Space(id), Args::new(&[CONFLICTS]), None);

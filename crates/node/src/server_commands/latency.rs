@@ -13,13 +13,13 @@ const ADMIN: u32 = flag::LOADING | flag::STALE | flag::NOSCRIPT | flag::ADMIN;
 
 pub(super) const LATENCY: ServerSpec =
     container("latency", SUBS, |worker, conn, args| run_sub(worker, conn, &LATENCY, args))
-        .doc("", "How long commands took.");
+        .doc("", "Reports command latency.");
 
 const SUBS: &[ServerSpec] = &[
     command("doctor", 2, ADMIN, |worker, conn, _| {
         worker.ask(conn, &Question::Spikes(SpikeView::Judged));
     })
-    .doc("", "Judges the latency of this server."),
+    .doc("", "Summarizes latency spikes."),
     Spec::help(help),
     HISTOGRAM,
     command("history", 3, ADMIN, |worker, conn, args| {
@@ -35,7 +35,7 @@ const SUBS: &[ServerSpec] = &[
         let events = args[2..].iter().map(|event| event.to_vec()).collect();
         worker.ask(conn, &Question::ForgetSpikes(events));
     })
-    .doc("[event...]", "Forgets the latencies of events."),
+    .doc("[event...]", "Clears the latency history of events."),
 ];
 
 const HISTOGRAM: ServerSpec =
@@ -117,8 +117,8 @@ pub(super) fn write_spikes(worker: &Worker, conn: &mut Conn, spikes: &Spikes, vi
 
 fn judge(spikes: &Spikes, threshold_ms: u64) -> String {
     if threshold_ms == 0 {
-        return "Nothing is watched. CONFIG SET latency-monitor-threshold says from how many \
-                milliseconds on a command counts as late.\n"
+        return "Latency monitoring is disabled. Enable it with CONFIG SET \
+             latency-monitor-threshold <milliseconds>.\n"
             .into();
     }
     if spikes.iter().len() == 0 {
@@ -127,7 +127,7 @@ fn judge(spikes: &Spikes, threshold_ms: u64) -> String {
     let mut text = String::new();
     for (name, event) in spikes.iter() {
         let (seconds, max) = (event.samples.len(), event.max_ms);
-        let _ = writeln!(text, "{name}: late in {seconds} different seconds, {max} ms at most.");
+        let _ = writeln!(text, "{name}: spikes in {seconds} different seconds, {max} ms at most.");
     }
     text + "SLOWLOG GET shows which commands these were.\n"
 }
@@ -137,11 +137,11 @@ fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         &mut conn.reply(),
         "LATENCY",
         &[
-            ("DOCTOR", "Judge the latency of this server."),
+            ("DOCTOR", "Summarize latency spikes."),
             ("HISTOGRAM [<command> ...]", "Show how long commands took."),
             ("HISTORY <event>", "Show the latencies of an event: command or fast-command."),
             ("LATEST", "Show the last latency of every event."),
-            ("RESET [<event> ...]", "Forget the latencies of events."),
+            ("RESET [<event> ...]", "Clear the latency history of events."),
         ],
     );
 }
@@ -163,7 +163,7 @@ mod tests {
         };
         late(&mut node, 300);
         node.check(client, "LATENCY LATEST", "*0|");
-        assert!(node.run(client, "LATENCY DOCTOR").contains("Nothing is watched"));
+        assert!(node.run(client, "LATENCY DOCTOR").contains("monitoring is disabled"));
         node.check(client, "CONFIG SET latency-monitor-threshold 100", "+OK|");
         late(&mut node, 99);
         node.check(client, "LATENCY LATEST", "*0|");

@@ -24,8 +24,8 @@ const REPAIR_AFTER_S_MAX: u64 = 7 * 24 * 3_600;
 const SHARD_LOAD_MIN: u64 = 100;
 
 /// What a node answers that is not in a cluster whose nodes come and go.
-const NO_MAP: &str = "ERR This node is not part of a cluster that nodes can join or leave; `quorate \
-                      cluster init` makes it the first of one";
+const NO_MAP: &str = "ERR This node is not part of a cluster that nodes can join or leave; \
+     create one with `quorate cluster init`";
 
 /// `QUORATE CLUSTER verb …`.
 pub(super) fn cluster(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -38,7 +38,7 @@ pub(super) fn cluster(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         [word, name] if is_word(verb, "init") && is_word(word, "name") => {
             match std::str::from_utf8(name) {
                 Ok(name) if !name.is_empty() && name.len() <= 255 => init(worker, conn, name),
-                _ => conn.error("ERR A cluster's name is 1 to 255 bytes of UTF-8"),
+                _ => conn.error("ERR A cluster name must be 1 to 255 bytes of UTF-8"),
             }
         }
         [] if is_word(verb, "token") => token(worker, conn, TOKEN_LASTS_S * SECOND_MS),
@@ -46,7 +46,8 @@ pub(super) fn cluster(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
             match duration_up_to(time, TOKEN_LASTS_S_MAX) {
                 Ok(lasts) => token(worker, conn, lasts),
                 Err(why) => conn.error(&format!(
-                    "ERR A token expires after 1 to {TOKEN_LASTS_S_MAX} seconds (thirty days){why}"
+                    "ERR A token must expire after 1 to {TOKEN_LASTS_S_MAX} seconds (thirty \
+                     days){why}"
                 )),
             }
         }
@@ -56,7 +57,7 @@ pub(super) fn cluster(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
                 (Some(shard), Some(meta)) => {
                     worker.ask_shard(conn, meta, Body::Explain(shard), false);
                 }
-                (None, _) => conn.error("ERR A shard is named by its number"),
+                (None, _) => conn.error("ERR invalid shard: expected a shard number"),
                 (_, None) => conn.error(NO_MAP),
             }
         }
@@ -64,15 +65,14 @@ pub(super) fn cluster(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
             match duration_up_to(time, REPAIR_AFTER_S_MAX) {
                 Ok(ms) => worker.ask_meta(conn, Change::SetRepairAfter(ms), false),
                 Err(why) => conn.error(&format!(
-                    "ERR Replicas are replaced after 1 to {REPAIR_AFTER_S_MAX} seconds (a week){why}"
+                    "ERR invalid repair-after: expected 1 to {REPAIR_AFTER_S_MAX} seconds (a \
+                     week){why}"
                 )),
             }
         }
         [word, size] if is_word(verb, "set") && is_word(word, "shard-size") => match bytes(size) {
             Some(bytes) => worker.ask_meta(conn, Change::SetShardBytes(bytes), false),
-            None => conn.error(
-                "ERR A shard is split when it has more than this: a size from 1mb on, DEFAULT or OFF",
-            ),
+            None => conn.error(&format!("ERR invalid shard-size '{}': expected a size of at least 1 MiB, DEFAULT or OFF", readable(size))),
         },
         [word, load] if is_word(verb, "set") && is_word(word, "shard-load") => {
             let number = quorate_data::parse::integer(load).and_then(|n| u64::try_from(n).ok());
@@ -80,15 +80,15 @@ pub(super) fn cluster(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
             match named_bound(load, SHARD_LOAD_MAX).or(number) {
                 Some(load) => worker.ask_meta(conn, Change::SetShardLoad(load), false),
                 None => conn.error(&format!(
-                    "ERR A shard is split when it gets more than this: requests a second from \
-                     {SHARD_LOAD_MIN} on, DEFAULT or OFF"
+                    "ERR invalid shard-load '{}': expected at least {SHARD_LOAD_MIN} requests \
+                     per second, DEFAULT or OFF", readable(load)
                 )),
             }
         }
         _ => conn.error(
-            "ERR QUORATE CLUSTER has INIT [NAME name], TOKEN [EXPIRES seconds], EXPLAIN shard, SET \
-             REPAIR-AFTER seconds, SET SHARD-SIZE size, SET SHARD-LOAD requests and ROTATE-CA \
-             [STATUS]",
+            "ERR QUORATE CLUSTER expects INIT [NAME name], TOKEN [EXPIRES seconds], EXPLAIN \
+             shard, SET REPAIR-AFTER seconds, SET SHARD-SIZE size, SET SHARD-LOAD requests or \
+             ROTATE-CA [STATUS]",
         ),
     }
 }
@@ -119,7 +119,7 @@ fn duration_up_to(text: &[u8], max_s: u64) -> Result<Millis, String> {
 /// `QUORATE NODE verb node`.
 pub(super) fn node(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let Ok(node) = std::str::from_utf8(args[3]) else {
-        return conn.error("ERR A node is named by its name or id");
+        return conn.error("ERR invalid node: expected a name or id");
     };
     let (verb, node) = (args[2], node.to_owned());
     let change = if is_word(verb, "drain") {
@@ -132,7 +132,7 @@ pub(super) fn node(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         Change::Forget { node }
     } else {
         return conn
-            .error("ERR QUORATE NODE has DRAIN, UNDRAIN, REMOVE and FORGET, each of a node");
+            .error("ERR QUORATE NODE expects DRAIN, UNDRAIN, REMOVE or FORGET, followed by a node");
     };
     worker.log_request(conn, args);
     worker.ask_meta(conn, change, false);
@@ -154,14 +154,14 @@ pub(super) fn recover(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         }
         ([], Some(shard)) => (shard, false),
         ([anew], Some(shard)) if is_word(anew, "anew") => (shard, true),
-        _ => return conn.error("ERR QUORATE RECOVER has LIST and shard [ANEW] [FORCE]"),
+        _ => return conn.error("ERR QUORATE RECOVER expects LIST or shard [ANEW] [FORCE]"),
     };
     let node = worker.links.node;
     match worker.topology.cluster_map().filter(|map| !is_forced && !map.region_allows(shard, node))
     {
         Some(map) => conn.error(&format!(
-            "ERR Shard {shard} stays: it is restricted to {}, and this node is elsewhere; FORCE \
-             starts it here anyway",
+            "ERR Shard {shard} was not recovered: it is restricted to {}, and this node is \
+             elsewhere; FORCE starts it here anyway",
             map.regions_of(shard).join(", ")
         )),
         None => worker.ask(conn, &Question::Recover(shard, anew)),
@@ -199,7 +199,7 @@ fn readable(text: &[u8]) -> String {
 fn follows(worker: &Worker, conn: &mut Conn) -> bool {
     let follows = worker.redis_sync.source().is_some() && !worker.topology.in_cluster();
     if follows {
-        conn.error("ERR This node follows another server: end that first with REPLICAOF NO ONE");
+        conn.error("ERR This node follows another server: run REPLICAOF NO ONE first");
     }
     follows
 }
@@ -213,8 +213,8 @@ fn init(worker: &mut Worker, conn: &mut Conn, name: &str) {
     }
     if worker.topology.in_cluster() {
         return conn.error(
-            "ERR This node is part of a cluster whose nodes are fixed by --peers; such a cluster \
-             cannot be made one that nodes can join yet",
+            "ERR This node is part of a static cluster (--peers), which cannot be converted to \
+             one that nodes can join",
         );
     }
     ask_outside(worker, conn, Control::Init { name: name.to_owned() });

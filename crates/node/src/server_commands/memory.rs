@@ -19,21 +19,21 @@ const SUBS: &[ServerSpec] = &[
     command("doctor", 2, ALONE, |worker, conn, _| {
         worker.ask(conn, &Question::Memory { doctor: true });
     })
-    .doc("", "Judges the memory of this node."),
+    .doc("", "Reports memory problems on this node."),
     MALLOC_STATS,
     command("purge", 2, ALONE, |_, conn, _| conn.reply().ok())
-        .doc("", "Does nothing: free memory goes back to the system by itself."),
+        .doc("", "Does nothing: free memory is released automatically."),
     command("stats", 2, ALONE, |worker, conn, _| {
         worker.ask(conn, &Question::Memory { doctor: false });
     })
-    .doc("", "Tells what takes the memory of this node."),
+    .doc("", "Reports this node's memory usage."),
 ];
 
 const MALLOC_STATS: ServerSpec = command("malloc-stats", 2, ALONE, malloc_stats)
     .doc("", "Says that the allocator keeps no statistics.");
 
 fn malloc_stats(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
-    let text = "The allocator, mimalloc, keeps no statistics here. MEMORY STATS tells what takes memory.\n";
+    let text = "The allocator, mimalloc, keeps no statistics here. Use MEMORY STATS.\n";
     conn.reply().verbatim("txt", text);
 }
 
@@ -103,7 +103,7 @@ fn findings(stats: &Stats, bytes_max: u64, process_bytes: Option<u64>) -> String
     }
     if let Some(process) = process_bytes.filter(|process| *process / 2 > bytes_max) {
         found.push(format!(
-            "The process takes {} MiB, more than twice what --memory gives to data.",
+            "The process takes {} MiB, more than twice the --memory budget for data.",
             process / MIB
         ));
     }

@@ -84,7 +84,7 @@ impl Worker {
             return;
         }
         if conn.unsent + conn.output.len() > SUBSCRIBER_BYTES_MAX {
-            return self.cut_off(id, "that is more than a client may that watches others");
+            return self.cut_off(id, "that exceeds the limit for a MONITOR client");
         }
         write_message_to(conn, |out| out.extend_from_slice(line));
         self.clients.activate(id);

@@ -14,7 +14,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[QUORATE];
 const QUORATE: ServerSpec =
     container("quorate", SUBS, |worker, conn, args| run_sub(worker, conn, &QUORATE, args))
         .with(flag::NO_MULTI_IN_CLUSTER)
-        .doc("", "What this server has and Redis has not.");
+        .doc("", "Commands specific to Quorate.");
 
 const ANY: u32 = flag::NOSCRIPT | flag::LOADING | flag::STALE;
 
@@ -26,33 +26,35 @@ const ADMIN: u32 = LATER | flag::ADMIN;
 const SUBS: &[ServerSpec] = &[
     command("after", -3, LATER, super::eventual::after)
         .categories(&["connection"])
-        .doc("token [timeout]", "Waits until this node serves all that another one had shown."),
+        .doc("token [timeout]", "Waits until reads of eventual spaces on this node reflect a QUORATE SEEN token."),
     command("archive", -3, ADMIN, super::archive::archive)
-        .doc("action [arg...]", "Hands tables and logs to an archiver, which makes backups."),
+        .doc("action [arg...]", "Serves tables and logs to the archiver (quorate backup); for internal use."),
     command("cluster", -3, ADMIN, cluster)
-        .doc("action [arg...]", "Makes a cluster, and explains what it does."),
+        .doc("action [arg...]", "Creates a cluster, issues join tokens, changes cluster \
+             settings, explains shard placement or rotates the certificate authority."),
     command("conflicts", 3, ADMIN, super::eventual::conflicts)
-        .doc("space", "Lists the last values of an eventual space that lost to others."),
+        .doc("space", "Lists recent values that lost a last-writer-wins conflict in an eventual space."),
     CROSSSLOT,
     HELP,
     command("node", 4, ADMIN, super::membership::node)
-        .doc("DRAIN|UNDRAIN|REMOVE|FORGET node", "Empties or removes a node."),
+        .doc("DRAIN|UNDRAIN|REMOVE|FORGET node", "Drains a node, cancels a drain, or removes a node from the cluster."),
     command("outcome", 3, LATER, |worker, conn, args| worker.ask_outcome(conn, args[2]))
         .categories(&["connection"])
-        .doc("id", "Tells what became of a command that was answered UNKNOWN."),
+        .doc("id", "Reports whether a command that returned UNKNOWN was executed."),
     command("recover", -3, ADMIN, super::membership::recover)
-        .doc("action [arg...]", "Goes on without copies that are lost."),
+        .doc("action [arg...]", "Restarts a shard that has permanently lost its quorum; may lose acknowledged writes."),
     command("seen", 2, LATER, Worker::make_token)
         .categories(&["connection"])
-        .doc("", "Returns a token for what this connection has seen of eventual spaces."),
+        .doc("", "Returns a token for QUORATE AFTER that covers this connection's reads and \
+             writes in eventual spaces."),
     command("shards", 2, ANY, |worker, conn, _| worker.ask(conn, &Question::Replicas))
-        .doc("", "Describes each replica of this node in a line."),
+        .doc("", "Lists this node's replicas with their leader, term, commit index and state."),
     command("space", -3, ADMIN, super::spaces::space)
-        .doc("action [arg...]", "Manages the spaces of keys."),
+        .doc("action [arg...]", "Lists, shows, creates, alters or drops spaces."),
     command("status", 2, ANY | flag::IN_PAUSE, |worker, conn, _| {
         worker.ask(conn, &Question::Status);
     })
-    .doc("", "Tells all that this node knows."),
+    .doc("", "Reports this node's status: peers, shards, load, memory, journal and disk."),
 ];
 
 /// `QUORATE CLUSTER action …`.
@@ -66,14 +68,14 @@ fn cluster(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 
 const CROSSSLOT: ServerSpec = command("crossslot", 3, ANY, cross_slot)
     .categories(&["connection"])
-    .doc("ALLOW|REFUSE", "Takes commands with keys of several slots, or not.");
+    .doc("ALLOW|REFUSE", "Allows or rejects commands whose keys span hash slots, for this connection.");
 
 /// `QUORATE CROSSSLOT REFUSE|ALLOW`.
 fn cross_slot(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     conn.one_slot = match args[2] {
         word if is_word(word, "refuse") => true,
         word if is_word(word, "allow") => false,
-        _ => return conn.error("ERR Say REFUSE or ALLOW"),
+        _ => return conn.error("ERR Expected REFUSE or ALLOW"),
     };
     conn.reply().ok();
 }
@@ -86,50 +88,50 @@ fn show_help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     let lines = [
         (
             "AFTER <token> [<milliseconds>]",
-            "Waits until this node serves what a token of SEEN says.",
+            "Wait until reads on this node reflect a SEEN token.",
         ),
         (
             "ARCHIVE ABOUT | MOMENT <time> | LOG ... | TABLE ...",
-            "What quorate backup copies; its answers are for programs.",
+            "Serve tables and logs to quorate backup; for internal use.",
         ),
-        ("CLUSTER EXPLAIN <shard>", "Why a shard is where it is, and what is to happen next."),
-        ("CLUSTER INIT [NAME <name>]", "Makes a node that stands alone the first of a cluster."),
+        ("CLUSTER EXPLAIN <shard>", "Explain a shard's placement and its next planned change."),
+        ("CLUSTER INIT [NAME <name>]", "Turn a standalone node into a one-node cluster."),
         (
             "CLUSTER ROTATE-CA [STATUS]",
-            "Starts to replace the certificate authority, or reports the progress.",
+            "Start rotating the certificate authority, or report the progress.",
         ),
         (
             "CLUSTER SET REPAIR-AFTER <seconds>",
-            "How long a node may be out of reach before its replicas are replaced.",
+            "Set how long a node may be unreachable before its replicas are replaced.",
         ),
         (
             "CLUSTER SET SHARD-SIZE|SHARD-LOAD <n>|DEFAULT|OFF",
-            "When a shard is split: with more data, or more requests a second.",
+            "Set the size, or the requests per second, above which a shard is split.",
         ),
-        ("CLUSTER TOKEN [EXPIRES <seconds>]", "What newcomers show with --token to be let in."),
-        ("CONFLICTS <space>", "The last values of an eventual space that lost to others."),
+        ("CLUSTER TOKEN [EXPIRES <seconds>]", "Issue a join token for quorate serve --token."),
+        ("CONFLICTS <space>", "List recent values that lost a conflict in an eventual space."),
         (
             "CROSSSLOT REFUSE|ALLOW",
-            "Whether this connection gets an error for keys in several slots, as in Redis Cluster.",
+            "Reject (as Redis Cluster does) or allow cross-slot commands on this connection.",
         ),
-        ("NODE DRAIN|UNDRAIN|REMOVE <node>", "Empties a node, uses it again, or removes it."),
-        ("NODE FORGET <node>", "Removes a node that is gone for good, with what it held."),
-        ("OUTCOME <id>", "What became of a command that was answered UNKNOWN <id>."),
+        ("NODE DRAIN|UNDRAIN|REMOVE <node>", "Drain a node, cancel a drain, or remove a node."),
+        ("NODE FORGET <node>", "Remove a permanently lost node and give up its replicas."),
+        ("OUTCOME <id>", "Report whether a command that returned UNKNOWN <id> was executed."),
         (
             "RECOVER LIST|<shard> [ANEW] [FORCE]",
-            "Has a shard go on without the majority that is lost; see quorate recover.",
+            "Restart a shard that has permanently lost its quorum; see quorate recover.",
         ),
-        ("SEEN", "A token for what this connection has read and written in eventual spaces."),
-        ("SHARDS", "This node's replicas: shard, leader, term, commit index, state."),
+        ("SEEN", "Return a token for this connection's reads and writes in eventual spaces."),
+        ("SHARDS", "List this node's replicas: shard, leader, term, commit index, state."),
         (
             "SPACE LIST | SHOW <name> | CREATE <name> PREFIX <prefix> [<option> <value> ...]",
-            "Which spaces there are; gives the keys with a prefix one of their own.",
+            "List spaces, show one, or create one for a key prefix.",
         ),
         (
             "SPACE ALTER <name> <option> <value> ... | DROP <name> [KEEP [STRONG|EVENTUAL]|DELETE]",
-            "Changes what a space promises; ends one.",
+            "Change a space's settings, or drop it.",
         ),
-        ("STATUS", "What this node knows: itself, its peers, every shard, load, journal, memory."),
+        ("STATUS", "Report this node's status: peers, shards, load, memory, journal and disk."),
     ];
     help(&mut conn.reply(), "QUORATE", &lines);
 }

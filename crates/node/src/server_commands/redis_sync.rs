@@ -18,9 +18,9 @@ const QUICK: u32 = flag::LOADING | flag::STALE | flag::FAST;
 /// The commands of this file.
 pub(crate) const COMMANDS: &[ServerSpec] = &[
     command("replicaof", -3, REPLICATION, replicaof)
-        .doc("(host port [REPLACE]|NO ONE [FORCE])", "Follows a Redis server, or none any more."),
+        .doc("(host port [REPLACE]|NO ONE [FORCE])", "Starts or stops following a Redis server."),
     command("slaveof", -3, REPLICATION, replicaof)
-        .doc("(host port [REPLACE]|NO ONE [FORCE])", "Follows a Redis server, or none any more."),
+        .doc("(host port [REPLACE]|NO ONE [FORCE])", "Starts or stops following a Redis server."),
     ROLE,
     LASTSAVE,
     command("save", 1, ADMIN | flag::NO_ASYNC_LOADING | flag::NO_MULTI, |worker, conn, _| {
@@ -34,13 +34,13 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
     command("psync", -3, REPLICATION, |worker, conn, _| replicate(worker, conn, true))
         .doc("id offset", "Returns all data as an RDB file."),
     command("replconf", -1, ADMIN | flag::LOADING | flag::STALE, replconf)
-        .doc("(option value)...", "Tells what follows SYNC or PSYNC."),
+        .doc("(option value)...", "Accepts the options that precede SYNC or PSYNC."),
 ];
 
 const SYNTAX: &str = "ERR syntax error";
 
-const FIXED: &str = "ERR A cluster of fixed nodes (--peers) cannot follow another server, but one that nodes \
-                     can join; or import an RDB file with `quorate import`";
+const FIXED: &str = "ERR A static cluster (--peers) cannot follow another server; use a cluster \
+     that nodes can join, or import an RDB file with `quorate import`";
 
 fn replicaof(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let ends = is_word(args[1], "no") && is_word(args[2], "one");
@@ -78,7 +78,7 @@ fn replicaof(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 
 const ROLE: ServerSpec = command("role", 1, QUICK | flag::NOSCRIPT, role)
     .categories(&["admin", "dangerous"])
-    .doc("", "Tells the role in replication.");
+    .doc("", "Returns the replication role.");
 
 fn role(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     let mut reply = conn.reply();
@@ -101,7 +101,7 @@ fn role(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 const LASTSAVE: ServerSpec = command("lastsave", 1, QUICK, lastsave)
     .categories(&["admin", "dangerous"])
     .nondeterministic()
-    .doc("", "Tells when the last RDB file was complete, or the server started.");
+    .doc("", "Returns the time of the last RDB save, or else of the server's start.");
 
 fn lastsave(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     let last = worker.last_save_s();
@@ -131,7 +131,7 @@ fn replconf(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     match args {
         [_, word] if conn.is_trusted && is_word(word, "databases") => databases(worker, conn),
         [_, word, ..] if is_word(word, "rdb-filter-only") => {
-            conn.error("ERR An RDB file has all data here");
+            conn.error("ERR Filtered RDB files are not supported");
         }
         _ if args.len().is_multiple_of(2) => conn.error(SYNTAX),
         _ => conn.reply().ok(),

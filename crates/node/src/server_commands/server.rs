@@ -18,7 +18,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
     command("info", -1, flag::LOADING | flag::STALE, super::info::info_command)
         .categories(&["dangerous"])
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-        .doc("[section]...", "Tells how the server is."),
+        .doc("[section]...", "Returns server information and statistics."),
     TIME,
     LOLWUT,
     command("bgrewriteaof", 1, ADMIN | flag::NO_ASYNC_LOADING, |_, conn, _| {
@@ -36,7 +36,7 @@ const NOT_INTEGER: &str = "ERR value is not an integer or out of range";
 const SYNTAX: &str = "ERR syntax error";
 
 const TIME: ServerSpec =
-    command("time", 1, QUICK, time).nondeterministic().doc("", "Tells the time of the server.");
+    command("time", 1, QUICK, time).nondeterministic().doc("", "Returns the server time.");
 
 fn time(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     let wall_us = worker.turn.tell_time_us() as i64;
@@ -104,7 +104,7 @@ fn waitaof(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         return conn.error(text);
     }
     let durable = worker.config.spaces.iter().all(|s| s.durability == Durability::Sync);
-    let wanted = integer(args[2]).expect("it was just looked at");
+    let wanted = integer(args[2]).expect("validated above");
     wait_for_copies(worker, conn, args, wanted, Answer::WaitAof(i64::from(durable)));
 }
 
@@ -140,7 +140,7 @@ fn shutdown(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 const HALL: (usize, usize) = (41, 13);
 
 const LOLWUT: ServerSpec = command("lolwut", -1, flag::READONLY | flag::FAST, lolwut)
-    .doc("[VERSION version]", "Holds a meeting.");
+    .doc("[VERSION version]", "Draws a picture and shows the version.");
 
 /// `LOLWUT [VERSION v]`: a meeting, and whether it is quorate.
 fn lolwut(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {

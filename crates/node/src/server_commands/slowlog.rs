@@ -141,8 +141,8 @@ fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         &[
             (
                 "GET [<count>]",
-                "Show the newest entries, 10 unless told otherwise: id, time, microseconds, \
-                 arguments, client address and name.",
+                "Show the newest entries (default: 10): id, time, microseconds, arguments, \
+                 client address and name.",
             ),
             ("LEN", "Count the entries of the slow log."),
             ("RESET", "Empty the slow log."),

@@ -19,14 +19,14 @@ use quorate_log::ElectionRule;
 /// With how many shards a space begins unless its user says otherwise.
 const SHARDS: u32 = 4;
 
-const USAGE: &str = "ERR QUORATE SPACE has LIST, SHOW name, CREATE name PREFIX prefix [REPLICAS n] \
+const USAGE: &str = "ERR QUORATE SPACE takes LIST, SHOW name, CREATE name PREFIX prefix [REPLICAS n] \
                      [CONSENSUS raft|paxos] [DURABILITY sync|relaxed] [REGIONS name,…] [SHARDS n] \
                      [MAXSIZE size] [EVICTION policy] [CONSISTENCY strong|eventual] \
                      [UNSAFE-COMMANDS allow|refuse] [SPLIT-TRANSACTIONS allow|refuse], \
                      ALTER name [REPLICAS n] [CONSENSUS raft|paxos] [DURABILITY sync|relaxed] \
                      [REGIONS name,…|ANY] [MAXSIZE size] [EVICTION policy] \
                      [UNSAFE-COMMANDS allow|refuse] [SPLIT-TRANSACTIONS allow|refuse] \
-                     and DROP name [KEEP [strong|eventual]|DELETE]";
+                     or DROP name [KEEP [strong|eventual]|DELETE]";
 
 /// `QUORATE SPACE verb …`.
 pub(super) fn space(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -73,21 +73,21 @@ fn options_of(words: &[&[u8]]) -> Result<Options, String> {
             options.prefix = Some(value.to_vec());
         } else if is_word(word, "replicas") {
             let replicas = integer(value).and_then(|n| u8::try_from(n).ok()).filter(|n| *n > 0);
-            options.replicas = Some(replicas.ok_or("ERR REPLICAS is a number from 1 to 9")?);
+            options.replicas = Some(replicas.ok_or("ERR REPLICAS must be a number from 1 to 9")?);
         } else if is_word(word, "shards") {
             let shards = integer(value).and_then(|n| u32::try_from(n).ok());
-            options.shards = Some(shards.ok_or("ERR SHARDS is a number")?);
+            options.shards = Some(shards.ok_or("ERR SHARDS must be a number")?);
         } else if is_word(word, "durability") {
             options.durability = Some(match value {
                 _ if is_word(value, "sync") => Durability::Sync,
                 _ if is_word(value, "relaxed") => Durability::Relaxed,
-                _ => return Err("ERR DURABILITY is sync or relaxed".into()),
+                _ => return Err("ERR DURABILITY must be sync or relaxed".into()),
             });
         } else if is_word(word, "consensus") {
             options.elections =
-                Some(elections::named(value).ok_or("ERR CONSENSUS is raft or paxos")?);
+                Some(elections::named(value).ok_or("ERR CONSENSUS must be raft or paxos")?);
         } else if is_word(word, "consistency") {
-            let kind = SpaceKind::named(value).ok_or("ERR CONSISTENCY is strong or eventual")?;
+            let kind = SpaceKind::named(value).ok_or("ERR CONSISTENCY must be strong or eventual")?;
             options.consistency.kind = Some(kind);
         } else if is_word(word, "unsafe-commands") {
             options.consistency.allows_unsafe = Some(is_allowed("UNSAFE-COMMANDS", value)?);
@@ -97,14 +97,14 @@ fn options_of(words: &[&[u8]]) -> Result<Options, String> {
         } else if is_word(word, "maxsize") {
             let bytes = if is_word(value, "off") { Some(0) } else { size(value) };
             let bytes = bytes.and_then(|bytes| u64::try_from(bytes).ok());
-            options.size.bytes = Some(bytes.ok_or("ERR MAXSIZE is a size, such as 200mb, or OFF")?);
+            options.size.bytes = Some(bytes.ok_or("ERR MAXSIZE must be a size, such as 200mb, or OFF")?);
         } else if is_word(word, "eviction") {
             let names: Vec<&str> = Eviction::names().collect();
             let policy = Eviction::named(value);
             options.size.eviction =
-                Some(policy.ok_or_else(|| format!("ERR EVICTION is one of {}", names.join(", ")))?);
+                Some(policy.ok_or_else(|| format!("ERR EVICTION must be one of {}", names.join(", ")))?);
         } else if is_word(word, "regions") {
-            let text = std::str::from_utf8(value).map_err(|_| "ERR REGIONS is a list of names")?;
+            let text = std::str::from_utf8(value).map_err(|_| "ERR REGIONS must be a list of names")?;
             let names =
                 regions::parse(text).map_err(|why| format!("ERR invalid REGIONS: {why}"))?;
             options.regions = Some(names);
@@ -119,7 +119,7 @@ fn is_allowed(option: &str, value: &[u8]) -> Result<bool, String> {
     match value {
         _ if is_word(value, "allow") => Ok(true),
         _ if is_word(value, "refuse") => Ok(false),
-        _ => Err(format!("ERR {option} is allow or refuse")),
+        _ => Err(format!("ERR {option} must be allow or refuse")),
     }
 }
 
@@ -129,7 +129,7 @@ fn name_of(name: &[u8]) -> String {
 
 fn create(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
     let Some(prefix) = options.prefix else {
-        return conn.error("ERR A space needs a PREFIX: it has the keys that begin with it");
+        return conn.error("ERR A space needs a PREFIX, which selects its keys");
     };
     log_empty_regions(worker, options.regions.as_deref());
     let new = NewSpace {
@@ -149,7 +149,8 @@ fn create(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
 fn alter(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
     if options.prefix.is_some() || options.shards.is_some() {
         return conn.error(
-            "ERR A space keeps its prefix, and its shards are split and merged by themselves",
+            "ERR PREFIX and SHARDS cannot be altered: the prefix is fixed, and shards split and \
+             merge automatically",
         );
     }
     log_empty_regions(worker, options.regions.as_deref());
@@ -188,8 +189,9 @@ fn drop_space(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) 
     if let Some((now, then)) = kinds.filter(|(now, then)| said.unwrap_or(*now) != *then) {
         let (now, then, word) = (now.name(), then.name(), shell_quote(&name));
         return conn.error(&format!(
-            "ERR The keys of space '{name}' are {now}, and would be {then} in the space around it. If that is \
-             meant, say so: `quorate space drop {word} --keep --as {then}`, or DROP {name} KEEP {then}"
+            "ERR The keys of space '{name}' are {now}, and would be {then} in the enclosing \
+             space. To confirm, use `quorate space drop {word} --keep --as {then}`, or DROP \
+             {name} KEEP {then}"
         ));
     }
     let found = worker.topology.cluster_map().and_then(|map| {
@@ -219,8 +221,8 @@ fn change(worker: &mut Worker, conn: &mut Conn, change: Change) {
         return worker.ask_meta(conn, change, false);
     }
     conn.error(
-        "ERR This node stands alone, and its spaces are those it was first started with. `quorate \
-         cluster init` makes it the first node of a cluster, without a restart: there they can change",
+        "ERR The spaces of a standalone node are fixed at its first start. To change them, run \
+         `quorate cluster init`, which makes it a one-node cluster without a restart",
     );
 }
 

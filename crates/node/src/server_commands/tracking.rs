@@ -15,7 +15,7 @@ const ANY: u32 = flag::NOSCRIPT | flag::LOADING | flag::STALE;
 
 pub(super) const TRACKING: ServerSpec = command("tracking", -3, ANY, tracking).doc(
     "ON|OFF [REDIRECT client-id] [(PREFIX prefix)...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
-    "Has changes told of keys whose values the client keeps, or not.",
+    "Controls key tracking for client-side caching.",
 );
 
 fn tracking(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -32,7 +32,7 @@ fn tracking(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
                 return conn.error(text);
             }
             if !worker.topology.has_level(EVENTS_LEVEL) {
-                return conn.error("ERR Clients cannot keep values before all nodes are upgraded");
+                return conn.error("ERR CLIENT TRACKING is not available before all nodes are upgraded");
             }
             let (worker_id, client) = (worker.id, conn.id);
             worker
@@ -175,7 +175,7 @@ impl Worker {
 }
 
 pub(super) const CACHING: ServerSpec = command("caching", 3, ANY, caching)
-    .doc("YES|NO", "Has the keys of the next command tracked, or not.");
+    .doc("YES|NO", "Chooses whether the next command's keys are tracked.");
 
 fn caching(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let Some(tracking) = &mut conn.tracking else {
@@ -206,7 +206,7 @@ pub(super) const GETREDIR: ServerSpec = command("getredir", 2, ANY, |_, conn, _|
     let redirect = redirect_of(conn);
     conn.reply().int(redirect);
 })
-.doc("", "Tells which client gets the invalidation messages.");
+.doc("", "Returns the client that gets the invalidation messages.");
 
 /// 0: the connection itself; -1: nobody is told.
 pub(super) fn redirect_of(conn: &Conn) -> i64 {
@@ -214,7 +214,7 @@ pub(super) fn redirect_of(conn: &Conn) -> i64 {
 }
 
 pub(super) const TRACKINGINFO: ServerSpec =
-    command("trackinginfo", 2, ANY, tracking_info).doc("", "Shows how tracking is set.");
+    command("trackinginfo", 2, ANY, tracking_info).doc("", "Shows the tracking settings.");
 
 fn tracking_info(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     let (mut flags, mut prefixes) = (vec!["off"], Vec::new());

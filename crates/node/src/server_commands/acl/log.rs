@@ -30,7 +30,7 @@ pub(crate) struct DenialLog {
 }
 
 pub(super) const LOG: ServerSpec = command("log", -2, super::ADMIN, log)
-    .doc("[count|RESET]", "Shows what was refused because of who asked, or forgets it.");
+    .doc("[count|RESET]", "Shows or clears the log of denied commands and logins.");
 
 /// Entries that are shown unless the client says how many.
 const SHOWN: usize = 10;

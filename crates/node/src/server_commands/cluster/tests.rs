@@ -193,7 +193,7 @@ fn only_who_asks_for_it_gets_the_limit_of_redis_cluster() {
         assert_eq!(cluster.wait(0, client, line, 1_000), wanted, "{line}");
     };
     check("MSET a 1 b 2", "+OK|");
-    check("QUORATE CROSSSLOT perhaps", "-ERR Say REFUSE or ALLOW|");
+    check("QUORATE CROSSSLOT perhaps", "-ERR Expected REFUSE or ALLOW|");
     check("QUORATE CROSSSLOT REFUSE", "+OK|");
     across.into_iter().for_each(|line| check(line, REFUSED));
     check("MGET a {a}b", "*2|$1|1|$-1|");
