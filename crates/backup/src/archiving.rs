@@ -1,7 +1,7 @@
-//! `quorate backup create` and `quorate backup follow`: an archiver at work.
+//! The archiver loop of `quorate backup create` and `quorate backup follow`.
 //!
-//! One thread speaks with the nodes and never waits for the storage, since a node keeps entries for an
-//! archiver only for a while. Others write (`uploads.rs`).
+//! One thread talks to the nodes and never blocks on the storage, because nodes retain log entries
+//! for an archiver only briefly. Other threads upload (`uploads.rs`).
 
 use crate::maintenance::{DeepChecks, Maintained, maintain};
 use crate::nodes::{Caller, Found, PATIENCE, send_marker, tell_nodes};
@@ -23,18 +23,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
-/// Questions on their way to the nodes.
-/// At the bound: the next waits for an answer.
+/// Requests in flight to the nodes.
+/// At the bound: the next waits for a reply.
 const ASKED_MAX: usize = 64;
 
-/// How long to wait before the nodes are called again.
+/// The delay before reconnecting.
 const RECONNECT: Duration = Duration::from_secs(1);
 
-/// Nodes that cannot be reached for so long end a backup that is not to go on for ever.
+/// `create` fails if no node is reachable for this long.
 const AWAY_MAX: Duration = Duration::from_secs(120);
 
-/// Errors are told when they last so long, and then again; one that lasts longer ends a backup that is
-/// not to go on for ever.
+/// Persistent errors are reported at this interval. `create` fails after `TROUBLE_MAX`.
 const TROUBLE: Duration = Duration::from_secs(20);
 const TROUBLE_MAX: Duration = Duration::from_secs(300);
 
@@ -44,41 +43,41 @@ const MAINTAIN_MS: (Millis, Millis) = (10_000, 3_600_000);
 /// How often a marker is made while there are no cuts.
 const MARKER_EVERY: Duration = Duration::from_secs(2);
 
-/// How often it is said at most that shards are copied again, because their logs went on or because the
-/// storage failed.
+/// Minimum intervals between reports that shards are copied again, after a log gap and after a
+/// storage error.
 const SAY_GAPS: Duration = Duration::from_secs(10);
 const SAY_LOST: Duration = Duration::from_secs(60);
 
-/// How long to try to make a last cut once somebody has asked to stop.
+/// How long to try for a final cut after a stop request.
 const STOP_MS: Millis = 20_000;
 
-/// How soon a shard is copied again whose copy could not be written.
+/// The delay before a failed table copy is retried.
 const COPY_AGAIN_MS: Millis = 5_000;
 
-/// How often it looks up while tables have to wait, and when nothing happens.
+/// Poll intervals while tables are throttled, and while idle.
 const NAP: Duration = Duration::from_millis(2);
 const LOOK_UP: Duration = Duration::from_millis(100);
 
-/// How often a line says how far it is, on a terminal and elsewhere.
+/// Intervals between progress lines, on a terminal and elsewhere.
 const SHOW: Duration = Duration::from_millis(500);
 const SHOW_IN_LOG: Duration = Duration::from_secs(60);
 
-/// What an archiver is to do.
+/// The options of an archiver run.
 pub(crate) struct Plan<'a> {
     pub(crate) caller: Caller<'a>,
     pub(crate) url: &'a str,
     pub(crate) key: Option<Key>,
-    /// It goes on for ever.
+    /// Whether to archive continuously.
     pub(crate) follows: bool,
-    /// It starts a new series.
+    /// Whether to start a new series.
     pub(crate) is_full: bool,
-    /// How often it makes a cut.
+    /// The interval between cuts.
     pub(crate) every_ms: Millis,
-    /// Bytes of tables a second, if it is not left to [`Pace`].
+    /// Table bytes per second; `None` lets [`Pace`] decide.
     pub(crate) rate: Option<u64>,
-    /// For how long everything is to be restorable.
+    /// The retention period.
     pub(crate) keep_ms: Option<Millis>,
-    /// Somebody has asked to stop.
+    /// Set to request a stop.
     pub(crate) stop: Arc<AtomicBool>,
 }
 
@@ -131,7 +130,7 @@ pub(crate) struct Done {
     pub(crate) unreached: Vec<String>,
 }
 
-/// See the module.
+/// The state of the archiver loop.
 struct Archiving<'a> {
     plan: &'a Plan<'a>,
     id: u64,
@@ -144,7 +143,7 @@ struct Archiving<'a> {
     /// The series before this archiver wrote to it.
     inherited: Series,
     session: Option<Session>,
-    /// On their way, and since when; `None` for a marker without a cut.
+    /// Requests in flight and their send times; `None` is a marker without a cut.
     asked: VecDeque<(Option<Ask>, Instant)>,
     /// The last two markers. The older one has had time to reach the disks of all nodes.
     markers: [Millis; 2],
@@ -158,16 +157,15 @@ struct Archiving<'a> {
     maintenance: Option<JoinHandle<Result<Maintained, RepositoryError>>>,
     /// The last error of the nodes or the storage.
     last_error: Option<String>,
-    /// Those that were told, and when.
+    /// The number of log gaps reported, and the time of the last report.
     gaps: (u64, Option<Instant>),
-    /// When it was said last that a copy was lost.
+    /// When a failed table copy was last reported.
     lost: Option<Instant>,
-    /// What nodes have answered instead of what was asked for, since the last cut: since when, and when
-    /// that was told.
+    /// When error replies began since the last cut, and when they were last reported.
     trouble: Option<(Instant, Instant)>,
-    /// Why it cannot go on.
+    /// An error that ends the run.
     fatal: Option<String>,
-    /// When somebody asked to stop: one more cut is made.
+    /// When a stop was requested. One more cut follows.
     stopped: Option<Millis>,
 }
 
@@ -222,7 +220,7 @@ impl Archiving<'_> {
     fn run(&mut self) -> Result<Millis, Ended> {
         let inherited_cut = self.writer.last_cut();
         if !self.plan.follows {
-            // Deleting first may be what makes room for the backup.
+            // Delete first, as the backup may need the freed space.
             let maintained =
                 maintain(self.repository, &self.inherited, Depth::Names, self.plan.keep_ms);
             self.on_maintained(maintained)?;
@@ -263,7 +261,7 @@ impl Archiving<'_> {
         }
     }
 
-    /// Asks what there is to ask, and takes an answer if any is to come.
+    /// Sends the requests that are due, and receives one reply if any is outstanding.
     fn converse(&mut self) -> Result<(), String> {
         let Some(mut session) = self.session.take() else { return Ok(()) };
         let done = self.converse_with(&mut session);
@@ -328,7 +326,7 @@ impl Archiving<'_> {
         Ok(())
     }
 
-    /// Looks at an answer before the archiver gets it.
+    /// Checks a reply's cluster and replica before the archiver gets it.
     fn examine(&self, ask: Option<&Ask>, answer: Vec<u8>) -> Result<Vec<u8>, String> {
         match ask {
             Some(Ask::Log { shard, .. }) => return Ok(self.replicas.on_log(*shard, answer)),
@@ -358,13 +356,13 @@ impl Archiving<'_> {
         self.keeping.keep(records);
     }
 
-    /// When the next piece of a table may be asked for.
+    /// Returns when the next piece of a table may be requested.
     fn copies_at(&self) -> Instant {
         let pieces = self.asked.iter().filter(|(ask, _)| matches!(ask, Some(Ask::Table { .. })));
         self.pace.next_at(pieces.count())
     }
 
-    /// A node has answered with an error. Most pass, as while a shard gets another leader.
+    /// Records an error reply. Most are transient, as during a leader election.
     fn note_trouble(&mut self, error: &str) -> Result<(), String> {
         let now = Instant::now();
         self.last_error = Some(error.to_owned());
@@ -380,7 +378,7 @@ impl Archiving<'_> {
         Ok(())
     }
 
-    /// What became of what was to be kept; the time of the last cut that can be restored.
+    /// Handles upload results and returns the time of the last restorable cut.
     fn hear_keepers(&mut self) -> Result<Option<Millis>, String> {
         for kept in self.keeping.news() {
             match kept {
@@ -443,7 +441,7 @@ impl Archiving<'_> {
 
     /// Ends `create`, whose cut is stored.
     fn end(&mut self, cut: Millis) -> Result<Millis, Ended> {
-        // The answers to its last questions do not matter.
+        // Discard the outstanding replies.
         self.session = None;
         let Caller::Command(at) = self.plan.caller else { return Ok(cut) };
         self.keeping.finish();

@@ -5,7 +5,7 @@ use quorate_base::Millis;
 use quorate_client::args::{duration_flag, rate_flag};
 use std::path::PathBuf;
 
-/// Where the backup is.
+/// The location and key of a repository.
 #[derive(Debug, Args)]
 pub struct Place {
     /// A directory, or s3://BUCKET/PATH
@@ -16,7 +16,7 @@ pub struct Place {
     pub(crate) key_file: Option<PathBuf>,
 }
 
-/// How it is made.
+/// The rate limit and retention of a backup.
 #[derive(Debug, Args)]
 pub struct How {
     /// Read the tables no faster than so much a second, such as 100mb [default: 32mb while clients

@@ -1,4 +1,4 @@
-//! The verbs of `quorate backup`: create, follow and verify.
+//! The subcommands of `quorate backup`: create, follow and verify.
 
 use crate::archiving::{Done, Plan, now};
 use crate::nodes::{Caller, PATIENCE, about, tell_nodes};
@@ -15,11 +15,11 @@ use quorate_client::terminal::{age, bytes, count};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// How often a cut is tried until a backup has its one, and how often one is made where changes follow.
+/// The intervals between cuts for `create`, which needs only one, and for `follow`.
 const CREATE_CUT_MS: Millis = 500;
 const FOLLOW_CUT_MS: Millis = 1_000;
 
-/// Has a node write a backup of its cluster to a directory, for its own use.
+/// Writes a temporary backup of a node's cluster to a directory, for that node's own use.
 pub fn create_for(host: &dyn Host, url: &str) -> Result<(), String> {
     let (caller, every_ms, stop) = (Caller::Node(host), CREATE_CUT_MS, Arc::default());
     let plan = Plan {
@@ -115,7 +115,7 @@ fn stop_on_signal(stop: Arc<AtomicBool>) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Reads all of a backup, and says what it is good for; an error if anything is wrong with it.
+/// Reads a whole repository and reports what is restorable. Fails if it finds any problem.
 /// `trial_restore` is the additional check of `--deep`, and returns its part of the report.
 pub fn verify(
     at: &At,
@@ -147,7 +147,7 @@ pub fn verify(
     if !is_sound {
         return Err(format!("something is wrong with {}:\n{said}", place.url));
     }
-    // Where no node runs, nobody needs to know.
+    // Best effort: verifying does not need a running node.
     if let Ok(mut session) = Session::open(at, PATIENCE)
         && about(&mut session).is_ok_and(|about| clusters.contains(&about.cluster))
     {

@@ -9,15 +9,15 @@ use quorate_client::host::Host;
 use quorate_resp::{Value, write_request};
 use std::time::Duration;
 
-/// How long a node may take for an answer before another one is asked.
+/// The reply timeout, after which another node is tried.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
-/// For whom an archiver works.
+/// Who started the archiver.
 #[derive(Clone, Copy)]
 pub(crate) enum Caller<'a> {
-    /// A command, which names nodes.
+    /// The command line, with the addresses of nodes.
     Command(&'a At),
-    /// A node that wants the data for a moment. That is no backup to rely on, and nobody is told of it.
+    /// A node that needs a temporary export. This is not reported as a backup.
     Node(&'a dyn Host),
 }
 
@@ -90,14 +90,14 @@ pub(crate) fn send_marker(session: &mut Session, time: Millis) -> Result<Millis,
     }
 }
 
-/// Reports to the nodes up to when there is a backup, and when one was verified; 0 says nothing.
+/// Reports the times of the last backup and verification to the nodes; 0 means no update.
 pub(crate) fn tell_nodes(session: &mut Session, backed_up: Millis, verified: Millis) {
     let times = [now(), backed_up, verified].map(|time| time.to_string());
-    // They hear it next time.
+    // Best effort: the next run reports again.
     let _ = call(session, &["QUORATE", "ARCHIVE", "MOMENT", &times[0], &times[1], &times[2]]);
 }
 
-/// What there is to archive.
+/// Requests the cluster's id, spaces and shards.
 pub(crate) fn about(session: &mut Session) -> Result<About, String> {
     match call(session, &Ask::About.command(0))? {
         Value::Bulk(bytes) => {

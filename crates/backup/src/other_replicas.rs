@@ -1,5 +1,5 @@
-//! What other copies of eventual shards have than the one whose log is followed. Their nodes are asked
-//! directly, as they may be cut off from the rest.
+//! Collects the writes to eventual shards that the archived replica lacks. The other replicas'
+//! nodes are contacted directly, as they may be partitioned.
 
 use crate::nodes::about;
 use quorate_archive::{Cut, Record, UnsharedAnswer};
@@ -14,20 +14,20 @@ use quorate_resp::{Value, write_request};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// How long a node may take for an answer.
+/// The reply timeout.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// How long a node is left alone that did not answer.
+/// How long an unresponsive node is skipped.
 const REST: Duration = Duration::from_secs(10);
 
-/// Batches that are taken of one node for one cut.
-/// At the bound: the next cut has more. A backup that ends with this one takes all.
+/// Bytes of batches fetched from one node per cut.
+/// At the bound: the rest waits for the next cut. A final cut takes all.
 const CUT_BYTES_MAX: usize = 32 << 20;
 
-/// See the module.
+/// Fetches missing batches from the other replicas before each cut.
 #[derive(Default)]
 pub(crate) struct Collector {
-    /// What the backup has of each shard.
+    /// The archived version vector of each shard.
     kept: BTreeMap<ShardId, VersionVector>,
     nodes: BTreeMap<String, Node>,
 }
@@ -35,12 +35,12 @@ pub(crate) struct Collector {
 #[derive(Default)]
 struct Node {
     session: Option<Session>,
-    /// When it last did not answer, if it has not since.
+    /// When the last request failed; cleared on success.
     failed: Option<Instant>,
 }
 
 impl Collector {
-    /// The backup has this from now on.
+    /// Advances the version vectors past an archived record.
     pub(crate) fn note(&mut self, record: &Record) {
         match record {
             Record::Log { shard, entries } => {
@@ -55,7 +55,7 @@ impl Collector {
         }
     }
 
-    /// A new copy of a shard's table has begun: who restores that reads nothing from before.
+    /// Resets a shard when a new table copy begins, as a restore from it reads no earlier records.
     pub(crate) fn begin_again(&mut self, shard: ShardId) {
         self.kept.remove(&shard);
     }
@@ -69,7 +69,7 @@ impl Collector {
             .collect()
     }
 
-    /// What belongs in front of a cut, which may be the last one. `say` is told of nodes that do not answer.
+    /// Returns the records to store before `cut`. Reports unresponsive nodes through `say`.
     pub(crate) fn collect(
         &mut self,
         at: &At,
@@ -118,7 +118,7 @@ impl Collector {
     }
 }
 
-/// The nodes that a [`Collector`] could not ask now.
+/// Returns the nodes that a [`Collector`] could not reach now.
 pub(crate) fn unreachable_nodes(at: &At) -> Result<Vec<String>, String> {
     let cluster = about(&mut Session::open(at, PATIENCE)?)?;
     let Some(map) = ClusterMap::decode(&cluster.map) else { return Ok(Vec::new()) };
@@ -137,7 +137,7 @@ fn is_one_of_several(copies: &Copies, node: NodeId) -> bool {
 }
 
 impl Node {
-    /// What it has of these shards beyond their contexts.
+    /// Fetches this node's batches that the given version vectors do not cover.
     fn ask(
         &mut self,
         at: &At,

@@ -1,20 +1,20 @@
-//! How fast tables are read. A worker serves nobody while it reads a piece, and a copy at full speed
-//! takes the processors and the disk as well. So pieces are asked for one at a time, with pauses, as
-//! long as the nodes say that they have clients.
+//! Limits how fast tables are read. A worker serves no clients while it reads a piece, and an
+//! unthrottled copy also competes for CPU and disk. Requests are therefore spaced out while the
+//! nodes report client traffic.
 
 use std::time::{Duration, Instant};
 
-/// Bytes of tables a second from workers that serve clients, unless `--rate` says otherwise.
-/// At the bound: the next piece is asked for later.
+/// Table bytes per second from workers that serve clients, unless `--rate` is set.
+/// At the bound: the next request is delayed.
 const BUSY_BYTES_MAX: u64 = 32 << 20;
 
-/// See the module.
+/// Schedules requests for table pieces.
 pub(crate) struct Pace {
-    /// Bytes a second, clients or not.
+    /// A fixed limit in bytes per second, regardless of client traffic.
     rate: Option<u64>,
-    /// Until when the pieces so far should have taken.
+    /// When the time budget of the received pieces ends.
     until: Instant,
-    /// What the last one should have taken, and those on their way are expected to.
+    /// The time budget of the last piece, also assumed for each piece in flight.
     piece: Duration,
 }
 
@@ -23,13 +23,13 @@ impl Pace {
         Self { rate, until: now, piece: Duration::ZERO }
     }
 
-    /// When another piece may be asked for, if so many are on their way.
+    /// Returns when the next piece may be requested, given the number in flight.
     pub(crate) fn next_at(&self, under_way: usize) -> Instant {
         self.until + self.piece * under_way as u32
     }
 
-    /// A piece has come. Its way counts as a part of the pause, so that distant nodes are asked for
-    /// several at once.
+    /// Accounts for a received piece. Its round trip counts toward the pause, so requests to
+    /// distant nodes are pipelined.
     pub(crate) fn on_piece(&mut self, asked_at: Instant, bytes: usize, is_busy: bool) {
         let rate = self.rate.or(is_busy.then_some(BUSY_BYTES_MAX));
         let us = rate.map_or(0, |rate| bytes as u64 * 1_000_000 / rate.max(1));
@@ -53,7 +53,7 @@ mod tests {
         assert_eq!(pace.next_at(3), begun);
         pace.on_piece(begun, BYTES, true);
         assert_eq!((pace.next_at(0), pace.next_at(1)), (begun + SECOND, begun + 2 * SECOND));
-        // Time in which nothing was asked for is not made up for.
+        // Idle time earns no credit.
         pace.on_piece(begun + 9 * SECOND, BYTES, true);
         assert_eq!(pace.next_at(0), begun + 10 * SECOND);
     }

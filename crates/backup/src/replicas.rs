@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 pub(crate) struct Replicas(pub(crate) Writer);
 
 impl Replicas {
-    /// Where the archiver continues.
+    /// Returns the log positions at which the archiver resumes.
     pub(crate) fn resume(&self) -> BTreeMap<ShardId, (Index, Term)> {
         let mut positions = self.0.positions();
         self.0.update(|state| {

@@ -1,4 +1,4 @@
-//! Where backups are kept: a directory or a bucket full of sealed objects.
+//! The backup repository: a directory or bucket of sealed objects.
 //!
 //! ```text
 //! URL/quorate-backup.json                              format, id, check of the key     repository/head.rs
@@ -10,32 +10,31 @@
 //!     state
 //! ```
 //!
-//! A *series* is what one archiver, or several after each other, kept of a cluster: copies of all
-//! shards, and the log behind them. Every object but `writer` and `state` has [`Record`]s or nothing, and is
-//! sealed (`repository/sealed.rs`): it cannot be cut short, damaged or exchanged unnoticed. It is there as a whole
-//! or not at all, and never changes. Names tell what can be restored, so that finding out takes a
-//! listing:
+//! A *series* holds a table copy of every shard of a cluster and the log that follows, written by
+//! one archiver at a time. Every object except `writer` and `state` is immutable, written
+//! atomically, and holds zero or more [`Record`]s. Sealing (`repository/sealed.rs`) detects
+//! truncation, corruption and, with encryption, substitution. The names alone show what is
+//! restorable:
 //!
-//! - `table-…`: a piece of a copy of a shard's table. A copy is complete if the pieces from 0 to the
-//!   one with `-end` are there. It contains the shard's log up to `applied`, and the objects of the log
-//!   before number `log` have nothing behind that.
-//! - `log-…`: log entries of all shards, in the order in which they came, and cuts between them. Only
-//!   cuts that can be restored are kept: each of their shards has a complete copy and the log from there
-//!   to the cut without a gap. `repository/coverage.rs` decides that. The name has the times of the first and the
-//!   last one, in milliseconds since 1970.
-//! - `since-…`: cuts before that time cannot be restored any more, and log objects before that number
-//!   are not needed, since [`Repository::retire`] deletes what
-//!   only they needed. The highest one counts.
-//! - `writer`: who may write. An archiver that goes on with a series takes it over, and the one before
-//!   notices it before its next object. Whoever is done deletes it.
+//! - `table-…`: a piece of a table copy. A copy is complete if all pieces from 0 to the one with
+//!   `-end` exist. It covers the shard's log up to `applied`; later entries are in log objects from
+//!   number `log` on.
+//! - `log-…`: log entries of all shards in arrival order, interleaved with cuts. Only restorable
+//!   cuts are stored: each shard needs a complete copy and a gapless log up to the cut
+//!   (`repository/coverage.rs`). The name has the times of the first and last cut, in Unix
+//!   milliseconds.
+//! - `since-…`: the retention horizon, written by [`Repository::retire`]. Cuts before that time are
+//!   no longer restorable, and log objects before that number are obsolete. The highest one
+//!   applies.
+//! - `writer`: the id of the current writer, deleted when it finishes. An archiver that resumes the
+//!   series overwrites it, which fences the previous one before its next object.
 //! - `state`: the archiver's heartbeat, and what the next one needs to continue (`repository/state.rs`).
 //!
-//! To restore a cut, take the tables of [`Repository::plan`], then go through its log objects in order and
-//! take each entry that is the next one of its shard, up to the cut's end. The others are older, come
-//! again, or are behind the cut.
+//! To restore a cut, load the tables of [`Repository::plan`], then scan its log objects in order
+//! and apply each entry that is next for its shard, up to the cut. Skip the others: they are older,
+//! duplicates, or past the cut.
 //!
-//! All calls wait for the storage, which retries for a while what may pass (`repository/storage.rs`). They belong on
-//! threads that may wait.
+//! All calls block on the storage, which retries transient errors (`repository/storage.rs`).
 
 mod check;
 mod coverage;
@@ -130,31 +129,30 @@ impl RepositoryError {
 
 type Result<T> = std::result::Result<T, RepositoryError>;
 
-/// A place with backups.
+/// A handle to an open repository.
 #[derive(Clone)]
 pub(crate) struct Repository(Arc<Store>);
 
-/// What is shared with those that write to it.
+/// The state that a repository shares with its writers.
 struct Store {
     storage: Storage,
     seal: Seal,
 }
 
-/// One object to read.
+/// The path and size of an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     path: String,
-    /// Its size.
     pub(crate) bytes: u64,
 }
 
 impl Repository {
-    /// Opens the place at `url`, which has backups, to read or write them.
+    /// Opens an existing repository for reading and writing.
     pub(crate) fn open(url: &str, key: Option<&Key>) -> Result<Self> {
         Self::open_at(Storage::parse(url)?, key)
     }
 
-    /// The same; a place without backups becomes one with them.
+    /// Opens a repository, creating it if necessary.
     pub(crate) fn create(url: &str, key: Option<&Key>) -> Result<Self> {
         Self::create_at(Storage::parse(url)?, key)
     }
@@ -191,7 +189,7 @@ impl Repository {
         names.into_iter().filter(is_wanted).map(|name| self.0.series(name)).collect()
     }
 
-    /// Begins a series of a cluster, or of a node that stands alone.
+    /// Begins a series for a cluster or standalone node.
     pub(crate) fn begin(&self, cluster: u64, now: Millis) -> Result<Writer> {
         let taken = self.0.storage.folders()?;
         let mut name = SeriesName::new(now, cluster);
@@ -201,17 +199,17 @@ impl Repository {
         Writer::take(Arc::clone(&self.0), name)
     }
 
-    /// Goes on with a series, whose archiver so far has to stop. [`Writer::positions`] tells where.
+    /// Takes over a series and fences its previous writer. Continue from [`Writer::positions`].
     pub(crate) fn resume(&self, series: &Series) -> Result<Writer> {
         Writer::take(Arc::clone(&self.0), series.name)
     }
 
-    /// What to read to restore the last cut that is not after `time`, or the last one of all.
+    /// Plans the restore of the last cut at or before `time`, by default the latest.
     pub(crate) fn plan(&self, series: &Series, time: Option<Millis>) -> Result<Plan> {
         plan::plan(&self.0, series, time)
     }
 
-    /// The records of an object, in their order.
+    /// Reads the records of an object, in order.
     pub(crate) fn records(&self, place: &Place) -> Result<Vec<Record>> {
         self.0.records(&place.path)
     }

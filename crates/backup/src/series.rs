@@ -14,7 +14,7 @@ const RESTARTS_MAX: u32 = 3;
 /// Makes a backup, or continues one until it is stopped or fails permanently.
 pub(crate) fn archive(plan: &Plan<'_>) -> Result<Done, String> {
     let mut cluster = about(&mut plan.caller.session()?)?.cluster;
-    // Only now: where no node answers there is nothing to keep.
+    // Create the repository only after a node has responded.
     let repository =
         Repository::create(plan.url, plan.key.as_ref()).map_err(|error| error.to_string())?;
     let (mut is_full, mut restarts) = (plan.is_full, 0);

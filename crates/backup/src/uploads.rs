@@ -1,4 +1,4 @@
-//! Writes what an archiver gets, in threads of their own: the storage may be slow, or away for a while.
+//! Uploads records in background threads, because the storage may be slow or unavailable.
 
 use crate::archiving::now;
 use crate::repository::{RepositoryError, TableCopy, Writer};
@@ -10,43 +10,43 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Pieces of tables that wait to be written.
-/// At the bound: no more are asked for.
+/// Table bytes queued for upload.
+/// At the bound: no more are requested.
 const TABLE_BYTES_MAX: usize = 64 << 20;
 
-/// Entries that wait to be written, also while the storage is away.
-/// At the bound: no more are asked for. If the nodes let go of some meanwhile, their shards are copied
-/// anew.
+/// Log bytes queued for upload.
+/// At the bound: no more are requested, and shards whose logs are trimmed meanwhile are copied
+/// again.
 const LOG_BYTES_MAX: usize = 512 << 20;
 
-/// How often the log is written, unless it has so many bytes before.
+/// The log is uploaded at this interval, or as soon as `LOG_BYTES` are queued.
 const LOG_EVERY: Duration = Duration::from_secs(10);
 const LOG_BYTES: usize = 16 << 20;
 
 /// How often the archiver stores its state.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(5);
 
-/// What is not written so soon after somebody has asked to stop is left out.
+/// How long a stop waits for each upload queue to drain.
 const FINISH_MAX: Duration = Duration::from_secs(10);
 
 /// How long to wait before the storage is tried again.
 const TRY_AGAIN: Duration = Duration::from_secs(5);
 
-/// What became of something that was to be kept.
+/// An event from the upload threads.
 pub(crate) enum Kept {
-    /// Everything up to this moment can be restored.
+    /// The cut at this time is stored and restorable.
     Cut(Millis),
     /// A copy of a shard has begun.
     TableBegun(ShardId),
-    /// The copy of a shard is not complete.
+    /// A table copy failed and must be restarted.
     TableLost(ShardId, String),
-    /// The log waits.
+    /// A log upload failed and will be retried.
     Delayed(String),
-    /// There is no way to go on.
+    /// An upload failed permanently.
     Failed(String),
 }
 
-/// See the module.
+/// The upload threads and their queues.
 pub(crate) struct Keeping {
     tables: Sender<Record>,
     table_bytes: Arc<AtomicUsize>,
@@ -58,7 +58,7 @@ pub(crate) struct Keeping {
     _running: Sender<()>,
 }
 
-/// The log that waits to be written.
+/// The upload queue of the log.
 #[derive(Default)]
 struct Log {
     state: Mutex<Waiting>,
@@ -69,9 +69,9 @@ struct Log {
 struct Waiting {
     records: Vec<Record>,
     bytes: usize,
-    /// It is to be written soon.
+    /// Whether to upload without waiting for the interval.
     hurries: bool,
-    /// The thread is to end.
+    /// Whether the thread should exit.
     is_closed: bool,
 }
 
@@ -84,8 +84,8 @@ impl Log {
 impl Keeping {
     /// Starts the threads. They end when this is dropped, and no unfinished object counts.
     ///
-    /// A patient one goes on for ever: the storage may be away for any time, and cuts wait for the next
-    /// log object. Another one writes a cut at once, and fails if the storage does.
+    /// With `is_patient`, storage outages are retried indefinitely and cuts wait for the next log
+    /// object. Otherwise cuts are uploaded at once and storage errors are fatal.
     pub(crate) fn start(writer: Writer, is_patient: bool) -> Self {
         let (tables, pieces) = channel();
         let (news, heard) = channel();
@@ -101,17 +101,17 @@ impl Keeping {
         Self { tables, table_bytes, log, news: heard, is_patient, _running: running }
     }
 
-    /// Whether further pieces of tables have to wait.
+    /// Whether the table queue is full.
     pub(crate) fn is_busy(&self) -> bool {
         self.table_bytes.load(Ordering::Relaxed) >= TABLE_BYTES_MAX
     }
 
-    /// Whether entries have to wait as well.
+    /// Whether the log queue is full.
     pub(crate) fn is_full(&self) -> bool {
         self.log.state().bytes >= LOG_BYTES_MAX
     }
 
-    /// Takes records to be written, in this order.
+    /// Queues records for upload, in order.
     pub(crate) fn keep(&self, records: Vec<Record>) {
         for record in records {
             let bytes = bytes_of(&record);
@@ -131,7 +131,7 @@ impl Keeping {
         }
     }
 
-    /// Writes now what waits, and returns when that is done or has taken too long.
+    /// Drains both queues, with a timeout.
     pub(crate) fn finish(&self) {
         let begun = Instant::now();
         // A cut is left out if it is written before the copies that it needs.
@@ -146,7 +146,7 @@ impl Keeping {
         }
     }
 
-    /// What became of what was taken.
+    /// Returns the events since the last call.
     pub(crate) fn news(&self) -> impl Iterator<Item = Kept> + '_ {
         self.news.try_iter()
     }
@@ -162,7 +162,7 @@ impl Drop for Keeping {
 
 fn write_heartbeats(writer: &Writer, ended: &Receiver<()>, news: &Sender<Kept>) {
     while ended.recv_timeout(HEARTBEAT) == Err(RecvTimeoutError::Timeout) {
-        // The other threads report errors that may pass.
+        // The other threads report transient errors.
         if let Err(error) = writer.heartbeat(now())
             && error.is_permanent()
         {
@@ -199,7 +199,7 @@ fn write_tables(
             copies.insert(shard, writer.copy(shard, mark));
             let _ = news.send(Kept::TableBegun(shard));
         }
-        // One that has failed before is begun anew later.
+        // Skip the remaining pieces of a failed copy; it restarts later.
         if let Some(copy) = copies.remove(&shard) {
             match write_piece(copy, pairs, last) {
                 Ok(Some(copy)) => drop(copies.insert(shard, copy)),

@@ -17,7 +17,7 @@ pub(crate) enum Depth<'a> {
 }
 
 impl Repository {
-    /// See the module. A series without a cut passes.
+    /// Checks that the newest cut is restorable. A series without a cut passes.
     pub(crate) fn check(&self, series: &Series, depth: Depth<'_>) -> Result<()> {
         if let Some(number) = series.missing_log() {
             return Err(RepositoryError::LogMissing(series.name(), number));

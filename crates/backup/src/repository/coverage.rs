@@ -1,29 +1,29 @@
-//! Which cuts can be restored with the copies and the log that there are.
+//! Tracks which cuts are restorable from the stored table copies and log.
 //!
-//! It follows a restore, which starts with a copy and goes through the log once: what continues the
-//! shard is taken, what is behind a gap is not.
+//! This mirrors a restore, which starts from a copy and scans the log once: it applies contiguous
+//! entries and skips those after a gap.
 
 use quorate_archive::{Cut, Record};
 use quorate_base::{Index, ShardId};
 use std::collections::BTreeMap;
 
-/// What there is of each shard.
+/// The stored copies and log range of each shard.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Coverage(BTreeMap<ShardId, Covered>);
 
 #[derive(Clone, Debug, Default)]
 struct Covered {
     copies: Vec<Copy>,
-    /// The last entries without a gap: those after the first up to the second.
+    /// The latest contiguous range of entries: start exclusive, end inclusive.
     log: (Index, Index),
 }
 
 /// A complete copy.
 #[derive(Clone, Copy, Debug)]
 struct Copy {
-    /// What it has of the log.
+    /// The last index that the copy contains.
     applied: Index,
-    /// How far the log brings it.
+    /// The last index reachable by replaying the log on it.
     end: Index,
 }
 
@@ -39,14 +39,14 @@ pub(crate) enum Gap {
 }
 
 impl Coverage {
-    /// There is a complete copy of a shard with its log up to `applied`.
+    /// Adds a complete copy that contains the log up to `applied`.
     pub(super) fn add_copy(&mut self, shard: ShardId, applied: Index) {
         let Covered { copies, log } = self.0.entry(shard).or_default();
         let end = if (log.0..=log.1).contains(&applied) { log.1 } else { applied };
         copies.push(Copy { applied, end });
     }
 
-    /// The log goes on with the entries after `after` up to `last`. Some come twice.
+    /// Adds the entries in `(after, last]`. Ranges may overlap.
     pub(super) fn add_log(&mut self, shard: ShardId, after: Index, last: Index) {
         let Covered { copies, log } = self.0.entry(shard).or_default();
         *log =
@@ -56,7 +56,7 @@ impl Coverage {
         }
     }
 
-    /// What a record of the log adds.
+    /// Adds the entries of a log record.
     pub(super) fn add(&mut self, record: &Record) {
         if let Record::Log { shard, entries } = record
             && let (Some(first), Some(last)) = (entries.first(), entries.last())
@@ -78,7 +78,7 @@ impl Coverage {
         })
     }
 
-    /// For each shard with a copy, the index up to which there is all of it.
+    /// Returns the highest restorable index of each shard that has a copy.
     pub(super) fn ends(&self) -> BTreeMap<ShardId, Index> {
         let end = |covered: &Covered| covered.copies.iter().map(|copy| copy.end).max();
         self.0.iter().filter_map(|(shard, covered)| Some((*shard, end(covered)?))).collect()
@@ -122,14 +122,14 @@ mod tests {
         assert_eq!(coverage.ends(), [(1, 15)].into());
         let mut again = coverage.clone();
         again.add_log(1, 15, 22);
-        // A restore has passed the others by.
+        // A restore has already skipped entries 23 to 25.
         assert_eq!(again.check(&cut(25)), Err(Gap::Log(1)));
         again.add_log(1, 22, 25);
         assert_eq!(again.check(&cut(25)), Ok(()));
         coverage.add_copy(1, 20);
         assert_eq!(coverage.check(&cut(25)), Ok(()));
         assert_eq!(coverage.ends(), [(1, 25)].into());
-        // One from a replica whose table is behind changes nothing.
+        // A copy from a lagging replica changes nothing.
         coverage.add_copy(1, 12);
         assert_eq!(coverage.check(&cut(25)), Ok(()));
     }

@@ -1,11 +1,11 @@
-//! `quorate-backup.json`: makes a place one with backups.
+//! `quorate-backup.json`, the header that identifies a repository.
 //!
 //! ```json
 //! { "format": 1, "id": "<32 hex digits>", "key_check": "<32 hex digits>" }
 //! ```
 //!
-//! The id goes into the keys of its objects. `key_check` is there if they are encrypted: it tells a
-//! wrong key at once, and does not tell the key.
+//! The id is an input to key derivation. Encrypted repositories have `key_check`, which detects a
+//! wrong key without revealing the right one.
 //!
 //! Format 2 adds generations (`repository/generation.rs`); format 1 is format 2 with generation 0 only. A
 //! repository is raised before its first object that needs it, so older releases read it until then.
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 pub(super) const NAME: &str = "quorate-backup.json";
 
-/// Of the layout and the objects. Later releases read all earlier ones.
+/// The version of the layout and the objects. A release reads all earlier versions.
 const FORMAT: u64 = 2;
 const FIRST_FORMAT: u64 = 1;
 
@@ -30,7 +30,7 @@ struct Head {
     key_check: Option<String>,
 }
 
-/// That of a new backup.
+/// Encodes the header of a new repository.
 pub(super) fn new(key: Option<&Key>) -> Vec<u8> {
     let id = hex(&random::<16>());
     let key_check = key.map(|key| check(key, &id));
@@ -54,7 +54,7 @@ fn encode(head: &Head) -> Vec<u8> {
     text
 }
 
-/// How objects are sealed in the backup at `place`, if the key is the right one.
+/// Checks the format and the key, and returns the seal for the repository at `place`.
 pub(super) fn open(place: &str, text: &[u8], key: Option<&Key>) -> Result<Seal, RepositoryError> {
     #[derive(Deserialize)]
     struct Format {

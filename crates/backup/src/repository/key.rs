@@ -4,18 +4,18 @@ use super::RepositoryError;
 use ring::hmac;
 use std::path::Path;
 
-/// It has the key, for whoever does not name a file.
+/// The environment variable that holds the key if no file is given.
 const VARIABLE: &str = "QUORATE_BACKUP_KEY";
 
-/// Never printed and never stored.
+/// An encryption key. It is never printed or stored.
 pub struct Key([u8; 32]);
 
 impl Key {
-    /// From a file, or else from `QUORATE_BACKUP_KEY`; none if neither is given.
+    /// Reads the key from `file`, or else from `QUORATE_BACKUP_KEY`, if either is set.
     pub(crate) fn find(file: Option<&Path>) -> Result<Option<Self>, RepositoryError> {
         if let Some(path) = file {
             let shown = path.display().to_string();
-            // Whatever is no text is no key either.
+            // Invalid UTF-8 is reported as an invalid key.
             let text = std::fs::read(path).map_err(|error| {
                 RepositoryError::Key(format!("{shown} cannot be read: {error}"))
             })?;
@@ -28,9 +28,9 @@ impl Key {
         text.map(|text| Self::parse(&text, VARIABLE)).transpose()
     }
 
-    /// `place` is where `text` comes from.
+    /// Parses a key. `place` names its source in errors.
     pub(crate) fn parse(text: &str, place: &str) -> Result<Self, RepositoryError> {
-        // Editors begin files with a mark and end lines in their own way.
+        // Editors may add a byte order mark and line endings.
         let digits = text.trim_start_matches('\u{feff}').trim();
         let key = unhex(digits).and_then(|bytes| bytes.try_into().ok());
         key.map(Self).ok_or_else(|| {
@@ -47,7 +47,7 @@ impl Key {
         })
     }
 
-    /// 32 bytes for one purpose in one backup, which do not tell the key.
+    /// Derives a subkey for one purpose in the repository `id`.
     pub(super) fn derive(&self, purpose: &str, id: &str) -> [u8; 32] {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &self.0);
         let tag = hmac::sign(&key, format!("quorate backup {id} {purpose}").as_bytes());

@@ -1,4 +1,4 @@
-//! Names of series and of what they consist of. What cannot be parsed is not ours, and ignored.
+//! Names of series and objects. Names that do not parse are foreign and ignored.
 
 use quorate_base::{Index, Millis, ShardId};
 use std::fmt::{Display, Formatter, Result};
@@ -28,7 +28,7 @@ impl SeriesName {
         Self { began: now / 1000 * 1000, cluster }
     }
 
-    /// That of a series that begins a second later.
+    /// Returns the name of a series that begins a second later.
     pub(super) fn next(self) -> Self {
         Self { began: self.began + 1000, ..self }
     }
@@ -60,7 +60,7 @@ impl Display for SeriesName {
 }
 
 impl Name {
-    /// It is the last piece of a copy.
+    /// Whether this is the last piece of a table copy.
     pub(super) fn is_end(&self) -> bool {
         matches!(self, Self::Table { last: true, .. })
     }
@@ -82,7 +82,7 @@ impl Name {
             ("state", []) => Self::State,
             _ => return None,
         };
-        // Nothing else may have the same meaning.
+        // Accept only the canonical spelling.
         (name.to_string() == text).then_some(name)
     }
 }
@@ -127,7 +127,7 @@ pub(super) fn civil(time: Millis) -> (u64, u64, u64, [u64; 3]) {
     (year, month, day, [seconds / 3600, seconds / 60 % 60, seconds % 60])
 }
 
-/// Since 1970.
+/// Returns the days since the Unix epoch.
 fn days(year: u64, month: u64, day: u64) -> Option<u64> {
     if !(1..=12).contains(&month) || !(1..=31).contains(&day) {
         return None;

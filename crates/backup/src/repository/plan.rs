@@ -7,10 +7,10 @@ use quorate_base::{Index, Millis, ShardId};
 use quorate_node::cluster::ClusterMap;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A cut, and all that it needs.
+/// A cut and the objects needed to restore it.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
-    /// Which one it is. Of the log, nothing behind its `ends` belongs to it.
+    /// The cut. Log entries past its `ends` are not restored.
     pub(crate) cut: Cut,
     /// The table of each of its shards.
     pub(crate) tables: BTreeMap<ShardId, TablePlan>,
@@ -23,15 +23,15 @@ pub(crate) struct Plan {
 pub(crate) struct TablePlan {
     /// Its pieces in their order.
     pub(crate) pieces: Vec<Place>,
-    /// The first log object that may have more.
+    /// The first log object that may have later entries.
     pub(super) log: u64,
-    /// It contains the log up to here.
+    /// The last index that the copy contains.
     pub(super) applied: Index,
     /// False if the copy alone is the shard as of the cut.
     pub(super) needs_log: bool,
 }
 
-/// For the last cut that is not after `time`, or the last one of all.
+/// Plans the restore of the last cut at or before `time`, by default the latest.
 pub(super) fn plan(store: &Store, series: &Series, time: Option<Millis>) -> Result<Plan> {
     let Some((since, until)) = series.restorable() else {
         return Err(RepositoryError::Unfinished(series.name()));
@@ -50,7 +50,7 @@ pub(super) fn plan(store: &Store, series: &Series, time: Option<Millis>) -> Resu
         Ok((*shard, TablePlan { pieces, log: copy.log, applied: copy.applied, needs_log }))
     };
     let tables = cut.ends.iter().map(table).collect::<Result<BTreeMap<_, _>>>()?;
-    // An archiver that has just started may not know so well what a copy needs.
+    // A restarted archiver may have named a log object before the retention horizon.
     let changed = tables.values().filter(|table| table.needs_log);
     let of_replicated = tables.keys().filter(|shard| replicated.contains(shard));
     let with_batches = of_replicated.map(|shard| first_log_with_batches(&copies[shard], log));
@@ -63,7 +63,7 @@ pub(super) fn plan(store: &Store, series: &Series, time: Option<Millis>) -> Resu
     let mut next = first;
     let mut logs = Vec::new();
     for found in series.logs().filter(|found| (first..=log).contains(&found.number)) {
-        // Two of one number are there if an archiver was taken over while it wrote.
+        // A number occurs twice if a series was taken over during a write.
         if found.number > next {
             return Err(RepositoryError::LogMissing(series.name(), next));
         }

@@ -1,7 +1,7 @@
-//! Deletes what nothing needs that has to stay restorable.
+//! Deletes the objects that no cut in the retention period needs.
 //!
-//! First of all a `since-…` object says which cuts do not count any more, so that a series that is
-//! deleted in part is never listed with more than it has.
+//! A `since-…` object is written first to invalidate the expired cuts, so that a partly deleted
+//! series never lists a cut that it cannot restore.
 
 use super::names::{Name, SeriesName};
 use super::plan::{find_cut, with_other_replicas};
@@ -11,7 +11,7 @@ use quorate_archive::Cut;
 use quorate_base::{Millis, ShardId};
 use std::collections::BTreeSet;
 
-/// For so long a series stays that was never finished, since its archiver may still be copying.
+/// How long an unfinished series is kept, as its archiver may still be copying.
 const UNFINISHED_KEPT: Millis = 24 * 60 * 60 * 1000;
 
 /// A time after all cuts, and a number after all log objects.
@@ -29,9 +29,8 @@ pub(crate) struct Retired {
 }
 
 impl Repository {
-    /// Everything that can be restored for a time from `since` on stays so, and with it the last cut
-    /// before that. So the last backup of a cluster stays, however old it is. Other clusters' series are
-    /// not touched.
+    /// Deletes a cluster's expired objects. All cuts from `since` on and the last one before it
+    /// stay restorable, so the latest backup is kept however old it is.
     pub(crate) fn retire(&self, cluster: u64, since: Millis, now: Millis) -> Result<Retired> {
         let all = self.series_of(cluster)?;
         let mut retired = Retired::default();
@@ -93,14 +92,14 @@ fn is_needed<'a>(
     }
 }
 
-/// The last cut that is not after `time`, as far as names tell.
+/// Returns the last cut at or before `time` that object names show.
 fn before(series: &Series, time: Millis) -> Option<Millis> {
     let (first, _) = series.restorable()?;
     let times = series.logs().filter_map(|log| log.cuts).flat_map(|(first, last)| [first, last]);
     times.chain([first]).filter(|cut| *cut >= first && *cut <= time).max()
 }
 
-/// Deletes older copies and the log behind them, once newer ones do.
+/// Deletes superseded table copies and the log that only they need.
 fn trim(store: &Store, series: &Series, since: Millis, retired: &mut Retired) -> Result<()> {
     let Some((_, last)) = series.restorable().filter(|(first, _)| *first <= since) else {
         return Ok(());
@@ -117,8 +116,8 @@ fn trim(store: &Store, series: &Series, since: Millis, retired: &mut Retired) ->
     remove(store, series, (oldest.time, log), &names)
 }
 
-/// What no cut from `oldest` on needs, which is in log object number `at`, and the number of the first
-/// log object that they do need.
+/// Returns the first log object that cuts from `oldest` on need, and the objects that they do not
+/// need. `oldest` is in log object `at`.
 fn needless(series: &Series, at: u64, oldest: &Cut, newest: &Cut) -> (u64, BTreeSet<Name>) {
     let copies = series.copies();
     let chosen = |shard| {
@@ -145,13 +144,13 @@ fn needless(series: &Series, at: u64, oldest: &Cut, newest: &Cut) -> (u64, BTree
     for (shard, copies) in &copies {
         let complete = copies.iter().rfind(|copy| copy.is_complete).map(|copy| copy.number);
         let is_needless = |copy: &Copy| match chosen(shard) {
-            // Whoever writes this one has given up.
+            // An incomplete copy was abandoned if a later one is complete.
             _ if !copy.is_complete => Some(copy.number) < complete,
             Some(chosen) => {
                 copy.number != chosen.number
                     && (copy.applied, copy.log) <= (chosen.applied, chosen.log)
             }
-            // The shard is gone since before then.
+            // The shard was removed before the oldest cut.
             None => copy.log < log && !newest.ends.contains_key(shard),
         };
         let needless = copies.iter().filter(|copy| is_needless(copy));
@@ -160,8 +159,7 @@ fn needless(series: &Series, at: u64, oldest: &Cut, newest: &Cut) -> (u64, BTree
     (log, names)
 }
 
-/// Deletes objects after it has said which cuts and log objects do not count any more: those before
-/// `kept`.
+/// Advances the retention horizon to `kept`, then deletes the objects.
 fn remove(
     store: &Store,
     series: &Series,
@@ -189,7 +187,7 @@ mod tests {
     use super::*;
     use std::collections::BTreeMap;
 
-    /// Every moment that can still be restored.
+    /// Checks that every cut from `since` on is restorable.
     fn check(
         repository: &Repository,
         moments: &BTreeMap<Millis, BTreeMap<u32, u64>>,
@@ -232,7 +230,7 @@ mod tests {
         let (first, _) = series.restorable().unwrap();
         assert!(first > *moments.keys().next().unwrap(), "cuts without their copies are listed");
         assert!(series.logs().count() < 10 && series.copies()[&0].len() <= 2);
-        // An archiver that comes later goes on.
+        // A later archiver can resume the series.
         let writer = repository.resume(series).unwrap();
         assert_eq!(cluster.step(&writer).unwrap(), Some(cluster.now));
     }

@@ -1,4 +1,4 @@
-//! The objects of a backup, so that none can be cut short, damaged or exchanged unnoticed.
+//! The object envelope: checksum, compression and optional authenticated encryption.
 //!
 //! ```text
 //! magic "QUORBKUP" │ version u8 = 1 │ flags u8 │ plain length u64 │ body length u64 │ nonce 12 │ body │ checksum u64
@@ -6,9 +6,10 @@
 //!                                     2 encrypted (AES-256-GCM, with its tag at the end of the body)
 //! ```
 //!
-//! Numbers are little-endian. The checksum is XXH3 of everything before it, so that damage can be told
-//! without the key. The nonce is random, and zero if nothing is encrypted. The encryption also covers
-//! everything before the nonce, and the object's path below the URL.
+//! Numbers are little-endian. The checksum is XXH3 of all preceding bytes, so corruption is
+//! detectable without the key. The nonce is random, or zero without encryption. The associated data
+//! is the header before the nonce and the object's path in the repository, which prevents
+//! substitution.
 
 use quorate_base::codec::Reader;
 use quorate_base::hash::checksum;
@@ -20,10 +21,10 @@ const VERSION: u8 = 1;
 const COMPRESSED: u8 = 1;
 const ENCRYPTED: u8 = 2;
 
-/// Before the nonce.
+/// The size of the header before the nonce.
 const HEAD_BYTES: usize = 8 + 1 + 1 + 8 + 8;
 
-/// One byte of LZ4 stands for at most so many.
+/// The highest compression ratio of LZ4.
 const LZ4_RATIO_MAX: u64 = 255;
 
 /// Seals objects, and opens them.
@@ -59,7 +60,7 @@ impl Seal {
         Self(Some(LessSafeKey::new(key)))
     }
 
-    /// `path` is where the object will be, below the URL.
+    /// Seals an object that will be stored at `path`, relative to the repository.
     pub(super) fn seal(&self, path: &str, plain: &[u8]) -> Vec<u8> {
         let compressed = lz4_flex::block::compress(plain);
         let (mut flags, mut body) = if compressed.len() < plain.len() {
@@ -123,7 +124,7 @@ impl Seal {
             _ => return Err(Damage::Forged),
         }
         if flags & COMPRESSED != 0 {
-            // Before that much memory is taken for it.
+            // Check the claimed length before allocating.
             if plain_bytes > (body.len() as u64).saturating_mul(LZ4_RATIO_MAX) {
                 return Err(Damage::Strange);
             }
@@ -134,7 +135,7 @@ impl Seal {
     }
 }
 
-/// From the operating system.
+/// Returns random bytes from the operating system.
 pub(super) fn random<const LEN: usize>() -> [u8; LEN] {
     let mut bytes = [0; LEN];
     SystemRandom::new().fill(&mut bytes).expect("the operating system has random numbers");

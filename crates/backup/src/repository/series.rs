@@ -1,14 +1,14 @@
-//! What a listing tells of a series.
+//! A series as seen through its object names.
 
 use super::Place;
 use super::names::{Name, SeriesName};
 use quorate_base::{Index, Millis, ShardId};
 use std::collections::BTreeMap;
 
-/// Cuts that are further apart are shown as what they are, single moments.
+/// Cuts at least this far apart belong to separate restorable ranges.
 const CUTS_APART_MS: Millis = 5_000;
 
-/// Copies of all shards of a cluster, and the log behind them.
+/// Table copies of all shards of a cluster, and the log that follows them.
 #[derive(Clone, Debug)]
 pub(crate) struct Series {
     pub(super) name: SeriesName,
@@ -16,49 +16,47 @@ pub(crate) struct Series {
     pub(super) objects: Vec<Object>,
 }
 
-/// What a series consists of.
+/// An entry of the listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Object {
     pub(super) name: Name,
     pub(super) bytes: u64,
 }
 
-/// A copy of a shard's table, or what there is of it.
+/// A copy of a shard's table, possibly incomplete.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Copy {
     pub(super) number: u64,
-    /// It has the log up to here.
+    /// The last index that the copy contains.
     pub(super) applied: Index,
-    /// The first log object that may have more.
+    /// The first log object that may have later entries.
     pub(super) log: u64,
-    /// Nothing is missing.
     pub(super) is_complete: bool,
     /// Its pieces in order.
     pub(super) objects: Vec<Object>,
 }
 
 impl Series {
-    /// Its name, which begins with the time at which it began.
+    /// Returns the name, which begins with the start time.
     pub(crate) fn name(&self) -> String {
         self.name.to_string()
     }
 
-    /// The id of its cluster, or of a node that stands alone.
+    /// Returns the id of the cluster or standalone node.
     pub(crate) fn cluster(&self) -> u64 {
         self.name.cluster
     }
 
-    /// When it began.
     pub(crate) fn began(&self) -> Millis {
         self.name.began
     }
 
-    /// Whether an archiver writes to it that has not said that it is done.
+    /// Whether an archiver has claimed the series and not released it.
     pub(crate) fn has_writer(&self) -> bool {
         self.objects.iter().any(|object| object.name == Name::Writer)
     }
 
-    /// How much it takes.
+    /// Returns the total size of the objects.
     pub(crate) fn bytes(&self) -> u64 {
         self.objects.iter().map(|object| object.bytes).sum()
     }
@@ -71,7 +69,7 @@ impl Series {
         Some((first.max(since), cuts.next_back().map_or(last, |(_, last)| last)))
     }
 
-    /// The same, apart for each time without cuts: one can go back to any moment within each.
+    /// Returns the time ranges within which point-in-time restore is possible.
     pub(crate) fn ranges(&self) -> Vec<(Millis, Millis)> {
         let (since, mut ranges) = (self.since(), Vec::<(Millis, Millis)>::new());
         for (first, last) in self.logs().filter_map(|log| log.cuts) {
@@ -96,12 +94,12 @@ impl Series {
         None
     }
 
-    /// Before this, nothing can be restored any more.
+    /// Returns the time before which cuts have expired.
     pub(super) fn since(&self) -> Millis {
         self.kept().0
     }
 
-    /// The time of the oldest cut that counts, and the number of the first log object that is kept.
+    /// Returns the retention horizon: the oldest valid cut time and the first retained log object.
     pub(super) fn kept(&self) -> (Millis, u64) {
         let since = |object: &Object| match object.name {
             Name::Since { time, log } => Some((time, log)),
@@ -151,15 +149,15 @@ pub(super) struct Log {
     pub(super) object: Object,
 }
 
-/// Whether an archiver made one cut after the other, and was not away between them.
+/// Whether two cuts are close enough to belong to one restorable range.
 pub(super) fn follows(cut: Millis, next: Millis) -> bool {
     next < cut + CUTS_APART_MS
 }
 
-/// The copy to restore a cut with, which is in log object number `at`: the newest that has nothing of
-/// what came after it. If any has the log from there to the cut, this one does.
+/// Chooses the copy for a cut in log object `at`: the newest that contains nothing past `end`. If
+/// any copy has a gapless log up to the cut, this one does.
 pub(super) fn copy_for(copies: &[Copy], at: u64, end: Index) -> Option<&Copy> {
-    // What a copy lacks that was made after the cut may be in the log before and after it.
+    // A copy made after the cut may lack entries that are in earlier log objects.
     let is_whole = |copy: &Copy| copy.log <= at || copy.applied == end;
     let fits = |copy: &&Copy| copy.is_complete && copy.applied <= end && is_whole(copy);
     // A copy from after the cut comes without the batches that other replicas had then.

@@ -7,7 +7,7 @@ use quorate_base::{Millis, ShardId, Term};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// See the module.
+/// An archiver's heartbeat and the state that its successor resumes from.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub(crate) struct ArchiverState {
@@ -15,9 +15,9 @@ pub(crate) struct ArchiverState {
     pub(crate) heartbeat: Millis,
     /// The marker that the nodes must know for the series to continue; 0 if there is none.
     pub(crate) marker: Millis,
-    /// Of eventual shards.
+    /// The archived replica of each eventual shard.
     pub(crate) replicas: BTreeMap<ShardId, Replica>,
-    /// The number of a stored log object, recently the newest. A listing cannot show the loss of that.
+    /// The newest log object when this was written. A listing alone cannot show a lost tail.
     pub(crate) last_log: Option<u64>,
 }
 

@@ -13,13 +13,13 @@ use quorate_client::environment;
 use s3::Bucket;
 use std::fmt::{Display, Formatter};
 
-/// Where objects are.
+/// A storage backend.
 pub(super) enum Storage {
     Directory(Directory),
     Bucket(Box<Bucket>),
 }
 
-/// What the storage could not do.
+/// A failed storage operation.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StorageError {
     #[error(
@@ -42,12 +42,12 @@ pub(crate) enum StorageError {
 type Result<T> = std::result::Result<T, StorageError>;
 
 impl Storage {
-    /// What a user names. Reaches for nothing yet.
+    /// Parses a path or URL without accessing the storage.
     pub(super) fn parse(url: &str) -> Result<Self> {
         Self::parse_with(url, &|name| environment::variable(name))
     }
 
-    /// `variable` looks into the environment.
+    /// Parses a path or URL, looking up environment variables with `variable`.
     fn parse_with(url: &str, variable: &dyn Fn(&str) -> Option<String>) -> Result<Self> {
         let wrong = |why| StorageError::Url(url.to_owned(), why);
         let path = match environment::unquoted(url).split_once("://") {
@@ -96,7 +96,7 @@ impl Storage {
         }
     }
 
-    /// Writes or replaces an object as a whole. Once it returns, the object outlives a power failure.
+    /// Writes or replaces an object atomically and durably.
     pub(super) fn put(&self, path: &str, bytes: &[u8]) -> Result<()> {
         match self {
             Self::Directory(directory) => directory.put(path, bytes),
@@ -104,7 +104,7 @@ impl Storage {
         }
     }
 
-    /// The same; its folder need not exist.
+    /// Like [`Self::put`], but creates the folder if necessary.
     pub(super) fn put_first(&self, path: &str, bytes: &[u8]) -> Result<()> {
         match self {
             Self::Directory(directory) => directory.put_first(path, bytes),
@@ -128,11 +128,11 @@ impl Storage {
         }
     }
 
-    /// Removes what whoever wrote to a folder did not finish, and the folder if it is empty then.
+    /// Removes a folder's temporary files, and the folder if it is then empty.
     pub(super) fn tidy(&self, folder: &str) {
         match self {
             Self::Directory(directory) => directory.tidy(folder),
-            // There is nothing of either.
+            // Buckets have neither temporary files nor real folders.
             Self::Bucket(_) => {}
         }
     }
@@ -147,7 +147,7 @@ impl Display for Storage {
     }
 }
 
-/// The `%20` of URLs.
+/// Decodes percent-encoding.
 fn unescape(text: &str) -> Option<String> {
     let mut parts = text.split('%');
     let mut bytes = parts.next()?.as_bytes().to_vec();

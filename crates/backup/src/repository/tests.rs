@@ -1,4 +1,4 @@
-//! Whole backups of an imaginary cluster.
+//! End-to-end tests of a repository with a model cluster.
 
 use super::*;
 use quorate_archive::{About, Checkpoint, Cut, Entry};
@@ -9,7 +9,7 @@ use std::path::Path;
 
 pub(super) const SECOND: Millis = 1000;
 
-/// Shards whose key "k" has as its value how many entries their logs have.
+/// Model shards in which key "k" holds the length of the log.
 #[derive(Default)]
 pub(super) struct Cluster {
     pub(super) ends: BTreeMap<ShardId, Index>,
@@ -25,7 +25,7 @@ impl Cluster {
         self.copy_late(writer, shard, 0);
     }
 
-    /// Tables may be behind their logs; returns up to where this one goes.
+    /// Copies a table that lags behind its log, and returns its applied index.
     fn copy_late(&self, writer: &Writer, shard: ShardId, behind: u64) -> Index {
         let applied = self.ends[&shard].saturating_sub(behind);
         let copy = writer.copy(shard, Checkpoint { applied, term: 1, keys: 1 });
@@ -89,7 +89,7 @@ pub(super) fn url(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-/// Backs up a cluster for a while, and restores each moment.
+/// Archives several cuts and restores each.
 pub(super) fn check_every_moment(storage: &dyn Fn() -> Storage) {
     let key = Key::parse(&"ab".repeat(32), "x").unwrap();
     let repository = Repository::create_at(storage(), Some(&key)).unwrap();
@@ -217,8 +217,8 @@ fn what_has_waited_for_long_becomes_several_objects() {
     assert_eq!(plan.logs.len(), 4, "1,000 entries of 4 bytes");
 }
 
-/// An archiver with mishaps, and retention beside it: whatever it was told that can be restored has to
-/// come back as it was.
+/// Runs an archiver with random faults and retention. Every acknowledged cut that has not expired
+/// must restore exactly.
 fn check_history(seed: u64) {
     println!("seed {seed}");
     let mut random = Prng::new(seed);
@@ -237,7 +237,7 @@ fn check_history(seed: u64) {
                 gone.extend(cluster.ends.remove(&shard).map(|end| (shard, end)));
                 sent.remove(&shard);
             }
-            // The archiver starts again, or anew.
+            // The archiver restarts, in the same series or a new one.
             2 => {
                 let series = repository.series().unwrap();
                 writer = repository.resume(series.last().unwrap()).unwrap();

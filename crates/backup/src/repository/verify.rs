@@ -1,4 +1,4 @@
-//! Reads a whole series, to find out what it is good for.
+//! Reads a whole series to find which cuts are restorable.
 
 use super::coverage::Coverage;
 use super::names::{Name, time_text};
@@ -8,21 +8,21 @@ use quorate_archive::{Cut, Record};
 use quorate_base::{Millis, ShardId};
 use quorate_client::terminal;
 
-/// What a series is good for.
+/// The result of verifying a series.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Verified {
-    /// Times of the first and the last of cuts that follow each other and can all be restored.
+    /// The time ranges of consecutive restorable cuts.
     pub(crate) restorable: Vec<(Millis, Millis)>,
-    /// What is damaged or missing, for people. Some of it may be needed for nothing.
+    /// Messages about corrupt or missing objects, even if no cut needs them.
     pub(crate) problems: Vec<String>,
-    /// How many were read.
+    /// The number of objects read.
     pub(crate) objects: u64,
     /// Their size.
     pub(crate) bytes: u64,
 }
 
 impl Repository {
-    /// Reads all objects of a series. Errors are those of the storage, not of what it has.
+    /// Reads all objects of a series. Fails only on storage errors; corruption is in the result.
     pub(crate) fn verify(&self, series: &Series) -> Result<Verified> {
         let mut verified = Verified::default();
         let mut coverage = Coverage::default();
@@ -77,7 +77,7 @@ impl Repository {
                 is_good = false;
             }
         }
-        // Without its end, it may be on its way or have been given up.
+        // A copy without a last piece is in progress or abandoned.
         let has_end = copy.objects.last().is_some_and(|object| object.name.is_end());
         if has_end && !copy.is_complete {
             let error = RepositoryError::PiecesMissing(shard, copy.number);
@@ -147,7 +147,7 @@ impl Repository {
 }
 
 impl Verified {
-    /// For people: to which times one can go back, and what is wrong.
+    /// Formats the restorable ranges and the problems.
     pub(crate) fn report(&self, now: Millis) -> String {
         let mut lines = vec![format!(
             "read {} with {}",

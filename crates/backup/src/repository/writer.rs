@@ -11,16 +11,16 @@ use quorate_base::{Index, Millis, ShardId, Term};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Pairs of a table that are collected for one object.
-/// At the bound: the object is written, and whoever adds pairs waits for that.
+/// Table bytes buffered for one object.
+/// At the bound: the caller waits while it is written.
 const PIECE_BYTES_MAX: usize = 8 << 20;
 
-/// Entries in one log object. More come together once a storage is back that was away.
-/// At the bound: further ones go into the next object.
+/// Bytes of entries in one log object, as after a storage outage.
+/// At the bound: the rest goes into the next object.
 const LOG_BYTES_MAX: usize = if cfg!(test) { 1 << 10 } else { 64 << 20 };
 
-/// Log objects of which the writer knows how far they bring a shard.
-/// At the bound: it forgets the oldest, and more of the log is kept for a copy that begins before it.
+/// Log objects tracked per shard.
+/// At the bound: the oldest is forgotten, and a table copy that starts before it retains more log.
 const LOGS_KNOWN_MAX: usize = 64;
 
 /// Writes to a series until another writer takes it over. Clones write to the same one, and may do so
@@ -31,10 +31,10 @@ pub(crate) struct Writer(Arc<Inner>);
 struct Inner {
     store: Arc<Store>,
     series: SeriesName,
-    /// What `writer` has as long as this one may write.
+    /// The content of the `writer` object while this writer owns the series.
     id: String,
     state: Mutex<State>,
-    /// Held while a log object is written, since they have an order.
+    /// Serializes writes of log objects.
     log: Mutex<()>,
     /// What the `state` object contains. Held while it is written.
     saved: Mutex<ArchiverState>,
@@ -56,16 +56,16 @@ struct State {
 #[derive(Default)]
 struct Shard {
     next_copy: u64,
-    /// Of the copies so far, the first log object that the last one needs.
+    /// The first log object that the latest copy needs.
     needs: u64,
-    /// Numbers of log objects that have entries of it, and the last of those.
+    /// The log objects with entries of this shard, and the last index in each.
     logs: VecDeque<(u64, Index)>,
-    /// Entries up to this may be in objects before those.
+    /// Entries up to this index may be in objects older than `logs`.
     older: Index,
 }
 
 impl Writer {
-    /// Whoever has written to the series so far notices it and stops.
+    /// Takes ownership of a series, fencing its previous writer.
     pub(super) fn take(store: Arc<Store>, series: SeriesName) -> Result<Self> {
         let id = hex(&random::<16>());
         store.storage.put_first(&series.path(&Name::Writer), id.as_bytes())?;
@@ -94,7 +94,7 @@ impl Writer {
         self.0.store.series(self.0.series)
     }
 
-    /// Nothing more will be written. It does not matter if nobody hears of it.
+    /// Gives up ownership of the series, ignoring errors.
     pub(crate) fn release(&self) {
         let path = self.0.series.path(&Name::Writer);
         if matches!(self.0.store.storage.get(&path), Ok(Some(id)) if id == self.0.id.as_bytes()) {
@@ -108,9 +108,8 @@ impl Writer {
         self.0.series.to_string()
     }
 
-    /// Up to which index the series has all of a shard, so that its log has to go on behind that.
-    /// With it comes the term of that entry, or 0 if it is not known. Shards that are not here have to be
-    /// copied.
+    /// Returns the index and term (0 if unknown) up to which each shard is fully archived. Shards
+    /// that are absent need a table copy.
     pub(crate) fn positions(&self) -> BTreeMap<ShardId, (Index, Term)> {
         let state = self.0.state();
         let with_term = |(shard, end)| {
@@ -131,10 +130,10 @@ impl Writer {
         TableCopy { inner, shard, copy, log, mark, number: 0, pairs: Vec::new(), bytes: 0 }
     }
 
-    /// Writes log objects, mostly one. Cuts that cannot be restored are left out: those before which a copy or
-    /// an entry is missing. Returns the time of the last one that can be.
+    /// Writes the records as one or more log objects, dropping cuts that lack a table copy or an
+    /// entry. Returns the time of the last restorable cut.
     ///
-    /// After an error the same records may be given again.
+    /// A failed call may be retried with the same records.
     pub(crate) fn put_log(&self, records: &[Record]) -> Result<Option<Millis>> {
         let _order = self.0.log.lock().unwrap_or_else(PoisonError::into_inner);
         let mut bytes = 0;
@@ -180,7 +179,7 @@ impl Inner {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // It is changed in steps that cannot fail between them.
+        // Updates cannot fail halfway, so poisoning is harmless.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -217,7 +216,7 @@ impl Inner {
 }
 
 impl State {
-    /// Of a series as it is.
+    /// Recovers the state from a stored series.
     fn read(store: &Store, name: SeriesName) -> Result<Self> {
         let series = store.series(name)?;
         let copies = series.copies();
@@ -247,7 +246,7 @@ impl State {
                 for (shard, end) in cut.ends {
                     let copy = copies.get(&shard);
                     let copy = copy.and_then(|copies| copy_for(copies, last.number, end));
-                    // The cut could be restored, so there is the log from there.
+                    // Only restorable cuts are stored, so the log from the copy on exists.
                     if let Some(copy) = copy {
                         coverage.add_log(shard, copy.applied, end);
                     }
@@ -310,7 +309,7 @@ fn payload_bytes(record: &Record) -> usize {
     }
 }
 
-/// The copy of a shard's table on its way. One that is not finished stays until retention deletes it.
+/// A table copy in progress. Retention eventually deletes an unfinished one.
 #[must_use = "it counts once it is finished"]
 pub(crate) struct TableCopy {
     inner: Arc<Inner>,
@@ -318,15 +317,15 @@ pub(crate) struct TableCopy {
     copy: u64,
     log: u64,
     mark: Checkpoint,
-    /// Of the next piece.
+    /// The number of the next piece.
     number: u64,
     pairs: Vec<(Vec<u8>, Vec<u8>)>,
-    /// Of `pairs`.
+    /// The size of `pairs`.
     bytes: usize,
 }
 
 impl TableCopy {
-    /// Adds the next pairs of the table, ascending. After an error there is no copy to go on with.
+    /// Appends pairs in ascending key order. An error abandons the copy.
     pub(crate) fn put(mut self, pairs: Vec<(Vec<u8>, Vec<u8>)>) -> Result<Self> {
         for pair in pairs {
             // The last piece is written by `finish`.
@@ -339,7 +338,7 @@ impl TableCopy {
         Ok(self)
     }
 
-    /// There are no more.
+    /// Writes the last piece, which completes the copy.
     pub(crate) fn finish(mut self) -> Result<()> {
         self.write(true)?;
         self.inner.state().coverage.add_copy(self.shard, self.mark.applied);

@@ -1,4 +1,4 @@
-//! Which backup is restored, and its records.
+//! Selects the backup to restore and reads its records.
 
 use super::time;
 use crate::repository::{Key, Place, Plan, Repository, RepositoryError, Series};
@@ -9,38 +9,38 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
 use std::sync::mpsc::{Receiver, channel};
 
-/// Parts of a backup that are fetched at the same time, each by a thread.
-/// At the bound: the next waits until the first of them is restored.
+/// Objects fetched concurrently, one thread each.
+/// At the bound: the next waits until the oldest is restored.
 const FETCHED_MAX: usize = 4;
 
-/// Times of one series without a gap that are shown.
-/// At the bound: the first is, and the last ones.
+/// Restorable ranges listed per series.
+/// At the bound: only the first and the latest are shown.
 const RANGES_SHOWN_MAX: usize = 20;
 
-/// Moments are shown in whole seconds.
+/// Times are shown in whole seconds.
 const SECOND: Millis = 1_000;
 
-/// A place with backups.
+/// A repository opened for a restore.
 pub struct Source {
     repository: Repository,
     url: String,
     series: Vec<Series>,
 }
 
-/// A moment that can be restored.
+/// A restorable point in time.
 pub struct Moment {
     repository: Repository,
     plan: Plan,
 }
 
 impl Source {
-    /// Only this series counts, if one is named.
+    /// Opens a repository, restricted to the series `only` if given.
     pub fn open(place: &crate::Place, only: Option<&str>) -> Result<Self, String> {
         let key = Key::find(place.key_file.as_deref()).map_err(|error| error.to_string())?;
         Self::with_key(&place.url, key.as_ref(), only)
     }
 
-    /// The same, whatever key the environment has.
+    /// Like [`Self::open`], but with an explicit key instead of a file or the environment.
     pub fn with_key(url: &str, key: Option<&Key>, only: Option<&str>) -> Result<Self, String> {
         let text = |error: RepositoryError| error.to_string();
         let repository = Repository::open(url, key).map_err(text)?;
@@ -54,7 +54,7 @@ impl Source {
         Ok(Self { repository, url: url.to_owned(), series })
     }
 
-    /// What can be restored, for people.
+    /// Formats the restorable ranges of each series.
     pub fn list(&self, now: Millis) -> String {
         let mut text = String::new();
         for series in &self.series {
@@ -81,7 +81,7 @@ impl Source {
         }
     }
 
-    /// The series that have lost log objects, for people.
+    /// Returns a message for each series that has lost log objects.
     pub fn problems(&self) -> Vec<String> {
         let problem = |series: &Series| {
             let lost = RepositoryError::LogMissing(series.name(), series.missing_log()?);
@@ -96,7 +96,7 @@ impl Source {
         resolve(&ranges.flat_map(<[Millis; 2]>::from).collect::<Vec<_>>(), time, now)
     }
 
-    /// The last moment that is not after `time`, or the last one of all.
+    /// Selects the last cut at or before `time`, by default the latest.
     pub fn at(self, time: Option<Millis>) -> Result<Moment, String> {
         let Self { repository, url, series } = self;
         let usable = || series.iter().filter_map(|series| Some((series.restorable()?, series)));
@@ -107,7 +107,7 @@ impl Source {
                  them"
             ));
         }
-        // Series overlap after `create --full` beside `follow`; the closest cut counts.
+        // Series overlap after `create --full` during `follow`; the closest cut wins.
         let until = |series: &Series| {
             let time = time.unwrap_or(Millis::MAX);
             let range = series.ranges().into_iter().rfind(|(first, _)| *first <= time);
@@ -132,10 +132,10 @@ impl Source {
         })
     }
 
-    /// The last moment of each cluster.
+    /// Selects the latest cut of each cluster.
     pub fn last(&self) -> Result<Vec<Moment>, String> {
         let usable = self.series.iter().filter(|series| series.restorable().is_some());
-        // They are in order, and the last one of a cluster stays.
+        // Series are sorted, so the map keeps the newest of each cluster.
         let series: BTreeMap<u64, &Series> =
             usable.map(|series| (series.cluster(), series)).collect();
         let moment = |series| Moment::of(&self.repository, series, None);
@@ -148,7 +148,7 @@ impl Source {
 }
 
 impl Moment {
-    /// The last one of a series that is not after `time`, or the last one of all.
+    /// Selects the last cut of `series` at or before `time`, by default the latest.
     fn of(
         repository: &Repository,
         series: &Series,
@@ -162,7 +162,7 @@ impl Moment {
         &self.plan.cut
     }
 
-    /// How much there is to read.
+    /// Returns the total size of the objects to read.
     pub fn bytes(&self) -> u64 {
         self.places().map(|place| place.bytes).sum()
     }
@@ -172,7 +172,7 @@ impl Moment {
         self.plan.tables.values().flat_map(|table| &table.pieces).chain(&self.plan.logs)
     }
 
-    /// The records in their order, and how many bytes had to be read for them.
+    /// Iterates over the objects in restore order, yielding the records and stored size of each.
     pub fn records(&self) -> Records<'_> {
         Records {
             repository: &self.repository,
@@ -201,14 +201,14 @@ fn show_range((first, last): (Millis, Millis)) -> String {
     if first == last { last } else { format!("{first}  to  {last}") }
 }
 
-/// What was read, or why it could not be.
+/// The result of fetching one object.
 type Part = Result<Vec<Record>, String>;
 
 /// See [`Moment::records`].
 pub struct Records<'a> {
     repository: &'a Repository,
     places: Box<dyn Iterator<Item = &'a Place> + 'a>,
-    /// On their way, the next one first.
+    /// Fetches in flight, oldest first.
     fetched: VecDeque<(u64, Receiver<Part>)>,
 }
 
@@ -221,7 +221,7 @@ impl Iterator for Records<'_> {
         {
             let (sender, receiver) = channel();
             let (repository, wanted) = (self.repository.clone(), place.clone());
-            // Whoever gave up does not want it any more.
+            // The send fails if the restore was abandoned.
             std::thread::spawn(move || {
                 let _ = sender.send(repository.records(&wanted).map_err(|error| error.to_string()));
             });

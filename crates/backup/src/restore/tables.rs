@@ -1,7 +1,6 @@
-//! The tables of shards as of a cut: copies of them, and what followed replayed on top, as a node does
-//! that starts.
+//! Rebuilds each shard as of a cut: loads its table copy and replays the log, as in node recovery.
 //!
-//! What is in memory is written whenever it becomes much, so a backup may be larger than that.
+//! Replayed changes are flushed at a size limit, so a backup may be larger than memory.
 
 use crate::repository::generation;
 use quorate_archive::{Cut, Entry, Record};
@@ -12,12 +11,12 @@ use quorate_data::table::{Checkpoint, Flush, TableOp};
 use quorate_storage::store::Store;
 use std::collections::BTreeMap;
 
-/// What shards have in memory while their logs are replayed, all together.
-/// At the bound: it goes to their tables.
+/// Memory of all shards during replay.
+/// At the bound: they are flushed to their tables.
 const REPLAYED_BYTES_MAX: usize = 128 << 20;
 
-/// What was written to tables and is not on disk yet.
-/// At the bound: it is written to disk.
+/// Table writes that are not yet on disk.
+/// At the bound: they are persisted.
 const UNPERSISTED_BYTES_MAX: usize = 64 << 20;
 
 /// Tables that are being restored.
@@ -33,21 +32,21 @@ pub struct Tables<'a> {
 }
 
 struct Shard {
-    /// Where the cut has its log end.
+    /// The shard's last index in the cut.
     end: Index,
     /// The next piece of the copy of its table; none once it is complete.
     next_piece: Option<u64>,
-    /// How much of its log it has.
+    /// The last index applied.
     applied: Index,
     term: Term,
-    /// What is being replayed.
+    /// Replayed changes that are not yet flushed.
     keyspace: Option<Keyspace>,
     bytes: usize,
     unshared: Unshared,
 }
 
 impl<'a> Tables<'a> {
-    /// Of all shards of `cut`; the store has nothing yet.
+    /// Prepares to restore all shards of `cut` into an empty store.
     pub fn new(store: &'a Store, cut: &Cut) -> Self {
         let shard = |(&shard, &end)| {
             let (next_piece, keyspace, unshared) = (Some(0), None, Unshared::default());
@@ -63,8 +62,8 @@ impl<'a> Tables<'a> {
         }
     }
 
-    /// Adds what a record has of these shards. Of each come the pieces of one copy of its table, and
-    /// then its log, of which parts may come twice.
+    /// Applies a record. For each shard, the pieces of one table copy must precede the log.
+    /// Duplicate entries are skipped.
     pub fn add(&mut self, record: Record) -> Result<(), String> {
         match record {
             Record::Table { shard, number, mark, last, pairs, .. } => {
@@ -135,7 +134,7 @@ impl<'a> Tables<'a> {
         Ok(())
     }
 
-    /// Merges what only other copies of eventual shards had, one shard at a time.
+    /// Merges the batches collected from other replicas of eventual shards, one shard at a time.
     fn merge_unshared(&mut self) -> Result<(), String> {
         for shard in Vec::from_iter(self.shards.keys().copied()) {
             let own = self.shards.get_mut(&shard).expect("it was just listed");
@@ -184,7 +183,7 @@ impl<'a> Tables<'a> {
         })
     }
 
-    /// Everything was added: what each table on disk contains.
+    /// Checks that all shards are complete, persists them, and returns their checkpoints.
     pub fn finish(mut self) -> Result<BTreeMap<ShardId, Checkpoint>, String> {
         for (&shard, own) in &self.shards {
             if own.next_piece.is_some() {

@@ -1,4 +1,4 @@
-//! Moments as people write them.
+//! Parses and formats points in time.
 
 use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
@@ -6,15 +6,15 @@ use jiff::{Timestamp, ToSpan as _, Zoned};
 use quorate_base::Millis;
 use quorate_base::units::{DurationError, duration_ms};
 
-/// What is expected of them.
+/// The accepted forms, for error messages.
 const EXPECTED: &str = "a time such as 20:15, \"2026-12-24 20:15\", 2026-12-24T20:15:00Z, \"10 minutes \
                         ago\", -10m, or seconds or milliseconds since 1970";
 
 /// Numbers from here on are milliseconds: as seconds they would be after the year 5000.
 const MILLIS_MIN: u64 = 100_000_000_000;
 
-/// A moment. Without a time zone it is that of this machine, and without a day the last such time before
-/// `now`.
+/// Parses a point in time. The zone defaults to local time; a time without a date means its last
+/// occurrence up to `now`.
 pub fn parse(text: &str, now: Millis) -> Result<Millis, String> {
     parse_in(text, now, &TimeZone::system()).ok_or_else(|| match time_ago(text) {
         Some(Err(why @ DurationError::AmbiguousUnit)) => format!("'{text}' is no time: {why}"),
@@ -41,7 +41,7 @@ fn parse_in(text: &str, now: Millis, zone: &TimeZone) -> Option<Millis> {
     if let Some(time) = since_1970(text.trim_start_matches('@')) {
         return Some(time);
     }
-    // As this command shows them: with a space in front of the zone.
+    // Accept the output of `show`, which has a space before the zone.
     let text = match text.rsplit_once(' ') {
         Some((time, "UTC" | "Z")) => format!("{time}Z"),
         Some((time, offset)) if offset.starts_with(['+', '-']) => format!("{time}{offset}"),
@@ -86,7 +86,7 @@ fn since_1970(text: &str) -> Option<Millis> {
     whole.checked_mul(1_000)?.checked_add(millis)
 }
 
-/// A moment in the time zone of this machine, in whole seconds.
+/// Formats a time in the local zone, in whole seconds.
 pub fn show(time: Millis) -> String {
     let zoned = moment(time).map(|time| time.to_zoned(TimeZone::system()));
     zoned.map_or_else(|| time.to_string(), |time: Zoned| time.strftime("%F %T %:z").to_string())

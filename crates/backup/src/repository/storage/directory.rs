@@ -1,5 +1,4 @@
-//! Objects as files. Each is written under another name first, which begins with a dot, and synced
-//! before it gets its own.
+//! Stores objects as files. Each is written to a temporary dot file, synced, and renamed.
 
 use super::{Result, StorageError};
 use crate::repository::key::hex;
@@ -44,14 +43,14 @@ impl Directory {
             File::open(folder)?.sync_all()
         });
         written.map_err(|error| {
-            // It may be what fills the disk.
+            // The temporary file may be what filled the disk.
             let _ = std::fs::remove_file(&unfinished);
             failed(&path, "written")(error)
         })
     }
 
     pub(super) fn put_first(&self, path: &str, bytes: &[u8]) -> Result<()> {
-        // Only the last part, since the others may be a disk that is not mounted.
+        // Do not create ancestors: a missing one may be an unmounted disk.
         create(&self.0)?;
         create(parent(&self.0.join(path)))?;
         self.put(path, bytes)
@@ -108,7 +107,7 @@ fn parent(path: &Path) -> &Path {
 }
 
 fn write(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    // Backups have what users can read only with a password.
+    // Backups contain data that is otherwise protected by passwords.
     let mut file =
         File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
     file.write_all(bytes)?;
@@ -124,13 +123,13 @@ fn create(path: &Path) -> Result<()> {
     }
 }
 
-/// Names and sizes of what is finished and of a kind.
+/// Lists names and sizes of the entries of one file type, except temporary files.
 fn read(path: &Path, is_wanted: impl Fn(FileType) -> bool) -> Result<Vec<(String, u64)>> {
     let read = || {
         let mut found = Vec::new();
         for entry in std::fs::read_dir(path)? {
             let entry = entry?;
-            // What others put there may have any name.
+            // Foreign files may have names that are not UTF-8.
             let Ok(name) = entry.file_name().into_string() else { continue };
             if name.starts_with('.') || !is_wanted(entry.file_type()?) {
                 continue;

@@ -1,7 +1,7 @@
-//! Objects in a bucket of S3, or of a storage that speaks its protocol.
+//! Stores objects in an S3-compatible bucket.
 //!
-//! By default the bucket is part of the host's name at Amazon, and of the path elsewhere
-//! (`AWS_ENDPOINT_URL`), where names of hosts are rarely made for buckets.
+//! Addressing defaults to virtual-hosted style on AWS, and to path style with `AWS_ENDPOINT_URL`,
+//! as other providers rarely have a host name per bucket.
 //!
 //! ```text
 //! repository/storage/s3/settings.rs     reads profiles
@@ -36,33 +36,32 @@ use ureq::http::{Method, Request};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::typestate::AgentScope;
 
-/// How often a request is sent that fails for reasons which may pass.
-/// At the bound: it has failed, with the last reason.
+/// Attempts per request on transient errors.
+/// At the bound: it fails with the last error.
 const TRIES_MAX: u32 = 15;
 
-/// The same as long as the storage has never answered: its address may be wrong.
-/// At the bound: the request has failed.
+/// Attempts per request if the endpoint has never responded and may be wrong.
+/// At the bound: the request fails.
 const FIRST_TRIES_MAX: u32 = 4;
 
-/// The pause after the first failure, which doubles with each. Each is cut by chance, so that those who
-/// failed together do not come back together.
+/// The initial retry delay. It doubles after each failure, with jitter.
 const PAUSE: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 200 });
 
-/// The longest pause between two tries of a request.
-/// At the bound: pauses stay as long.
+/// The delay between retries.
+/// At the bound: it stops growing.
 const PAUSE_MAX: Duration =
     if cfg!(test) { Duration::from_millis(20) } else { Duration::from_secs(5) };
 
-/// How long a storage may neither take nor send a byte.
-/// At the bound: the request has failed, and is sent again.
+/// How long a request may transfer nothing.
+/// At the bound: it is retried.
 const SILENCE_MAX: Duration =
     if cfg!(test) { Duration::from_secs(3) } else { Duration::from_secs(30) };
 
-/// How long a request may take, however much moves.
-/// At the bound: it has failed, and is sent again.
+/// The total duration of a request.
+/// At the bound: it is retried.
 const REQUEST_MAX: Duration = Duration::from_secs(900);
 
-/// Objects that are deleted at the same time.
+/// Concurrent deletions.
 /// At the bound: the others wait.
 const DELETES_MAX: usize = 16;
 
@@ -71,19 +70,19 @@ pub(in super::super) struct Bucket {
     credentials: Provider,
     region: String,
     bucket: String,
-    /// Of all names: empty, or with a slash at its end.
+    /// The prefix of all object names: empty, or ending in a slash.
     prefix: String,
     /// `https://host`, without a slash at its end.
     origin: String,
     /// Before names in URLs: `/`, or `/bucket/`.
     root: String,
-    /// It has, whatever it was.
+    /// Whether the endpoint has ever responded, even with an error.
     has_answered: AtomicBool,
 }
 
-/// Why a try failed.
+/// Why an attempt failed.
 enum Failure {
-    /// Before there was an answer, or in its middle.
+    /// A transport error before or during the response.
     Broken(ureq::Error),
     Refused(Refusal),
     /// No credentials could be loaded.
@@ -91,7 +90,7 @@ enum Failure {
 }
 
 impl Bucket {
-    /// `place` is what follows `s3://`. `variable` looks into the environment.
+    /// `place` is the URL after `s3://`. `variable` looks up environment variables.
     pub(super) fn new(
         place: &str,
         variable: &dyn Fn(&str) -> Option<String>,
@@ -118,7 +117,7 @@ impl Bucket {
         {
             Some("virtual") => true,
             Some("path") => false,
-            // No certificate fits a bucket with dots.
+            // Wildcard certificates do not match bucket names with dots.
             None | Some("auto") => endpoint.is_none() && !bucket.contains('.'),
             Some(other) => {
                 return Err(format!(
@@ -183,7 +182,7 @@ impl Bucket {
         })
     }
 
-    /// All names that begin with `start`, without it.
+    /// Lists all names with the prefix `start`, which is stripped.
     fn list_all(&self, start: &str, folders: bool) -> Result<List> {
         let prefix = format!("{}{start}", self.prefix);
         let mut all = List::default();
@@ -204,7 +203,7 @@ impl Bucket {
         }
     }
 
-    /// Sends a request until it succeeds or has failed for good.
+    /// Sends a request, retrying transient failures.
     fn send(
         &self,
         method: &Method,
@@ -213,7 +212,7 @@ impl Bucket {
         headers: &[(&str, &str)],
         body: &[u8],
     ) -> std::result::Result<Vec<u8>, Failure> {
-        // A list is asked for at the bucket itself.
+        // List requests address the bucket itself.
         let path = if query.is_empty() { format!("{}{path}", self.prefix) } else { String::new() };
         let (mut pause, mut may_renew) = (PAUSE, self.credentials.can_renew());
         for attempt in 1.. {
@@ -324,7 +323,7 @@ impl From<ureq::Error> for Failure {
 impl Failure {
     fn may_pass(&self) -> bool {
         match self {
-            // That is what is wrong with TLS, as a certificate of an unknown authority.
+            // `InvalidData` is a TLS error, such as an unknown CA.
             Self::Broken(ureq::Error::Io(error)) => error.kind() != ErrorKind::InvalidData,
             Self::Broken(error) => matches!(
                 error,
@@ -363,7 +362,7 @@ fn address(
     let (host, path) = rest
         .split_once('/')
         .map_or((rest, String::new()), |(host, path)| (host, format!("/{path}")));
-    // The usual port is not named in requests.
+    // Requests omit the default port.
     let port = if scheme == "http" { ":80" } else { ":443" };
     let host = host.strip_suffix(port).unwrap_or(host);
     if is_virtual {
@@ -375,7 +374,7 @@ fn address(
 fn agent_config(origin: &str) -> ConfigBuilder<AgentScope> {
     let config = ureq::Agent::config_builder()
         .http_status_as_error(false)
-        // To another region, for which a request would have to be signed anew.
+        // A redirect to another region would need a new signature.
         .max_redirects(0)
         .max_redirects_will_error(false)
         .max_idle_connections_per_host(DELETES_MAX)
@@ -397,6 +396,6 @@ fn agent_config(origin: &str) -> ConfigBuilder<AgentScope> {
     };
     let host = origin.split_once("://").map_or("", |(_, host)| host);
     let is_here = ["127.", "localhost", "[::1]"].iter().any(|here| host.starts_with(here));
-    // No proxy leads to this machine itself.
+    // Bypass the proxy for loopback addresses.
     if is_here { config.proxy(None) } else { config }
 }

@@ -1,8 +1,8 @@
-//! What a storage answers: lists of objects, and why it refuses something.
+//! Parses S3 responses: listings and errors.
 
 use ureq::http::{HeaderMap, StatusCode};
 
-/// Pages of a list.
+/// A listing, accumulated from its pages.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct List {
     pub(super) objects: Vec<(String, u64)>,
@@ -11,7 +11,7 @@ pub(super) struct List {
     pub(super) next: Option<String>,
 }
 
-/// An answer that is none.
+/// An S3 error response.
 #[derive(Debug)]
 pub(super) struct Refusal {
     status: StatusCode,
@@ -24,7 +24,7 @@ pub(super) struct Refusal {
 }
 
 impl List {
-    /// Adds a page, and takes `prefix` from all names; false if it is none.
+    /// Adds a page, stripping `prefix` from all names. Returns false if the page is malformed.
     pub(super) fn add(&mut self, page: &str, prefix: &str) -> bool {
         let Some(page) = first(page, "ListBucketResult") else { return false };
         let name = |text| text_of(text).strip_prefix(prefix).map(str::to_owned);
@@ -39,7 +39,7 @@ impl List {
         }
         if first(page, "IsTruncated") == Some("true") {
             self.next = first(page, "NextContinuationToken").map(text_of);
-            // Else it would look as if that were all.
+            // Without a token, a truncated listing would look complete.
             return self.next.is_some();
         }
         true
@@ -97,7 +97,7 @@ impl Refusal {
             )
     }
 
-    /// For people who have to do something about it.
+    /// Describes the error and its remedy for the operator.
     pub(super) fn explain(&self, bucket: &str, region: &str) -> String {
         let Self { status, code, message, .. } = self;
         match &code[..] {
@@ -140,7 +140,7 @@ pub(super) fn element(xml: &str, name: &str) -> Option<String> {
     first(xml, name).map(text_of)
 }
 
-/// What is in the first element of a name. The answers nest no element in one of the same name.
+/// Returns the raw content of the first `name` element. S3 never nests elements of one name.
 fn first<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     all(text, name).next()
 }

@@ -26,7 +26,7 @@ pub(super) struct Credentials {
     pub(super) expires: Option<Timestamp>,
 }
 
-/// See the module.
+/// Caches and renews the credentials from one source.
 pub(super) struct Provider {
     source: Source,
     /// The URL of the Security Token Service.

@@ -1,5 +1,5 @@
-//! Signature version 4 of Amazon's requests, as "Authenticating Requests (AWS Signature Version 4)" in
-//! the reference of S3 has it.
+//! Signs requests as specified in "Authenticating Requests (AWS Signature Version 4)" in the S3 API
+//! reference.
 
 use super::credentials::Credentials;
 use crate::repository::key::hex;
@@ -8,14 +8,14 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use ring::{digest, hmac};
 use std::fmt::Write as _;
 
-/// Whose requests they are.
+/// The credentials and region to sign with.
 pub(super) struct Signer<'a> {
     pub(super) credentials: Credentials,
     pub(super) region: &'a str,
 }
 
 impl Signer<'_> {
-    /// The headers of a request. `path` and `query` are as in the URL.
+    /// Returns the signed headers of a request. `path` and `query` are percent-encoded.
     pub(super) fn sign(
         &self,
         now_seconds: u64,
@@ -61,7 +61,7 @@ impl Signer<'_> {
     }
 }
 
-/// A query in the order in which it is signed.
+/// Builds the canonical query string.
 pub(super) fn query(parts: &[(&str, &str)]) -> String {
     let mut parts: Vec<_> = parts
         .iter()
@@ -71,7 +71,7 @@ pub(super) fn query(parts: &[(&str, &str)]) -> String {
     parts.join("&")
 }
 
-/// As it stands in URLs.
+/// Percent-encodes `text`, keeping slashes in a path.
 pub(super) fn escape(text: &str, is_path: bool) -> String {
     let mut escaped = String::with_capacity(text.len());
     for byte in text.bytes() {

@@ -1,4 +1,4 @@
-//! Against a storage in this process that has bad days, and against SeaweedFS if it is installed.
+//! Tests against an in-process mock that injects faults, and against SeaweedFS.
 
 use super::super::Storage;
 use super::*;
@@ -9,15 +9,15 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 
-/// What becomes of a request.
+/// How the mock treats a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
     Fine,
     /// The answer comes in small parts.
     Slow,
-    /// It is done, and the connection is cut in the middle of the answer.
+    /// The request executes, but the connection closes mid-response.
     Cut,
-    /// Nothing is done, and there is never an answer.
+    /// The request is neither executed nor answered.
     Silent,
     Busy,
     Refused(u16, &'static str),
@@ -46,7 +46,7 @@ impl Mock {
                         *count += 1;
                         fate(*count)
                     };
-                    // Whoever hangs up is heard no more.
+                    // An error means that the client disconnected.
                     let _ = answer_all(stream.unwrap(), &stored, &next);
                 });
             }
@@ -98,7 +98,7 @@ fn answer_all(
         let fate = next();
         let (status, text) = match fate {
             Fate::Silent => {
-                // Until the other end has had enough.
+                // Wait for the client to time out.
                 let _ = reader.read(&mut [0]);
                 return Ok(());
             }
@@ -346,7 +346,7 @@ impl Drop for Seaweed {
         // It may have ended.
         let _ = self.server.kill();
         let _ = self.server.wait();
-        // It leaves sockets there, whatever it is told.
+        // SeaweedFS leaves sockets in `/tmp` regardless of its flags.
         for entry in std::fs::read_dir("/tmp").into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             let is_mine = |port: &u16| name.ends_with(&format!("-{port}.sock"));
