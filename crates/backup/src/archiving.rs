@@ -4,12 +4,12 @@
 //! for an archiver only briefly. Other threads upload (`uploads.rs`).
 
 use crate::maintenance::{DeepChecks, Maintained, maintain};
-use crate::nodes::{Caller, Found, PATIENCE, send_marker, tell_nodes};
+use crate::nodes::{Caller, Found, REPLY_TIMEOUT, report_to_nodes, send_marker};
 use crate::other_replicas::Collector;
 use crate::rate_limit::Pace;
 use crate::replicas::Replicas;
 use crate::repository::{Depth, Key, Repository, RepositoryError, Series, Writer};
-use crate::uploads::{Keeping, Kept};
+use crate::uploads::{UploadEvent, Uploader};
 use quorate_archive::{About, Archiver, Ask, Progress, Record};
 use quorate_base::Millis;
 use quorate_client::connection::Session;
@@ -56,7 +56,7 @@ const COPY_AGAIN_MS: Millis = 5_000;
 
 /// Poll intervals while tables are throttled, and while idle.
 const NAP: Duration = Duration::from_millis(2);
-const LOOK_UP: Duration = Duration::from_millis(100);
+const IDLE_POLL: Duration = Duration::from_millis(100);
 
 /// Intervals between progress lines, on a terminal and elsewhere.
 const SHOW: Duration = Duration::from_millis(500);
@@ -87,7 +87,7 @@ impl Plan<'_> {
         self.clear_line();
         match self.caller {
             Caller::Command(_) => eprintln!("quorate: {text}"),
-            Caller::Node(_) => tracing::info!("the RDB file takes longer: {text}"),
+            Caller::Node(_) => tracing::info!("the RDB export is delayed: {text}"),
         }
     }
 
@@ -136,7 +136,7 @@ struct Archiving<'a> {
     id: u64,
     archiver: Archiver,
     collector: Collector,
-    keeping: Keeping,
+    uploader: Uploader,
     replicas: Replicas,
     repository: &'a Repository,
     writer: &'a Writer,
@@ -181,7 +181,7 @@ pub(crate) fn write_series(
         id: random().map_err(|error| error.to_string())?,
         archiver: Archiver::resume(now(), plan.every_ms, &replicas.resume()),
         collector: Collector::default(),
-        keeping: Keeping::start(writer.clone(), plan.follows),
+        uploader: Uploader::start(writer.clone(), plan.follows),
         replicas,
         repository,
         writer,
@@ -208,7 +208,7 @@ pub(crate) fn write_series(
     plan.clear_line();
     if matches!(cut, Err(Ended::Unusable(_) | Ended::OtherCluster(_))) {
         // These may be the last changes of data that no longer exists anywhere else.
-        archiving.keeping.finish();
+        archiving.uploader.finish();
     }
     let (progress, unreached) =
         (Some(archiving.archiver.progress()), archiving.collector.unreached());
@@ -226,7 +226,7 @@ impl Archiving<'_> {
             self.on_maintained(maintained)?;
         }
         loop {
-            if let Some(cut) = self.hear_keepers()?
+            if let Some(cut) = self.poll_uploads()?
                 && Some(cut) > inherited_cut
                 && !self.plan.follows
             {
@@ -269,32 +269,32 @@ impl Archiving<'_> {
         done
     }
 
-    fn next_questions(&mut self) -> Vec<u8> {
-        let mut questions = Vec::new();
+    fn next_requests(&mut self) -> Vec<u8> {
+        let mut requests = Vec::new();
         if self.marked_at.elapsed() > MARKER_EVERY && self.asked.len() < ASKED_MAX {
             self.marked_at = Instant::now();
-            write_request(&mut questions, &Ask::Moment { time: now(), backed_up: 0 }.command(0));
+            write_request(&mut requests, &Ask::Moment { time: now(), backed_up: 0 }.command(0));
             self.asked.push_back((None, self.marked_at));
         }
-        while self.asked.len() < ASKED_MAX && !self.keeping.is_full() {
-            let copies = Instant::now() >= self.copies_at() && !self.keeping.is_busy();
+        while self.asked.len() < ASKED_MAX && !self.uploader.is_full() {
+            let copies = Instant::now() >= self.copies_at() && !self.uploader.is_busy();
             let Some(ask) = self.archiver.next(now(), copies) else { break };
-            write_request(&mut questions, &self.replicas.command(&ask, self.id));
+            write_request(&mut requests, &self.replicas.command(&ask, self.id));
             self.asked.push_back((Some(ask), Instant::now()));
         }
-        questions
+        requests
     }
 
     fn converse_with(&mut self, session: &mut Session) -> Result<(), String> {
-        let questions = self.next_questions();
-        if !questions.is_empty() {
-            session.send(&questions)?;
+        let requests = self.next_requests();
+        if !requests.is_empty() {
+            session.send(&requests)?;
         }
         let Some((ask, asked_at)) = self.asked.front().cloned() else {
             let wait = Duration::from_millis(self.archiver.next_at().saturating_sub(now()));
             // A pause between two pieces may be over sooner.
             let pause = self.copies_at().checked_duration_since(Instant::now());
-            std::thread::sleep(wait.clamp(pause.map_or(NAP, |pause| pause.min(NAP)), LOOK_UP));
+            std::thread::sleep(wait.clamp(pause.map_or(NAP, |pause| pause.min(NAP)), IDLE_POLL));
             return Ok(());
         };
         let answer = match session.receive_value()? {
@@ -350,10 +350,10 @@ impl Archiving<'_> {
             self.trouble = None;
             if let Caller::Command(at) = self.plan.caller {
                 let say = |text: &str| self.plan.say(text);
-                self.keeping.keep(self.collector.collect(at, cut, !self.plan.follows, say));
+                self.uploader.keep(self.collector.collect(at, cut, !self.plan.follows, say));
             }
         }
-        self.keeping.keep(records);
+        self.uploader.keep(records);
     }
 
     /// Returns when the next piece of a table may be requested.
@@ -366,45 +366,45 @@ impl Archiving<'_> {
     fn note_trouble(&mut self, error: &str) -> Result<(), String> {
         let now = Instant::now();
         self.last_error = Some(error.to_owned());
-        let (since, told) = *self.trouble.get_or_insert((now, now));
+        let (since, reported) = *self.trouble.get_or_insert((now, now));
         if now.duration_since(since) > TROUBLE_MAX && !self.plan.follows {
             self.fatal = Some(error.to_owned());
             return Err(error.to_owned());
         }
-        if now.duration_since(told) > TROUBLE {
+        if now.duration_since(reported) > TROUBLE {
             self.trouble = Some((since, now));
-            self.plan.say(&format!("there is no backup of this moment: {error}"));
+            self.plan.say(&format!("recent writes are not backed up yet: {error}"));
         }
         Ok(())
     }
 
     /// Handles upload results and returns the time of the last restorable cut.
-    fn hear_keepers(&mut self) -> Result<Option<Millis>, String> {
-        for kept in self.keeping.news() {
+    fn poll_uploads(&mut self) -> Result<Option<Millis>, String> {
+        for kept in self.uploader.news() {
             match kept {
-                Kept::Cut(_) if matches!(self.plan.caller, Caller::Node(_)) => {}
-                Kept::Cut(cut) => self.archiver.on_cut_stored(cut),
-                Kept::TableBegun(shard) => self.collector.begin_again(shard),
-                Kept::TableLost(shard, why) => {
+                UploadEvent::Cut(_) if matches!(self.plan.caller, Caller::Node(_)) => {}
+                UploadEvent::Cut(cut) => self.archiver.on_cut_stored(cut),
+                UploadEvent::TableBegun(shard) => self.collector.begin_again(shard),
+                UploadEvent::TableLost(shard, why) => {
                     self.archiver.copy_again(shard, now() + COPY_AGAIN_MS);
-                    if self.lost.is_none_or(|told| told.elapsed() > SAY_LOST) {
+                    if self.lost.is_none_or(|reported| reported.elapsed() > SAY_LOST) {
                         self.lost = Some(Instant::now());
-                        self.plan.say(&format!("shard {shard} is copied again: {why}"));
+                        self.plan.say(&format!("copying shard {shard} again: {why}"));
                     }
                     self.last_error = Some(why);
                 }
-                Kept::Delayed(why) => {
-                    self.plan.say(&format!("the storage does not take the log: {why}"));
+                UploadEvent::Delayed(why) => {
+                    self.plan.say(&format!("cannot upload the log, retrying: {why}"));
                     self.last_error = Some(why);
                 }
-                Kept::Failed(why) => return Err(why),
+                UploadEvent::Failed(why) => return Err(why),
             }
         }
         let gaps = self.archiver.progress().gaps;
-        let (told, at) = self.gaps;
-        if gaps > told && at.is_none_or(|at| at.elapsed() > SAY_GAPS) {
+        let (reported, at) = self.gaps;
+        if gaps > reported && at.is_none_or(|at| at.elapsed() > SAY_GAPS) {
             self.gaps = (gaps, Some(Instant::now()));
-            let shards = count((gaps - told) as usize, "shard");
+            let shards = count((gaps - reported) as usize, "shard");
             self.plan.say(&format!(
                 "copying {shards} again, as the log has moved on or another replica answers; points in \
                  time until then cannot be restored"
@@ -415,8 +415,8 @@ impl Archiving<'_> {
 
     /// Ends `follow`. Fails unless everything up to the time `asked` is stored.
     fn stop(&mut self, asked: Millis) -> Result<Millis, Ended> {
-        self.keeping.finish();
-        let state = match self.hear_keepers()? {
+        self.uploader.finish();
+        let state = match self.poll_uploads()? {
             Some(cut) if cut >= asked => {
                 self.check_at_stop().map_err(|error| error.to_string())?;
                 return Ok(cut);
@@ -444,11 +444,11 @@ impl Archiving<'_> {
         // Discard the outstanding replies.
         self.session = None;
         let Caller::Command(at) = self.plan.caller else { return Ok(cut) };
-        self.keeping.finish();
+        self.uploader.finish();
         let series = self.writer.listing()?;
         self.repository.check(&series, Depth::Reused(&self.inherited))?;
-        if let Ok(mut session) = Session::open(at, PATIENCE) {
-            tell_nodes(&mut session, cut, 0);
+        if let Ok(mut session) = Session::open(at, REPLY_TIMEOUT) {
+            report_to_nodes(&mut session, cut, 0);
         }
         let maintained = maintain(self.repository, &series, Depth::Names, self.plan.keep_ms)
             .map_err(|error| format!("the backup is complete, but --keep failed: {error}"))?;
@@ -464,7 +464,7 @@ impl Archiving<'_> {
             self.archiver.on_answer(now, &ask, None, &mut records);
         }
         self.away_since = Some(Instant::now());
-        self.plan.say(&format!("{why}; another node is asked"));
+        self.plan.say(&format!("{why}; trying another node"));
     }
 
     /// Every connection is checked: the nodes may have been replaced or rolled back since the last.

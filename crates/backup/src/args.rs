@@ -11,7 +11,7 @@ pub struct Place {
     /// A directory, or s3://BUCKET/PATH
     #[arg(value_name = "URL")]
     pub(crate) url: String,
-    /// The file with the key of an encrypted backup [default: the key in QUORATE_BACKUP_KEY]
+    /// File with the encryption key [default: the key in QUORATE_BACKUP_KEY]
     #[arg(long, value_name = "FILE")]
     pub(crate) key_file: Option<PathBuf>,
 }
@@ -19,8 +19,8 @@ pub struct Place {
 /// The rate limit and retention of a backup.
 #[derive(Debug, Args)]
 pub struct How {
-    /// Read the tables no faster than so much a second, such as 100mb [default: 32mb while clients
-    /// are served, else no limit]
+    /// Maximum table bytes to read per second, such as 100mb [default: 32mb while serving clients,
+    /// otherwise unlimited]
     #[arg(long, value_name = "SIZE", value_parser = rate_flag)]
     pub rate: Option<u64>,
     /// Keep this period restorable, such as 7d, and delete this cluster's older backups

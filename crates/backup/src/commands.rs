@@ -1,7 +1,7 @@
 //! The subcommands of `quorate backup`: create, follow and verify.
 
 use crate::archiving::{Done, Plan, now};
-use crate::nodes::{Caller, PATIENCE, about, tell_nodes};
+use crate::nodes::{Caller, REPLY_TIMEOUT, about, report_to_nodes};
 use crate::repository::{Key, Repository};
 use crate::series::archive;
 use crate::{How, Place};
@@ -67,11 +67,10 @@ pub fn create(at: &At, place: &Place, how: &How, is_full: bool) -> Result<String
             count(progress.shards, "shard"),
             age(ended.saturating_sub(begun))
         ),
-        None => "changes already follow to it".into(),
+        None => "archived by the running archiver".into(),
     };
     Ok(format!(
-        "{} has everything up to {} ago: {how}\n\
-         bring it back with: quorate restore {} --data DIR",
+        "{} has everything up to {} ago: {how}\nrestore it with: quorate restore {} --data DIR",
         done.series,
         age(ended.saturating_sub(done.cut)),
         shell_quote(&place.url),
@@ -81,10 +80,7 @@ pub fn create(at: &At, place: &Place, how: &How, is_full: bool) -> Result<String
 /// Takes a backup and archives the log until a signal arrives. Returns a summary for the user.
 pub fn follow(at: &At, place: &Place, how: &How) -> Result<String, String> {
     let plan = plan(at, place, how, true)?;
-    eprintln!(
-        "quorate: changes follow to {} until this is stopped, written every ten seconds",
-        place.url
-    );
+    eprintln!("quorate: archiving changes to {} every ten seconds until stopped", place.url);
     stop_on_signal(Arc::clone(&plan.stop)).map_err(|error| error.to_string())?;
     let done = archive(&plan).and_then(require_all_nodes)?;
     Ok(format!("{} has everything up to {} ago", done.series, age(now().saturating_sub(done.cut))))
@@ -139,19 +135,19 @@ pub fn verify(
         match trial_restore(place) {
             Ok(tried) => said += &tried,
             Err(why) => {
-                said += &format!("PROBLEM: no node starts with the last moment: {why}");
+                said += &format!("PROBLEM: the trial restore of the latest backup failed: {why}");
                 is_sound = false;
             }
         }
     }
     if !is_sound {
-        return Err(format!("something is wrong with {}:\n{said}", place.url));
+        return Err(format!("verification of {} failed:\n{said}", place.url));
     }
     // Best effort: verifying does not need a running node.
-    if let Ok(mut session) = Session::open(at, PATIENCE)
+    if let Ok(mut session) = Session::open(at, REPLY_TIMEOUT)
         && about(&mut session).is_ok_and(|about| clusters.contains(&about.cluster))
     {
-        tell_nodes(&mut session, 0, now());
+        report_to_nodes(&mut session, 0, now());
     }
     Ok(said.trim_end().to_owned())
 }

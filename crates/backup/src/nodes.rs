@@ -10,7 +10,7 @@ use quorate_resp::{Value, write_request};
 use std::time::Duration;
 
 /// The reply timeout, after which another node is tried.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Who started the archiver.
 #[derive(Clone, Copy)]
@@ -24,8 +24,8 @@ pub(crate) enum Caller<'a> {
 impl Caller<'_> {
     pub(crate) fn session(self) -> Result<Session, String> {
         match self {
-            Self::Command(at) => Session::open(at, PATIENCE),
-            Self::Node(host) => Session::over(host.connect()?, PATIENCE),
+            Self::Command(at) => Session::open(at, REPLY_TIMEOUT),
+            Self::Node(host) => Session::over(host.connect()?, REPLY_TIMEOUT),
         }
     }
 
@@ -41,7 +41,7 @@ impl Caller<'_> {
         let Self::Command(at) = self else { return examine(self.session()?) };
         let (mut other_cluster, mut is_other_history, mut failures) = (None, false, Vec::new());
         for address in &at.nodes {
-            match Session::connect(at, address, PATIENCE).and_then(examine) {
+            match Session::connect(at, address, REPLY_TIMEOUT).and_then(examine) {
                 Ok(Found::OtherCluster(other)) => other_cluster = other_cluster.or(Some(other)),
                 Ok(Found::OtherHistory) => is_other_history = true,
                 Ok(same) => return Ok(same),
@@ -91,7 +91,7 @@ pub(crate) fn send_marker(session: &mut Session, time: Millis) -> Result<Millis,
 }
 
 /// Reports the times of the last backup and verification to the nodes; 0 means no update.
-pub(crate) fn tell_nodes(session: &mut Session, backed_up: Millis, verified: Millis) {
+pub(crate) fn report_to_nodes(session: &mut Session, backed_up: Millis, verified: Millis) {
     let times = [now(), backed_up, verified].map(|time| time.to_string());
     // Best effort: the next run reports again.
     let _ = call(session, &["QUORATE", "ARCHIVE", "MOMENT", &times[0], &times[1], &times[2]]);
@@ -101,10 +101,10 @@ pub(crate) fn tell_nodes(session: &mut Session, backed_up: Millis, verified: Mil
 pub(crate) fn about(session: &mut Session) -> Result<About, String> {
     match call(session, &Ask::About.command(0))? {
         Value::Bulk(bytes) => {
-            About::decode(&bytes).ok_or_else(|| "the node's answer makes no sense".into())
+            About::decode(&bytes).ok_or_else(|| "malformed reply from the node".into())
         }
         Value::Error(error) if error.starts_with("ERR unknown subcommand") => {
-            Err("the node is of a release that has no backups: upgrade it first".into())
+            Err("the node's release does not support backups: upgrade it first".into())
         }
         other => Err(unexpected(other)),
     }
@@ -121,6 +121,6 @@ pub fn call<A: AsRef<[u8]>>(session: &mut Session, command: &[A]) -> Result<Valu
 fn unexpected(reply: Value) -> String {
     match reply {
         Value::Error(error) => error.trim_start_matches("ERR ").to_owned(),
-        other => format!("the node's answer makes no sense: {other:?}"),
+        other => format!("unexpected reply from the node: {other:?}"),
     }
 }

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// The reply timeout.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long an unresponsive node is skipped.
 const REST: Duration = Duration::from_secs(10);
@@ -106,8 +106,8 @@ impl Collector {
             match answer {
                 Ok(more) => records.extend(more),
                 Err(why) if node.failed.replace(Instant::now()).is_none() => say(&format!(
-                    "node {name} does not answer, and what only it has of eventual spaces is not in the \
-                     backup: {why}"
+                    "node {name} does not answer, so its unreplicated writes to eventual spaces \
+                     are not in the backup: {why}"
                 )),
                 Err(_) => {}
             }
@@ -120,10 +120,10 @@ impl Collector {
 
 /// Returns the nodes that a [`Collector`] could not reach now.
 pub(crate) fn unreachable_nodes(at: &At) -> Result<Vec<String>, String> {
-    let cluster = about(&mut Session::open(at, PATIENCE)?)?;
+    let cluster = about(&mut Session::open(at, REPLY_TIMEOUT)?)?;
     let Some(map) = ClusterMap::decode(&cluster.map) else { return Ok(Vec::new()) };
     let answers = |member: &Member| {
-        Session::connect(at, &member.client_address, PATIENCE).is_ok_and(|mut session| {
+        Session::connect(at, &member.client_address, REPLY_TIMEOUT).is_ok_and(|mut session| {
             session.send(b"PING\r\n").and_then(|()| session.receive_value()).is_ok()
         })
     };
@@ -150,27 +150,26 @@ impl Node {
         }
         let mut session = match self.session.take() {
             Some(session) => session,
-            None => Session::connect(at, &member.client_address, PATIENCE)?,
+            None => Session::connect(at, &member.client_address, REPLY_TIMEOUT)?,
         };
         let (mut records, mut bytes) = (Vec::new(), 0);
         while !shards.is_empty() && bytes < bytes_max {
-            let mut questions = Vec::new();
+            let mut requests = Vec::new();
             for (shard, kept) in &shards {
                 let (shard, mut context) = (shard.to_string(), Vec::new());
                 kept.encode(&mut context);
                 let args: [&[u8]; 5] =
                     [b"QUORATE", b"ARCHIVE", b"UNSHARED", shard.as_bytes(), &context];
-                write_request(&mut questions, &args);
+                write_request(&mut requests, &args);
             }
-            session.send(&questions)?;
+            session.send(&requests)?;
             for (shard, mut kept) in std::mem::take(&mut shards) {
                 let answer = match session.receive_value()? {
                     Value::Bulk(bytes) => UnsharedAnswer::decode(&bytes),
                     Value::Error(error) => return Err(error),
                     _ => None,
                 };
-                let UnsharedAnswer { copy, has_more, batches } =
-                    answer.ok_or("its answer makes no sense")?;
+                let UnsharedAnswer { copy, has_more, batches } = answer.ok_or("malformed reply")?;
                 bytes += batches.iter().map(Vec::len).sum::<usize>();
                 if has_more {
                     batches.iter().for_each(|batch| kept.add_entry(batch));

@@ -24,8 +24,8 @@ impl Pace {
     }
 
     /// Returns when the next piece may be requested, given the number in flight.
-    pub(crate) fn next_at(&self, under_way: usize) -> Instant {
-        self.until + self.piece * under_way as u32
+    pub(crate) fn next_at(&self, in_flight: usize) -> Instant {
+        self.until + self.piece * in_flight as u32
     }
 
     /// Accounts for a received piece. Its round trip counts toward the pause, so requests to

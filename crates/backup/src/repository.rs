@@ -79,36 +79,36 @@ pub(crate) enum RepositoryError {
     Missing(String),
     #[error("{0} is damaged: {1}")]
     Head(String, String),
-    #[error("the backup at {0} has format {1}, which a later release wrote: use that one")]
+    #[error("the backup at {0} has format {1}, which needs a later release of Quorate")]
     Later(String, u64),
     #[error("{0}")]
     Key(String),
-    #[error("the backup at {0} is encrypted: give its key")]
+    #[error("the backup at {0} is encrypted: pass --key-file or set QUORATE_BACKUP_KEY")]
     KeyMissing(String),
     #[error("the backup at {0} is encrypted with another key")]
     KeyWrong(String),
     #[error(
-        "a key was given, and the backup at {0} is not encrypted: leave out the key, or begin an \
-             encrypted backup at another place"
+        "a key was given, but the backup at {0} is not encrypted: omit the key, or use a new \
+         repository for encrypted backups"
     )]
     KeyNeedless(String),
     #[error("{0}: {1}")]
     Damaged(String, Damage),
-    #[error("the copy {1} of shard {0} has lost some of its pieces")]
+    #[error("table copy {1} of shard {0} is missing pieces")]
     PiecesMissing(quorate_base::ShardId, u64),
-    #[error("{0} has lost its log object number {1}")]
+    #[error("{0} is missing log object {1}")]
     LogMissing(String, u64),
     #[error("{0} is incomplete: {1}")]
     Incomplete(String, coverage::Gap),
-    #[error("another archiver goes on with {0}")]
+    #[error("another archiver has taken over {0}")]
     TakenOver(String),
-    #[error("{0} is gone: was it deleted, or is a disk not mounted any more?")]
+    #[error("{0} is gone: check whether it was deleted or its disk was unmounted")]
     Gone(String),
     #[error("{0} has nothing that can be restored yet")]
     Unfinished(String),
     #[error("{0} cannot restore that time: it begins at {since}", since = names::time_text(*.1))]
     TooEarly(String, Millis),
-    #[error("{0} cannot be restored at that time: a shard of it, {1}, has no copy")]
+    #[error("{0} cannot be restored to that time: shard {1} has no table copy")]
     CopyMissing(String, quorate_base::ShardId),
 }
 

@@ -33,7 +33,7 @@ const FINISH_MAX: Duration = Duration::from_secs(10);
 const TRY_AGAIN: Duration = Duration::from_secs(5);
 
 /// An event from the upload threads.
-pub(crate) enum Kept {
+pub(crate) enum UploadEvent {
     /// The cut at this time is stored and restorable.
     Cut(Millis),
     /// A copy of a shard has begun.
@@ -47,12 +47,12 @@ pub(crate) enum Kept {
 }
 
 /// The upload threads and their queues.
-pub(crate) struct Keeping {
+pub(crate) struct Uploader {
     tables: Sender<Record>,
     table_bytes: Arc<AtomicUsize>,
     log: Arc<Log>,
-    news: Receiver<Kept>,
-    /// See [`Keeping::start`].
+    news: Receiver<UploadEvent>,
+    /// See [`Uploader::start`].
     is_patient: bool,
     /// The heartbeat ends when this is dropped.
     _running: Sender<()>,
@@ -81,7 +81,7 @@ impl Log {
     }
 }
 
-impl Keeping {
+impl Uploader {
     /// Starts the threads. They end when this is dropped, and no unfinished object counts.
     ///
     /// With `is_patient`, storage outages are retried indefinitely and cuts wait for the next log
@@ -147,12 +147,12 @@ impl Keeping {
     }
 
     /// Returns the events since the last call.
-    pub(crate) fn news(&self) -> impl Iterator<Item = Kept> + '_ {
+    pub(crate) fn news(&self) -> impl Iterator<Item = UploadEvent> + '_ {
         self.news.try_iter()
     }
 }
 
-impl Drop for Keeping {
+impl Drop for Uploader {
     fn drop(&mut self) {
         let mut waiting = self.log.state();
         (waiting.is_closed, waiting.hurries) = (true, true);
@@ -160,13 +160,13 @@ impl Drop for Keeping {
     }
 }
 
-fn write_heartbeats(writer: &Writer, ended: &Receiver<()>, news: &Sender<Kept>) {
+fn write_heartbeats(writer: &Writer, ended: &Receiver<()>, news: &Sender<UploadEvent>) {
     while ended.recv_timeout(HEARTBEAT) == Err(RecvTimeoutError::Timeout) {
         // The other threads report transient errors.
         if let Err(error) = writer.heartbeat(now())
             && error.is_permanent()
         {
-            let _ = news.send(Kept::Failed(error.to_string()));
+            let _ = news.send(UploadEvent::Failed(error.to_string()));
             return;
         }
     }
@@ -188,7 +188,7 @@ fn write_tables(
     writer: &Writer,
     pieces: &Receiver<Record>,
     waiting: &AtomicUsize,
-    news: &Sender<Kept>,
+    news: &Sender<UploadEvent>,
     is_patient: bool,
 ) {
     let mut copies = BTreeMap::new();
@@ -197,7 +197,7 @@ fn write_tables(
         let Record::Table { shard, number, mark, last, pairs, .. } = record else { continue };
         if number == 0 {
             copies.insert(shard, writer.copy(shard, mark));
-            let _ = news.send(Kept::TableBegun(shard));
+            let _ = news.send(UploadEvent::TableBegun(shard));
         }
         // Skip the remaining pieces of a failed copy; it restarts later.
         if let Some(copy) = copies.remove(&shard) {
@@ -205,10 +205,10 @@ fn write_tables(
                 Ok(Some(copy)) => drop(copies.insert(shard, copy)),
                 Ok(None) => {}
                 Err(error) if is_patient && !error.is_permanent() => {
-                    let _ = news.send(Kept::TableLost(shard, error.to_string()));
+                    let _ = news.send(UploadEvent::TableLost(shard, error.to_string()));
                 }
                 Err(error) => {
-                    let _ = news.send(Kept::Failed(error.to_string()));
+                    let _ = news.send(UploadEvent::Failed(error.to_string()));
                     return;
                 }
             }
@@ -226,7 +226,7 @@ fn write_piece(
     if last { copy.finish().map(|()| None) } else { Ok(Some(copy)) }
 }
 
-fn write_log(writer: &Writer, log: &Log, news: &Sender<Kept>, is_patient: bool) {
+fn write_log(writer: &Writer, log: &Log, news: &Sender<UploadEvent>, is_patient: bool) {
     let mut written = Instant::now();
     loop {
         let mut waiting = log.state();
@@ -243,16 +243,16 @@ fn write_log(writer: &Writer, log: &Log, news: &Sender<Kept>, is_patient: bool) 
         drop(waiting);
         while let Err(error) = writer.put_log(&records) {
             if error.is_permanent() || !is_patient || log.state().is_closed {
-                let _ = news.send(Kept::Failed(error.to_string()));
+                let _ = news.send(UploadEvent::Failed(error.to_string()));
                 return;
             }
-            let _ = news.send(Kept::Delayed(error.to_string()));
+            let _ = news.send(UploadEvent::Delayed(error.to_string()));
             std::thread::sleep(TRY_AGAIN);
         }
         written = Instant::now();
         log.state().bytes -= records.iter().map(bytes_of).sum::<usize>();
         if let Some(cut) = writer.last_cut() {
-            let _ = news.send(Kept::Cut(cut));
+            let _ = news.send(UploadEvent::Cut(cut));
         }
     }
 }

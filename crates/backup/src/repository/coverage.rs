@@ -30,11 +30,11 @@ struct Copy {
 /// Why a cut cannot be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Gap {
-    #[error("shard {0} has no copy from before")]
+    #[error("shard {0} has no table copy before the cut")]
     Copy(ShardId),
     #[error("the log of shard {0} has a gap between its copy and the cut")]
     Log(ShardId),
-    #[error("it does not say how far shard {0} was")]
+    #[error("the cut has no log index for shard {0}")]
     End(ShardId),
 }
 

@@ -98,7 +98,7 @@ mod tests {
         assert_eq!(said(&plain, None), "");
         assert_eq!(said(&encrypted, Some(&key("a"))), "");
         assert!(said(&encrypted, Some(&key("b"))).ends_with("with another key"));
-        assert!(said(&encrypted, None).ends_with("give its key"));
+        assert!(said(&encrypted, None).ends_with("set QUORATE_BACKUP_KEY"));
         assert!(said(&plain, Some(&key("a"))).contains("is not encrypted"));
         assert!(said(b"{\"format\":3,\"all\":\"new\"}", None).contains("a later release"));
         assert!(said(b"", None).starts_with("URL/quorate-backup.json is damaged"));

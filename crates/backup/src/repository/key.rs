@@ -41,8 +41,8 @@ impl Key {
                 _ => "other characters".to_owned(),
             };
             RepositoryError::Key(format!(
-                "{place} is no key: that would be 64 hexadecimal digits, as `openssl rand -hex 32` \
-                 prints, and it has {found}"
+                "{place} is not a valid key: expected 64 hexadecimal digits (`openssl rand -hex \
+                 32`), but it has {found}"
             ))
         })
     }
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_key_is_refused_without_being_shown() {
+    fn invalid_keys_are_rejected_without_being_shown() {
         for (text, found) in [
             ("", "nothing"),
             ("\r\n", "nothing"),
@@ -96,7 +96,10 @@ mod tests {
             (&"é".repeat(32), "other characters"),
         ] {
             let error = Key::parse(text, "the file").map(|_| ()).unwrap_err().to_string();
-            assert!(error.starts_with("the file is no key") && error.ends_with(found), "{error}");
+            assert!(
+                error.starts_with("the file is not a valid key") && error.ends_with(found),
+                "{error}"
+            );
         }
     }
 }

@@ -190,11 +190,11 @@ mod tests {
     /// Checks that every cut from `since` on is restorable.
     fn check(
         repository: &Repository,
-        moments: &BTreeMap<Millis, BTreeMap<u32, u64>>,
+        points: &BTreeMap<Millis, BTreeMap<u32, u64>>,
         since: Millis,
     ) {
         let all = repository.series().unwrap();
-        for (time, ends) in moments.range(since..) {
+        for (time, ends) in points.range(since..) {
             let has = |series: &&Series| {
                 series.restorable().is_some_and(|(first, last)| first <= *time && last >= *time)
             };
@@ -210,7 +210,7 @@ mod tests {
         let repository = Repository::create(url(dir.path()), None).unwrap();
         let mut cluster = Cluster::new(&[(0, 5), (7, 50)]);
         let writer = repository.begin(9, cluster.now).unwrap();
-        let mut moments = BTreeMap::new();
+        let mut points = BTreeMap::new();
         for round in 0..12 {
             // One after the other, as an archiver would do it.
             if round % 4 == 0 {
@@ -220,15 +220,15 @@ mod tests {
                 cluster.copy(&writer, 7);
             }
             cluster.step(&writer).unwrap();
-            moments.insert(cluster.now, cluster.ends.clone());
+            points.insert(cluster.now, cluster.ends.clone());
             let since = cluster.now.saturating_sub(3 * SECOND);
             repository.retire(9, since, cluster.now).unwrap();
-            check(&repository, &moments, since);
+            check(&repository, &points, since);
             assert_eq!(repository.retire(9, since, cluster.now).unwrap(), Retired::default());
         }
         let series = &repository.series().unwrap()[0];
         let (first, _) = series.restorable().unwrap();
-        assert!(first > *moments.keys().next().unwrap(), "cuts without their copies are listed");
+        assert!(first > *points.keys().next().unwrap(), "cuts without their copies are listed");
         assert!(series.logs().count() < 10 && series.copies()[&0].len() <= 2);
         // A later archiver can resume the series.
         let writer = repository.resume(series).unwrap();
@@ -240,13 +240,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let repository = Repository::create(url(dir.path()), None).unwrap();
         let mut cluster = Cluster::new(&[(0, 5)]);
-        let mut moments = BTreeMap::new();
+        let mut points = BTreeMap::new();
         for _ in 0..3 {
             let writer = repository.begin(9, cluster.now).unwrap();
             cluster.copy(&writer, 0);
             for _ in 0..3 {
                 cluster.step(&writer).unwrap();
-                moments.insert(cluster.now, cluster.ends.clone());
+                points.insert(cluster.now, cluster.ends.clone());
             }
         }
         // Of another cluster, and of an archiver that failed early.
@@ -256,18 +256,18 @@ mod tests {
         repository.begin(9, cluster.now - 9 * SECOND).unwrap();
         let names = || repository.series().unwrap().iter().map(Series::name).collect::<Vec<_>>();
         let all = names();
-        let times: Vec<_> = moments.keys().copied().collect();
+        let times: Vec<_> = points.keys().copied().collect();
         // Between the first and the second series.
         assert_eq!(repository.retire(9, times[3] - 1, cluster.now).unwrap().series, [""; 0]);
-        check(&repository, &moments, times[2]);
+        check(&repository, &points, times[2]);
         let retired = repository.retire(9, times[3], cluster.now).unwrap();
         assert_eq!(retired.series.len(), 1);
-        check(&repository, &moments, times[3]);
+        check(&repository, &points, times[3]);
         let later = cluster.now + 2 * UNFINISHED_KEPT;
         assert_eq!(repository.retire(9, later, later).unwrap().series.len(), 2);
         let left = names();
         assert_eq!(left.len(), 2, "the last one of each cluster: {left:?} of {all:?}");
-        check(&repository, &moments, cluster.now);
+        check(&repository, &points, cluster.now);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 3);
     }
 

@@ -33,19 +33,19 @@ pub(super) struct Seal(Option<LessSafeKey>);
 /// What is wrong with an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Damage {
-    #[error("it is gone")]
+    #[error("the object is missing")]
     Gone,
-    #[error("it is no object of a backup")]
+    #[error("not a backup object")]
     Foreign,
     #[error("a later release wrote it")]
     Later,
-    #[error("it is cut short")]
+    #[error("the object is truncated")]
     Short,
-    #[error("it is damaged: its checksum is wrong")]
+    #[error("the object is damaged: checksum mismatch")]
     Checksum,
-    #[error("it is not what was written under this name with this key")]
+    #[error("authentication failed: the object was modified, renamed or written with another key")]
     Forged,
-    #[error("its records make no sense, or a later release wrote them")]
+    #[error("the records are malformed or from a later release")]
     Strange,
 }
 

@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listing_tells_which_copies_are_complete() {
+    fn a_listing_shows_which_copies_are_complete() {
         let series = series(&[
             "table-00001-0000-000000-50-0",
             "table-00001-0000-000001-50-0-end",
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listing_tells_what_can_be_restored() {
+    fn a_listing_shows_what_can_be_restored() {
         assert_eq!(series(&["writer", "log-0000000000"]).restorable(), None);
         let mut names = vec!["log-0000000000", "log-0000000001-5-9", "log-0000000002-12-19"];
         assert_eq!(series(&names).ranges(), [(5, 19)]);

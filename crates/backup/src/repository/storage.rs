@@ -23,15 +23,13 @@ pub(super) enum Storage {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StorageError {
     #[error(
-        "{0} is no place for a backup: {1}. It may be a directory (/path, ./path, file:///path) or \
-             a bucket (s3://bucket/prefix)"
+        "invalid backup location '{0}': {1}. Use a directory (/path, ./path, file:///path) or a \
+         bucket (s3://bucket/prefix)"
     )]
     Url(String, &'static str),
     #[error("{0} cannot be used: {1}")]
     Bucket(String, String),
-    #[error(
-        "{0} cannot be used: AWS_SESSION_TOKEN is not valid any more, or does not belong to the key"
-    )]
+    #[error("{0} cannot be used: AWS_SESSION_TOKEN has expired or does not match the access key")]
     Expired(String),
     #[error("{path} cannot be {doing}: {source}")]
     File { path: String, doing: &'static str, source: std::io::Error },
@@ -51,19 +49,19 @@ impl Storage {
     fn parse_with(url: &str, variable: &dyn Fn(&str) -> Option<String>) -> Result<Self> {
         let wrong = |why| StorageError::Url(url.to_owned(), why);
         let path = match environment::unquoted(url).split_once("://") {
-            Some(("file", path)) if path.starts_with('/') => unescape(path).ok_or(wrong(
-                "what follows a % has to be the number of a byte, in two hexadecimal digits",
-            ))?,
+            Some(("file", path)) if path.starts_with('/') => {
+                unescape(path).ok_or(wrong("expected two hexadecimal digits after %"))?
+            }
             Some(("file", _)) => return Err(wrong("a file URL has three slashes: file:///path")),
             Some(("s3", place)) => {
                 let bucket = Bucket::new(place, variable);
                 let bucket = bucket.map_err(|why| StorageError::Bucket(url.to_owned(), why))?;
                 return Ok(Self::Bucket(Box::new(bucket)));
             }
-            Some(_) => return Err(wrong("nothing is known of such URLs")),
+            Some(_) => return Err(wrong("unsupported URL scheme")),
             None if environment::unquoted(url).is_empty() => return Err(wrong("it is empty")),
             None if url.starts_with("s3:") || url.starts_with("file:") => {
-                return Err(wrong("two slashes belong behind the colon"));
+                return Err(wrong("expected two slashes after the colon"));
             }
             None => url.to_owned(),
         };
@@ -179,8 +177,8 @@ mod tests {
             ("", "it is empty"),
             ("s3:bucket/backups", "two slashes"),
             ("file://backups", "three slashes"),
-            ("file:///100%", "follows a %"),
-            ("ftp://host/backups", "nothing is known"),
+            ("file:///100%", "digits after %"),
+            ("ftp://host/backups", "unsupported URL scheme"),
         ] {
             let error = Storage::parse(url).map(|_| ()).unwrap_err().to_string();
             assert!(error.contains(why), "{error}");

@@ -90,7 +90,7 @@ pub(super) fn url(path: &Path) -> &str {
 }
 
 /// Archives several cuts and restores each.
-pub(super) fn check_every_moment(storage: &dyn Fn() -> Storage) {
+pub(super) fn check_every_cut(storage: &dyn Fn() -> Storage) {
     let key = Key::parse(&"ab".repeat(32), "x").unwrap();
     let repository = Repository::create_at(storage(), Some(&key)).unwrap();
     let mut cluster = Cluster::new(&[(0, 5), (7, 50)]);
@@ -99,17 +99,17 @@ pub(super) fn check_every_moment(storage: &dyn Fn() -> Storage) {
     assert_eq!(cluster.step(&writer).unwrap(), None, "a shard has no copy yet");
     assert!(repository.plan(&repository.series().unwrap()[0], None).is_err());
     cluster.copy(&writer, 7);
-    let mut moments = BTreeMap::new();
+    let mut points = BTreeMap::new();
     for _ in 0..5 {
         assert_eq!(cluster.step(&writer).unwrap(), Some(cluster.now));
-        moments.insert(cluster.now, cluster.ends.clone());
+        points.insert(cluster.now, cluster.ends.clone());
     }
     let repository = Repository::open_at(storage(), Some(&key)).unwrap();
     let series = &repository.series().unwrap()[0];
     assert_eq!((series.cluster(), series.began()), (9, 100 * SECOND));
-    let (first, last) = (*moments.keys().next().unwrap(), cluster.now);
+    let (first, last) = (*points.keys().next().unwrap(), cluster.now);
     assert_eq!(series.restorable(), Some((first, last)));
-    for (time, ends) in &moments {
+    for (time, ends) in &points {
         let plan = repository.plan(series, Some(time + 1)).unwrap();
         assert_eq!(plan.cut.time, *time);
         assert_eq!(restore(&repository, &plan), *ends);
@@ -120,13 +120,13 @@ pub(super) fn check_every_moment(storage: &dyn Fn() -> Storage) {
 }
 
 #[test]
-fn every_moment_comes_back_from_a_directory() {
+fn every_cut_restores_from_a_directory() {
     let dir = tempfile::tempdir().unwrap();
-    check_every_moment(&|| Storage::parse(url(dir.path())).unwrap());
+    check_every_cut(&|| Storage::parse(url(dir.path())).unwrap());
 }
 
 #[test]
-fn an_archiver_goes_on_where_another_one_was() {
+fn an_archiver_resumes_its_predecessors_series() {
     let dir = tempfile::tempdir().unwrap();
     let repository = Repository::create(url(dir.path()), None).unwrap();
     let mut cluster = Cluster::new(&[(0, 5), (7, 50)]);
@@ -140,7 +140,7 @@ fn an_archiver_goes_on_where_another_one_was() {
     assert_eq!((ends(&new), new.last_cut()), (cluster.ends.clone(), Some(cluster.now)));
     assert!(new.positions().values().all(|(_, term)| *term > 0), "{:?}", new.positions());
     let error = cluster.step(&old).unwrap_err().to_string();
-    assert!(error.starts_with("another archiver goes on"), "{error}");
+    assert!(error.starts_with("another archiver has taken over"), "{error}");
     // What the old one could not write is missing.
     assert_eq!(cluster.step(&new).unwrap(), Some(cluster.now - 2 * SECOND));
     assert!(ends(&new).into_iter().eq([(0, 8), (7, 53)]));
@@ -226,7 +226,7 @@ fn check_history(seed: u64) {
     let repository = Repository::create(url(dir.path()), None).unwrap();
     let mut cluster = Cluster::new(&[(0, 5), (1, 50)]);
     let mut writer = repository.begin(9, cluster.now).unwrap();
-    let (mut sent, mut moments, mut since) = (BTreeMap::new(), BTreeMap::new(), 0);
+    let (mut sent, mut points, mut since) = (BTreeMap::new(), BTreeMap::new(), 0);
     let mut gone = BTreeMap::new();
     for _ in 0..70 {
         let shard = random.below(4) as ShardId;
@@ -268,14 +268,14 @@ fn check_history(seed: u64) {
                 }
                 records.push(cluster.cut());
                 if writer.put_log(&records).unwrap() == Some(cluster.now) {
-                    moments.insert(cluster.now, cluster.ends.clone());
+                    points.insert(cluster.now, cluster.ends.clone());
                 }
             }
         }
     }
     let all = repository.series().unwrap();
-    let first = moments.range(..=since).next_back().map_or(0, |(time, _)| *time);
-    for (time, ends) in moments.range(first..) {
+    let first = points.range(..=since).next_back().map_or(0, |(time, _)| *time);
+    for (time, ends) in points.range(first..) {
         let plans: Vec<_> = all.iter().map(|series| repository.plan(series, Some(*time))).collect();
         let best = plans.iter().flatten().max_by_key(|plan| plan.cut.time);
         let plan = best.unwrap_or_else(|| panic!("seed {seed}, {time}: {plans:?}, {all:?}"));
@@ -308,7 +308,7 @@ fn a_copy_from_after_a_cut_lacks_the_log_before_it() {
 }
 
 #[test]
-fn a_place_that_vanishes_is_not_filled_anew() {
+fn a_vanished_repository_is_not_recreated() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("disk");
     let repository = Repository::create(url(&path), None).unwrap();
@@ -319,7 +319,7 @@ fn a_place_that_vanishes_is_not_filled_anew() {
     std::fs::remove_dir_all(&path).unwrap();
     std::fs::create_dir(&path).unwrap();
     let error = cluster.step(&writer).unwrap_err().to_string();
-    assert!(error.contains("is gone: was it deleted, or is a disk not mounted"), "{error}");
+    assert!(error.contains("is gone: check whether it was deleted or its disk"), "{error}");
     let error = Repository::open(url(&path), None).map(|_| ()).unwrap_err().to_string();
     assert!(error.starts_with("there is no backup at"), "{error}");
 }
@@ -332,16 +332,16 @@ fn the_format_is_raised_before_the_first_new_generation() {
     let head = || std::fs::read_to_string(dir.path().join(head::NAME)).unwrap();
     let mut cluster = Cluster::new(&[]);
     let writer = repository.begin(9, cluster.now).unwrap();
-    let mut moments = Vec::new();
+    let mut points = Vec::new();
     for (generation, index, format) in [(0, 50, 1), (1, 7, 2)] {
         writer.update(|state| state.replicas = [(0, Replica { generation, id: 1 })].into());
         cluster.ends.insert(0, generation::join(generation, index));
         cluster.copy(&writer, 0);
-        moments.push((cluster.step(&writer).unwrap(), cluster.ends.clone()));
+        points.push((cluster.step(&writer).unwrap(), cluster.ends.clone()));
         assert!(head().contains(&format!("\"format\": {format}")), "{}", head());
     }
     let repository = Repository::open(url(dir.path()), Some(&key)).unwrap();
-    for (time, ends) in moments {
+    for (time, ends) in points {
         assert_eq!(
             restore(&repository, &repository.plan(&writer.listing().unwrap(), time).unwrap()),
             ends

@@ -73,7 +73,7 @@ impl Repository {
                 _ => false,
             };
             if !is_named {
-                verified.problems.push(format!("{path} has something else than its name says"));
+                verified.problems.push(format!("the content of {path} does not match its name"));
                 is_good = false;
             }
         }
@@ -163,7 +163,7 @@ impl Verified {
         }
         if let Some((_, last)) = self.restorable.last() {
             lines.push(format!(
-                "the last moment is {} old",
+                "the latest restore point is {} old",
                 terminal::age(now.saturating_sub(*last))
             ));
         }
@@ -208,19 +208,19 @@ mod tests {
         assert_eq!(verified.problems, [""; 0]);
         let report = verified.report(136 * SECOND);
         assert!(report.starts_with("read 8 objects with "), "{report}");
-        let end = "can be restored from 1970-01-01 00:01:41 UTC to 1970-01-01 00:01:46 UTC\n\
-                   the last moment is 30 s old\n";
+        let end = "can be restored from 1970-01-01 00:01:41 UTC to 1970-01-01 00:01:46 UTC\nthe \
+             latest restore point is 30 s old\n";
         assert!(report.ends_with(end), "{report}");
     }
 
     #[test]
     fn damage_ends_what_can_be_restored_and_is_named() {
         for (at, how, restorable, problem) in [
-            (3, "flip", vec![(101, 103)], "log-0000000003-104000-104000: it is damaged"),
-            (3, "cut", vec![(101, 103)], "log-0000000003-104000-104000: it is cut short"),
-            (3, "delete", vec![(101, 103)], "has lost its log object number 3"),
-            (6, "delete", vec![], "shard 0 has no copy from before"),
-            (7, "flip", vec![], "table-00007-0000-000000-50-0-end: it is damaged"),
+            (3, "flip", vec![(101, 103)], "log-0000000003-104000-104000: the object is damaged"),
+            (3, "cut", vec![(101, 103)], "log-0000000003-104000-104000: the object is truncated"),
+            (3, "delete", vec![(101, 103)], "is missing log object 3"),
+            (6, "delete", vec![], "shard 0 has no table copy before the cut"),
+            (7, "flip", vec![], "table-00007-0000-000000-50-0-end: the object is damaged"),
         ] {
             let dir = tempfile::tempdir().unwrap();
             let (repository, paths) = series(&dir);

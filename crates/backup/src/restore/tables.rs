@@ -90,11 +90,11 @@ impl<'a> Tables<'a> {
     ) -> Result<(), String> {
         let Some(own) = self.shards.get_mut(&shard) else { return Ok(()) };
         if own.next_piece != Some(number) {
-            return Err(format!("piece {number} of the table of shard {shard} does not fit"));
+            return Err(format!("piece {number} of the table of shard {shard} is out of order"));
         } else if mark.applied > own.end {
             let (applied, end) = (mark.applied, own.end);
             return Err(format!(
-                "the table of shard {shard} has entry {applied} and not only {end}"
+                "the table of shard {shard} is at index {applied}, past the cut at {end}"
             ));
         }
         own.next_piece = (!is_last).then_some(number + 1);
@@ -111,7 +111,7 @@ impl<'a> Tables<'a> {
             if entry.index <= own.applied || entry.index > own.end {
                 continue;
             } else if own.next_piece.is_some() {
-                return Err(format!("there is no whole copy of the table of shard {shard}"));
+                return Err(format!("the table copy of shard {shard} is incomplete"));
             } else if entry.index > own.applied + 1 {
                 return Err(missing(shard, own.applied + 1, entry.index - 1));
             }
@@ -142,7 +142,7 @@ impl<'a> Tables<'a> {
                 continue;
             }
             let keyspace = own.keyspace.insert(open(self.store, shard, self.seed)?);
-            let unfit = |error| format!("what another copy had of shard {shard}: {error}");
+            let unfit = |error| format!("cannot merge a replica of shard {shard}: {error}");
             while own
                 .unshared
                 .merge_next(keyspace, generation::index(own.applied) + 1, self.time)
@@ -187,7 +187,7 @@ impl<'a> Tables<'a> {
     pub fn finish(mut self) -> Result<BTreeMap<ShardId, Checkpoint>, String> {
         for (&shard, own) in &self.shards {
             if own.next_piece.is_some() {
-                return Err(format!("there is no whole copy of the table of shard {shard}"));
+                return Err(format!("the table copy of shard {shard} is incomplete"));
             } else if own.applied < own.end {
                 return Err(missing(shard, own.applied + 1, own.end));
             }
@@ -208,5 +208,5 @@ fn open(store: &Store, shard: ShardId, seed: u64) -> Result<Keyspace, String> {
 
 fn missing(shard: ShardId, from: Index, to: Index) -> String {
     let what = if from == to { format!("entry {from}") } else { format!("entries {from} to {to}") };
-    format!("{what} of shard {shard} are missing in the backup")
+    format!("the backup is missing {what} of shard {shard}")
 }

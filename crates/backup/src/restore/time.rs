@@ -17,8 +17,8 @@ const MILLIS_MIN: u64 = 100_000_000_000;
 /// occurrence up to `now`.
 pub fn parse(text: &str, now: Millis) -> Result<Millis, String> {
     parse_in(text, now, &TimeZone::system()).ok_or_else(|| match time_ago(text) {
-        Some(Err(why @ DurationError::AmbiguousUnit)) => format!("'{text}' is no time: {why}"),
-        _ => format!("'{text}' is no time: expected {EXPECTED}"),
+        Some(Err(why @ DurationError::AmbiguousUnit)) => format!("invalid time '{text}': {why}"),
+        _ => format!("invalid time '{text}': expected {EXPECTED}"),
     })
 }
 

@@ -98,7 +98,7 @@ impl Bucket {
         let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
         let is_name = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
         if bucket.is_empty() || !bucket.chars().all(is_name) {
-            return Err("a bucket is named as in s3://bucket/prefix".into());
+            return Err("invalid bucket name: expected s3://bucket/prefix".into());
         }
         let prefix = prefix.trim_matches('/');
         let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
@@ -228,7 +228,7 @@ impl Bucket {
             }
             let has_answered = self.has_answered.load(Ordering::Relaxed);
             let tries_max = if has_answered { TRIES_MAX } else { FIRST_TRIES_MAX };
-            if attempt >= tries_max || !failure.may_pass() {
+            if attempt >= tries_max || !failure.is_transient() {
                 return Err(failure);
             }
             let chance = f64::from(super::super::sealed::random::<1>()[0]) / 255.0;
@@ -289,12 +289,11 @@ impl Bucket {
     fn explain(&self, doing: &'static str, path: &str, failure: Failure) -> StorageError {
         let why = match failure {
             Failure::Broken(error) => match error {
-                ureq::Error::Timeout(_) => format!("{} does not answer in time", self.origin),
-                ureq::Error::HostNotFound => format!("the host of {} is unknown", self.origin),
-                ureq::Error::Io(error) if error.kind() == ErrorKind::InvalidData => format!(
-                    "{}: {error}. SSL_CERT_FILE names a file with other authorities to trust",
-                    self.origin
-                ),
+                ureq::Error::Timeout(_) => format!("the request to {} timed out", self.origin),
+                ureq::Error::HostNotFound => format!("cannot resolve the host of {}", self.origin),
+                ureq::Error::Io(error) if error.kind() == ErrorKind::InvalidData => {
+                    format!("{}: {error}. To trust another CA, set SSL_CERT_FILE", self.origin)
+                }
                 error => format!("{}: {error}", self.origin),
             },
             Failure::Refused(refusal) if refusal.is_expired() && !self.credentials.can_renew() => {
@@ -312,7 +311,7 @@ impl Bucket {
 }
 
 const NO_LIST: &str =
-    "the answer is no list: is AWS_ENDPOINT_URL that of the storage's S3 interface?";
+    "the response is not a bucket listing: check that AWS_ENDPOINT_URL is an S3 endpoint";
 
 impl From<ureq::Error> for Failure {
     fn from(error: ureq::Error) -> Self {
@@ -321,7 +320,7 @@ impl From<ureq::Error> for Failure {
 }
 
 impl Failure {
-    fn may_pass(&self) -> bool {
+    fn is_transient(&self) -> bool {
         match self {
             // `InvalidData` is a TLS error, such as an unknown CA.
             Self::Broken(ureq::Error::Io(error)) => error.kind() != ErrorKind::InvalidData,
@@ -332,7 +331,7 @@ impl Failure {
                     | ureq::Error::HostNotFound
                     | ureq::Error::Protocol(_)
             ),
-            Self::Refused(refusal) => refusal.may_pass(),
+            Self::Refused(refusal) => refusal.is_transient(),
             Self::Credentials(_) => true,
         }
     }
@@ -357,7 +356,7 @@ fn address(
 ) -> std::result::Result<(String, String), String> {
     let endpoint = endpoint.trim().trim_end_matches('/');
     let Some((scheme @ ("http" | "https"), rest)) = endpoint.split_once("://") else {
-        return Err(format!("AWS_ENDPOINT_URL has to begin with http:// or https://: {endpoint}"));
+        return Err(format!("AWS_ENDPOINT_URL must begin with http:// or https://: {endpoint}"));
     };
     let (host, path) = rest
         .split_once('/')

@@ -85,7 +85,7 @@ impl Refusal {
         matches!(self.status, StatusCode::NOT_IMPLEMENTED | StatusCode::BAD_REQUEST)
     }
 
-    pub(super) fn may_pass(&self) -> bool {
+    pub(super) fn is_transient(&self) -> bool {
         self.status.is_server_error() && self.status != StatusCode::NOT_IMPLEMENTED
             || matches!(self.status.as_u16(), 408 | 425 | 429)
             || matches!(
@@ -103,16 +103,16 @@ impl Refusal {
         match &code[..] {
             "NoSuchBucket" => format!("there is no bucket {bucket}"),
             "AccessDenied" | "AllAccessDisabled" => {
-                format!("access denied: the access key may not do that ({message})")
+                format!("access denied: the access key lacks permission ({message})")
             }
-            "InvalidAccessKeyId" => "the access key is not known there".into(),
+            "InvalidAccessKeyId" => "unknown access key".into(),
             "SignatureDoesNotMatch" => "the secret key does not belong to the access key".into(),
             _ if self.is_expired() => {
                 "the session token has expired, and its source has no newer one".into()
             }
             "RequestTimeTooSkewed" => {
-                let date = self.date.as_deref().unwrap_or("another time");
-                format!("the clock of this machine is wrong: it is {date} there")
+                let date = self.date.as_deref().unwrap_or("different");
+                format!("the clock of this machine is wrong: the server's time is {date}")
             }
             "PermanentRedirect"
             | "AuthorizationHeaderMalformed"
@@ -219,13 +219,13 @@ mod tests {
             headers.insert("date", "Thu, 24 Dec 2026 20:00:00 GMT".parse().unwrap());
             let status = StatusCode::from_u16(status).unwrap();
             let refusal = Refusal::new(status, &headers, body.as_bytes());
-            assert!(!refusal.may_pass());
+            assert!(!refusal.is_transient());
             refusal.explain("shop", "us-east-1")
         };
         for (status, code, text) in [
             (404, "NoSuchBucket", "there is no bucket shop"),
-            (403, "AccessDenied", "access denied: the access key may not"),
-            (403, "RequestTimeTooSkewed", "clock of this machine is wrong: it is Thu, 24 Dec"),
+            (403, "AccessDenied", "access denied: the access key lacks permission"),
+            (403, "RequestTimeTooSkewed", "is wrong: the server's time is Thu, 24 Dec"),
             (301, "PermanentRedirect", "set AWS_REGION=eu-west-1"),
             (301, "", "set AWS_REGION=eu-west-1"),
             (403, "SignatureDoesNotMatch", "the secret key does not belong"),

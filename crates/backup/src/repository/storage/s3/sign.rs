@@ -43,9 +43,9 @@ impl Signer<'_> {
         let names = headers.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(";");
         let mut request = format!("{method}\n{path}\n{query}\n");
         for (name, value) in &headers {
-            writeln!(request, "{name}:{value}").expect("a text grows");
+            writeln!(request, "{name}:{value}").expect("writing to a String cannot fail");
         }
-        write!(request, "\n{names}\n{body_hash}").expect("a text grows");
+        write!(request, "\n{names}\n{body_hash}").expect("writing to a String cannot fail");
         let scope = format!("{date}/{}/s3/aws4_request", self.region);
         let text = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{}", sha256(request.as_bytes()));
         let first = format!("AWS4{secret}").into_bytes();
@@ -80,7 +80,7 @@ pub(super) fn escape(text: &str, is_path: bool) -> String {
                 escaped.push(char::from(byte));
             }
             b'/' if is_path => escaped.push('/'),
-            byte => write!(escaped, "%{byte:02X}").expect("a text grows"),
+            byte => write!(escaped, "%{byte:02X}").expect("writing to a String cannot fail"),
         }
     }
     escaped

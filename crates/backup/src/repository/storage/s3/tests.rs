@@ -2,7 +2,7 @@
 
 use super::super::Storage;
 use super::*;
-use crate::repository::tests::check_every_moment;
+use crate::repository::tests::check_every_cut;
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -192,7 +192,7 @@ fn list(query: &str, stored: &BTreeMap<String, Vec<u8>>) -> String {
 
 #[test]
 #[ignore = "long"]
-fn every_moment_comes_back_from_a_bucket_with_bad_days() {
+fn every_cut_restores_from_a_faulty_bucket() {
     let mock = Mock::start(|request| match request % 10 {
         _ if request <= 5 => Fate::Busy,
         _ if request == 37 => Fate::Silent,
@@ -201,7 +201,7 @@ fn every_moment_comes_back_from_a_bucket_with_bad_days() {
         5 => Fate::Slow,
         _ => Fate::Fine,
     });
-    check_every_moment(&|| mock.storage("s3://shop/backups/one"));
+    check_every_cut(&|| mock.storage("s3://shop/backups/one"));
     let objects = mock.objects.lock().unwrap();
     assert!(objects.keys().all(|name| name.starts_with("backups/one/")), "{:?}", objects.keys());
 }
@@ -210,7 +210,7 @@ fn every_moment_comes_back_from_a_bucket_with_bad_days() {
 #[ignore = "long"]
 fn a_bucket_may_have_nothing_but_backups() {
     let mock = Mock::start(|_| Fate::Fine);
-    check_every_moment(&|| mock.storage("s3://shop"));
+    check_every_cut(&|| mock.storage("s3://shop"));
     let storage = mock.storage("s3://shop/");
     let folders = storage.folders().unwrap();
     let objects = storage.list(&folders[0]).unwrap();
@@ -233,8 +233,7 @@ fn errors_name_the_cause() {
         ),
         (
             said(|_| Fate::Refused(403, "AccessDenied"), "s3://shop"),
-            "s3://shop/log cannot be written: access denied: the access key may not do \
-             that (no)",
+            "s3://shop/log cannot be written: access denied: the access key lacks permission (no)",
         ),
         (
             said(|_| Fate::Busy, "s3://shop"),
@@ -258,12 +257,12 @@ fn settings_are_checked_before_anything_is_sent() {
     };
     let id = ("AWS_ACCESS_KEY_ID", "key");
     for (said, expected) in [
-        (wrong("s3://", &[]), "a bucket is named as in s3://bucket/prefix"),
-        (wrong("s3://a b/c", &[]), "a bucket is named as in s3://bucket/prefix"),
+        (wrong("s3://", &[]), "invalid bucket name: expected s3://bucket/prefix"),
+        (wrong("s3://a b/c", &[]), "invalid bucket name: expected s3://bucket/prefix"),
         (wrong("s3://shop", &[]), "AWS_ACCESS_KEY_ID is not set"),
         (wrong("s3://shop", &[id]), "AWS_SECRET_ACCESS_KEY is not set"),
         (wrong("s3://shop", &[id, ("AWS_SECRET_ACCESS_KEY", " ")]), "SECRET_ACCESS_KEY is not set"),
-        (wrong("s3://shop", &[("AWS_ENDPOINT_URL", "localhost:9000")]), "has to begin with http"),
+        (wrong("s3://shop", &[("AWS_ENDPOINT_URL", "localhost:9000")]), "must begin with http"),
     ] {
         assert!(said.contains(expected), "{said}");
     }
@@ -359,9 +358,9 @@ impl Drop for Seaweed {
 
 #[test]
 #[ignore = "needs weed (SeaweedFS)"]
-fn every_moment_comes_back_from_seaweedfs() {
+fn every_cut_restores_from_seaweedfs() {
     let server = (0..5).find_map(|_| Seaweed::start()).expect("SeaweedFS starts");
-    check_every_moment(&|| server.storage("s3://shop/a b"));
+    check_every_cut(&|| server.storage("s3://shop/a b"));
     let storage = server.storage("s3://shop");
     [b"1", b"2"].into_iter().for_each(|bytes| storage.put_if_absent("once", bytes).unwrap());
     assert_eq!(storage.get("once").unwrap().unwrap(), b"1");
