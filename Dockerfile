@@ -14,8 +14,8 @@ COPY --from=build /source/target/release/quorate /usr/local/bin/quorate
 USER quorate
 VOLUME /data
 ENV QUORATE_DATA=/data QUORATE_LOG_FORMAT=json
-# Clients; other nodes; the page, metrics and health.
+# Clients, peers, and HTTP (dashboard, metrics, health).
 EXPOSE 6379 7379 9121
-# Of the container's own network only: publish the port where none but your clients reach it.
+# The node listens on all container interfaces. Publish its ports only to trusted networks.
 ENTRYPOINT ["quorate"]
 CMD ["serve", "--listen", "0.0.0.0:6379", "--http", "0.0.0.0:9121"]

@@ -28,7 +28,7 @@ pub(crate) fn avoid_huge_pages() {
     if std::env::var_os("MIMALLOC_ALLOW_THP").is_none()
         && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
     {
-        tracing::debug!(%error, "transparent huge pages stay in use");
+        tracing::debug!(%error, "cannot disable transparent huge pages");
     }
 }
 

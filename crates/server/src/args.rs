@@ -7,62 +7,60 @@ use std::path::PathBuf;
 
 const SERVE_HELP: &str = "\
 Examples:
-  quorate serve                                  a durable node on 127.0.0.1:6379
-  quorate serve --durability relaxed             faster: acknowledged in memory, on disk within a second
-  quorate serve --listen 0.0.0.0:6379 --data /var/lib/quorate    other machines can reach it: set a
-                                                 password first, see docs/users.md
-  quorate serve --config quorate.toml            spaces with promises of their own, see below
-  quorate serve --tls-cert node.pem --tls-key node.key       clients may speak TLS: docs/tls.md
+  # A durable node on 127.0.0.1:6379
+  quorate serve
+  # Faster: writes reach the disk within a second
+  quorate serve --durability relaxed
+  # Remote clients, with a password (docs/users.md)
+  quorate serve --listen 0.0.0.0:6379 \\
+    --requirepass-file password.txt
+  # TLS for clients (docs/tls.md)
+  quorate serve --tls-cert node.pem --tls-key node.key
 
-A cluster that other machines join while it runs:
+To form a cluster, run `quorate cluster token` on the first machine. It prints the command for the \
+others. Clients can connect to any node, and peers use TLS.
 
-  quorate serve                                  on the first machine
-  quorate cluster token                          there, too: prints the command for the others
+A static cluster has a fixed list of nodes, each with a replica of every shard:
 
-Clients may connect to any of its nodes. Nodes speak TLS with each other.
+  quorate serve --node 1 --listen 0.0.0.0:6379 \\
+    --peers 1=host1:7379,2=host2:7379,3=host3:7379
 
-A cluster of fixed nodes keeps a copy of everything on each. Start one command on each machine, the
-list of peers being the same:
+If one of its nodes loses its data directory, start that node once with --replace. Without \
+--peer-cert, --peer-key and --peer-ca, its peer traffic is neither encrypted nor authenticated, so \
+keep it on a private network.
 
-  quorate serve --node 1 --listen 0.0.0.0:6379 --peers 1=host1:7379,2=host2:7379,3=host3:7379
-
-A node of it that lost its data directory has forgotten what it agreed to, and is turned away until it
-is started with --replace, once. What such nodes say to each other is neither encrypted nor
-authenticated without --peer-cert, --peer-key and --peer-ca: keep the peer addresses in a network of
-your own.
-
-Every setting can also come from the environment (QUORATE_LISTEN, QUORATE_DATA, ...) or from the
-file given by --config; a flag wins over the environment, and that over the file:
+Flags override environment variables (QUORATE_LISTEN, QUORATE_DATA, ...), which override the \
+--config file. Spaces in the file need a new data directory. See docs/configuration.md for all \
+settings.
 
   listen = \"127.0.0.1:6379\"
-  data = \"quorate-data-2\"      # new, because of the space below
-  durability = \"sync\"          # of the default space
-  memory = \"4 GiB\"             # data beyond it is served from disk
+  data = \"quorate-data-2\"
+  durability = \"sync\"
+  memory = \"4 GiB\"
 
-  [[space]]                    # keys that start with a prefix, the longest prefix wins
+  [[space]]
   name = \"cache\"
   prefix = \"cache:\"
   durability = \"relaxed\"
   shards = 4
 
-and for a node of a cluster of fixed nodes:
+For a static cluster, add:
 
   [cluster]
-  name = \"quorate\"             # QUORATE_CLUSTER
-  node = 1                     # QUORATE_NODE
-  peers = [\"1=host1:7379\", \"2=host2:7379\", \"3=host3:7379\"]    # QUORATE_PEERS
-  peer_listen = \"0.0.0.0:7379\" # QUORATE_PEER_LISTEN";
+  name = \"quorate\"
+  node = 1
+  peers = [\"1=host1:7379\", \"2=host2:7379\", \"3=host3:7379\"]
+  peer_listen = \"0.0.0.0:7379\"";
 
-/// What `quorate serve` takes. `None` leaves it to the environment, the file, or the default.
+/// Options of `quorate serve`. `None` defers to the environment, the file or the default.
 #[derive(Debug, Default, Args)]
 #[command(after_help = SERVE_HELP)]
 pub struct ServeArgs {
-    /// Where clients connect; a port alone is one of 127.0.0.1 [default: 127.0.0.1:6379]
+    /// Address for clients; a bare port binds 127.0.0.1 [default: 127.0.0.1:6379]
     #[arg(long, value_name = "ADDR:PORT", value_parser = config::address_flag)]
     pub(crate) listen: Option<String>,
 
-    /// Where the page, metrics (/metrics) and health (/health) are served over HTTP; a port alone is
-    /// one of 127.0.0.1 [default: nowhere]
+    /// Address for the dashboard, /metrics and /health; a bare port binds 127.0.0.1 [default: off]
     #[arg(long, value_name = "ADDR:PORT", value_parser = config::address_flag)]
     pub(crate) http: Option<String>,
 
@@ -73,31 +71,30 @@ pub struct ServeArgs {
     #[command(flatten)]
     pub(crate) tls: TlsSettings,
 
-    /// When a write is acknowledged: once it is on disk (sync), or at once and on disk within a
-    /// second (relaxed) [default: sync]
+    /// When to acknowledge a write: once it is on disk (sync), or up to a second earlier (relaxed)
+    /// [default: sync]
     #[arg(long, value_enum)]
     pub(crate) durability: Option<Durability>,
 
-    /// How many bytes the keys of the default space may take before some are evicted, such as 512mb
+    /// Size limit of the default space, such as 512mb
     #[arg(long, value_name = "SIZE", value_parser = size_flag)]
     pub(crate) max_size: Option<u64>,
 
-    /// Which keys go then: allkeys-lru and the like, Redis' names for `maxmemory-policy`
+    /// Eviction policy at the size limit: any Redis `maxmemory-policy`, such as allkeys-lru
     /// [default: noeviction]
     #[arg(long, value_name = "POLICY", value_parser = config::eviction_flag)]
     pub(crate) eviction: Option<String>,
 
-    /// How a node of a cluster makes sure, before it answers a read, that no other one leads by now:
-    /// by a lease, which rests on clocks, or by a majority, which is asked each time [default: lease]
+    /// How a leader confirms its leadership before it serves a read [default: lease]
     #[arg(long, value_enum, help_heading = "Cluster")]
     pub(crate) reads: Option<Reads>,
 
-    /// Join the cluster of the node that waits for others there; `quorate cluster token` on a node
-    /// of it prints the whole command. Once joined, a node starts without it
+    /// Join a cluster through this peer address; `quorate cluster token` prints the full command.
+    /// Needed only on the first start
     #[arg(long, value_name = "HOST:PORT", env = "QUORATE_JOIN", help_heading = "Cluster")]
     pub(crate) join: Option<String>,
 
-    /// What lets this node in
+    /// Join token from `quorate cluster token`
     #[arg(
         long,
         value_name = "TOKEN",
@@ -115,7 +112,7 @@ pub struct ServeArgs {
         help_heading = "Cluster"
     )]
     pub(crate) stateless: bool,
-    /// Serve only the connection that is standard input, and end with the parent process
+    /// Serve only the connection on standard input, and exit with the parent process
     #[arg(long, hide = true)]
     pub(crate) for_parent: bool,
 
@@ -128,73 +125,73 @@ pub struct ServeArgs {
     #[arg(long, value_name = "FILE")]
     pub(crate) requirepass_file: Option<PathBuf>,
 
-    /// Let clients on this machine do everything without a password, to set one that was forgotten
+    /// Give local clients full access without a password, to reset a forgotten one
     #[arg(long)]
     pub(crate) trust_local: bool,
 
-    /// What this node is called in a cluster that nodes join [default: its machine's name]
+    /// Node name; not used in a static cluster [default: the host name]
     #[arg(long, value_name = "NAME", help_heading = "Cluster")]
     pub(crate) name: Option<String>,
 
-    /// Where it is: copies of a key are spread over regions, and may be kept to some
+    /// Region of this node. Replicas are spread over regions, and a space can be restricted to some
     #[arg(long, value_name = "REGION", help_heading = "Cluster")]
     pub(crate) region: Option<String>,
 
-    /// What fails together with it, as a rack or a building: copies are spread over zones
+    /// Failure domain of this node, such as a rack or a building. Replicas are spread over zones
     #[arg(long, value_name = "ZONE", help_heading = "Cluster")]
     pub(crate) zone: Option<String>,
 
-    /// Where other nodes reach this one, if that is not where it waits for them
-    /// [default: its machine's address]
+    /// Address at which peers reach this node, if it differs from --peer-listen [default: this
+    /// machine's address]
     #[arg(long, value_name = "HOST[:PORT]", help_heading = "Cluster")]
     pub(crate) advertise: Option<String>,
 
-    /// This node's id among the peers; makes it a node of a cluster of fixed nodes
+    /// This node's id in --peers, for a static cluster
     #[arg(long, value_name = "ID", value_parser = config::node_flag, help_heading = "Cluster")]
     pub(crate) node: Option<String>,
 
-    /// Every node of the cluster, this one included, the same list on each
+    /// All nodes of a static cluster, including this one; use the same list on every node
     #[arg(long, value_name = "ID=HOST:PORT,...", help_heading = "Cluster")]
     pub(crate) peers: Option<String>,
 
-    /// Where the other nodes connect [default: the own entry in --peers; without those, the port of
-    /// --listen plus 1000 on all addresses, from the moment that the node is one of a cluster]
+    /// Address for peers, bound once the node is in a cluster [default: this node's entry in
+    /// --peers, or else the --listen port plus 1000 on all interfaces]
     #[arg(long, value_name = "ADDR:PORT", help_heading = "Cluster")]
     pub(crate) peer_listen: Option<String>,
 
-    /// What this node shows the others: a certificate in a PEM file, instead of one that the cluster
-    /// issues; on all nodes or none. Without it nodes of --peers speak in plain text
+    /// PEM certificate for peer connections, instead of a cluster-issued one; set it on all nodes
+    /// or none. Without it a static cluster uses plain text
     #[arg(long, value_name = "FILE", help_heading = "Cluster")]
     pub(crate) peer_cert: Option<PathBuf>,
 
-    /// The key to it
+    /// Private key for --peer-cert
     #[arg(long, value_name = "FILE", help_heading = "Cluster")]
     pub(crate) peer_key: Option<PathBuf>,
 
-    /// Who signs the nodes' certificates; whatever it signs is a node's
+    /// Certificate authority for peers; every certificate that it signed is trusted as a node
     #[arg(long, value_name = "FILE", help_heading = "Cluster")]
     pub(crate) peer_ca: Option<PathBuf>,
 
-    /// The cluster's name; nodes of clusters with other names are turned away [default: quorate]
+    /// Name of a static cluster; peers with a different cluster name are rejected [default:
+    /// quorate]
     #[arg(long, value_name = "NAME", help_heading = "Cluster")]
     pub(crate) cluster: Option<String>,
 
-    /// Do no more than releases of this level can, so that the cluster may still go back to them;
-    /// see docs/upgrades.md [default: all that this release can]
+    /// Cap the feature level, so that the cluster can still roll back to an older release; see
+    /// docs/upgrades.md [default: the highest supported]
     #[arg(long, value_name = "N", value_parser = config::level_flag, help_heading = "Cluster")]
     pub(crate) level: Option<String>,
 
-    /// Over how long the load of shards is measured: for tests, which cannot wait for minutes until
-    /// small ones are merged
+    /// Window over which shard load is measured; tests shorten it to merge shards sooner
     #[arg(long, value_name = "MS", hide = true, value_parser = milliseconds_flag)]
     pub(crate) load_window_ms: Option<u64>,
 
-    /// This node's data was lost: begin with an empty directory, and get everything from the
-    /// other nodes before it counts again. Not for the first start of a cluster
+    /// Rebuild a static cluster's node that lost its data: start empty and catch up from the peers
+    /// before voting. Not for a cluster's first start
     #[arg(long, help_heading = "Cluster")]
     pub(crate) replace: bool,
 
-    /// A TOML file with settings
+    /// TOML configuration file
     #[arg(long, value_name = "FILE", env = "QUORATE_CONFIG")]
     pub config: Option<PathBuf>,
 
@@ -202,16 +199,16 @@ pub struct ServeArgs {
     #[arg(long, value_name = "N", value_parser = config::workers_flag)]
     pub(crate) workers: Option<String>,
 
-    /// Memory for data, such as "512 MiB"; beyond it cold data is served from disk
-    /// [default: half of what it may use]
+    /// Memory for data, such as "512 MiB"; beyond it, cold data is served from disk [default: half
+    /// of the machine's or container's memory]
     #[arg(long, value_name = "SIZE")]
     pub(crate) memory: Option<String>,
 
-    /// How log lines look [default: human]
+    /// Log format [default: human]
     #[arg(long, value_enum)]
     pub(crate) log_format: Option<LogFormat>,
 
-    /// What is logged: error, warn, info, debug, trace, or per module [default: info]
+    /// Log level (error, warn, info, debug or trace), optionally per module [default: info]
     #[arg(long, value_name = "FILTER")]
     pub(crate) log: Option<String>,
 }
@@ -219,42 +216,41 @@ pub struct ServeArgs {
 /// See [`ServeArgs::reads`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Reads {
-    /// Without messages, as long as clocks count right
+    /// Use a lease: needs no messages, but relies on clock rates
     Lease,
-    /// A round trip later, whatever the clocks say: for virtual machines that are paused
+    /// Ask a majority: costs a round trip, but is safe on virtual machines that get paused
     Majority,
 }
 
 /// See [`ServeArgs::log_format`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum LogFormat {
-    /// For people
+    /// Plain text
     Human,
-    /// One JSON object a line
+    /// One JSON object per line
     Json,
 }
 
-const DRILL_ABOUT: &str = "\
-Makes copies of a cluster's data directories a cluster of their own: neither it nor the original has
-links with the other, whatever addresses they know. So a backup can be tried out while the original
-runs. Without this, copies that reach the original nodes are turned away.
-
-The copies may be on several machines: run it on each, with the same --name. Their processes must not run
-yet. Never run it on the data directory of a node that is to go on.";
+const DRILL_ABOUT: &str = "Turn copied data directories into a separate test cluster.\n\nThe \
+     test cluster and the original never link, so you can try out a backup while the original \
+     runs. Without a drill, the original nodes reject the copies.\n\nRun this before you start \
+     the copies. If they are on several machines, run it on each with the same --name. Never run \
+     it on the data directory of a node that is still in service.";
 
 const DRILL_HELP: &str = "\
 Examples:
   quorate drill /backup/n1 /backup/n2 /backup/n3
-  quorate drill --name friday /backup/n1         a second drill of the same cluster";
+  # A second drill of the same cluster
+  quorate drill --name friday /backup/n1";
 
-/// What `quorate drill` takes.
+/// Options of `quorate drill`.
 #[derive(Debug, Args)]
 #[command(long_about = DRILL_ABOUT, after_help = DRILL_HELP)]
 pub struct DrillArgs {
-    /// Copies of data directories
+    /// Copied data directories
     #[arg(required = true, value_name = "COPY")]
     pub(crate) copies: Vec<PathBuf>,
-    /// Copies with the same name find each other, and no others
+    /// Name of the drill; copies with the same name form one cluster
     #[arg(long, default_value = "drill", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) name: String,
 }

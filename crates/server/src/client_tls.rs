@@ -22,7 +22,7 @@ const HANDSHAKE: u8 = 22;
 const NO_TLS: [u8; 7] = [21, 3, 3, 0, 2, 2, 40];
 
 const TLS_ONLY: &[u8] =
-    b"-ERR this node speaks only TLS with clients: connect with it, as by redis-cli --tls\r\n";
+    b"-ERR this node accepts only TLS connections: enable TLS, as in redis-cli --tls\r\n";
 
 /// How long a client may take for its handshake where all must speak TLS: who may not come in does not
 /// keep others out.
@@ -174,7 +174,7 @@ impl Speech {
                     heard
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "a client is turned away: there is no TLS for it");
+                    tracing::warn!(%error, "rejected a client: cannot start a TLS session");
                     Heard::refused(Cow::Borrowed(&NO_TLS))
                 }
             },
@@ -182,8 +182,8 @@ impl Speech {
                 static SAID: Once = Once::new();
                 SAID.call_once(|| {
                     tracing::warn!(
-                        "a client that speaks TLS is turned away: this node has no certificate for \
-                         clients; give it one with --tls-cert and --tls-key"
+                        "rejected a TLS client: this node has no certificate for clients; set \
+                         --tls-cert and --tls-key"
                     );
                 });
                 Heard::refused(Cow::Borrowed(&NO_TLS))
@@ -226,11 +226,11 @@ impl Sealed {
                 let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
                 if cause.is_some_and(certificates::is_version_1) {
                     tracing::warn!(
-                        "a client is turned away: its certificate is of X.509 version 1, and TLS here \
-                         takes version 3 only"
+                        "rejected a client: its certificate is X.509 version 1, but only \
+                         version 3 is supported"
                     );
                 }
-                tracing::debug!(%error, "a client's TLS fails");
+                tracing::debug!(%error, "client TLS error");
                 Next::Refused
             });
         }
@@ -269,7 +269,7 @@ impl Sealed {
 
     fn take_into(&mut self, sealed: &mut Vec<u8>) {
         while self.connection.wants_write() {
-            self.connection.write_tls(sealed).expect("memory takes everything");
+            self.connection.write_tls(sealed).expect("writing to a Vec cannot fail");
         }
     }
 }

@@ -42,7 +42,7 @@ impl Belongs {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(source) => return Err(ServeError::DataDir { doing: "read", path, source }),
         };
-        let reason = "it is damaged, or was written by a newer release".to_owned();
+        let reason = "the file is corrupt or was written by a newer release".to_owned();
         Self::decode(&bytes).map(Some).ok_or(ServeError::Identity { path, reason })
     }
 

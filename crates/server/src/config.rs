@@ -174,7 +174,7 @@ fn size_limit(values: &Values) -> Result<SizeLimit, String> {
     let eviction = eviction?.unwrap_or_default();
     if eviction != Eviction::Never && bytes == 0 {
         return Err(format!(
-            "eviction = {} needs a max_size: {MAX_SIZE}, beyond which keys go",
+            "eviction = {} needs a max_size: {MAX_SIZE}",
             eviction.name()
         ));
     }
@@ -311,7 +311,7 @@ pub(crate) fn level_flag(text: &str) -> Result<String, String> {
 
 pub(crate) fn node_flag(text: &str) -> Result<String, String> {
     let number = text.parse::<u64>().map(|_| text.to_owned());
-    number.map_err(|_| "expected the number of this node among the peers, such as 1".into())
+    number.map_err(|_| "expected this node's id in --peers, such as 1".into())
 }
 
 impl Config {
@@ -370,7 +370,7 @@ impl Config {
             log: values.text("log").unwrap_or(default.log),
             spaces: spaces.iter().map(Space::read).collect::<Result<_, _>>()?,
             name: values
-                .get("name", "a name, since commands take a number for its id", |text| {
+                .get("name", "a name that is not a number, because commands read a number as a node id", |text| {
                     Some(text.to_owned()).filter(|name| name.parse::<u64>().is_err())
                 })?
                 .unwrap_or_default(),
@@ -385,7 +385,7 @@ impl Config {
                 node: values
                     .get(
                         "cluster.node",
-                        "the number of this node among the peers, such as 1",
+                        "this node's id in the peer list, such as 1",
                         |text| text.parse().ok(),
                     )?
                     .unwrap_or_default(),
@@ -436,26 +436,25 @@ impl Config {
         let shards = shards + u64::from(DEFAULT_SPACE_SHARDS);
         if shards > SHARDS_MAX_TOTAL {
             return Err(format!(
-                "the spaces ask for {shards} shards together; {SHARDS_MAX_TOTAL} are possible"
+                "the spaces have {shards} shards in total; the maximum is {SHARDS_MAX_TOTAL}"
             ));
         }
         let is_fixed = self.cluster()?.is_some();
         if !is_fixed && self.replace {
-            return Err("--replace is for a node of --peers, whose data the other nodes have. \
-                        Elsewhere a new node takes the place of one that is lost: join it, and \
-                        remove the other (quorate node remove NAME). Restore a node that stands \
-                        alone from a backup"
+            return Err("--replace is only for a static cluster (--peers). In other clusters, \
+                 join a new node and remove the lost one (quorate node remove NAME). Restore a \
+                 standalone node from a backup"
                 .into());
         }
         if is_fixed && self.join.is_some() {
-            return Err("--join is for a cluster that nodes can join, and --peers for one whose \
-                        nodes are fixed; give one of them"
+            return Err("--join cannot be used with a static cluster (--peers); give only one of them"
                 .into());
         }
         if is_fixed && self.password.is_some() {
             return Err(
-                "requirepass needs users, and a cluster of fixed nodes (--peers) has none. Use \
-                        a cluster that nodes join, or admit clients by certificate with --tls-ca"
+                "requirepass needs users, which a static cluster (--peers) does not support. \
+                 Form the cluster with --join, or authenticate clients by certificate with \
+                 --tls-ca"
                     .into(),
             );
         }
@@ -469,13 +468,13 @@ impl Config {
         let mut eventual = self.spaces.iter().filter(|space| space.kind == SpaceKind::Eventual);
         match eventual.next().map(|space| &space.name) {
             Some(name) if is_fixed => Err(format!(
-                "space '{name}' is eventual, and a cluster of fixed nodes (--peers) has only strong \
-                 spaces. Use a cluster that nodes join: start one node without --node and --peers, and \
-                 run `quorate cluster token`"
+                "space '{name}' is eventual, but a static cluster (--peers) supports only \
+                 strong spaces. Start one node without --node and --peers, and run `quorate \
+                 cluster token` to add the others"
             )),
             Some(name) if self.level < EVENTUAL_LEVEL => Err(format!(
-                "space '{name}' is eventual, which needs level {EVENTUAL_LEVEL}, and the setting `level` \
-                 is {}. Leave it out, or raise it",
+                "space '{name}' is eventual, which needs level {EVENTUAL_LEVEL}, but the \
+                 setting `level` is {}. Remove or raise it",
                 self.level
             )),
             _ => Ok(()),
@@ -582,7 +581,7 @@ mod tests {
             (format!("{strong}{split}"), "all transactions are atomic"),
             (format!("{strong}{allow}"), "line 1: space 'a' is strong"),
             ("consistency = \"eventual\"".into(), "the default space is always strong"),
-            (format!("{fixed}{eventual}"), "a cluster of fixed nodes"),
+            (format!("{fixed}{eventual}"), "a static cluster"),
             (format!("level = 11\n{eventual}"), "needs level 12"),
             ("backlog = \"1 KiB\"".into(), "at least 1 MiB"),
         ] {

@@ -58,9 +58,9 @@ pub(crate) fn replace_journal(
     let aside = set_aside(&damaged)?;
     rename(&unfinished, &damaged)?;
     tracing::error!(
-        "the journal is damaged: {} at byte {}: {}. It was set aside as {}; this node lost its part \
-         in every shard and gets it back from the other nodes. Look after the disk. What was set \
-         aside can be removed",
+        "the journal is corrupt: {} at byte {}: {}. It was moved to {}, which you can delete. \
+         This node lost all its replicas and will rebuild them from the other nodes. Check the \
+         disk",
         rot.path.display(),
         rot.offset,
         rot.what,
@@ -126,12 +126,12 @@ pub(crate) fn begin_lost(
     rename(&unfinished, &journal)?;
     if dir.is_new {
         tracing::info!(
-            "this node takes the place of one that was lost: it gets its part in every shard from \
-             the other nodes, and does not count before"
+            "replacing a lost node: its replicas will be rebuilt from the other nodes, and do \
+             not vote until then"
         );
     } else {
         tracing::error!(
-            "the journal is missing: this node lost its part in every shard and gets it back from \
+            "the journal is missing: this node lost all its replicas and will rebuild them from \
              the other nodes"
         );
     }
@@ -154,9 +154,9 @@ fn write_journal(
 pub(crate) fn set_table_aside(dir: &DataDir, shard: ShardId, what: &str) -> Result<(), ServeError> {
     let aside = set_aside(&dir.store().join(shard.to_string()))?;
     tracing::error!(
-        "the table of shard {shard} is damaged: {what}. It was set aside as {}; this node lost its \
-         part in that shard and gets it back from the other nodes. Look after the disk. What was \
-         set aside can be removed",
+        "the table of shard {shard} is corrupt: {what}. It was moved to {}, which you can \
+         delete. This node lost its replica and will rebuild it from the other nodes. Check the \
+         disk",
         aside.display()
     );
     Ok(())

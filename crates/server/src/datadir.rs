@@ -199,7 +199,7 @@ impl Identity {
             }
             redis_files::check_first_start(dir)?;
             let identity = Self::new(config, ClusterIdentity::of(config)?)
-                .map_err(|e| file("draw random numbers for", e))?;
+                .map_err(|e| file("generate random numbers for", e))?;
             if !config.replace {
                 damage::prepare_journal(dir, identity.journal)?;
             }
@@ -281,13 +281,13 @@ impl Identity {
         let name = &belongs.map.name;
         let reason = if !belongs.is_member() {
             format!(
-                "its node was removed from the cluster '{name}'. Remove the directory, or choose \
-                 another with --data, to begin anew"
+                "its node was removed from the cluster '{name}'. To start a new node, delete \
+                 the directory or choose another with --data"
             )
         } else if is_fixed {
             format!(
-                "it belongs to node {} of the cluster '{name}', whose nodes join and leave. Start it \
-                 without --node and --peers",
+                "it belongs to node {} of the cluster '{name}', which is not a static cluster. \
+                 Start it without --node and --peers",
                 belongs.node
             )
         } else {
@@ -300,9 +300,9 @@ impl Identity {
     fn check_cluster(&self, want: Option<&ClusterIdentity>, dir: &Path) -> Result<(), ServeError> {
         let reason = match (&self.cluster, want) {
             (have, want) if have.as_ref() == want => return Ok(()),
-            (None, _) => "it belongs to a node that stands alone, which cannot become one of a \
-                          cluster of fixed nodes. Start it without --node and --peers; `quorate \
-                          cluster token` then lets other nodes join it while it runs"
+            (None, _) => "it belongs to a standalone node, which cannot become part of a static \
+                 cluster. Start it without --node and --peers, then run `quorate cluster token` \
+                 to add nodes"
                 .into(),
             (Some(have), None) => format!(
                 "it belongs to {have}. Start it with --node {} and --peers as before, or choose \
@@ -310,9 +310,9 @@ impl Identity {
                 have.node
             ),
             (Some(have), Some(want)) => format!(
-                "it belongs to {have}, and the settings say {want}; a cluster's name, ids and \
-                 number of nodes cannot be changed yet. Start it as before (addresses may change), \
-                 or choose another directory with --data"
+                "it belongs to {have}, but the settings specify {want}; a static cluster's \
+                 name, ids and size cannot be changed. Start it as before (addresses may \
+                 change), or choose another directory with --data"
             ),
         };
         Err(ServeError::Cluster { path: dir.to_owned(), reason })

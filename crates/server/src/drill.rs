@@ -41,13 +41,13 @@ pub fn drill(args: &DrillArgs) -> Result<String, crate::Error> {
 }
 
 const NEXT: &str = "
-Do the same, with the same --name, with the copies of the other nodes, on whatever machine they are.
-Then start them, where the original runs with other ports than its own:
+Repeat this with the same --name for the copies of any other nodes.
+Then start the copies on ports that the original cluster does not use:
 
   quorate serve --data COPY --listen ADDR:PORT                     the first; it prints its peer address
   quorate serve --data COPY --listen ADDR:PORT --join HOST:PORT    each other one, with that address
 
-Nodes that were started with --node and --peers are started so again, --peers being the copies'.";
+For a static cluster, use --node as before and list the copies' addresses in --peers.";
 
 impl Copy {
     fn open(path: &Path) -> Result<Self, ServeError> {
@@ -57,8 +57,7 @@ impl Copy {
         let identity = Identity::read(&path.join("node.json"))?;
         let belongs = Belongs::read(&path)?;
         if belongs.is_none() && identity.cluster.is_none() {
-            let reason = "it belongs to a node that stands alone, whose copies can be started as they \
-                          are";
+            let reason = "it belongs to a standalone node, whose copies can be started without a drill";
             return Err(ServeError::Cluster { path, reason: reason.into() });
         }
         Ok(Self { path, identity, belongs, _lock: lock })
@@ -87,10 +86,10 @@ impl Copy {
                 (format!("{} '{called}'", belongs.node), belongs.map.name.clone())
             }
             (None, Some(fixed)) => (fixed.node.to_string(), format!("{}-{name}", fixed.name)),
-            (None, None) => unreachable!("it was looked at before"),
+            (None, None) => unreachable!("`open` rejects a standalone node"),
         };
         Ok(format!(
-            "{}: node {node} of the cluster '{cluster}' now, which has nothing to do with the original",
+            "{}: now node {node} of the cluster '{cluster}', which is separate from the original",
             self.path.display()
         ))
     }

@@ -20,13 +20,13 @@ pub(crate) enum ServeError {
     #[error("cannot listen on {address}: {source}; {}", listen_hint(source))]
     Listen { address: SocketAddr, source: std::io::Error },
     #[error(
-        "cannot wait for other nodes on {address}: {source}; give an address of this machine \
-             that no other process listens on with --peer-listen ADDR:PORT"
+        "cannot listen for peers on {address}: {source}; choose a free local address with \
+         --peer-listen ADDR:PORT"
     )]
     ListenPeers { address: String, source: std::io::Error },
     #[error(
-        "cannot serve HTTP on {address}: {source}; give an address of this machine that no other \
-             process listens on with --http ADDR:PORT, or leave it out"
+        "cannot serve HTTP on {address}: {source}; choose a free local address with --http \
+         ADDR:PORT, or omit the flag"
     )]
     ListenHttp { address: SocketAddr, source: std::io::Error },
     #[error("cannot {doing} {}: {source}; check its permissions and the disk, or choose another \
@@ -35,41 +35,39 @@ pub(crate) enum ServeError {
     #[error("another process uses the data directory {}; stop it first, or choose another \
              directory with --data", .0.display())]
     Locked(PathBuf),
-    #[error("a backup is being restored into {}, or that was interrupted: repeat `quorate restore` with \
-             the same --data, which begins anew", .0.display())]
+    #[error("a restore into {} is running or was interrupted; to start it over, repeat `quorate \
+         restore` with the same --data", .0.display())]
     Restoring(PathBuf),
-    #[error("{} is in the way: a backup is restored into an empty directory, or one that is created. \
-             Choose another with --data", .0.display())]
+    #[error("{} is in the way: a restore needs an empty or new directory. Choose another with --data", .0.display())]
     NotEmpty(PathBuf),
     #[error("the backup cannot be restored: {0}")]
     Backup(String),
-    #[error("{} is missing, but there is data beside it; restore that file, or choose an empty \
-             directory with --data", .0.display())]
+    #[error("{} is missing, but the directory contains data; restore that file, or choose an \
+         empty directory with --data", .0.display())]
     NoIdentity(PathBuf),
     #[error("invalid {}: {reason}; restore it from a backup", path.display())]
     Identity { path: PathBuf, reason: String },
-    #[error("{} was written in format {found}, and this version knows format {known}; use the \
-             version that wrote it", path.display())]
+    #[error("{} was written in format {found}, but this version supports format {known}; use \
+         the version that wrote it", path.display())]
     Format { path: PathBuf, found: u32, known: u32 },
-    #[error("{} is not empty; start without --replace if nothing is lost, or move it away first: \
-             with --replace a node begins anew, and gets everything from the other nodes", .0.display())]
+    #[error("{} is not empty, but --replace rebuilds a node from an empty directory; move it \
+         away first, or start without --replace if no data was lost", .0.display())]
     NotLost(PathBuf),
-    #[error("the data directory {} is another's: {reason}", path.display())]
+    #[error("cannot use the data directory {}: {reason}", path.display())]
     Cluster { path: PathBuf, reason: String },
     #[error("cannot join the cluster of the node at {address}: {reason}")]
     Join { address: String, reason: String },
-    #[error("{} is missing, and no other node has what it held; restore the data directory from a \
-             backup", .0.display())]
+    #[error("{} is missing, and no other node has its data; restore the data directory from a backup", .0.display())]
     NoJournal(PathBuf),
-    #[error("the space {space} is {} the data directory ({}) and {} the configuration; keys would \
-             be lost from sight. Start with the spaces that the data was written with, or with \
-             another directory", if *stored { "in" } else { "not in" }, path.display(),
+    #[error("the space {space} is {} the data directory ({}) and {} the configuration, so keys \
+         would become inaccessible. Start with the spaces that the data was written with, or \
+         with another directory", if *stored { "in" } else { "not in" }, path.display(),
             if *stored { "not in" } else { "in" })]
     Spaces { path: PathBuf, space: String, stored: bool },
     #[error("the space '{space}' is {stored} in the data directory ({}), and {wanted} in the \
-             configuration; a space keeps its consistency, because its clients count on it. Set \
-             consistency = \"{stored}\" for it. To change it, start another directory with the new \
-             setting, and copy the keys there with `quorate backup` and `quorate restore --into`",
+         configuration; a space's consistency cannot change. Set consistency = \"{stored}\" for \
+         it, or start another directory with the new setting and copy the keys there with \
+         `quorate backup` and `quorate restore --into`",
             path.display())]
     Consistency { path: PathBuf, space: String, stored: &'static str, wanted: &'static str },
     #[error("{0}")]

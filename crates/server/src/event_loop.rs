@@ -269,7 +269,7 @@ impl Shared {
 
     /// Appends a frame to the journal, or has it done if that is better.
     async fn append(&self, frame: Frame) {
-        let shortcut = self.shortcut.as_ref().expect("who takes a frame out has one");
+        let shortcut = self.shortcut.as_ref().expect("a lone frame implies a shortcut");
         if !self.sessions.borrow().is_empty() {
             // Messages leave first: the other nodes write at the same time.
             tokio::task::yield_now().await;
@@ -301,7 +301,7 @@ impl Shared {
                 self.handed.set(self.handed.get() + 1);
                 let request = journal::Request::Append { worker: self.id, frame };
                 if self.outlets.journal.send(request).is_err() {
-                    self.outlets.fatal.stop("the journal's thread has ended");
+                    self.outlets.fatal.stop("the journal thread has exited");
                 }
             }
             Effect::Flush(flush) => self.ask_store(store::Request::Write(flush)),
@@ -368,13 +368,13 @@ impl Shared {
 
     fn ask_store(&self, request: store::Request) {
         if self.outlets.store.send(request).is_err() {
-            self.outlets.fatal.stop("the store's thread has ended");
+            self.outlets.fatal.stop("the store thread has exited");
         }
     }
 
     fn ask_redis_sync(&self, request: redis_sync::Request) {
         if self.outlets.redis_sync.send(request).is_err() {
-            self.outlets.fatal.stop("the thread that exchanges data with Redis has ended");
+            self.outlets.fatal.stop("the Redis sync thread has exited");
         }
     }
 
@@ -383,7 +383,7 @@ impl Shared {
         let Some(client) = self.clients.borrow().get(&conn).map(Rc::clone) else { return };
         let socket = match client.writer.as_ref().as_fd().try_clone_to_owned() {
             Ok(socket) => std::net::TcpStream::from(socket),
-            Err(error) => return tracing::warn!(%error, "a client cannot be sent the data"),
+            Err(error) => return tracing::warn!(%error, "cannot send the RDB file to a client"),
         };
         let speech = client.speech.replace(Speech::Plain);
         let (over, ends) = oneshot::channel();
@@ -395,7 +395,7 @@ impl Shared {
 
     fn tell_membership(&self, request: membership::Request) {
         if self.outlets.membership.send(request).is_err() {
-            self.outlets.fatal.stop("the membership's thread has ended");
+            self.outlets.fatal.stop("the membership thread has exited");
         }
     }
 
@@ -405,7 +405,7 @@ impl Shared {
         match sealed {
             Ok(bytes) => self.transmit(conn, &client, bytes),
             Err(error) => {
-                tracing::debug!(%error, "a client's TLS fails");
+                tracing::debug!(%error, "client TLS error");
                 client.closing.set(true);
                 client.wake.notify_one();
             }
@@ -552,7 +552,7 @@ impl Shared {
             Ok(stream) => stream,
             Err(error) => {
                 self.outlets.connected.fetch_sub(1, Ordering::Relaxed);
-                return tracing::warn!(%error, "a connection could not be served");
+                return tracing::warn!(%error, "cannot serve a client connection");
             }
         };
         let address = |a: std::io::Result<std::net::SocketAddr>| {

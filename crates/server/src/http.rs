@@ -56,7 +56,8 @@ async fn answer(State(watch): State<Arc<Watch>>, method: Method, uri: Uri) -> Re
     }
 }
 
-const NOT_FOUND: &str = "There is /metrics, /status, /health, /health/eventual and /health/live here, and a page at /.\n";
+const NOT_FOUND: &str = "Not found. Try / (the dashboard), /metrics, /status, /health, \
+     /health/eventual or /health/live.\n";
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
@@ -80,7 +81,7 @@ fn health(node: u64, reasons: &[String], warnings: &[String]) -> Response {
 
 /// Why clients should go elsewhere.
 fn reasons(status: &NodeStatus) -> Vec<String> {
-    let cut_off = (!status.quorum).then(|| "the node reaches no majority of the nodes".into());
+    let cut_off = (!status.quorum).then(|| "the node cannot reach a majority of the nodes".into());
     stopping(status).into_iter().chain(turned_away(status)).chain(cut_off).collect()
 }
 
@@ -90,16 +91,16 @@ fn eventual_reasons(status: &NodeStatus) -> Vec<String> {
 }
 
 fn stopping(status: &NodeStatus) -> Option<String> {
-    status.stopping.then(|| "the node is about to stop".into())
+    status.stopping.then(|| "the node is shutting down".into())
 }
 
 fn turned_away(status: &NodeStatus) -> Option<String> {
-    status.turned_away.then(|| "the cluster has turned this process away: see its log".into())
+    status.turned_away.then(|| "the cluster has rejected this process: see its log".into())
 }
 
 fn without_copy(status: &NodeStatus) -> Option<String> {
     let (count, all) = (status.without_copy(), status.eventual_shards().len());
-    (count > 0).then(|| format!("{count} of {all} eventual shards have no copy in reach"))
+    (count > 0).then(|| format!("{count} of {all} eventual shards have no reachable replica"))
 }
 
 /// What is wrong though the node serves.
@@ -115,7 +116,7 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
     let copies = || status.shards.iter().filter_map(|shard| shard.copy.as_ref());
     if copies().any(EventualStatus::refuses_writes) {
         warnings
-            .push("an eventual shard keeps all it may for other copies: writes are refused".into());
+            .push("the replication backlog of an eventual shard is full: writes are refused".into());
     }
     let ahead = copies().flat_map(|copy| &copy.others).filter(|other| other.clock_ahead_ms > 0);
     for node in ahead.map(|other| other.node).collect::<BTreeSet<_>>() {
@@ -123,7 +124,7 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
     }
     if let Some(pause) = &status.pause {
         let held = if pause.all { "all commands" } else { "all writes" };
-        warnings.push(format!("{held} of its clients wait, as CLIENT PAUSE told it"));
+        warnings.push(format!("{held} are paused by CLIENT PAUSE"));
     }
     if status.disk.full {
         warnings.push("the disk is full: writes are refused".into());
@@ -132,7 +133,7 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
         warnings.push("the tables are far behind the journal: writes wait".into());
     }
     for certificate in status.certificates.iter().filter(|certificate| certificate.runs_out) {
-        warnings.push(format!("the certificate that {} are shown runs out", certificate.shown_to));
+        warnings.push(format!("the certificate for {} expires soon or has expired", certificate.shown_to));
     }
     for peer in status.peers.iter().filter(|peer| !peer.up) {
         warnings.push(format!("no link with node {}", peer.node));

@@ -135,10 +135,11 @@ impl JournalThread {
                 if full {
                     tracing::error!(
                         free_bytes = self.driver.free_bytes(),
-                        "the disk is full: writes are refused until there is room, reads go on"
+                        "the disk is full: writes are refused until space is freed; reads \
+                         continue"
                     );
                 } else {
-                    tracing::info!("the disk has room again: writes are accepted");
+                    tracing::info!("the disk has free space again: writes are accepted");
                 }
                 self.inboxes.send_all(|| Input::DiskFull(full));
             }
@@ -147,11 +148,11 @@ impl JournalThread {
                 if on {
                     tracing::warn!(
                         journal_bytes = self.journal.lock().bytes(),
-                        "the tables are far behind the journal: writes wait until they have caught \
-                         up, reads go on"
+                        "the tables are far behind the journal: writes wait until they have \
+                         caught up; reads continue"
                     );
                 } else {
-                    tracing::info!("the tables have caught up: writes go on");
+                    tracing::info!("the tables have caught up: writes resume");
                 }
                 self.inboxes.send_all(|| Input::Throttled(on));
             }

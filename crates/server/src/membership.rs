@@ -114,7 +114,7 @@ enum Waiting {
     Newcomer(oneshot::Sender<Answer>, Vec<u8>),
 }
 
-#[expect(clippy::large_enum_variant, reason = "there is one of it in a process")]
+#[expect(clippy::large_enum_variant, reason = "one instance per process")]
 enum State {
     /// The node stands alone, or is one of fixed nodes.
     Alone,
@@ -239,8 +239,8 @@ impl MembershipThread {
             self.identity.databases = false;
             tracing::warn!(
                 %error,
-                "node.json cannot say that databases beside 0 are used: do not go back to a release that \
-                 has none"
+                "cannot record in node.json that databases other than 0 are in use: do not roll \
+                 back to a release without databases"
             );
         }
     }
@@ -277,8 +277,8 @@ impl MembershipThread {
         let listen = self.config.peer_listen()?;
         let listener = TcpListener::bind(listen).map_err(|error| {
             format!(
-                "This node cannot wait for others on {listen}: {error}. Start it with an address of \
-                 this machine that no other process listens on: --peer-listen ADDR:PORT"
+                "This node cannot listen for peers on {listen}: {error}. Restart it with a free \
+                 local address: --peer-listen ADDR:PORT"
             )
         })?;
         let own = self.config.member(self.identity.node, None, None)?;
@@ -319,7 +319,7 @@ impl MembershipThread {
         };
         // Clients wait, and nothing is under way: there is no way back.
         if let Err(error) = self.convert(founding) {
-            self.fatal.stop(&format!("this node cannot become one of a cluster: {error}"));
+            self.fatal.stop(&format!("this node cannot form a cluster: {error}"));
         }
     }
 
@@ -455,7 +455,7 @@ impl MembershipThread {
                 unreachable!("only clients ask for tokens and rotations")
             }
             Notice::NotIntroduced(why) => {
-                tracing::warn!("what is new of this node cannot be told: {why}");
+                tracing::warn!("cannot update this node's entry in the cluster map: {why}");
             }
         }
     }
@@ -467,7 +467,7 @@ impl MembershipThread {
             Control::RotationStatus { proto } => self.report_rotation(client, proto),
             Control::Password { digits } => match password(digits) {
                 Ok(password) => self.reply(client, format!("${digits}\r\n{password}\r\n").into()),
-                Err(error) => self.refuse(client, &format!("no password can be drawn: {error}")),
+                Err(error) => self.refuse(client, &format!("cannot generate a password: {error}")),
             },
             Control::Token { lasts } => match secret() {
                 Ok(secret) => {
@@ -475,7 +475,7 @@ impl MembershipThread {
                     let who = Waiting::Client(client, secret);
                     self.drive(|driver, now, notices| driver.add_token(now, who, token, notices));
                 }
-                Err(error) => self.refuse(client, &format!("no secret can be drawn: {error}")),
+                Err(error) => self.refuse(client, &format!("cannot generate a token: {error}")),
             },
         }
     }
@@ -501,7 +501,8 @@ impl MembershipThread {
         // A start without it asks the others again.
         let _ = belongs.write(&self.dir);
         let said = format!(
-            "this node was removed from the cluster '{}' and ends; its data directory {} can go",
+            "this node was removed from the cluster '{}' and is exiting; you can delete its \
+             data directory {}",
             belongs.map.name,
             self.dir.display()
         );
@@ -563,7 +564,8 @@ fn write_map(belongs: &Belongs, dir: &Path) -> std::io::Result<()> {
             done => return done,
         }
         if !std::mem::replace(&mut is_full, true) {
-            tracing::error!("there is no room for the cluster map: nobody joins through this node");
+            tracing::error!("no disk space for the cluster map: nodes cannot join through this \
+                 one until space is freed");
         }
         std::thread::sleep(MAP_RETRY);
     }

@@ -277,7 +277,7 @@ impl Shared {
                     tokio::task::spawn_local(Rc::clone(&self).serve(stream, name));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "a connection of a node could not be accepted");
+                    tracing::warn!(%error, "cannot accept a peer connection");
                     tokio::time::sleep(ACCEPT_RETRY).await;
                 }
             }
@@ -372,7 +372,7 @@ impl Shared {
         if !self.up.borrow().contains_key(&peer) {
             self.observed.not_linked(peer, &broken.to_string());
         }
-        self.complain(&format!("{name} that says to be node {peer}"), &broken);
+        self.complain(&format!("{name} that claims to be node {peer}"), &broken);
     }
 
     /// Says why there is no link, unless that was the last that was said.

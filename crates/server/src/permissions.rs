@@ -33,8 +33,9 @@ pub(crate) fn warning(dir: &Path) -> Option<String> {
     let mode = std::fs::metadata(dir).ok()?.permissions().mode() & 0o777;
     (mode & NOT_OWNER != 0).then(|| {
         format!(
-            "other users have access to the data directory (mode {mode:03o}), which holds the data, \
-             password digests and the cluster's private key; close it with: chmod 700 {}",
+            "other users have access to the data directory (mode {mode:03o}), which holds the \
+             data, password digests and the cluster's private key; restrict it with: chmod 700 \
+             {}",
             shell_quote(&dir.to_string_lossy())
         )
     })

@@ -42,7 +42,7 @@ pub fn check_replaceable(path: &Path) -> io::Result<()> {
     if is_replaceable {
         return Ok(());
     }
-    Err(io::Error::other("Quorate did not write the file that is there; move it away first"))
+    Err(io::Error::other("Quorate did not write the existing file; move it away first"))
 }
 
 fn has_our_header(path: &Path) -> io::Result<bool> {

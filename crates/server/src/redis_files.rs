@@ -25,8 +25,8 @@ pub(crate) fn check_first_start(dir: &Path) -> Result<(), ServeError> {
         return Ok(());
     };
     Err(ServeError::Config(format!(
-        "{} is data of Redis, which a node does not load at its start. {steps}, start the node, and \
-         run: quorate import PATH/TO/{DUMP_NAME}",
+        "{} contains Redis data, which Quorate does not load at startup. {steps}, start the \
+         node, and run: quorate import PATH/TO/{DUMP_NAME}",
         dir.join(name).display()
     )))
 }

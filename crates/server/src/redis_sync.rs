@@ -156,7 +156,7 @@ impl RedisSyncThread {
                 if self.state.waiting.len() + of_file + self.state.sending < RECEIVERS_MAX {
                     self.state.waiting.extend(receiver.greet(&self.id));
                 } else {
-                    receiver.refuse("too many others get the data at the moment");
+                    receiver.refuse("too many concurrent RDB transfers; retry later");
                 }
             }
             Request::Written(written) => self.on_written(written),
@@ -352,8 +352,8 @@ fn check_empty(node: &mut Trusted, source: &Source) -> Result<(), String> {
     match target::count_contents(node)? {
         (0, 0) => Ok(()),
         (keys, libraries) => Err(format!(
-            "There are {keys} keys and {libraries} libraries of functions here, and a server that follows another has only what that one \
-             has. To delete them: REPLICAOF {host} {port} REPLACE"
+            "There are {keys} keys and {libraries} function libraries here, which replication \
+             would overwrite. To delete them: REPLICAOF {host} {port} REPLACE"
         )),
     }
 }

@@ -92,10 +92,10 @@ impl<T: Send + Sync> Renewable for Renewed<T> {
             Ok(made) => {
                 current.made = Arc::new(made);
                 (current.validity, current.said) = (validity(&self.files[0]), None);
-                tracing::info!("{} are shown the certificate that has changed", self.shown_to);
+                tracing::info!("reloaded the certificate for {}", self.shown_to);
             }
             Err(error) => tracing::warn!(
-                "{error}; {} are shown the certificate from before, until the files change again",
+                "{error}; keeping the previous certificate for {} until the files change again",
                 self.shown_to
             ),
         }
@@ -110,13 +110,13 @@ impl<T: Send + Sync> Renewable for Renewed<T> {
             current.said = Some(Instant::now());
             let (file, hours) = (self.files[0].display(), left_ms / 3_600_000);
             let left = match hours {
-                0 if left_ms == 0 => "is not valid any more".to_owned(),
+                0 if left_ms == 0 => "has expired".to_owned(),
                 0..48 => format!("is valid for {hours} more hours"),
                 _ => format!("is valid for {} more days", hours / 24),
             };
             tracing::warn!(
-                "the certificate in {file}, which {} are shown, {left}: put another one in its \
-                 place; nothing has to be restarted",
+                "the certificate in {file}, used for {}, {left}: replace the file; no restart \
+                 is needed",
                 self.shown_to
             );
         }

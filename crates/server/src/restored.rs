@@ -31,8 +31,7 @@ use std::path::{Path, PathBuf};
 const PARTS: [&str; 6] =
     ["store", "journal", "node.json", "node.tmp", "cluster.map", "cluster.tmp"];
 
-const TEXT: &str = "A backup is being restored into this directory, or that was interrupted: repeat \
-                    `quorate restore`.\n";
+const TEXT: &str = "A restore into this directory is running or was interrupted: repeat `quorate restore`.\n";
 
 /// A directory that gets the data of a backup; its lock is held.
 pub struct Restoring {
@@ -75,7 +74,7 @@ impl Restoring {
             let is_dir = part.is_dir();
             let gone =
                 if is_dir { std::fs::remove_dir_all(part) } else { std::fs::remove_file(part) };
-            gone.map_err(|source| failed("remove what an earlier try has left in", source))?;
+            gone.map_err(|source| failed("remove an earlier attempt's files from", source))?;
         }
         Ok(Self { path, keeps_size_limits: true, _lock: lock })
     }

@@ -99,9 +99,9 @@ pub(crate) struct Fatal;
 impl Fatal {
     /// Says why and ends the process at once: nothing that was not acknowledged may be any more.
     pub(crate) fn stop(&self, reason: &str) {
-        tracing::error!("{reason}; the node stops: restart it to recover what is on disk");
+        tracing::error!("{reason}; the node is exiting: restart it to recover from disk");
         let reason = printable(reason);
-        eprintln!("quorate: {reason}; the node stops: restart it to recover what is on disk");
+        eprintln!("quorate: {reason}; the node is exiting: restart it to recover from disk");
         std::process::exit(1);
     }
 }
@@ -184,7 +184,7 @@ fn end_with_parent() -> Result<std::net::TcpStream, ServeError> {
 }
 
 /// What a node belongs to when it starts.
-#[expect(clippy::large_enum_variant, reason = "there is one of it in a process")]
+#[expect(clippy::large_enum_variant, reason = "one instance per process")]
 enum Membership {
     None,
     Fixed(Fixed),
@@ -507,10 +507,10 @@ impl Node {
             .map_err(ServeError::Thread)?;
         let name = runtime.block_on(self.accept_until_stop(listener));
         let name = name.map_err(ServeError::Thread)?;
-        tracing::info!("{name}: shutting down (a signal stops at once)");
+        tracing::info!("{name}: shutting down (send a signal to exit immediately)");
         std::thread::spawn(move || {
             if runtime.block_on(signal(false)).is_ok() {
-                eprintln!("quorate: stopped at once; what was acknowledged is in the journal");
+                eprintln!("quorate: shutdown interrupted; acknowledged writes are in the journal");
                 std::process::exit(130);
             }
         });
@@ -565,7 +565,7 @@ impl Node {
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "a connection could not be accepted");
+                    tracing::warn!(%error, "cannot accept a client connection");
                     tokio::time::sleep(ACCEPT_RETRY).await;
                 }
             }
@@ -705,7 +705,7 @@ fn allow_files() {
     if limit.current.is_some_and(|current| current < wanted) {
         limit.current = Some(limit.maximum.map_or(wanted, |maximum| maximum.min(wanted)));
         if let Err(error) = setrlimit(Resource::Nofile, limit) {
-            tracing::warn!(%error, "the limit on open files stays; fewer clients can connect");
+            tracing::warn!(%error, "cannot raise the open file limit; fewer clients can connect");
         }
     }
 }
@@ -715,7 +715,8 @@ fn announce(config: &Config, dir: &DataDir, node: &Node, started: Instant) {
     let durability = match (config.durability, node.cluster.is_empty()) {
         (Durability::Sync, true) => "sync     every write is on disk before its reply",
         (Durability::Sync, false) => {
-            "sync     every write is on the disks of more than half of the nodes before its reply"
+            "sync     every strong write is on disk at a majority of its replicas before its \
+             reply"
         }
         (Durability::Relaxed, true) => "relaxed  writes are on disk within a second of their reply",
         (Durability::Relaxed, false) => "sync     (relaxed is not available in a cluster yet)",
@@ -736,7 +737,7 @@ fn announce(config: &Config, dir: &DataDir, node: &Node, started: Instant) {
         keys = node.keys,
         ms = started.elapsed().as_millis(),
         replayed = if node.replayed > 0 {
-            format!(" ({} entries of the journal replayed)", node.replayed)
+            format!(" ({} journal entries replayed)", node.replayed)
         } else {
             String::new()
         },
@@ -752,7 +753,7 @@ fn announce(config: &Config, dir: &DataDir, node: &Node, started: Instant) {
 /// Where the page is, or how to get one.
 fn introduce_http(config: &Config) -> String {
     let Some(address) = config.http else {
-        return "  page        off; --http 9121 serves it at http://127.0.0.1:9121/\n".into();
+        return "  page        off; --http 9121 serves the dashboard at http://127.0.0.1:9121/\n".into();
     };
     let has_tls = config.client_tls().is_ok_and(|tls| tls.is_some());
     let scheme = if has_tls { "https" } else { "http" };
@@ -765,8 +766,9 @@ fn introduce_http(config: &Config) -> String {
 fn exposure(listen: SocketAddr, is_open: bool) -> Option<String> {
     (is_open && !listen.ip().is_loopback()).then(|| {
         format!(
-            "whoever reaches {listen} can read and change everything: no password is set. Set one with \
-             --requirepass-file FILE or ACL SETUSER default resetpass '>PASSWORD' (docs/users.md), or listen on 127.0.0.1"
+            "anyone who can reach {listen} can read and change everything: no password is set. \
+             Set one with --requirepass-file FILE or ACL SETUSER default resetpass '>PASSWORD' \
+             (docs/users.md), or listen on 127.0.0.1"
         )
     })
 }
@@ -777,7 +779,7 @@ fn introduce(cluster: &Cluster) -> String {
     for (at, (node, address)) in cluster.peers.iter().enumerate() {
         let title = if at == 0 { "peers" } else { "" };
         let own = if *node == cluster.node {
-            format!(" (this node, waits on {})", cluster.listen)
+            format!(" (this node, bound to {})", cluster.listen)
         } else {
             String::new()
         };

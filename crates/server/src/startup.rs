@@ -36,15 +36,15 @@ impl Found {
         let (mut journal, mut recovered) = read_journal(dir, config, &mut start)?;
         let cut_bytes = recovered.report.cut_bytes;
         if cut_bytes > 0 {
-            tracing::warn!(cut_bytes, "the journal ended in a torn write, which was cut");
+            tracing::warn!(cut_bytes, "the journal ended in a torn write, which was truncated");
         }
         let options = StoreOptions { cache_bytes, ..StoreOptions::default() };
         let store = read_store(dir, options, &mut start, &mut journal, &mut recovered)?;
         let replicas = start.open(&mut journal, recovered, &store)?;
         for (shard, why) in &replicas.lost {
             tracing::error!(
-                "the log of shard {shard} is damaged: {why}. This node lost its part in that shard and \
-                 gets it back from the other nodes. Look after the disk"
+                "the log of shard {shard} is corrupt: {why}. This node lost its replica and \
+                 will rebuild it from the other nodes. Check the disk"
             );
         }
         Ok(Self { store: Arc::new(store), journal, replicas, cut_bytes })

@@ -76,7 +76,7 @@ fn step_back() {
     {
         let thread = rustix::thread::gettid();
         if let Err(error) = rustix::process::setpriority_process(Some(thread), COMPACT_NICE) {
-            tracing::debug!(%error, "compactions run as urgently as requests");
+            tracing::debug!(%error, "cannot lower the priority of compactions");
         }
     }
 }
@@ -128,7 +128,7 @@ impl TidyThread {
                 }
                 Err(StoreError::Full { needed_bytes, .. }) => {
                     if self.postponed.insert(shard) {
-                        tracing::warn!(shard, needed_bytes, "there is no room to compact a shard");
+                        tracing::warn!(shard, needed_bytes, "not enough disk space to compact a shard");
                     }
                     break false;
                 }
@@ -136,7 +136,7 @@ impl TidyThread {
                     if self.unreadable.insert(shard) {
                         tracing::error!(
                             shard,
-                            "the table of a shard cannot be compacted: {error}. Look after the disk"
+                            "the table of a shard cannot be compacted: {error}. Check the disk"
                         );
                     }
                     // Where others have the data as well, it is fetched from them.
@@ -147,7 +147,7 @@ impl TidyThread {
             }
         };
         if has_room && self.postponed.remove(&shard) {
-            tracing::info!(shard, "a shard that waited for room is compacted");
+            tracing::info!(shard, "completed a compaction that was waiting for disk space");
         }
         // An error means that the node is stopping.
         let _ = self.tidied.send(Request::CompactionDone(shard));
@@ -199,7 +199,8 @@ impl StoreThread {
                         tracing::error!(
                             shard,
                             needed_bytes,
-                            "there is no room for a shard, or too much of it waits to be compacted"
+                            "cannot flush a shard: the disk is full or compaction is too far \
+                             behind"
                         );
                     }
                     self.driver.on_persisted(done, &*self.store, &mut notices)?;

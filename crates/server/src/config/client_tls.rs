@@ -6,19 +6,19 @@ use std::path::PathBuf;
 /// The settings as they are given: flags, the environment, and the table `[tls]`.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct TlsSettings {
-    /// The certificate that clients are shown who speak TLS, a PEM file; they may, on the same port
+    /// PEM certificate that enables TLS on the client port
     #[arg(long = "tls-cert", value_name = "FILE", help_heading = "TLS with clients")]
     pub(super) cert: Option<PathBuf>,
 
-    /// The key to it. Both files are read again when they have changed
+    /// Private key for --tls-cert. Both files are reloaded when they change
     #[arg(long = "tls-key", value_name = "FILE", help_heading = "TLS with clients")]
     pub(super) key: Option<PathBuf>,
 
-    /// Turn clients away that do not speak TLS
+    /// Reject clients that do not use TLS
     #[arg(long = "tls-only", help_heading = "TLS with clients")]
     pub(super) only: bool,
 
-    /// Turn clients away, too, that show no certificate signed by this authority
+    /// Require client certificates signed by this certificate authority; implies --tls-only
     #[arg(long = "tls-ca", value_name = "FILE", help_heading = "TLS with clients")]
     pub(super) ca: Option<PathBuf>,
 }
@@ -43,8 +43,8 @@ impl ClientTls {
                 Ok(Some(Self { cert, key, only: only || ca.is_some(), ca }))
             }
             TlsSettings { cert: None, key: None, ca: None, only: false } => Ok(None),
-            _ => Err("clients can speak TLS with a node that has a certificate and its key: give \
-                      both --tls-cert FILE and --tls-key FILE"
+            _ => Err("client TLS needs a certificate and its key: give both --tls-cert FILE and \
+                 --tls-key FILE"
                 .into()),
         }
     }

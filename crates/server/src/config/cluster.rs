@@ -33,8 +33,7 @@ impl ClusterSettings {
         match files.iter().filter(|file| file.as_os_str().is_empty()).count() {
             0 => Ok(Some(files)),
             3 => Ok(None),
-            _ => Err("--peer-cert, --peer-key and --peer-ca belong together: give all three, or \
-                      none"
+            _ => Err("give all three of --peer-cert, --peer-key and --peer-ca, or none"
                 .into()),
         }
     }
@@ -61,34 +60,32 @@ impl Cluster {
         let node = settings.node;
         if peers.is_empty() {
             if node != 0 || !settings.name.is_empty() {
-                return Err("a node of a cluster of fixed nodes needs to know all of them: give \
-                            --peers 1=HOST:PORT,2=HOST:PORT,3=HOST:PORT, the same on each; or \
-                            leave out --node and --cluster for a node that stands alone, or joins \
-                            a cluster with --join"
+                return Err("a static cluster needs the same peer list on every node: give \
+                     --peers 1=HOST:PORT,2=HOST:PORT,3=HOST:PORT. For a standalone node or with \
+                     --join, omit --node and --cluster"
                     .into());
             }
             return Ok(None);
         }
         if node == 0 {
             return Err(
-                "which of the peers is this node? Give its id, 1 or more, with --node".into()
+                "--peers needs --node: give this node's id in the list, 1 or higher".into()
             );
         }
         let peers = parse_peers(&peers)?;
         let Some(own) = peers.get(&node) else {
             return Err(format!(
-                "node {node} is not among the peers ({}): the list names every node, this one \
-                 included",
+                "node {node} is not among the peers ({}): the list must include this node",
                 ids(&peers)
             ));
         };
         if peers.len() < 2 {
-            return Err("a cluster has at least two nodes, better three; leave out --node and \
-                        --peers for a node that stands alone"
+            return Err("a static cluster needs at least two nodes, preferably three; omit \
+                 --node and --peers for a standalone node"
                 .into());
         }
         if peers.len() > NODES_MAX {
-            return Err(format!("{} nodes are more than the {NODES_MAX} possible", peers.len()));
+            return Err(format!("too many peers: {}; the maximum is {NODES_MAX}", peers.len()));
         }
         let listen = match settings.peer_listen.as_str() {
             "" => own.clone(),
@@ -112,12 +109,12 @@ impl Cluster {
         let spare = (nodes - 1) / 2;
         let same = nodes - 1;
         nodes.is_multiple_of(2).then(|| match spare {
-            0 => "a cluster of 2 nodes stops accepting commands when either is gone, so it fails \
-                  more often than one node alone; 3 nodes go on without any one of them"
+            0 => "a cluster of 2 nodes stops accepting commands when either fails, so it is \
+                 less available than a single node; 3 nodes tolerate one failure"
                 .into(),
             _ => format!(
-                "a cluster of {nodes} nodes goes on without {spare} of them, just as one of {same} \
-                 does: an even number adds work and no safety"
+                "a cluster of {nodes} nodes tolerates the loss of {spare}, the same as a \
+                 cluster of {same}: an even number adds work but no fault tolerance"
             ),
         })
     }
@@ -130,7 +127,7 @@ fn parse_peers(peers: &[&str]) -> Result<BTreeMap<NodeId, String>, String> {
         let (id, address) = peer.split_once('=').ok_or_else(|| wrong("expected ID=HOST:PORT"))?;
         let id: NodeId = id.trim().parse().map_err(|_| wrong("the id is not a number"))?;
         if id == 0 {
-            return Err(wrong("ids begin with 1"));
+            return Err(wrong("ids start at 1"));
         }
         let address = Address::parse(address.trim_matches(['"', '\''])).map_err(wrong)?;
         let address = address.with_port(LOOPBACK).ok_or_else(|| wrong("expected HOST:PORT"))?;
@@ -182,12 +179,12 @@ mod tests {
     fn what_makes_no_sense_is_refused_with_the_reason() {
         for (node, peers, listen, reason) in [
             (4, "1=a:1,2=b:1,3=c:1", "", "node 4 is not among the peers (1, 2, 3)"),
-            (0, "1=a:1,2=b:1,3=c:1", "", "which of the peers"),
+            (0, "1=a:1,2=b:1,3=c:1", "", "--peers needs --node"),
             (1, "", "", "--peers"),
             (1, "1=a:1,1=b:1", "", "another peer has the id 1"),
             (1, "1=a:1,2=a:1", "", "same address"),
             (1, "1=a:1", "", "at least two nodes"),
-            (1, "1=a:1,0=b:1", "", "ids begin with 1"),
+            (1, "1=a:1,0=b:1", "", "ids start at 1"),
             (1, "1=a:1,b:1", "", "ID=HOST:PORT"),
             (1, "1=a:1,x=b:1", "", "not a number"),
             (1, "1=a:1,2=b", "", "HOST:PORT"),
@@ -217,8 +214,8 @@ mod tests {
     #[test]
     fn an_even_number_of_nodes_is_explained() {
         let two = cluster(1, "1=a:1,2=b:1", "").unwrap().unwrap().warning().unwrap();
-        assert!(two.contains("3 nodes go on"), "{two}");
+        assert!(two.contains("3 nodes tolerate"), "{two}");
         let four = cluster(1, "1=a:1,2=b:1,3=c:1,4=d:1", "").unwrap().unwrap().warning().unwrap();
-        assert!(four.contains("just as one of 3"), "{four}");
+        assert!(four.contains("the same as a cluster of 3"), "{four}");
     }
 }

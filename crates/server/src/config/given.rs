@@ -205,8 +205,7 @@ impl Settings {
         let (_, wanted) = INEFFECTIVE_VARIABLES.iter().find(|(name, _)| *name == variable)?;
         (!is_given(wanted)).then(|| {
             format!(
-                "{variable} is set, but a node does not read it and it protects nothing here; the \
-                 setting for a node is {wanted}"
+                "{variable} is set, but the server ignores it; to protect this node, set {wanted}"
             )
         })
     }
@@ -239,7 +238,7 @@ impl Settings {
         };
         let table = DeTable::parse(text).map_err(|error| {
             if let Some(translated) = redis_conf::translate(text) {
-                return format!("{file} is a configuration file of Redis. {translated}");
+                return format!("{file} is a Redis configuration file. {translated}");
             }
             let at = error.span().map_or(0, |span| span.start);
             let hint = hint(text, at, error.message().contains("quoted"));
@@ -267,7 +266,7 @@ impl Settings {
                 }
                 DeValue::Table(_) if name == "space" => {
                     return Err(format!(
-                        "{at}: expected [[space]], with two brackets: there may be several"
+                        "{at}: expected [[space]], with double brackets"
                     ));
                 }
                 DeValue::Table(table) if name == "cluster" || name == "tls" => {
@@ -284,8 +283,8 @@ impl Settings {
                     || name == "split_transactions" =>
                 {
                     return Err(format!(
-                        "{at}: '{name}' is a setting of a [[space]]: the default space is always strong. \
-                         Give the keys that are to be eventual a prefix, and that a [[space]]"
+                        "{at}: '{name}' is a setting of a [[space]]: the default space is \
+                         always strong. For eventual keys, define a [[space]] with their prefix"
                     ));
                 }
                 _ => self.read_key(name, at, value)?,
@@ -335,7 +334,7 @@ fn text_of(path: &Path) -> Result<String, String> {
         [0xEF, 0xBB, 0xBF, rest @ ..] => String::from_utf8(rest.to_vec()).ok(),
         _ => String::from_utf8(bytes).ok(),
     };
-    text.ok_or_else(|| format!("{file} is not text in UTF-8; save it as such"))
+    text.ok_or_else(|| format!("{file} is not valid UTF-8; save it in that encoding"))
 }
 
 /// A value of the file as text: numbers may have quotes, texts of digits need none.
@@ -357,7 +356,7 @@ fn text_of_value(at: &Place, name: &str, value: &Spanned<DeValue<'_>>) -> Result
     };
     text.ok_or_else(|| {
         format!(
-            "{at}: invalid {name}: expected a text or a number, not a {}",
+            "{at}: invalid {name}: expected a string or a number, found {}",
             value.get_ref().type_str()
         )
     })
@@ -448,7 +447,7 @@ mod tests {
             ("memory =\u{a0}\"4 GiB\"", "no-break space"),
             ("```toml\nworkers = 1\n```", "Markdown"),
             ("workers = 1\rcolour = 1", "line 2: 'colour'"),
-            ("workers = [[1]]", "expected a text or a number"),
+            ("workers = [[1]]", "expected a string or a number"),
         ] {
             let error = read(text).unwrap_err();
             assert!(error.contains(expected), "{error}");

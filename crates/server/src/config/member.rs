@@ -21,12 +21,11 @@ impl Config {
         let text = &self.cluster_settings.peer_listen;
         if !text.is_empty() {
             return address::to_listen(text, Ipv4Addr::UNSPECIFIED.into())
-                .ok_or_else(|| format!("invalid peer_listen '{text}': its host has no address"));
+                .ok_or_else(|| format!("invalid peer_listen '{text}': cannot resolve the host"));
         }
         let port = self.listen.port().checked_add(PEER_PORT_OFFSET).ok_or_else(|| {
             format!(
-                "no port follows from {}: say with --peer-listen ADDR:PORT where this node waits \
-                 for others",
+                "cannot derive a peer port from {}: set --peer-listen ADDR:PORT",
                 self.listen
             )
         })?;

@@ -61,7 +61,7 @@ impl Memory {
 
 impl fmt::Display for Memory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let why = if self.set.is_some() { "as set, out of" } else { "a part of" };
+        let why = if self.set.is_some() { "as set, out of" } else { "out of" };
         write!(f, "{} MiB for data, {why} {}", self.data_bytes() >> 20, self.allowed)
     }
 }

@@ -35,7 +35,7 @@ pub(super) fn translate(text: &str) -> Option<String> {
     // The last one counts.
     let value =
         |name: &str| words.iter().rev().find(|(known, _)| known == name).map(|(_, value)| *value);
-    let mut out = String::from("What it sets that exists here, in a file of Quorate:\n");
+    let mut out = String::from("The equivalent Quorate settings are:\n");
     let port = value("port").and_then(|port| port.parse::<u16>().ok()).unwrap_or(6379);
     let host =
         value("bind").and_then(|hosts| hosts.split_whitespace().next()).unwrap_or("127.0.0.1");

@@ -72,7 +72,7 @@ async fn insist_on_tls(
         Some(host) if request.uri().path() == "/" => {
             Redirect::temporary(&format!("https://{host}/")).into_response()
         }
-        _ => (StatusCode::FORBIDDEN, "This node shows its page only over TLS.\n").into_response(),
+        _ => (StatusCode::FORBIDDEN, "This node serves its dashboard only over TLS.\n").into_response(),
     }
 }
 
@@ -110,7 +110,7 @@ async fn log_in(
     let who = Credentials::new(user, &login.password);
     let admission = page.watch.admission(Some(who.clone())).await.map_err(unavailable)?;
     if admission == Admission::WrongPassword {
-        tracing::warn!(from = %caller.address, "a login to the page failed");
+        tracing::warn!(from = %caller.address, "dashboard login failed");
         return Err((StatusCode::UNAUTHORIZED, "Wrong user or password.\n".into()));
     }
     locked(&page.attempts).succeed(caller.address);
@@ -125,7 +125,7 @@ async fn log_in(
         quorate_dashboard::is_local(&headers).map_err(|(code, text)| (code, text.into()))?;
     }
     let random = generate::<[u8; 32]>(&SystemRandom::new());
-    let random = random.map_err(|_| unavailable("it has no random numbers".into()))?;
+    let random = random.map_err(|_| unavailable("cannot generate a session token".into()))?;
     let token: String = random.expose().iter().map(|byte| format!("{byte:02x}")).collect();
     let mut sessions = locked(&page.sessions);
     page.token(caller, &headers).inspect(|old| sessions.end(old));
@@ -144,7 +144,7 @@ async fn log_out(
 
 #[expect(clippy::needless_pass_by_value, reason = "it is handed to `map_err`")]
 fn unavailable(why: String) -> Refusal {
-    (StatusCode::SERVICE_UNAVAILABLE, format!("The node is not well: {why}.\n"))
+    (StatusCode::SERVICE_UNAVAILABLE, format!("The node is unavailable: {why}.\n"))
 }
 
 impl Page {

@@ -23,7 +23,7 @@ pub(super) fn text(status: &NodeStatus) -> String {
     load(&status.load, &mut out);
     out.gauge(
         "paused",
-        "1 while commands of clients wait (CLIENT PAUSE).",
+        "1 while clients are paused by CLIENT PAUSE.",
         u8::from(status.pause.is_some()),
     );
     backup(&status.backup, &mut out);
@@ -33,7 +33,7 @@ pub(super) fn text(status: &NodeStatus) -> String {
     peers(status, &mut out);
     disk(&status.disk, &status.journal, &mut out);
     certificates(&status.certificates, &mut out);
-    out.family("rare_paths_total", "counter", "How often the node did what it seldom does.");
+    out.family("rare_paths_total", "counter", "Times each rare code path was taken.");
     for one in &status.rare_paths {
         out.sample("rare_paths_total", &[("path", &one.path)], one.count);
     }
@@ -88,17 +88,17 @@ fn seconds(us: u64) -> f64 {
 
 fn about(status: &NodeStatus, out: &mut Metrics) {
     let node = status.node.to_string();
-    out.family("info", "gauge", "1; what runs here is in the labels.");
+    out.family("info", "gauge", "Always 1; the labels give the version and node id.");
     out.sample("info", &[("version", &status.version), ("node", &node)], 1);
     let started = status.started_ms as f64 / 1e3;
     out.gauge("start_time_seconds", "When the node started, since the Unix epoch.", started);
     let stopping = u8::from(status.stopping);
-    out.gauge("stopping", "1 while the node is about to stop.", stopping);
+    out.gauge("stopping", "1 while the node is shutting down.", stopping);
 }
 
 fn load(load: &LoadStatus, out: &mut Metrics) {
     out.gauge("clients", "Clients connected.", load.clients);
-    out.gauge("blocked_clients", "Clients that wait for a key to change.", load.blocked_clients);
+    out.gauge("blocked_clients", "Clients blocked on a key.", load.blocked_clients);
     out.counter("connections_total", "Connections accepted.", load.connections);
     out.counter("commands_total", "Commands received from clients.", load.commands);
     out.counter("errors_total", "Error replies.", load.errors);
@@ -106,14 +106,14 @@ fn load(load: &LoadStatus, out: &mut Metrics) {
     out.counter("sent_bytes_total", "Bytes sent to clients.", load.output_bytes);
     out.histogram(
         "command_duration_seconds",
-        "From the moment a command was read to the one its reply could leave.",
+        "Time from reading a command until its reply is ready to send.",
         &load.latency.histogram,
     );
 }
 
 fn backup(backup: &BackupStatus, out: &mut Metrics) {
     let times = [
-        ("backup_until_seconds", "Up to when a backup has everything", backup.until_ms),
+        ("backup_until_seconds", "Time up to which the backup is complete", backup.until_ms),
         ("backup_verified_seconds", "When a backup was last verified", backup.verified_ms),
     ];
     // Without a backup there is none of them, so that no alert takes it for an old one.
@@ -123,47 +123,47 @@ fn backup(backup: &BackupStatus, out: &mut Metrics) {
 }
 
 fn data(status: &NodeStatus, out: &mut Metrics) {
-    out.family("keys", "gauge", "Keys, expired ones included until they are removed.");
+    out.family("keys", "gauge", "Keys, including expired keys not yet removed.");
     for space in &status.spaces {
         out.sample("keys", &[("space", &space.name)], space.keys);
     }
-    out.family("key_bytes", "gauge", "About what these keys take, on disk or in memory.");
+    out.family("key_bytes", "gauge", "Approximate size of the keys, on disk or in memory.");
     for space in &status.spaces {
         out.sample("key_bytes", &[("space", &space.name)], space.key_bytes);
     }
-    out.family("key_bytes_max", "gauge", "What all keys of a space with a limit may take.");
+    out.family("key_bytes_max", "gauge", "Size limit of the space.");
     for space in status.spaces.iter().filter(|space| space.key_bytes_max > 0) {
         out.sample("key_bytes_max", &[("space", &space.name)], space.key_bytes_max);
     }
     let evicted = status.load.evicted_keys;
-    out.counter("evicted_keys_total", "Keys that were removed from full spaces.", evicted);
+    out.counter("evicted_keys_total", "Keys evicted from full spaces.", evicted);
     let expired = status.load.expired_keys;
     out.counter("expired_keys_total", "Keys that expired and were removed.", expired);
     let memory = &status.memory;
-    out.gauge("memory_data_bytes", "Memory that data takes.", memory.data_bytes);
-    out.gauge("memory_data_max_bytes", "Memory that data may take.", memory.data_bytes_max);
-    out.gauge("unsent_bytes", "Replies that clients have not taken.", memory.unsent_bytes);
+    out.gauge("memory_data_bytes", "Memory used for data.", memory.data_bytes);
+    out.gauge("memory_data_max_bytes", "Memory budget for data.", memory.data_bytes_max);
+    out.gauge("unsent_bytes", "Reply bytes not yet sent to clients.", memory.unsent_bytes);
     if let Some(bytes) = memory.process_bytes {
-        out.gauge("process_resident_memory_bytes", "Memory that the process takes.", bytes);
+        out.gauge("process_resident_memory_bytes", "Resident memory of the process.", bytes);
     }
 }
 
 fn shards(status: &NodeStatus, out: &mut Metrics) {
     let shards = &status.shards;
-    out.family("shards", "gauge", "Shards of this node by what it is to them.");
+    out.family("shards", "gauge", "Shards, by this node's role.");
     for role in Role::ALL {
         let count = shards.iter().filter(|shard| shard.role == role).count();
         out.sample("shards", &[("role", role.name())], count);
     }
-    out.family("replicas", "gauge", "Replicas of this node by what they do.");
+    out.family("replicas", "gauge", "Replicas on this node, by state.");
     for state in ReplicaState::ALL {
         let count = shards.iter().filter(|shard| shard.state == state).count();
         out.sample("replicas", &[("state", state.name())], count);
     }
     let leaderless = status.leaderless();
-    out.gauge("shards_without_leader", "Shards of which no leader is known.", leaderless);
+    out.gauge("shards_without_leader", "Shards with no known leader.", leaderless);
     let resident = status.memory.resident_shards;
-    out.gauge("shards_in_memory", "Shards that are wholly in memory.", resident);
+    out.gauge("shards_in_memory", "Shards held entirely in memory.", resident);
     let mut most = BTreeMap::new();
     for lag in shards.iter().flat_map(|shard| &shard.lag) {
         let entries: &mut u64 = most.entry(lag.node).or_default();
@@ -172,14 +172,14 @@ fn shards(status: &NodeStatus, out: &mut Metrics) {
     out.family(
         "replica_lag_entries",
         "gauge",
-        "Entries that a peer lacks of the shard led here in which it is farthest behind.",
+        "The peer's largest lag, in log entries, among the shards that this node leads.",
     );
     for (node, entries) in most {
         out.sample("replica_lag_entries", &[("peer", &node.to_string())], entries);
     }
     let placement = status.cluster.as_ref().and_then(|cluster| cluster.placement.as_ref());
     let stuck: usize = placement.iter().flat_map(|p| &p.stuck).map(|stuck| stuck.copies).sum();
-    let help = "Replicas that have to leave a node and that no other one can take.";
+    let help = "Replicas that must leave a node but have no eligible target.";
     out.gauge("stuck_replicas", help, stuck);
     let unflushed = status.journal.unflushed_entries;
     out.gauge("unflushed_entries", "Entries that a restart would replay.", unflushed);
@@ -188,11 +188,11 @@ fn shards(status: &NodeStatus, out: &mut Metrics) {
 fn peers(status: &NodeStatus, out: &mut Metrics) {
     let quorum = u8::from(status.quorum);
     out.gauge("quorum", "1 if the node reaches a majority of the nodes.", quorum);
-    out.family("peer_up", "gauge", "1 if there is a link with that node.");
+    out.family("peer_up", "gauge", "1 while the link to the peer is up.");
     for peer in &status.peers {
         out.sample("peer_up", &[("peer", &peer.node.to_string())], u8::from(peer.up));
     }
-    out.family("peer_links_total", "counter", "Links made with that node.");
+    out.family("peer_links_total", "counter", "Links established with the peer.");
     for peer in &status.peers {
         if let Some(links) = peer.links {
             out.sample("peer_links_total", &[("peer", &peer.node.to_string())], links);
@@ -201,7 +201,7 @@ fn peers(status: &NodeStatus, out: &mut Metrics) {
     out.family(
         "peer_round_trip_seconds",
         "gauge",
-        "From a worker here to one there and back, as last measured.",
+        "Latest worker-to-worker round-trip time to the peer.",
     );
     for peer in &status.peers {
         if let Some(us) = peer.round_trip_us {
@@ -215,7 +215,7 @@ fn certificates(certificates: &[CertificateStatus], out: &mut Metrics) {
     out.family(
         "certificate_valid_until_seconds",
         "gauge",
-        "Until when a certificate of the operator is valid, since the Unix epoch.",
+        "Expiry time of an operator-supplied certificate, since the Unix epoch.",
     );
     for one in certificates {
         let until = one.valid_until_ms as f64 / 1e3;
@@ -224,14 +224,14 @@ fn certificates(certificates: &[CertificateStatus], out: &mut Metrics) {
 }
 
 fn disk(disk: &DiskStatus, journal: &JournalStatus, out: &mut Metrics) {
-    out.gauge("disk_full", "1 while writes are refused for want of room.", u8::from(disk.full));
+    out.gauge("disk_full", "1 while writes are refused because the disk is full.", u8::from(disk.full));
     let throttled = u8::from(disk.throttled);
-    out.gauge("writes_throttled", "1 while writes wait for the tables.", throttled);
+    out.gauge("writes_throttled", "1 while writes wait for flushes to catch up.", throttled);
     let pending = disk.flush_pending_bytes;
-    out.gauge("flush_pending_bytes", "Changes that no flush has taken yet.", pending);
-    out.gauge("journal_in_flight_bytes", "What waits for the journal.", journal.bytes_in_flight);
+    out.gauge("flush_pending_bytes", "Bytes of changes waiting to be flushed.", pending);
+    out.gauge("journal_in_flight_bytes", "Bytes queued for the journal.", journal.bytes_in_flight);
     if let Some(bytes) = disk.free_bytes {
-        out.gauge("disk_free_bytes", "Room on the disk of the data directory.", bytes);
+        out.gauge("disk_free_bytes", "Free space on the data directory's disk.", bytes);
     }
     if let Some(bytes) = journal.bytes {
         out.gauge("journal_bytes", "Bytes of the journal in use.", bytes);
@@ -242,7 +242,7 @@ fn disk(disk: &DiskStatus, journal: &JournalStatus, out: &mut Metrics) {
     if let Some(latency) = &journal.sync_latency {
         out.histogram(
             "journal_sync_duration_seconds",
-            "How long an append to the journal and its sync took.",
+            "Duration of a journal append, including its sync.",
             &latency.histogram,
         );
     }

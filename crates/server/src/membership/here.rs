@@ -72,8 +72,8 @@ impl Here {
                 && let Some(address) = other
             {
                 tracing::warn!(
-                    "the node at {address} has a link with another process of this node. One of \
-                     the two runs on a copy of its data directory: stop that. To try out a backup, \
+                    "the node at {address} has a link with another process of this node. Stop \
+                     the process that runs on a copy of its data directory. To try out a backup, \
                      run `quorate drill` on the copies first"
                 );
             }

@@ -37,12 +37,11 @@ pub(crate) fn join(
             return match (config.stateless, &config.token) {
                 (false, None) => Ok(None),
                 (true, _) => Err(ServeError::Config(
-                    "a node without data serves those of a cluster: --stateless needs --join \
-                     HOST:PORT"
+                    "a gateway must join a cluster: --stateless needs --join HOST:PORT"
                         .into(),
                 )),
                 (_, Some(_)) => Err(ServeError::Config(
-                    "a token is for a node that joins a cluster: say which, --join HOST:PORT"
+                    "a join token needs --join HOST:PORT"
                         .into(),
                 )),
             };
@@ -51,8 +50,8 @@ pub(crate) fn join(
             return Err(ServeError::Cluster {
                 path: dir.path.clone(),
                 reason:
-                    "it has data of a node that stands alone, and only a node without data can \
-                         join. Choose another directory with --data, or leave out --join"
+                    "it holds the data of a standalone node, and only a node without data can \
+                     join. Choose another directory with --data, or omit --join"
                         .into(),
             });
         }
@@ -76,9 +75,8 @@ pub(crate) fn join(
         return Err(ServeError::Cluster {
             path: dir.path.clone(),
             reason: format!(
-                "the cluster uses what came with level {}, and this node goes up to {}. All nodes \
-                 could do it once, so there is no way back: install the newer release again, or \
-                 leave out --level",
+                "the cluster is at feature level {}, but this node supports only up to {}. The \
+                 level cannot be lowered: reinstall the newer release, or omit --level",
                 belongs.map.level, own.level
             ),
         });
@@ -101,10 +99,10 @@ fn ask(
 ) -> Result<Belongs, ServeError> {
     let failed = |reason: String| ServeError::Join { address: address.to_owned(), reason };
     let token = config.token.as_deref().ok_or_else(|| {
-        failed("a token is missing; `quorate cluster token` on a node of it prints one".into())
+        failed("a token is missing; run `quorate cluster token` on a node of the cluster".into())
     })?;
     let token = unhex(token.trim()).filter(|t| t.len() == SECRET_BYTES + FINGERPRINT_BYTES);
-    let token = token.ok_or_else(|| failed("the token is not one, or not all of it".into()))?;
+    let token = token.ok_or_else(|| failed("the token is malformed or incomplete".into()))?;
     let (secret, fingerprint) = token.split_at(SECRET_BYTES);
     let (key, public_key) = tls::new_key()?;
     let began = Instant::now();
@@ -136,15 +134,16 @@ fn ask(
             Ok(_) => return Err(failed("invalid answer".into())),
             Err(error) if is_stranger(&error) => {
                 return Err(failed(
-                    "who answers there is not of the cluster that the token is for, and was told \
-                     nothing. A token from before `quorate cluster rotate-ca` fails like this too"
+                    "that node's certificate does not match the token, so the secret was not \
+                     sent. The token is for another cluster or predates `quorate cluster \
+                     rotate-ca`"
                         .into(),
                 ));
             }
             Err(error) if is_for_clients(address, &error) => {
                 return Err(failed(format!(
-                    "that is where clients connect. Nodes wait for each other at another port, \
-                     probably {}; `quorate cluster token` prints the address",
+                    "that is a client port. Use the peer address, probably {}; `quorate cluster \
+                     token` prints it",
                     peer_address(address)
                 )));
             }

@@ -41,33 +41,33 @@ pub(super) enum Broken {
     Link(#[from] LinkError),
     #[error("{0}")]
     Socket(#[from] std::io::Error),
-    #[error("no connection came about in time")]
+    #[error("the connection attempt timed out")]
     NoAnswer,
-    #[error("nobody has said yet where it waits for others")]
+    #[error("its peer address is not known yet")]
     Nowhere,
-    #[error("the node there closed the connection")]
+    #[error("the peer closed the connection")]
     Closed,
-    #[error("the node there closed the connection without a word: its log says why")]
+    #[error("the peer closed the connection during the handshake: see its log")]
     TurnedAway,
     #[error(
-        "node {0} has another data directory than before, so it does not remember what it agreed \
-             to, and is turned away. Give it back its directory; or, if that is lost, start it \
-             with an empty one and --replace"
+        "node {0} is rejected because its data directory has changed, so it has forgotten its \
+         votes and writes. Start it with its original directory or, if that is lost, with an \
+         empty one and --replace"
     )]
     Forgetful(NodeId),
     #[error("{0}")]
     Stranger(#[from] TurnedAway),
-    #[error("which directory node {0} has cannot be noted: {1}")]
+    #[error("cannot record the data directory id of node {0}: {1}")]
     CannotNote(NodeId, std::io::Error),
-    #[error("that node connected anew")]
+    #[error("the peer reconnected")]
     Replaced,
-    #[error("too much waited to be sent: that node, or the network to it, is too slow")]
+    #[error("the send queue overflowed: the peer or the network is too slow")]
     Overflow,
     #[error("invalid message batch: do all nodes run the same release?")]
     Nonsense,
-    #[error("that node was removed from the cluster")]
+    #[error("the peer was removed from the cluster")]
     Removed,
-    #[error("that node has shown no certificate of the cluster's current authority")]
+    #[error("the peer presented no certificate from the cluster's current CA")]
     Untrusted,
 }
 

@@ -156,7 +156,7 @@ impl Queue {
         drop(state);
         if count <= NAMED_MAX {
             let about = String::from_utf8_lossy(about);
-            tracing::warn!("not taken over from the other server: {}: {why}", about.escape_debug());
+            tracing::warn!("not replicated from the source: {}: {why}", about.escape_debug());
         }
     }
 
@@ -353,7 +353,7 @@ impl Rounds {
                     since = Instant::now();
                 }
                 if !std::mem::replace(&mut was_told, true) {
-                    tracing::info!("what comes from the other server has to wait: {why}");
+                    tracing::info!("retrying commands from the source: {why}");
                 }
                 if since.elapsed() >= PATIENCE || !self.queue.pause() {
                     return Err(why);

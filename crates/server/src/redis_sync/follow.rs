@@ -47,7 +47,7 @@ impl Follower {
         missing: Option<String>,
     ) -> Result<Self, String> {
         let name = server::address_of(&source.host, source.port);
-        tracing::info!("following {name}: after a restart of this node it does not any more");
+        tracing::info!("following {name}; this does not persist across a restart");
         let shared = Arc::new(Shared::new(source, inboxes.clone(), own, missing));
         let stream = Stream::new(Arc::clone(&shared), 0, name.clone())?;
         let reporter = Arc::clone(&shared);

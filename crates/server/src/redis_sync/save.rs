@@ -62,7 +62,7 @@ impl Host for Saver {
 
     fn check_room(&self) -> Result<(), String> {
         if self.observed.free_bytes().is_some_and(|free| free < ROOM_BYTES_MIN) {
-            return Err("the disk is nearly full, and the node needs the rest".into());
+            return Err("the disk is nearly full, and the remaining space is reserved for writes".into());
         }
         Ok(())
     }
@@ -158,7 +158,7 @@ fn of_tables(
 fn libraries(inboxes: &Inboxes) -> Result<Vec<Vec<u8>>, String> {
     match Trusted::connect(inboxes)?.ask(&["FUNCTION", "DUMP"])? {
         Value::Bulk(payload) => read_libraries(&payload).map_err(|error| error.to_string()),
-        _ => Err("the node does not tell its functions".into()),
+        _ => Err("unexpected reply to FUNCTION DUMP".into()),
     }
 }
 

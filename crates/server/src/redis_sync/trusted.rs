@@ -18,7 +18,7 @@ pub(crate) struct Trusted {
 
 impl Trusted {
     pub(crate) fn connect(inboxes: &Inboxes) -> Result<Self, String> {
-        let failed = |error| format!("The node cannot connect with itself: {error}");
+        let failed = |error| format!("Cannot open an internal connection: {error}");
         let socket = Self::open(inboxes).map_err(failed)?;
         Ok(Self { socket, replies: ReplyDecoder::default(), buffer: vec![0; READ_BYTES] })
     }
@@ -66,7 +66,7 @@ impl Trusted {
         let mut request = Vec::new();
         write_request(&mut request, args);
         let reply = self.socket.write_all(&request).and_then(|()| self.receive());
-        match reply.map_err(|error| format!("The node does not answer itself: {error}"))? {
+        match reply.map_err(|error| format!("An internal connection failed: {error}"))? {
             Value::Error(text) => Err(text),
             reply => Ok(reply),
         }

@@ -24,11 +24,11 @@ pub(super) fn all(status: &NodeStatus, out: &mut Metrics) {
             spaces.entry(&space.name).or_default().push(copy);
         }
     }
-    let help = "Eventual shards of which no copy is in reach.";
+    let help = "Eventual shards with no reachable replica.";
     out.gauge("eventual_shards_without_copy", help, status.without_copy());
     let listed = status.eventual_shards().iter();
     let retired = listed.flat_map(|shard| shard.nodes(EventualState::Retired)).count();
-    out.gauge("eventual_retired_copies", "Copies in the cluster that nobody waits for.", retired);
+    out.gauge("eventual_retired_copies", "Retired replicas in the cluster.", retired);
     of_spaces(&spaces, out);
     of_peers(&spaces, out);
 }
@@ -40,18 +40,19 @@ fn of_spaces(spaces: &Spaces<'_>, out: &mut Metrics) {
             out.sample(name, &[("space", space)], copies.iter().map(|it| of(it)).fold(0.0, join));
         }
     };
-    let help = "Keys with changes that some copy may not have.";
+    let help = "Keys with changes that some replica may lack.";
     family("eventual_unsettled_keys", help, f64::add, |copy| copy.unsettled_keys as f64);
-    let help = "What the copies here keep for others.";
+    let help = "Bytes of changes retained for other replicas.";
     family("eventual_backlog_bytes", help, f64::add, |copy| copy.backlog_bytes as f64);
     let help =
-        "The fullest backlog by its bound: above 1 others are retired, above 2 writes refused.";
+        "Largest ratio of a backlog to its limit. Above 1, lagging replicas are retired; above \
+         2, writes are refused.";
     family("eventual_backlog_ratio", help, f64::max, |copy| {
         copy.backlog_bytes as f64 / copy.backlog_bytes_max.max(1) as f64
     });
-    let help = "Values that the copies here have seen lose to concurrent ones.";
+    let help = "Values that lost a last-writer-wins conflict, as seen by this node's replicas.";
     family("eventual_conflicts", help, f64::add, |copy| copy.conflicts as f64);
-    let help = "Comparisons of the copies here with others since the start.";
+    let help = "Comparisons of this node's replicas with others since startup.";
     family("eventual_comparisons", help, f64::add, |copy| copy.comparisons as f64);
     let help = "Comparisons that found a difference.";
     family("eventual_differences", help, f64::add, |copy| copy.differences as f64);
@@ -71,11 +72,11 @@ fn of_peers(spaces: &Spaces<'_>, out: &mut Metrics) {
             out.sample(name, &[("space", space), ("peer", &peer.to_string())], value);
         }
     };
-    let help = "Changes that this node has and that peer is not known to have.";
+    let help = "Changes that the peer has not acknowledged.";
     family("eventual_lag_changes", help, f64::add, |other| other.lag_changes as f64);
-    family("eventual_lag_bytes", "What these changes take.", f64::add, |it| it.lag_bytes as f64);
-    let help = "How old the first of these changes is.";
+    family("eventual_lag_bytes", "Bytes of unacknowledged changes.", f64::add, |it| it.lag_bytes as f64);
+    let help = "Age of the oldest unacknowledged change.";
     family("eventual_lag_seconds", help, f64::max, |other| other.lag_ms as f64 / 1e3);
-    let help = "How far the writes of that peer are ahead of the clock here, if far; else 0.";
+    let help = "Lead of the peer's timestamps over the local clock; 0 unless it is large.";
     family("eventual_clock_ahead_seconds", help, f64::max, |it| it.clock_ahead_ms as f64 / 1e3);
 }

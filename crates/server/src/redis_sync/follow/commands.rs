@@ -46,13 +46,13 @@ impl Interpreter {
     ) -> Result<Option<Vec<Step>>, String> {
         self.position.offset = self.position.offset.saturating_add(bytes.len() as u64);
         let args = words(bytes);
-        let name = args.first().ok_or("it sent something that is no command")?.to_ascii_lowercase();
+        let name = args.first().ok_or("the source sent a malformed command")?.to_ascii_lowercase();
         let (first, database) = (args.get(1).copied().unwrap_or_default(), self.position.database);
         match &name[..] {
             b"ping" => {}
             b"replconf" => self.steps.push(Step::Acknowledge),
             b"select" => {
-                self.position.database = database_number(first).ok_or("it selects no database")?;
+                self.position.database = database_number(first).ok_or("the source sent an invalid SELECT")?;
             }
             b"multi" => self.in_transaction = true,
             b"exec" => self.in_transaction = false,

@@ -38,7 +38,7 @@ impl Server {
         }
         match self.call(login)? {
             Value::Error(why) => Err(format!(
-                "it does not let this node in: {why}; see CONFIG SET masterauth and masteruser"
+                "authentication failed: {why}; see CONFIG SET masterauth and masteruser"
             )),
             _ => Ok(()),
         }
@@ -82,7 +82,7 @@ impl Server {
                 continue;
             }
             if rest.len() > READ_BYTES {
-                return Err("it does not speak as a Redis server does".into());
+                return Err("the source does not speak the Redis protocol".into());
             }
             let before = self.rest();
             let mut piece = self.read()?.to_vec();
@@ -105,10 +105,10 @@ impl Server {
         self.at = *read.as_ref().unwrap_or(&0);
         self.buffer.truncate(self.at);
         match read {
-            Ok(0) => Err("it closed the connection".into()),
+            Ok(0) => Err("the source closed the connection".into()),
             Ok(_) => Ok(&self.buffer),
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
-                Err(format!("it has said nothing for {} s", self.patience.as_secs()))
+                Err(format!("the source sent nothing for {} s", self.patience.as_secs()))
             }
             Err(error) => Err(error.to_string()),
         }
@@ -123,8 +123,8 @@ pub(super) fn address_of(host: &str, port: u16) -> String {
 pub(super) fn refusal(reply: &str) -> String {
     match reply.trim_start_matches('-') {
         text if text.starts_with("NOAUTH") => {
-            "it wants a password: see CONFIG SET masterauth and masteruser".into()
+            "the source requires a password: see CONFIG SET masterauth and masteruser".into()
         }
-        text => format!("it says '{text}'"),
+        text => format!("the source replied '{text}'"),
     }
 }

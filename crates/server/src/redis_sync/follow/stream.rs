@@ -61,7 +61,7 @@ impl Stream {
             };
             if why != logged {
                 let name = &self.address;
-                tracing::warn!("the connection with {name} broke, and is made again: {why}");
+                tracing::warn!("the connection with {name} failed, reconnecting: {why}");
                 logged = why;
             }
             if !self.shared.pause(if was_up { RECONNECT_PAUSE } else { RETRY_PAUSE }) {
@@ -106,7 +106,7 @@ impl Stream {
             // After a diskless sync the source streams only once it has an acknowledgement.
             (link.heard_s, link.wants_ack) = (now_s(), true);
         });
-        tracing::info!(offset = position.offset, "in sync with {}; changes follow", self.address);
+        tracing::info!(offset = position.offset, "in sync with {}; streaming changes", self.address);
         match self.stream(&mut server, position, &rest)? {}
     }
 
@@ -115,7 +115,7 @@ impl Stream {
         if let Err(why) = self.node.drain() {
             self.invalidate();
             tracing::warn!(
-                "what comes from the other server cannot be executed: {why}; a full sync is needed"
+                "cannot apply commands from the source: {why}; a full sync is needed"
             );
             if let Ok(node) = applier(&self.shared, self.index) {
                 self.node = node;
@@ -155,7 +155,7 @@ impl Stream {
                 (new.first().copied().unwrap_or(&id), (position, server.rest()))
             }
             (&["+FULLRESYNC", id, _], _) if id == self.shared.own.0 => {
-                return Err("that is this node itself".into());
+                return Err("the source is this node itself".into());
             }
             (&["+FULLRESYNC", id, offset], _) => {
                 let offset = offset.parse().map_err(|_| refusal(&answer))?;
