@@ -712,15 +712,7 @@ fn allow_files() {
 
 /// Tells the user what runs and what to do next.
 fn announce(config: &Config, dir: &DataDir, node: &Node, started: Instant) {
-    let durability = match (config.durability, node.cluster.is_empty()) {
-        (Durability::Sync, true) => "sync     every write is on disk before its reply",
-        (Durability::Sync, false) => {
-            "sync     every strong write is on disk at a majority of its replicas before its \
-             reply"
-        }
-        (Durability::Relaxed, true) => "relaxed  writes are on disk within a second of their reply",
-        (Durability::Relaxed, false) => "sync     (relaxed is not available in a cluster yet)",
-    };
+    let durability = describe_durability(config.durability, node.cluster.is_empty());
     let mut out = std::io::stdout().lock();
     let _ = writeln!(
         out,
@@ -801,6 +793,19 @@ fn introduce_member(start: &membership::Start) -> String {
     )
 }
 
+/// Formats the write guarantee for the banner.
+fn describe_durability(durability: Durability, is_standalone: bool) -> &'static str {
+    match (durability, is_standalone) {
+        (Durability::Sync, true) => "sync     every write is on disk before its reply",
+        (Durability::Sync, false) => {
+            "sync     every strong write is on disk at a majority of its replicas before its \
+             reply"
+        }
+        (Durability::Relaxed, true) => "relaxed  writes are on disk within a second of their reply",
+        (Durability::Relaxed, false) => "sync     (relaxed is not available in a cluster yet)",
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -812,5 +817,13 @@ mod tests {
         assert!(told("192.0.2.1:6379", true).is_some());
         assert_eq!(told("0.0.0.0:6379", false), None);
         assert_eq!(told("127.0.0.1:6379", true), None);
+    }
+
+    #[test]
+    fn the_banner_promises_a_majority_of_replicas_not_of_nodes() {
+        let cluster = describe_durability(Durability::Sync, false);
+        assert!(cluster.contains("a majority of its replicas"), "{cluster}");
+        assert!(!cluster.contains("nodes"), "{cluster}");
+        assert!(!describe_durability(Durability::Sync, true).contains("replicas"));
     }
 }
