@@ -10,11 +10,11 @@ use std::path::PathBuf;
 
 const DEFAULT_AT: &str = "127.0.0.1:6379";
 
-/// Where a command that speaks to a node finds one, and how it speaks to it.
+/// The nodes that a subcommand connects to, and its TLS options.
 #[derive(Clone, Debug, Args)]
 pub struct At {
-    /// Where clients connect to a node; further ones are asked if it does not answer. If it wants a
-    /// password, set QUORATE_PASSWORD, and QUORATE_USER unless it is the default user's
+    /// Client addresses of nodes, tried in order. To log in, set QUORATE_PASSWORD and optionally
+    /// QUORATE_USER
     #[arg(
         long = "at",
         global = true,
@@ -31,7 +31,7 @@ pub struct At {
 }
 
 impl At {
-    /// What to add to another command so that it speaks to the same nodes in the same way.
+    /// Returns these options as flags to append to a suggested command.
     pub fn flags(&self) -> String {
         let file = |flag, path: &Option<PathBuf>| {
             let word = path.as_ref().map(|path| shell_quote(&path.to_string_lossy()));
@@ -46,18 +46,18 @@ impl At {
     }
 }
 
-/// How a command speaks TLS with nodes.
+/// Client-side TLS options.
 #[derive(Clone, Debug, Default, Args)]
 pub struct Secured {
-    /// Speak TLS with the nodes, whose certificates an authority signed that this machine trusts
+    /// Connect with TLS, trusting the system's certificate authorities
     #[arg(long, global = true, env = "QUORATE_TLS", value_parser = switch_flag, help_heading = "TLS")]
     pub tls: bool,
 
-    /// The same, and this is the authority, a PEM file
+    /// Connect with TLS, trusting the certificate authority in this PEM file
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_CACERT", help_heading = "TLS")]
     pub cacert: Option<PathBuf>,
 
-    /// What nodes are shown that want a certificate
+    /// Client certificate, for nodes that require one
     #[arg(
         long,
         global = true,
@@ -68,7 +68,7 @@ pub struct Secured {
     )]
     pub cert: Option<PathBuf>,
 
-    /// The key to it
+    /// Private key for --cert
     #[arg(
         long,
         global = true,
@@ -94,7 +94,7 @@ pub enum Durability {
 pub enum Consensus {
     /// Only a replica with all recent writes can lead
     Raft,
-    /// Any replica that reaches a majority can lead; it gets recent writes from there
+    /// Any replica that reaches a majority can lead, after fetching recent writes
     Paxos,
 }
 
@@ -111,9 +111,9 @@ impl Consensus {
 /// The kind of a space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Consistency {
-    /// Writes have one order; only the side with a majority serves
+    /// Linearizable; only the majority side of a partition serves
     Strong,
-    /// Every copy serves, also while it is cut off; concurrent writes are merged
+    /// Every replica serves, even when partitioned; concurrent writes are merged
     Eventual,
 }
 
@@ -130,18 +130,18 @@ impl Consistency {
 /// Whether an eventual space executes commands that need agreement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum UnsafeCommands {
-    /// Clients at two copies may both succeed, or get the same element
+    /// Clients of two replicas may both succeed, or get the same element
     Allow,
-    /// They are answered with an error; so it is in a new space
+    /// Reply with an error (the default)
     Refuse,
 }
 
 /// Whether an eventual space executes a transaction that spans shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum SplitTransactions {
-    /// It is atomic only for keys with the same {tag}
+    /// Atomic only for keys with the same {tag}
     Allow,
-    /// It is answered with CROSSSLOT; the default of a new space
+    /// Reply with CROSSSLOT (the default)
     Refuse,
 }
 
@@ -153,10 +153,10 @@ pub fn size_flag(text: &str) -> Result<u64, String> {
     units::size(text).ok_or_else(|| format!("expected {MAX_SIZE}"))
 }
 
-/// Bytes a second.
+/// Parses a rate in bytes per second.
 pub fn rate_flag(text: &str) -> Result<u64, String> {
     let rate = units::size(text.trim().trim_end_matches("/s")).filter(|rate| *rate > 0);
-    rate.ok_or_else(|| "expected bytes a second, such as 50mb".into())
+    rate.ok_or_else(|| "expected bytes per second, such as 50mb".into())
 }
 
 /// Parses a duration, which must have a unit, into milliseconds.
@@ -164,18 +164,18 @@ pub fn duration_flag(text: &str) -> Result<u64, String> {
     units::duration_ms(text, None).map_err(|why| why.to_string())
 }
 
-/// A duration in whole seconds, the unit of a bare number.
+/// Parses a duration into seconds, rounding up. A bare number means seconds.
 pub fn seconds_flag(text: &str) -> Result<u64, String> {
     let ms = units::duration_ms(text, Some(SECOND_MS)).map_err(|why| why.to_string())?;
     Ok(ms.div_ceil(SECOND_MS))
 }
 
-/// A duration in milliseconds, the unit of a bare number.
+/// Parses a duration into milliseconds. A bare number means milliseconds.
 pub fn milliseconds_flag(text: &str) -> Result<u64, String> {
     units::duration_ms(text, Some(1)).map_err(|why| why.to_string())
 }
 
-/// The variable of a flag without a value: on, unless it says no.
+/// Parses a switch's environment variable: anything but a spelling of "no" is true.
 pub fn switch_flag(text: &str) -> Result<bool, std::convert::Infallible> {
     Ok(boolean(environment::unquoted(text)) != Some(false))
 }
@@ -189,7 +189,7 @@ pub fn boolean(text: &str) -> Option<bool> {
     }
 }
 
-/// Checked here too, because nodes of earlier releases take an empty list for all regions.
+/// Validates a region list on the client, because older nodes read an empty list as "any".
 pub fn regions_flag(text: &str) -> Result<String, &'static str> {
     regions::parse(text).map(|names| if names.is_empty() { "any".into() } else { names.join(",") })
 }

@@ -18,7 +18,9 @@ const CONNECT_PATIENCE: Duration = Duration::from_secs(1);
 const ANSWER_PATIENCE: Duration = Duration::from_secs(3);
 
 /// How it is said of a node that hangs.
-const TOOK_IT: &str = "it took the connection";
+const ACCEPTED: &str = "it accepted the connection";
+/// The start of the reason given for a port that answers in another protocol, such as HTTP.
+pub(crate) const NOT_RESP: &str = "the port does not speak the Redis protocol";
 
 /// The longest answer, and how much of it is read at once.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
@@ -56,7 +58,7 @@ pub(crate) fn ask(at: &At, address: &str) -> Result<Value, Silence> {
         }
         Err(why) => why,
     };
-    let refuses = !why.starts_with(TOOK_IT);
+    let refuses = !why.starts_with(ACCEPTED);
     Err(Silence { why, refuses })
 }
 
@@ -280,11 +282,11 @@ fn trouble(error: &Error, patience: Duration) -> String {
         (Some(_), _) => return format!("TLS with it fails: {error}"),
         (None, ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
             let seconds = patience.as_secs();
-            return format!("{TOOK_IT} and did not answer in {seconds} s");
+            return format!("{ACCEPTED} but did not answer in {seconds} s");
         }
         (None, ErrorKind::UnexpectedEof) => "it closed the connection without an answer",
         (None, ErrorKind::InvalidData) => {
-            return format!("what answers there is no Quorate: {error}");
+            return format!("{NOT_RESP}: {error}");
         }
         (None, _) => return error.to_string(),
     };

@@ -12,6 +12,7 @@
 //! survey.rs        collects the status of all nodes
 //! health.rs        derives problems and advice from a survey
 //! terminal.rs      tables, colours and number formats
+//! progress.rs      the progress line
 //! print.rs         print macros that do not panic
 //! os.rs            random numbers and signals
 //! ```
@@ -29,6 +30,7 @@ pub mod environment;
 pub mod health;
 pub mod host;
 pub mod os;
+pub mod progress;
 pub mod rdb;
 pub mod survey;
 pub mod terminal;

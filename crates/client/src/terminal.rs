@@ -50,6 +50,22 @@ impl Line {
         self
     }
 
+    /// Wraps the line at `width` with a hanging indent. A wrapped line has its first span's style.
+    pub fn wrapped(self, width: usize) -> Vec<Self> {
+        let text = self.show(false, usize::MAX);
+        if chars(&text) <= width {
+            return vec![self];
+        }
+        let style = self.0[0].0;
+        let margin = &text[..text.len() - text.trim_start().len()];
+        let lines = wrap(&text, width.saturating_sub(margin.len() + 2));
+        let indented = |(row, line): (usize, String)| {
+            let hang = if row == 0 { "" } else { "  " };
+            Self::new(style, format!("{margin}{hang}{line}"))
+        };
+        lines.into_iter().enumerate().map(indented).collect()
+    }
+
     fn width(&self) -> usize {
         self.0.iter().map(|(_, text)| chars(text)).sum()
     }
@@ -125,6 +141,39 @@ pub fn fitted(titles: &[(&str, u8)], rows: Vec<Vec<Cell>>, width: usize) -> Vec<
     };
     let titles: Vec<_> = (0..titles.len()).filter(keep).map(|at| titles[at]).collect();
     fitted(&titles, rows.into_iter().map(row).collect(), width)
+}
+
+/// Lays out a [`table`] within `width`. Columns that do not fit continue in another table below,
+/// which repeats the first column.
+pub fn folded(titles: &[&str], rows: Vec<Vec<Cell>>, width: usize) -> Vec<Line> {
+    let leading = |columns: usize| {
+        let rows = rows.iter().map(|row| row.iter().take(columns).cloned().collect());
+        table(&titles[..columns], rows.collect())
+    };
+    let fits = |columns: &usize| leading(*columns).iter().all(|line| line.width() <= width);
+    let columns = (2..=titles.len()).rev().find(fits).unwrap_or(titles.len().min(2));
+    let mut lines = leading(columns);
+    if columns < titles.len() {
+        let titles = [&titles[..1], &titles[columns..]].concat();
+        let rest = |row: Vec<Cell>| -> Vec<Cell> {
+            row.iter().take(1).chain(row.iter().skip(columns)).cloned().collect()
+        };
+        lines.push(Line::default());
+        lines.extend(folded(&titles, rows.into_iter().map(rest).collect(), width));
+    }
+    lines
+}
+
+/// Breaks a paragraph between words. Only a word longer than `width` overflows its line.
+pub fn wrap(text: &str, width: usize) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split_whitespace() {
+        match lines.last_mut() {
+            Some(line) if chars(line.as_str()) + chars(word) < width => line.extend([" ", word]),
+            _ => lines.push(word.to_owned()),
+        }
+    }
+    lines
 }
 
 fn chars(text: &str) -> usize {
@@ -214,6 +263,18 @@ mod tests {
         assert_eq!(shown, ["NAME   N", "a      7", "bcd   10"]);
         assert_eq!(lines[1].show(true, 80), "a      \x1b[31m7\x1b[0m");
         assert_eq!(lines[2].show(true, 3), "bcd");
+    }
+
+    #[test]
+    fn narrow_output_loses_nothing() {
+        let shown = |lines: Vec<Line>| Vec::from_iter(lines.iter().map(|it| it.show(false, 80)));
+        let fold = |width| shown(folded(&["A", "B", "C"], vec![[1, 2, 3].map(cell).into()], width));
+        assert_eq!(fold(7), ["A  B  C", "1  2  3"]);
+        for width in [0, 6] {
+            assert_eq!(fold(width), ["A  B", "1  2", "", "A  C", "1  3"]);
+        }
+        let line = Line::new(Style::Dim, "  → one two three");
+        assert_eq!(shown(line.wrapped(13)), ["  → one two", "    three"]);
     }
 
     #[test]

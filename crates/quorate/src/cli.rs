@@ -1,13 +1,19 @@
 //! The command line.
 
 mod backup;
+mod completions;
+mod help;
 mod read;
+#[cfg(test)]
+mod reference;
 mod restore;
 mod sim;
 #[cfg(test)]
 mod spellings;
 
 pub(crate) use backup::{BackupArgs, BackupVerb};
+pub(crate) use completions::completions;
+pub(crate) use help::terminal_width;
 pub(crate) use restore::RestoreArgs;
 pub(crate) use sim::SimArgs;
 
@@ -19,6 +25,15 @@ use quorate_client::args::{
 use quorate_server::{DrillArgs, ServeArgs, eviction_flag};
 use std::path::PathBuf;
 
+const HELP: &str = "\
+Try it:
+  quorate serve &
+  redis-cli set greeting hello
+  redis-cli get greeting
+
+To require a password, use `quorate serve --requirepass-file FILE`. Subcommands that connect to \
+a node read the password from QUORATE_PASSWORD.";
+
 /// A durable key-value database that speaks the Redis protocol.
 ///
 /// `quorate serve` starts a node with nothing to configure: any Redis client can use it, and no
@@ -26,9 +41,7 @@ use std::path::PathBuf;
 #[derive(Debug, Parser)]
 #[command(name = "quorate", version = env!("VERSION_WITH_COMMIT"), arg_required_else_help = true)]
 #[command(
-    after_help = "Try it:\n  quorate serve &\n  redis-cli set greeting hello\n  redis-cli get greeting\n\n\
-                  `quorate serve --requirepass-file FILE` makes a node ask for a password. Commands that talk to\n\
-                  such a node read the password from QUORATE_PASSWORD."
+    after_help = HELP
 )]
 pub(crate) struct Cli {
     #[command(subcommand)]
@@ -36,51 +49,53 @@ pub(crate) struct Cli {
 }
 
 #[derive(Debug, Subcommand)]
-#[expect(clippy::large_enum_variant, reason = "there is one of it in a process")]
+#[expect(clippy::large_enum_variant, reason = "only one value exists per process")]
 pub(crate) enum Command {
     /// Start a node and serve Redis clients
     Serve(ServeArgs),
     /// Try five nodes in three regions, and break them in the browser
     Demo(quorate_demo::DemoArgs),
-    /// Say how the nodes are: health, leaders, copies, load
+    /// Show health, leaders, replicas and load
     Status(StatusArgs),
-    /// Watch the nodes, refreshed each second
+    /// Watch the nodes live
     Top(TopArgs),
-    /// Let other machines join, and see why data is where it is
+    /// Create and configure a cluster, and issue join tokens
     Cluster(ClusterArgs),
-    /// List the nodes; empty one, use it again, or forget it
+    /// List, drain and remove nodes
     Node(NodeArgs),
-    /// Go on without nodes that are gone for good
+    /// Recover from the permanent loss of nodes
     Recover(RecoverArgs),
-    /// Have copies of a cluster run beside it, as to try out a backup
+    /// Turn copied data directories into a separate test cluster
     Drill(DrillArgs),
-    /// Give keys with a prefix a promise of their own, while the cluster runs
+    /// Create, alter, list and drop spaces
     Space(SpaceArgs),
-    /// Take over the keys of an RDB file, as Redis, Valkey and KeyDB write them
+    /// Import an RDB file from Redis, Valkey or KeyDB
     Import(ImportArgs),
-    /// Copy a node or cluster while it serves
+    /// Back up a running node or cluster
     Backup(BackupArgs),
-    /// Start anew from a backup, or get some keys back from one
+    /// Restore a backup, or selected keys from it
     Restore(RestoreArgs),
-    /// Find out in simulation whether a cluster survives
+    /// Test a simulated cluster under injected faults
     Sim(SimArgs),
     /// Watch the classic problems of distributed systems happen, step by step
     Lab(crate::lab::LabArgs),
+    /// Print a shell completion script
+    Completions(completions::CompletionsArgs),
 }
 
 const STATUS_HELP: &str = "\
-Asks one node, and then all others that it knows of, each where its clients connect. The first line
-says whether all is well, and if not, what to do.
+Queries one node, then every node that it knows of, on their client ports. The output starts \
+with the overall health and advice for each problem.
 
 Examples:
-  quorate status                                 the node at 127.0.0.1:6379 and its cluster
-  quorate status --at host1:6379,host2:6379      the first of these that answers, and its cluster
-  quorate status --shards                        every shard: leader, term, what its copies lack
-  quorate status --json | jq .health             for programs; docs/monitoring.md has the shape
+  quorate status                             # the cluster of 127.0.0.1:6379
+  quorate status --at host1:6379,host2:6379  # use the first node that answers
+  quorate status --shards                    # each shard's leader, term and lag
+  quorate status --json | jq .health         # see docs/monitoring.md
 
-Exit code: 0 all is well, 1 it is not or no node answers, 2 the options are invalid.
+Exit code: 0 healthy, 1 unhealthy or unreachable, 2 invalid options.
 
-Colours are left out where the output is no terminal, and where NO_COLOR is set.";
+Colours are off if the output is not a terminal or NO_COLOR is set.";
 
 /// What `quorate status` takes.
 #[derive(Debug, Args)]
@@ -91,15 +106,15 @@ pub(crate) struct StatusArgs {
     /// List every shard
     #[arg(long)]
     pub(crate) shards: bool,
-    /// As JSON
+    /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,
 }
 
 const TOP_HELP: &str = "\
-Keys: q or Esc ends, s sorts the shards by load, keys, memory or lag.
+Press q or Esc to quit, and s to sort the shards by load, keys, memory or lag.
 
-Rates are those of the last second; latencies those of the last five to ten.";
+Rates cover the last second, and latencies the last five to ten seconds.";
 
 /// What `quorate top` takes.
 #[derive(Debug, Args)]
@@ -110,13 +125,12 @@ pub(crate) struct TopArgs {
 }
 
 const CLUSTER_HELP: &str = "\
-A cluster in three commands:
+To create a cluster:
+  quorate serve                          # on the first machine
+  quorate cluster token                  # same machine: prints the next command
+  quorate serve --join ... --token ...   # on every other machine
 
-  quorate serve                      on the first machine
-  quorate cluster token              there, too: prints the third
-  quorate serve --join ... --token ...   on each other machine
-
-The first node keeps its data and its clients while it becomes one of a cluster.";
+The first node keeps its data and its client connections.";
 
 /// What `quorate cluster` takes.
 #[derive(Debug, Args)]
@@ -130,33 +144,33 @@ pub(crate) struct ClusterArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterVerb {
-    /// Print the command that lets other machines join; a node that stands alone becomes the first
-    /// of a cluster
+    /// Print a join command with a new token; turns a standalone node into a cluster
     Token {
-        /// How long others may join with it: seconds, or a duration such as 30m or 7d
+        /// Lifetime of the token: seconds, or a duration such as 30m or 7d
         #[arg(long, value_name = "TIME", default_value_t = 3_600, value_parser = seconds_flag)]
         expires: u64,
     },
-    /// Make a node that stands alone the first of a cluster
+    /// Turn a standalone node into a one-node cluster
     Init {
-        /// What the cluster is called
+        /// Cluster name
         #[arg(long, value_name = "NAME")]
         name: Option<String>,
     },
-    /// Say how the nodes are, as `quorate status` does
+    /// Alias of `quorate status`
     Status,
-    /// Say why a shard is where it is, and what is to happen next
+    /// Explain a shard's placement and its next planned change
     Explain {
-        /// Its number, as `quorate status --shards` lists them
+        /// Shard number, from `quorate status --shards`
         shard: u32,
     },
-    /// Replace the certificate authority, so that its old key and old join tokens admit nobody
+    /// Replace the certificate authority, invalidating its old key and all join tokens
     RotateCa(RotateCaArgs),
     /// Change when the cluster replaces replicas and splits shards
     Set {
-        /// What to change
+        /// Setting to change
         setting: ClusterSetting,
-        /// A duration such as 5m, a size such as 1gb, or requests a second; `default` or `off` for a shard's
+        /// A duration such as 5m, a size such as 1gb, or requests per second; the shard settings
+        /// also accept `default` and `off`
         value: String,
     },
 }
@@ -164,7 +178,7 @@ pub(crate) enum ClusterVerb {
 /// What `quorate cluster rotate-ca` takes.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RotateCaArgs {
-    /// How long to wait for the nodes, in seconds or such as 5m; a rotation that has started continues afterwards
+    /// How long to wait: seconds, or a duration such as 5m. A started rotation continues afterwards
     #[arg(long, value_name = "TIME", default_value_t = 60, value_parser = seconds_flag)]
     pub(crate) timeout: u64,
 }
@@ -172,23 +186,22 @@ pub(crate) struct RotateCaArgs {
 /// What `quorate cluster set` changes.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum ClusterSetting {
-    /// How long a node may be away until its replicas are copied to others
+    /// How long a node may be down before its replicas are replaced
     RepairAfter,
-    /// A shard that has more data is split
+    /// Size above which a shard is split
     ShardSize,
-    /// A shard that gets more requests a second is split
+    /// Requests per second above which a shard is split
     ShardLoad,
 }
 
 const NODE_HELP: &str = "\
 To replace a machine:
+  quorate cluster token           # run its output on the new machine
+  quorate node drain OLD --wait   # move the old node's replicas away
+  quorate node remove OLD         # stop it; then delete its data directory
 
-  quorate cluster token              prints what to run on the new machine; do that first
-  quorate node drain OLD --wait      moves what the old one holds to the others
-  quorate node remove OLD            ends its process; then delete its data directory
-
-If it is dead, leave out --wait, and repeat the last command until it succeeds. A dead node with copies
-of eventual spaces cannot be emptied: `quorate recover` forgets it.";
+If the old node is dead, omit --wait and repeat the last command until it succeeds. A dead node \
+with replicas of eventual spaces cannot be drained: remove it with `quorate recover`.";
 
 /// What `quorate node` takes.
 #[derive(Debug, Args)]
@@ -202,48 +215,46 @@ pub(crate) struct NodeArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeVerb {
-    /// List the nodes, where they are and how many copies they hold
+    /// List the nodes with their locations and replica counts
     List,
-    /// Move what a node holds to the others; it goes on serving clients
+    /// Move a node's replicas to other nodes; it keeps serving clients
     Drain {
-        /// Its name or number
+        /// Node name or number
         node: String,
-        /// Show what is left until it holds nothing
+        /// Show progress until the node is empty
         #[arg(long)]
         wait: bool,
     },
     /// Let a node hold data again
     Undrain {
-        /// Its name or number
+        /// Node name or number
         node: String,
     },
-    /// Forget a node that is empty, or gone for good; its process ends
+    /// Remove a drained or permanently lost node, and stop its process
     Remove {
-        /// Its name or number
+        /// Node name or number
         node: String,
     },
 }
 
 const RECOVER_ABOUT: &str = "\
-For the day on which so many nodes are gone for good that shards have no majority of their copies
-left and nothing can be written to them. Asks the nodes that are left what they have, says what will
-be lost, and does nothing before you agree.
+Recover shards that have permanently lost a majority of their replicas. Queries the surviving \
+nodes, reports what will be lost, and asks for confirmation.
 
-A node that can be started again, or whose disk can be put into another machine, should be: then
-nothing is lost, and nothing has to be recovered.";
+If you can restart a failed node or move its disk to another machine, do that instead: it loses \
+no data.";
 
 const RECOVER_HELP: &str = "\
-What it does:
-  each shard without a majority goes on with the newest copy that is left;
-  the nodes that do not answer are forgotten, and can never return with what they had;
-  an eventual shard goes on with its other copies, without what only those nodes had;
-  a shard without any copy begins anew, empty;
-  a shard that could only go on outside the regions of its space stays down, unless --force is given.
-Then copies are made again on the nodes that are there. docs/recovery.md says what is lost and why.
+Nodes that do not answer are removed and can never rejoin with their old data. A strong shard \
+without a majority continues from its newest surviving replica. An eventual shard loses the \
+writes that only the removed nodes had. A shard with no surviving replica restarts empty. A \
+shard that could only continue outside its space's regions stays down unless you pass --force.
+
+The cluster then replaces the missing replicas. See docs/recovery.md.
 
 Examples:
-  quorate recover --at host1:6379        what would be done and lost; asks before it does it
-  quorate recover --at host1:6379 --yes  does it";
+  quorate recover --at host1:6379         # show the plan and ask
+  quorate recover --at host1:6379 --yes   # do not ask";
 
 /// What `quorate recover` takes.
 #[derive(Debug, Args)]
@@ -251,10 +262,10 @@ Examples:
 pub(crate) struct RecoverArgs {
     #[command(flatten)]
     pub(crate) at: At,
-    /// Do it without asking
+    /// Do not ask for confirmation
     #[arg(long)]
     pub(crate) yes: bool,
-    /// Start shards outside the regions of their space if they cannot go on inside
+    /// Start shards outside their space's regions if necessary
     #[arg(long)]
     pub(crate) force: bool,
 }
@@ -266,9 +277,9 @@ Examples:
   quorate space create people --prefix user: --regions eu-west,eu-north
   quorate space create likes --prefix like: --consistency eventual
   quorate space alter carts --replicas 3
-  quorate space drop carts --keep                its keys go back to the space around it
+  quorate space drop carts --keep   # move its keys to the enclosing space
 
-Keys that exist already come along while they are served. docs/spaces.md says more.";
+Existing keys stay available while they migrate. See docs/spaces.md.";
 
 /// What `quorate space` takes.
 #[derive(Debug, Args)]
@@ -282,45 +293,44 @@ pub(crate) struct SpaceArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SpaceVerb {
-    /// List the spaces and what they promise
+    /// List the spaces and their settings
     List,
-    /// Show one with its shards
+    /// Show a space and its shards
     Show {
-        /// Its name
+        /// Space name
         name: String,
     },
-    /// Give the keys with a prefix a space of their own
+    /// Create a space for the keys with a prefix
     Create {
-        /// How it is called
+        /// Space name
         name: String,
-        /// It has the keys that begin with this, unless another space has a longer prefix
+        /// Key prefix; a key belongs to the space with the longest matching prefix
         #[arg(long)]
         prefix: String,
-        /// With how many shards it begins [default: 4]
+        /// Initial number of shards [default: 4]
         #[arg(long, value_name = "N")]
         shards: Option<u32>,
-        /// What it promises while nodes cannot reach each other; this cannot be altered
-        /// [default: as the space around it]
+        /// Consistency model; cannot be altered later [default: that of the enclosing space]
         #[arg(long, value_enum)]
         consistency: Option<Consistency>,
         #[command(flatten)]
         options: SpaceOptions,
     },
-    /// Change what a space promises
+    /// Change a space's settings
     Alter {
-        /// Its name
+        /// Space name
         name: String,
         #[command(flatten)]
         options: SpaceOptions,
     },
-    /// End a space; refused while it has keys, unless one of the flags says what becomes of them
+    /// Drop a space; needs --keep or --delete if it has keys
     Drop {
-        /// Its name
+        /// Space name
         name: String,
-        /// Give its keys to the space around it
+        /// Move its keys to the enclosing space
         #[arg(long, conflicts_with = "delete")]
         keep: bool,
-        /// The consistency that they have there; must be said if it is another one
+        /// Confirm the enclosing space's consistency; required if it differs
         #[arg(
             long = "as",
             value_enum,
@@ -335,25 +345,25 @@ pub(crate) enum SpaceVerb {
     },
 }
 
-/// What a space promises.
+/// The settings of a space that can be altered.
 #[derive(Debug, Args)]
 pub(crate) struct SpaceOptions {
-    /// How many copies of its keys there are
+    /// Number of replicas per shard
     #[arg(long, value_name = "N")]
     pub(crate) replicas: Option<u8>,
     /// Whether a write is on disk before it is acknowledged
     #[arg(long, value_enum)]
     pub(crate) durability: Option<Durability>,
-    /// How many bytes its keys may take, such as 512mb; 0 for as much as there is room
+    /// Size limit, such as 512mb; 0 for none
     #[arg(long, value_name = "SIZE", value_parser = size_flag)]
     pub(crate) max_size: Option<u64>,
-    /// Which keys go when it is full: allkeys-lru and the like, Redis' names for `maxmemory-policy`
+    /// Eviction policy at the size limit: a Redis `maxmemory-policy` such as allkeys-lru
     #[arg(long, value_name = "POLICY", value_parser = eviction_flag)]
     pub(crate) eviction: Option<String>,
-    /// How its shards elect their leaders: `paxos` also where nodes reach each other only in part
+    /// Leader election rule; `paxos` also tolerates partial partitions
     #[arg(long, value_enum)]
     pub(crate) consensus: Option<Consensus>,
-    /// The only regions that its keys may be in, separated by commas; `any` for all
+    /// Comma-separated regions that may store its keys, or `any`
     #[arg(long, value_name = "REGION,...", value_parser = regions_flag)]
     pub(crate) regions: Option<String>,
     /// Whether an eventual space executes commands that need agreement, such as SET NX and LPOP
@@ -365,17 +375,17 @@ pub(crate) struct SpaceOptions {
 }
 
 const IMPORT_HELP: &str = "\
-The file is checked to its end before anything is written. Keys that exist already are kept, and named in
-the end with everything else that was not taken over and why.
+The whole file is validated before anything is written. Existing keys are kept. A final report \
+lists what was skipped, and why.
 
 Examples:
-  quorate import --check dump.rdb                what is in it, and what cannot be taken over
-  quorate import dump.rdb                        into the node at 127.0.0.1:6379 and its cluster
+  quorate import --check dump.rdb   # dry run
+  quorate import dump.rdb           # into the node or cluster at 127.0.0.1:6379
   quorate import --at host1:6379 dump.rdb
   ssh old cat /var/lib/redis/dump.rdb | quorate import -
   quorate import --match 'user:*' --replace dump.rdb
 
-Exit code: 0 everything was taken over, 1 it failed, 2 the options are invalid, 3 something was left out.";
+Exit code: 0 everything imported, 1 failure, 2 invalid options, 3 something was skipped.";
 
 /// What `quorate import` takes.
 #[derive(Debug, Args)]
@@ -386,25 +396,25 @@ pub(crate) struct ImportArgs {
     /// The RDB file, or - for standard input. A pipe cannot be checked before it is imported
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
-    /// Overwrite keys that exist already
+    /// Overwrite existing keys
     #[arg(long)]
     pub(crate) replace: bool,
-    /// Keep keys that exist already, and say nothing of it
+    /// Keep existing keys without reporting them
     #[arg(long, conflicts_with = "replace")]
     pub(crate) keep: bool,
-    /// Only keys of these databases of the file
+    /// Import only these databases
     #[arg(long, value_name = "N,...", value_delimiter = ',')]
     pub(crate) db: Vec<u64>,
-    /// Put all keys into this database [default: the one that they are from]
+    /// Put all keys into this database [default: their original database]
     #[arg(long, value_name = "N")]
     pub(crate) into: Option<u64>,
-    /// Only keys that match a pattern, as in KEYS
+    /// Import only keys that match a pattern, as in KEYS
     #[arg(long = "match", value_name = "PATTERN")]
     pub(crate) matching: Option<String>,
-    /// Write nothing: say what could be taken over
+    /// Report what would be imported, without writing
     #[arg(long)]
     pub(crate) check: bool,
-    /// Write the names of all keys that were left out, and why, to a file
+    /// Write all skipped keys, with reasons, to a file
     #[arg(long, value_name = "FILE")]
     pub(crate) list: Option<PathBuf>,
     /// Accept the base file of an append-only directory, which lacks all writes since the last rewrite

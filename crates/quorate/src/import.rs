@@ -18,10 +18,10 @@ mod writer;
 use crate::cli::ImportArgs;
 use check::{Discard, DryRun};
 use quorate_base::text::printable_lines;
+use quorate_client::progress::ProgressLine;
 use quorate_client::rdb::{MEMBER_EXPIRY_FIELD, MODULE_DATA, STORED_BYTES_MAX};
 use quorate_data::parse::glob;
 use quorate_data::rdb::{Item, RdbError, RdbReader};
-use report::Progress;
 pub(crate) use report::Report;
 use source::Source;
 use std::process::ExitCode;
@@ -107,7 +107,8 @@ fn read(
 ) -> Result<(), String> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis() as u64);
     let mut reader = RdbReader::new(STORED_BYTES_MAX);
-    let mut progress = Progress::new(doing, source.bytes());
+    let mut progress = ProgressLine::start();
+    let total = source.bytes();
     let mut last_key = Vec::new();
     loop {
         let position = reader.position();
@@ -152,12 +153,17 @@ fn read(
                         sink.key(into, &key)?;
                     }
                 }
-                progress.show(position, sink.report().seen());
+                let keys = sink.report().seen();
+                // Reading the clock costs more than processing a key.
+                if keys.is_multiple_of(64) {
+                    progress
+                        .update(|took| report::progress_text(doing, position, total, keys, took));
+                }
             }
             Item::End => break,
         }
     }
-    progress.end();
+    drop(progress);
     source.check_tail(reader.rest())
 }
 

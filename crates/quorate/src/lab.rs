@@ -1,4 +1,4 @@
-//! `quorate lab`: runs an experiment of `quorate_sim::lab` and tells it.
+//! `quorate lab`: runs an experiment from `quorate_sim::lab` and prints its report.
 
 mod text;
 
@@ -11,60 +11,60 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use text::Text;
 
-/// From here on a name is taken for one that was misspelt (Jaro and Winkler's measure).
+/// The Jaro-Winkler similarity from which a name is suggested as a correction.
 const ALIKE: f64 = 0.75;
 
 const ABOUT: &str = "\
-Runs one of the classic problems of distributed systems as an experiment, and tells step by step what
-happened. The nodes are the real code; time, network and disks are simulated, so the same command always
-tells the same story. Without a name, it lists the experiments and the options that each takes.";
+Run a classic problem of distributed systems as an experiment, explained step by step. The nodes \
+run the real code with simulated time, network and disks, so the same command always gives the \
+same result. Without a name, lists the experiments and their options.";
 
 const HELP: &str = "\
 Examples:
-  quorate lab                                          list the experiments
-  quorate lab election                                 run one
-  quorate lab split-brain --html split-brain.html      with a space-time diagram
+  quorate lab                               # list the experiments
+  quorate lab election                      # run one
+  quorate lab split-brain --html lab.html   # add a space-time diagram
   quorate lab cap --nodes 5 --cut leader,follower --for 8s
-  quorate lab cap --cut 1 --cut 2                      three sides: 1 | 2 | 3
+  quorate lab cap --cut 1 --cut 2           # three sides: 1 | 2 | 3
 
-Exit code: 0 all promises were kept, 1 one was broken, 2 the options are invalid or the page cannot be
+Exit code: 0 all checks passed, 1 a check failed, 2 invalid options or the HTML file cannot be \
 written.";
 
 /// What `quorate lab` takes.
 #[derive(Debug, Args)]
-#[command(long_about = ABOUT, after_long_help = HELP)]
+#[command(long_about = ABOUT, after_help = HELP)]
 pub(crate) struct LabArgs {
-    /// Which experiment; without one, all are listed
+    /// Experiment to run; omit it to list them
     experiment: Option<String>,
-    /// Decides all delays and timeouts that vary [default: 1]
+    /// Seed for random delays and timeouts [default: 1]
     #[arg(long, requires = "experiment")]
     seed: Option<u64>,
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, requires = "experiment")]
     nodes: Option<usize>,
-    /// The nodes to cut off (in election: from power), separated by commas: leader, follower or
-    /// numbers. Repeat it for further sides
+    /// Comma-separated nodes to partition (in election: to power off): leader, follower or numbers.
+    /// Repeat for more sides
     #[arg(long, value_name = "NODES", value_parser = group, requires = "experiment")]
     cut: Vec<Group>,
-    /// The nodes whose disks become slow, named in the same way
+    /// Nodes whose disks slow down, named as for --cut
     #[arg(long, value_name = "NODES", value_parser = group, requires = "experiment")]
     slow: Option<Group>,
-    /// How long the fault lasts, as in 3s
+    /// Duration of the fault, such as 3s
     #[arg(long = "for", value_name = "TIME", value_parser = time, requires = "experiment")]
     lasts: Option<Time>,
-    /// How long a message takes from node to node, as in 20ms
+    /// One-way latency between nodes, such as 20ms
     #[arg(long, value_name = "TIME", value_parser = time, requires = "experiment")]
     latency: Option<Time>,
-    /// How long the disk (in gray: the slow one) takes for a sync
+    /// Disk sync latency (in gray: of the slow disk)
     #[arg(long, value_name = "TIME", value_parser = time, requires = "experiment")]
     sync: Option<Time>,
     /// How leaders are elected [default: raft]
     #[arg(long, value_enum, requires = "experiment")]
     consensus: Option<Consensus>,
-    /// How many shards
+    /// Number of shards
     #[arg(long, requires = "experiment")]
     shards: Option<u32>,
-    /// Also write the story as a page with a space-time diagram
+    /// Also write an HTML report with a space-time diagram
     #[arg(long, value_name = "FILE", requires = "experiment")]
     html: Option<PathBuf>,
 }
@@ -75,7 +75,7 @@ struct Group(Vec<Who>);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Time(pub(crate) Micros);
 
-/// Runs an experiment, or lists them; the exit code says whether its promises were kept.
+/// Runs an experiment, or lists them all.
 pub(crate) fn lab(args: &LabArgs) -> ExitCode {
     let text = Text::for_stdout();
     let Some(name) = &args.experiment else {
@@ -92,7 +92,7 @@ pub(crate) fn lab(args: &LabArgs) -> ExitCode {
     }
 }
 
-/// Whether all promises were kept.
+/// Returns whether all checks passed.
 fn run(experiment: &Experiment, args: &LabArgs, text: &Text) -> Result<bool, String> {
     let with =
         |options: &str| format!("quorate lab {} {options}", experiment.name).trim().to_owned();
@@ -103,7 +103,7 @@ fn run(experiment: &Experiment, args: &LabArgs, text: &Text) -> Result<bool, Str
         Ok(report) => report,
         Err(Error::Settings(problem)) => return Err(problem),
         Err(Error::Stopped(why)) => {
-            eprintln!("quorate: a promise was broken, and the experiment stopped: {why}");
+            eprintln!("quorate: a failed check stopped the experiment: {why}");
             please_report();
             return Ok(false);
         }

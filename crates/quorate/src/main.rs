@@ -35,6 +35,7 @@ fn main() -> ExitCode {
         cli::Command::Restore(args) => return restore::restore(&args),
         cli::Command::Sim(args) => return sim_command::sim(&args),
         cli::Command::Lab(args) => return lab::lab(&args),
+        cli::Command::Completions(args) => return cli::completions(&args),
         cli::Command::Drill(args) => quorate_server::drill(&args).map(|said| println!("{said}")),
     };
     match result {

@@ -23,16 +23,13 @@ use quorate_backup::Place;
 use quorate_backup::restore::{Moment, Source, Tables, time};
 use quorate_base::Millis;
 use quorate_base::text::{printable, printable_lines, shell_quote};
+use quorate_client::progress::ProgressLine;
 use quorate_client::terminal::{age, bytes, count};
 use quorate_server::{Restored, Restoring};
 use std::fmt::Write as _;
-use std::io::IsTerminal as _;
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-
-/// How often the line with the progress changes.
-const REFRESH: Duration = Duration::from_millis(250);
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// A restore warns if its point in time is this much earlier than `--to`.
 const EARLY_MS: Millis = 5_000;
@@ -73,10 +70,9 @@ fn run(args: &RestoreArgs) -> Result<(String, ExitCode), String> {
     }
     match (&args.data, &args.into) {
         (Some(dir), _) => {
-            let mut progress = Progress::new(moment.bytes());
+            let mut progress = show_progress(moment.bytes());
             let restoring = Restoring::begin(dir).map_err(|error| error.to_string())?;
-            let (restored, keys) =
-                restore_to(&moment, restoring, &mut |bytes| progress.add(bytes))?;
+            let (restored, keys) = restore_to(&moment, restoring, &mut progress)?;
             let next = what_next(dir, &moment.cut().about, &restored);
             Ok((
                 format!("restored {}: {what}\n\n{next}", count(keys as usize, "key")),
@@ -189,39 +185,17 @@ fn now() -> Millis {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis() as u64)
 }
 
-/// A line on the terminal that says how far it is.
-struct Progress {
-    total: u64,
-    done: u64,
-    begun: Instant,
-    shown: Option<Instant>,
-    is_seen: bool,
-}
-
-impl Progress {
-    fn new(total: u64) -> Self {
-        let is_seen = std::io::stderr().is_terminal();
-        Self { total, done: 0, begun: Instant::now(), shown: None, is_seen }
-    }
-
-    /// A [`Watch`] that never ends the restore.
-    fn add(&mut self, done: u64) -> Result<(), String> {
-        self.done += done;
-        if self.is_seen && self.shown.unwrap_or(self.begun).elapsed() >= REFRESH {
-            let part = self.done as f64 / self.total.max(1) as f64;
-            let left = self.begun.elapsed().as_secs_f64() * (1.0 - part) / part.max(1e-6);
-            let (done, total) = (bytes(self.done), bytes(self.total));
-            eprint!("\r\x1b[K{done} of {total} restored, {} left", age((left * 1e3) as u64));
-            self.shown = Some(Instant::now());
-        }
+/// Returns a [`Watch`] that shows the progress towards `total` bytes until it is dropped.
+fn show_progress(total: u64) -> impl FnMut(u64) -> Result<(), String> {
+    let (mut line, mut done) = (ProgressLine::start(), 0_u64);
+    move |added: u64| {
+        done += added;
+        line.update(|took| {
+            let part = done as f64 / total.max(1) as f64;
+            let left = took.as_secs_f64() * (1.0 - part) / part.max(1e-6);
+            let (done, total) = (bytes(done), bytes(total));
+            format!("{done} of {total} restored, {} left", age((left * 1e3) as u64))
+        });
         Ok(())
-    }
-}
-
-impl Drop for Progress {
-    fn drop(&mut self) {
-        if self.shown.is_some() {
-            eprint!("\r\x1b[K");
-        }
     }
 }

@@ -4,17 +4,15 @@ use crate::cli::SimArgs;
 use quorate_base::rare::{RarePath, Reached};
 use quorate_base::text::shell_quote;
 use quorate_client::args::Consensus;
+use quorate_client::progress;
 use quorate_node::cluster::elections::name_of;
 use quorate_sim::{EventualLoad, Kind, Options, Outcome, SECOND, Stats, load, page, run_seed};
-use std::io::{IsTerminal as _, Write as _};
+use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
-
-/// How often the line of progress is written anew.
-const PROGRESS: Duration = Duration::from_millis(200);
 
 /// Events that are told of a failure; its diagram has more.
 const LAST_EVENTS: usize = 15;
@@ -66,13 +64,11 @@ pub(crate) fn sim(args: &SimArgs) -> ExitCode {
                 drop(running);
             });
         }
-        while finished.recv_timeout(PROGRESS) == Err(RecvTimeoutError::Timeout) {
-            progress(&shared, count, started);
+        while finished.recv_timeout(progress::REFRESH) == Err(RecvTimeoutError::Timeout) {
+            progress::draw(&progress_text(&shared, count, started));
         }
     });
-    if std::io::stderr().is_terminal() {
-        eprint!("\r\x1b[K");
-    }
+    progress::clear();
     let done = shared.done.into_inner();
     let stats = shared.stats.into_inner().expect("no thread panics while it counts");
     report(&stats, done, started);
@@ -197,23 +193,18 @@ fn run_seeds(
     }
 }
 
-fn progress(shared: &Shared, count: u64, started: Instant) {
+fn progress_text(shared: &Shared, count: u64, started: Instant) -> String {
     const WIDTH: u64 = 30;
-    if !std::io::stderr().is_terminal() {
-        return;
-    }
     let done = shared.done.load(Ordering::Relaxed);
     let filled = (done * WIDTH / count.max(1)) as usize;
     let simulated = shared.stats.lock().expect("no thread panics while it counts").simulated_us;
-    eprint!(
-        "\r\x1b[K  {}{} {done} of {count} seeds, {:.1} simulated hours, {} s",
+    format!(
+        "  {}{} {done} of {count} seeds, {:.1} simulated hours, {} s",
         "█".repeat(filled),
         "░".repeat(WIDTH as usize - filled),
         simulated as f64 / 3.6e9,
         started.elapsed().as_secs()
-    );
-    // Progress that cannot be shown is no reason to stop.
-    let _ = std::io::stderr().flush();
+    )
 }
 
 fn report(stats: &Stats, seeds: u64, started: Instant) {

@@ -2,7 +2,7 @@
 
 use super::Health::{Degraded, Down};
 use super::{Problem, called};
-use crate::connection::Silence;
+use crate::connection::{NOT_RESP, Silence};
 use crate::survey::{Asked, Led, Survey, numbers};
 use crate::terminal::count;
 use quorate_base::ids::NodeId;
@@ -98,6 +98,12 @@ fn leaders(survey: &Survey, away: &[NodeId], found: &mut Vec<Problem>) {
 fn silent(survey: &Survey, asked: &Asked, Silence { why, refuses }: &Silence) -> Problem {
     let (node, own) = (asked.node, &[asked.node][..]);
     let address = asked.address.as_deref().map_or(String::new(), |a| format!(" at {a}"));
+    if why.starts_with(NOT_RESP) {
+        let what = format!("cannot get the status{address}: {why}");
+        let advice =
+            "use the node's client port (--listen, 6379 by default), not its HTTP or peer port";
+        return Problem::new(Degraded, own, what, advice);
+    }
     if *refuses {
         let name = if node == 0 { "a node".into() } else { called(own) };
         let what = format!("{name} runs{address} and does not tell how it is: {why}");

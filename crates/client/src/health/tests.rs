@@ -370,3 +370,10 @@ fn a_copy_that_joins_has_lost_nothing() {
     nodes[2]["cluster"]["eventual"][0]["copies"][2]["state"] = json!("joining");
     assert_eq!(said(&survey(&nodes)), (Health::Healthy, vec![]));
 }
+
+#[test]
+fn a_port_with_another_protocol_is_not_called_a_node() {
+    let problems = problems(&survey(&[json!(crate::connection::NOT_RESP)]));
+    assert!(problems[0].what.starts_with("cannot get the status at host1:6379"), "{problems:?}");
+    assert!(problems[0].advice.contains("client port"), "{problems:?}");
+}

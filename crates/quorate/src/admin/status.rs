@@ -2,12 +2,12 @@
 
 mod eventual;
 
-use crate::cli::StatusArgs;
+use crate::cli::{StatusArgs, terminal_width};
 use quorate_client::args::At;
 use quorate_client::health::{Health, Problem, health, may_pass, problems};
 use quorate_client::survey::{Asked, Led, Survey};
 use quorate_client::terminal::{
-    Cell, Line, Style, age, bytes, cell, count, duration, short, table,
+    Cell, Line, Style, age, bytes, cell, count, duration, folded, short,
 };
 use quorate_node::status::{Lag, MemberStatus, NodeStatus, ReplicaState, SpaceStatus};
 use serde_json::{Value, json};
@@ -43,7 +43,7 @@ pub(crate) fn status(args: &StatusArgs) -> ExitCode {
     } else {
         let colours =
             out.is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
-        for line in page(&survey, &problems, args.shards) {
+        for line in page(&survey, &problems, args.shards, terminal_width().unwrap_or(usize::MAX)) {
             // A reader that has left wants nothing more.
             if writeln!(out, "{}", line.show(colours, usize::MAX)).is_err() {
                 break;
@@ -74,15 +74,15 @@ fn json_of(survey: &Survey, problems: &[Problem]) -> Value {
 }
 
 /// The lines for people.
-fn page(survey: &Survey, problems: &[Problem], all_shards: bool) -> Vec<Line> {
-    let mut page = vec![verdict(survey, problems)];
+fn page(survey: &Survey, problems: &[Problem], all_shards: bool, width: usize) -> Vec<Line> {
+    let mut page = verdict(survey, problems).wrapped(width);
     for (at, problem) in problems.iter().enumerate() {
         let (style, _) = look(problem.health);
         if at > 0 || problems.len() > 1 {
-            page.push(Line::new(style, format!("  {}", problem.title())));
+            page.extend(Line::new(style, format!("  {}", problem.title())).wrapped(width));
         }
         let colon = if problem.commands.is_empty() { "" } else { ":" };
-        page.push(Line::new(Style::Dim, format!("  → {}{colon}", problem.advice)));
+        page.extend(Line::new(Style::Dim, format!("  → {}{colon}", problem.advice)).wrapped(width));
         let command = |command| Line::new(Style::Plain, format!("      {command}"));
         page.extend(problem.commands.iter().map(command));
     }
@@ -91,25 +91,25 @@ fn page(survey: &Survey, problems: &[Problem], all_shards: bool) -> Vec<Line> {
     }
     let mut section = |title: &str, lines: Vec<Line>| {
         page.push(Line::default());
-        page.push(Line::new(Style::Title, title));
+        page.extend(Line::new(Style::Title, title).wrapped(width));
         page.extend(lines);
     };
-    section("Nodes", nodes(survey));
+    section("Nodes", nodes(survey, width));
     if survey.is_cluster() {
-        section("Links, round trip", links(survey));
+        section("Links, round trip", links(survey, width));
     }
-    section("Spaces", spaces(survey));
+    section("Spaces", spaces(survey, width));
     if !survey.eventual_shards().is_empty() {
-        section("Eventual spaces", eventual::spaces(survey));
-        if let Some(lines) = eventual::lag(survey) {
+        section("Eventual spaces", eventual::spaces(survey, width));
+        if let Some(lines) = eventual::lag(survey, width) {
             section("Eventual copies, changes on their way and the age of the oldest", lines);
         }
     }
     if let Some(line) = backup(survey) {
-        section("Backup", vec![line]);
+        section("Backup", line.wrapped(width));
     }
     if all_shards {
-        section("Shards", shards(survey));
+        section("Shards", shards(survey, width));
     }
     page
 }
@@ -135,7 +135,7 @@ pub(super) fn verdict(survey: &Survey, problems: &[Problem]) -> Line {
         }
         [one] => one.title(),
         [first, rest @ ..] => {
-            format!("{}, and {}", first.title(), count(rest.len(), "thing") + " more")
+            format!("{}, and {}", first.title(), count(rest.len(), "more problem"))
         }
     };
     Line::new(style, format!("{sign} {}: {text}", health.name()))
@@ -146,7 +146,7 @@ pub(super) fn number(node: u64) -> String {
     if node == 0 { "-".into() } else { node.to_string() }
 }
 
-fn nodes(survey: &Survey) -> Vec<Line> {
+fn nodes(survey: &Survey, width: usize) -> Vec<Line> {
     let led = survey.shards();
     let row = |asked: &Asked| -> Vec<Cell> {
         let address = asked.address.clone().unwrap_or_else(|| "?".into());
@@ -182,7 +182,7 @@ fn nodes(survey: &Survey) -> Vec<Line> {
     let rest =
         ["ADDRESS", "STATE", ">LEADS", ">DATA", ">REQ/S", ">P99", ">SYNC P99", ">CLIENTS", ""];
     let titles = [&[">NODE"], places, &rest].concat();
-    table(&titles, survey.nodes.iter().map(row).collect())
+    folded(&titles, survey.nodes.iter().map(row).collect(), width)
 }
 
 /// The nodes of a cluster, as `quorate node list` shows them.
@@ -211,7 +211,8 @@ pub(crate) fn node_list(at: &At) -> Result<String, String> {
         row
     };
     let titles = [">NODE", "NAME", "REGION", "ZONE", "STATE", ">COPIES", "RELEASE", "ADDRESS"];
-    let lines = table(&titles, survey.nodes.iter().map(row).collect());
+    let width = terminal_width().unwrap_or(usize::MAX);
+    let lines = folded(&titles, survey.nodes.iter().map(row).collect(), width);
     Ok(lines.iter().map(|line| line.show(false, usize::MAX)).collect::<Vec<_>>().join("\n"))
 }
 
@@ -243,7 +244,7 @@ pub(super) fn state(facts: &NodeStatus, member: Option<&MemberStatus>) -> Cell {
 }
 
 /// Who reaches whom, and how fast.
-fn links(survey: &Survey) -> Vec<Line> {
+fn links(survey: &Survey, width: usize) -> Vec<Line> {
     let titles: Vec<String> = std::iter::once("FROM".to_owned())
         .chain(survey.nodes.iter().map(|asked| format!(">TO {}", asked.node)))
         .collect();
@@ -265,10 +266,10 @@ fn links(survey: &Survey) -> Vec<Line> {
         std::iter::once(cell(from.node)).chain(survey.nodes.iter().map(way)).collect()
     };
     let rows = survey.nodes.iter().filter(|from| from.answer.is_ok()).map(row);
-    table(&titles, rows.collect())
+    folded(&titles, rows.collect(), width)
 }
 
-fn spaces(survey: &Survey) -> Vec<Line> {
+fn spaces(survey: &Survey, width: usize) -> Vec<Line> {
     let Some(facts) = survey.answers().next() else { return Vec::new() };
     let shards = survey.shards();
     let row = |space: &SpaceStatus| -> Vec<Cell> {
@@ -302,7 +303,7 @@ fn spaces(survey: &Survey) -> Vec<Line> {
         ">KEYS",
         ">IN MEMORY",
     ];
-    table(&titles, facts.spaces.iter().map(row).collect())
+    folded(&titles, facts.spaces.iter().map(row).collect(), width)
 }
 
 /// How old the backup is, if anybody has told.
@@ -331,7 +332,7 @@ pub(super) fn leader(led: &Led<'_>, survey: &Survey) -> Cell {
     }
 }
 
-fn shards(survey: &Survey) -> Vec<Line> {
+fn shards(survey: &Survey, width: usize) -> Vec<Line> {
     let lacks = survey.lack_by_copy();
     let row = |led: &Led<'_>| -> Vec<Cell> {
         let shard = led.shard;
@@ -367,7 +368,7 @@ fn shards(survey: &Survey) -> Vec<Line> {
         ">MEMORY",
         ">REQUESTS",
     ];
-    table(&titles, survey.shards().iter().map(row).collect())
+    folded(&titles, survey.shards().iter().map(row).collect(), width)
 }
 
 /// What each copy lacks, and copies that do not serve.

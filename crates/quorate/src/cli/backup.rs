@@ -5,25 +5,26 @@ use quorate_backup::{How, Place};
 use quorate_client::args::At;
 
 const BACKUP_ABOUT: &str = "\
-Copies a node, or a whole cluster, while it serves: everything as of one moment, to a directory or to
-S3-compatible storage. `quorate restore` brings it back.";
+Take a consistent backup of a running node or cluster, to a directory or S3-compatible storage. \
+Use `quorate restore` to restore it.";
 
 const BACKUP_HELP: &str = "\
-URL is a directory or s3://BUCKET/PATH. Credentials come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY,
-AWS_WEB_IDENTITY_TOKEN_FILE or AWS_PROFILE. Set AWS_REGION, and AWS_ENDPOINT_URL for other providers.
+URL is a directory or s3://BUCKET/PATH. Credentials come from AWS_ACCESS_KEY_ID and \
+AWS_SECRET_ACCESS_KEY, AWS_WEB_IDENTITY_TOKEN_FILE or AWS_PROFILE. Set AWS_REGION, and \
+AWS_ENDPOINT_URL for other providers.
 
 Examples:
-  quorate backup create /backup                       one backup; the next one copies what has changed
-  quorate backup follow s3://bucket/shop --keep 7d    goes on, so that any moment can be restored
-  quorate backup verify /backup --deep                whether it is of any use
-  quorate restore /backup --list                      what can be restored
+  quorate backup create /backup                     # later runs are incremental
+  quorate backup follow s3://bucket/shop --keep 7d  # for point-in-time restore
+  quorate backup verify /backup --deep              # test a restore
+  quorate restore /backup --list                    # list restorable times
 
-`follow` runs until it is stopped, and goes on where it ended when it is started again.
+`follow` runs until it is stopped, and resumes where it left off.
 
-To encrypt a backup, put `openssl rand -hex 32` into a file for --key-file, or into QUORATE_BACKUP_KEY.
-Keep it elsewhere too: nobody can read the backup without it.
+To encrypt a backup, put the output of `openssl rand -hex 32` in a file for --key-file, or in \
+QUORATE_BACKUP_KEY. Keep a copy elsewhere: the backup is unreadable without the key.
 
-Exit code: 0 all is well, 1 it failed, 2 the options are invalid.";
+Exit code: 0 success, 1 failure, 2 invalid options.";
 
 /// What `quorate backup` takes.
 #[derive(Debug, Args)]
@@ -37,7 +38,7 @@ pub(crate) struct BackupArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupVerb {
-    /// Make a backup of this moment
+    /// Take one backup
     Create {
         #[command(flatten)]
         place: Place,
@@ -47,18 +48,18 @@ pub(crate) enum BackupVerb {
         #[arg(long)]
         full: bool,
     },
-    /// Make one and add what changes, until it is stopped
+    /// Take a backup, then archive the log continuously
     Follow {
         #[command(flatten)]
         place: Place,
         #[command(flatten)]
         how: How,
     },
-    /// Find out whether a backup is whole, and to which times one can go back
+    /// Check a backup's integrity and list the restorable times
     Verify {
         #[command(flatten)]
         place: Place,
-        /// Restore the last moment as well, and have a node serve it for a try
+        /// Also restore the latest state and start a temporary node on it
         #[arg(long)]
         deep: bool,
     },

@@ -1,7 +1,7 @@
 //! Reads the command line, with the rules that hold for all options alike: an empty variable is
 //! unset, paths may begin with `~`, keywords have any case, and addresses of nodes become `HOST:PORT`.
 
-use super::{Cli, Command};
+use super::{Cli, Command, help};
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::error::ErrorKind;
 use clap::{Arg, CommandFactory as _, FromArgMatches as _};
@@ -17,7 +17,8 @@ impl Cli {
     pub(crate) fn read(
         words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
     ) -> Result<Self, clap::Error> {
-        let matches = with_common_rules(Self::command()).try_get_matches_from(words)?;
+        let command = help::with_layout(Self::command(), help::width());
+        let matches = with_common_rules(command).try_get_matches_from(words)?;
         let mut cli = Self::from_arg_matches(&matches)?;
         // Not a value parser: the message of one would repeat a URL's password.
         cli.command
@@ -62,7 +63,12 @@ impl Command {
                 }
                 return Ok(());
             }
-            Self::Serve(_) | Self::Demo(_) | Self::Drill(_) | Self::Sim(_) | Self::Lab(_) => {
+            Self::Serve(_)
+            | Self::Demo(_)
+            | Self::Drill(_)
+            | Self::Sim(_)
+            | Self::Lab(_)
+            | Self::Completions(_) => {
                 return Ok(());
             }
         };

@@ -6,30 +6,30 @@ use quorate_client::args::Secured;
 use std::path::PathBuf;
 
 const RESTORE_ABOUT: &str = "\
-Makes a data directory from a backup, with which `quorate serve` starts: everything as it was at a moment.
-From the backup of a cluster it is one node of a new cluster, which has all keys, spaces and users, and
-which others can join.
+Restore a backup, as of a point in time, to a data directory for `quorate serve`. A cluster's \
+backup becomes a new one-node cluster with all keys, spaces and users, which other nodes can \
+join.
 
-With --into it writes some keys of the backup to a node or cluster that runs, and leaves the rest there
-alone.";
+With --into, write selected keys to a running node or cluster instead, leaving its other keys \
+untouched.";
 
 const RESTORE_HELP: &str = "\
-Times may be 20:15, \"2026-12-24 20:15\", 2026-12-24T20:15:00Z, \"10 minutes ago\", -10m, or seconds since
-1970. What is restored is the last moment of the backup that is not after it.
+TIME may be 20:15, \"2026-12-24 20:15\", 2026-12-24T20:15:00Z, \"10 minutes ago\", -10m, or Unix \
+seconds. The latest backed-up state at or before that time is restored.
 
 Examples:
-  quorate restore /backup --list                            what can be restored
-  quorate restore /backup --check                           is it any good?
-  quorate restore /backup --data ./restored                 the last moment
-  quorate restore /backup --data ./restored --to 20:15      before somebody's mistake at 20:16
-  quorate restore /backup --to -1h --into 127.0.0.1:6379 --prefix cart: --replace
-  quorate restore /backup --to -1h --into 127.0.0.1:6379 --prefix cart: --as old-cart:
-  quorate restore /backup --rdb dump.rdb                    a file for Redis
+  quorate restore /backup --list                        # list restorable times
+  quorate restore /backup --check                       # test a restore
+  quorate restore /backup --data ./restored             # the latest state
+  quorate restore /backup --data ./restored --to 20:15  # a point in time
+  quorate restore /backup --rdb dump.rdb                # export for Redis
+  quorate restore /backup --to -1h --into :6379 --prefix cart: --replace
+  quorate restore /backup --to -1h --into :6379 --prefix cart: --as old-cart:
 
-With --check, --into and --rdb the whole backup is restored to a temporary directory, below TMPDIR. Keys that have
-expired since then do not come back.
+--check, --into and --rdb first restore the whole backup to a temporary directory under TMPDIR. \
+Keys that have since expired are not restored.
 
-Exit code: 0 it is restored, 1 it failed, 2 the options are invalid, 3 some keys were left out.";
+Exit code: 0 success, 1 failure, 2 invalid options, 3 some keys were skipped.";
 
 /// What `quorate restore` takes.
 #[derive(Debug, Args)]
@@ -38,37 +38,37 @@ Exit code: 0 it is restored, 1 it failed, 2 the options are invalid, 3 some keys
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
     pub(crate) place: Place,
-    /// Which series, if there are backups of several clusters, as --list names them
+    /// Series from --list, if the repository holds several clusters
     #[arg(long, value_name = "NAME")]
     pub(crate) series: Option<String>,
-    /// Make this directory, which is empty or missing, that of a new node
+    /// Restore to this data directory, which must be empty or missing
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
     /// Write all keys to an RDB file, for Redis 7 and later
     #[arg(long, value_name = "FILE")]
     pub(crate) rdb: Option<PathBuf>,
-    /// Say what can be restored
+    /// List the restorable times
     #[arg(long)]
     pub(crate) list: bool,
-    /// Restore it to a temporary directory, start a node with that, and say how many keys it has
+    /// Restore to a temporary node and count its keys
     #[arg(long)]
     pub(crate) check: bool,
-    /// As of which time [default: the last moment there is]
+    /// Point in time to restore [default: the latest]
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     pub(crate) to: Option<String>,
-    /// Write keys to the node that serves clients there, and its cluster
+    /// Write keys to the running node or cluster at this client address
     #[arg(long, value_name = "HOST:PORT", requires = "which")]
     pub(crate) into: Option<String>,
-    /// Those that begin with this; '' for all
+    /// Restore the keys with this prefix; '' for all
     #[arg(long, requires = "into", group = "which")]
     pub(crate) prefix: Option<String>,
-    /// Those of this space
+    /// Restore the keys of this space
     #[arg(long, value_name = "NAME", requires = "into", group = "which")]
     pub(crate) space: Option<String>,
-    /// Give them another prefix, in place of theirs
+    /// Replace the keys' prefix with this one
     #[arg(long = "as", value_name = "PREFIX", requires = "into")]
     pub(crate) rename: Option<String>,
-    /// Overwrite keys that exist already
+    /// Overwrite existing keys
     #[arg(long, requires = "into")]
     pub(crate) replace: bool,
     #[command(flatten)]

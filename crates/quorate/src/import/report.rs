@@ -3,12 +3,9 @@
 use quorate_client::terminal::{age, bytes, count, short};
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{BufWriter, IsTerminal as _, Write as _};
+use std::io::{BufWriter, Write as _};
 use std::path::Path;
-use std::time::{Duration, Instant};
-
-/// How often the line with the progress changes.
-const REFRESH: Duration = Duration::from_millis(250);
+use std::time::Duration;
 
 /// Names that are shown for each reason.
 /// At the bound: the others are only counted, and in the file of `--list`.
@@ -130,50 +127,14 @@ impl Report {
     }
 }
 
-/// A line on the terminal that says how far it is.
-pub(super) struct Progress {
-    doing: &'static str,
-    bytes: Option<u64>,
-    begun: Instant,
-    shown: Option<Instant>,
-    is_seen: bool,
-}
-
-impl Progress {
-    /// Of a file of so many bytes, if that is known.
-    pub(super) fn new(doing: &'static str, bytes: Option<u64>) -> Self {
-        let is_seen = std::io::stderr().is_terminal();
-        Self { doing, bytes, begun: Instant::now(), shown: None, is_seen }
-    }
-
-    pub(super) fn show(&mut self, position: u64, keys: u64) {
-        // Asking for the time takes longer than a key.
-        if !self.is_seen || !keys.is_multiple_of(64) {
-            return;
-        }
-        let since = self.shown.unwrap_or(self.begun).elapsed();
-        if since >= REFRESH {
-            let line = line(self.doing, position, self.bytes, keys, self.begun.elapsed());
-            eprint!("\r\x1b[K{line}");
-            self.shown = Some(Instant::now());
-        }
-    }
-
-    /// Takes the line away.
-    pub(super) fn end(&mut self) {
-        if self.shown.take().is_some() {
-            eprint!("\r\x1b[K");
-        }
-    }
-}
-
-impl Drop for Progress {
-    fn drop(&mut self) {
-        self.end();
-    }
-}
-
-fn line(doing: &str, position: u64, total: Option<u64>, keys: u64, took: Duration) -> String {
+/// Formats the progress of a pass over a file of `total` bytes.
+pub(super) fn progress_text(
+    doing: &str,
+    position: u64,
+    total: Option<u64>,
+    keys: u64,
+    took: Duration,
+) -> String {
     let rate = keys as f64 / took.as_secs_f64().max(0.001);
     let far = match total {
         Some(total @ 1..) => {
@@ -223,9 +184,12 @@ mod tests {
     fn the_progress_tells_what_is_left() {
         let took = Duration::from_secs(30);
         assert_eq!(
-            line("writing", 250, Some(1000), 60_000, took),
+            progress_text("writing", 250, Some(1000), 60_000, took),
             "writing: 25%, 90 s left, 60.0k keys, 2.0k keys/s"
         );
-        assert_eq!(line("writing", 2048, None, 60, took), "writing: 2.0 KiB, 60 keys, 2 keys/s");
+        assert_eq!(
+            progress_text("writing", 2048, None, 60, took),
+            "writing: 2.0 KiB, 60 keys, 2 keys/s"
+        );
     }
 }

@@ -4,7 +4,7 @@ use quorate_sim::lab::{Experiment, Report, Run, Table};
 use std::io::IsTerminal as _;
 use std::ops::RangeInclusive;
 
-/// Lines are as wide as the terminal, within these bounds; without one, as wide as they may be.
+/// The range of line widths. Output to a pipe uses the widest.
 const COLUMNS: RangeInclusive<usize> = 40..=100;
 
 const BOLD: &str = "1";
@@ -21,8 +21,7 @@ pub(super) struct Text {
 impl Text {
     pub(super) fn for_stdout() -> Self {
         let stdout = std::io::stdout();
-        let size = rustix::termios::tcgetwinsize(&stdout).ok().filter(|size| size.ws_col > 0);
-        let columns = size.map_or(usize::MAX, |size| size.ws_col.into());
+        let columns = crate::cli::terminal_width().unwrap_or(usize::MAX);
         let wants_colours = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
         Self {
             columns: columns.clamp(*COLUMNS.start(), *COLUMNS.end()),
@@ -53,7 +52,7 @@ impl Text {
     ) -> String {
         let mut out = self.heading(experiment.title) + &self.paragraph("", experiment.watch);
         out.extend(report.runs.iter().map(|run| self.run(run)));
-        out += &self.heading("What came of it");
+        out += &self.heading("Results");
         out.extend(report.table.iter().map(|table| self.table(table) + "\n"));
         for check in &report.checks {
             out += &match check.kept {

@@ -1,7 +1,7 @@
 //! A node that runs for a while on this machine, with restored data. It serves one connection, which
 //! it inherits: others on the machine cannot read the data through it.
 
-use super::{Progress, Watch, restore_to, spaces_file};
+use super::{Watch, restore_to, show_progress, spaces_file};
 use quorate_backup::restore::Moment;
 use quorate_client::dial::socket_pair;
 use quorate_client::os::{random, signal};
@@ -152,8 +152,8 @@ impl Drop for Process {
 impl Trial {
     /// Restores a moment and starts a node with it.
     pub(super) fn start(moment: &Moment) -> Result<(Self, Client), String> {
-        let mut progress = Progress::new(moment.bytes());
-        Self::start_in(Scratch::temporary()?, moment, &mut |bytes| progress.add(bytes))
+        let mut progress = show_progress(moment.bytes());
+        Self::start_in(Scratch::temporary()?, moment, &mut progress)
     }
 
     /// The same in a directory that is given.

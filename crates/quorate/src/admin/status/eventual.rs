@@ -5,13 +5,13 @@ use quorate_base::{ShardId, SpaceId};
 use quorate_client::health::LAG_MS_MAX;
 use quorate_client::survey::Survey;
 use quorate_client::survey::eventual::Lack;
-use quorate_client::terminal::{Cell, Line, Style, age, bytes, cell, duration, short, table};
+use quorate_client::terminal::{Cell, Line, Style, age, bytes, cell, duration, folded, short};
 use quorate_node::cluster::replica_sets::EventualState;
 use quorate_node::status::{EventualShardStatus, EventualStatus, ListedReplicaStatus};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A line for each eventual space.
-pub(super) fn spaces(survey: &Survey) -> Vec<Line> {
+pub(super) fn spaces(survey: &Survey, width: usize) -> Vec<Line> {
     let listed = survey.eventual_shards();
     let row = |space: SpaceId| -> Vec<Cell> {
         let own = || listed.iter().filter(move |shard| shard.space == space);
@@ -47,7 +47,7 @@ pub(super) fn spaces(survey: &Survey) -> Vec<Line> {
         ">DIFFERENCES",
     ];
     let spaces: BTreeSet<SpaceId> = listed.iter().map(|shard| shard.space).collect();
-    table(&titles, spaces.into_iter().map(row).collect())
+    folded(&titles, spaces.into_iter().map(row).collect(), width)
 }
 
 /// The copies of a shard count much the same things, so of each shard the greatest figure is taken.
@@ -61,7 +61,7 @@ fn sum_of_shards(survey: &Survey, space: SpaceId, of: fn(&EventualStatus) -> u64
 }
 
 /// What each node has that each other one lacks; none if no two have copies of the same shard.
-pub(super) fn lag(survey: &Survey) -> Option<Vec<Line>> {
+pub(super) fn lag(survey: &Survey, width: usize) -> Option<Vec<Line>> {
     let pairs = survey.lack_by_pair();
     let (from, to): (BTreeSet<NodeId>, BTreeSet<NodeId>) = pairs.keys().copied().unzip();
     let to: Vec<NodeId> = from.union(&to).copied().collect();
@@ -82,7 +82,7 @@ pub(super) fn lag(survey: &Survey) -> Option<Vec<Line>> {
         };
         std::iter::once(cell(from)).chain(to.iter().map(way)).collect()
     };
-    (!pairs.is_empty()).then(|| table(&titles, from.iter().map(row).collect()))
+    (!pairs.is_empty()).then(|| folded(&titles, from.iter().map(row).collect(), width))
 }
 
 /// The copies of a shard, with the changes that each lacks or else with its state.
@@ -116,7 +116,9 @@ mod tests {
         nodes[0]["shards"][2]["copy"]["others"][1] =
             json!({"node": 3, "state": "serving", "lag_changes": 1_200, "lag_ms": 45_000});
         nodes[2]["cluster"]["moves"] = json!([{"from": 0, "to": 2}, {"from": 0, "to": 1}]);
-        let lines = page(&survey(&nodes), &[], true);
+        let lines = page(&survey(&nodes), &[], true, usize::MAX);
+        let narrow = page(&survey(&nodes), &[], true, 60);
+        assert!(narrow.iter().all(|line| line.show(false, usize::MAX).chars().count() <= 60));
         let words = |line: String| line.split_whitespace().collect::<Vec<_>>().join(" ");
         let lines: Vec<_> = lines.iter().map(|line| words(line.show(false, usize::MAX))).collect();
         for expected in [

@@ -103,10 +103,11 @@ impl View {
         let Some(survey) = &self.survey else {
             return vec![Line::new(Style::Dim, "asking the nodes …")];
         };
-        let mut lines = vec![verdict(survey, &self.problems)];
+        let mut lines = verdict(survey, &self.problems).wrapped(width);
         match self.problems.first() {
             Some(problem) => {
-                lines.push(Line::new(Style::Dim, format!("→ {}", problem.whole_advice())));
+                let advice = Line::new(Style::Dim, format!("→ {}", problem.whole_advice()));
+                lines.extend(advice.wrapped(width));
             }
             None => lines.push(Line::default()),
         }
@@ -380,8 +381,11 @@ SHARD  SPACE    REQ/S  LEADER  LAG  KEYS  DATA  SLOTS
         }
         let got = screen(&view, 80, 24).join("\n");
         assert!(got.contains("   2  away"), "{got}");
-        let verdict = "✖ down: 1 of 2 shards have no leader, and 1 thing more";
+        let verdict = "✖ down: 1 of 2 shards have no leader, and 1 more problem";
         assert!(got.starts_with(verdict), "{got}");
+        let narrow = screen(&view, 40, 24).join(" ");
+        let narrow = Vec::from_iter(narrow.split_whitespace()).join(" ");
+        assert!(narrow.contains(&view.problems[0].whole_advice()), "{narrow}");
     }
 
     #[test]
