@@ -1,6 +1,6 @@
-//! The headline and its three answers: are clients served, is data safe, must somebody act.
+//! The headline and its three answers: are clients served, is data safe, and is action needed.
 //!
-//! What is wrong was judged by `client/src/health.rs`. Here it is only put in fewer words, and by place.
+//! `client/src/health.rs` finds the problems. This module summarises them by location.
 
 use crate::layout::{Column, Grouping};
 use crate::scene::Scene;
@@ -18,7 +18,7 @@ pub(crate) struct Verdict {
     level: Level,
     headline: String,
     since_ms: Option<Millis>,
-    /// The headline tells how it is "for" some time, not what happened some time "ago".
+    /// Whether the headline is a state ("for 5 s") rather than an event ("5 s ago").
     lasts: bool,
     clients: Text,
     data: Text,
@@ -28,7 +28,7 @@ pub(crate) struct Verdict {
     commands: Vec<String>,
 }
 
-/// A problem of `quorate status`.
+/// A problem as `quorate status` lists it.
 #[derive(Debug, Serialize)]
 pub(crate) struct Trouble {
     level: Level,
@@ -48,7 +48,7 @@ struct News {
     commands: Vec<String>,
 }
 
-/// Sentences in which names stand out.
+/// Text with highlighted names.
 #[derive(Debug, Default, Serialize)]
 struct Text(Vec<Span>);
 
@@ -121,7 +121,7 @@ fn level(problem: &Problem) -> Level {
     if problem.health == Health::Down { Level::Bad } else { Level::Warn }
 }
 
-/// With a capital, unless it begins with a node, whose name will stand there as it is.
+/// Capitalises `text`, unless it starts with a node number that a name will replace.
 fn sentence(text: &str) -> String {
     let mut chars = text.chars();
     match chars.next().filter(|_| !text.starts_with("node")) {
@@ -130,7 +130,7 @@ fn sentence(text: &str) -> String {
     }
 }
 
-/// The worst problem in a few words. Nodes that fell silent are the reason for most that follows.
+/// Summarises the worst problem. Silent nodes take priority, as they cause most other problems.
 fn news(scene: &Scene, grouping: Grouping, columns: &[Column]) -> News {
     let Some(worst) = scene.problems.first() else {
         let (headline, advice) = ("All is well".into(), "Nothing to do.".into());
@@ -149,7 +149,8 @@ fn news(scene: &Scene, grouping: Grouping, columns: &[Column]) -> News {
     if away.is_empty() {
         news
     } else if scene.status(scene.from).is_some_and(|own| !own.quorum) {
-        // A cut looks the same from here, and the others may be well: no advice that gives them up.
+        // This may be a partition with a healthy other side, so never advise abandoning those
+        // nodes.
         happened(
             format!("{} lost the majority", scene.name(scene.from)),
             format!(
@@ -173,15 +174,15 @@ fn news(scene: &Scene, grouping: Grouping, columns: &[Column]) -> News {
     }
 }
 
-/// A problem without its details, which the list of problems has.
+/// Strips a problem's details, which remain in the problem list.
 fn in_short(scene: &Scene, problem: &Problem) -> News {
     let mut short = problem.clone();
-    // Unless only a node stands before them: "node 2: 3 copies lost".
+    // Keep the details if the prefix only names a node, as in "node 2: …".
     if let Some((gist, _)) = problem.what.split_once(": ").filter(|it| it.0.split(' ').count() > 2)
     {
         short.what = gist.into();
     }
-    // What gives data up is not the first thing to offer somebody who was just woken.
+    // The headline must not suggest a command that can lose data.
     if problem.commands.iter().any(|command| command.starts_with("quorate recover")) {
         short.advice.truncate(problem.advice.find(';').unwrap_or(problem.advice.len()));
         short.commands.clear();
@@ -221,7 +222,7 @@ fn clients(scene: &Scene, columns: &[Column], spaces: &[Space]) -> Text {
     if served.is_empty() { text } else { text.say(" Served: ").names(names(served)).say(".") }
 }
 
-/// What there is to say when some node of every place serves all spaces.
+/// Describes availability when no cell reports a failure.
 fn all_served(scene: &Scene, spaces: &[Space]) -> Text {
     let cells = spaces.iter().flat_map(|space| &space.cells);
     let refused: f64 = cells.map(|cell| cell.refused_per_second).sum();

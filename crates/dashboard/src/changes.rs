@@ -1,4 +1,4 @@
-//! What happened at a node, from one of its statuses to the next.
+//! Derives events from a node's successive statuses.
 
 use crate::scene::name;
 use crate::{Level, named};
@@ -10,10 +10,10 @@ use quorate_node::status::{ClusterStatus, NodeStatus, ReplicaState, Role, ShardS
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A node that has run for less may not have met the others yet.
+/// Grace period in which a starting node may lack a quorum.
 const STARTING_MS: Millis = 3_000;
 
-/// Something that happened.
+/// An entry in a node's event history.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Event {
@@ -21,13 +21,13 @@ pub(crate) struct Event {
     pub(crate) level: Level,
     /// Continues a sentence that begins with the names of one or more nodes: "lost the majority".
     pub(crate) text: String,
-    /// How many shards follow the text, if any: those of several nodes are added.
+    /// The shard count to append to the text, unless 0. Summed across nodes.
     pub(crate) shards: usize,
-    /// It is a whole sentence instead, about the cluster; every node notes the same.
+    /// Whether the text is a complete sentence about the cluster, which every node records.
     pub(crate) of_cluster: bool,
 }
 
-/// A state whose beginning and end are told.
+/// A condition whose start and end are events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Trouble {
     Minority,
@@ -38,16 +38,16 @@ enum Trouble {
     Damaged,
 }
 
-/// What is wrong at a node, so that its end can be told.
+/// A node's current problems, tracked to report when they end.
 #[derive(Default)]
 pub(crate) struct Changes {
     unlinked: BTreeSet<NodeId>,
-    /// Since when.
+    /// The uptime at which each began.
     troubles: BTreeMap<Trouble, Millis>,
 }
 
 impl Changes {
-    /// What happened since the `old` status, or since the start.
+    /// Returns the events since the `old` status, or since startup.
     pub(crate) fn between(&mut self, old: Option<&NodeStatus>, new: &NodeStatus) -> Vec<Event> {
         let mut events = self.of_links(new);
         let now = troubles(new);
@@ -69,7 +69,7 @@ impl Changes {
         events.into_iter().map(|event| Event { uptime_ms: new.uptime_ms, ..event }).collect()
     }
 
-    /// When the newest trouble began that is not one of links.
+    /// Returns the start of the latest problem other than quorum loss.
     pub(crate) fn troubled_since(&self) -> Option<Millis> {
         self.troubles.range(Trouble::DiskFull..).map(|(_, since)| *since).max()
     }
@@ -77,7 +77,7 @@ impl Changes {
     fn of_links(&mut self, status: &NodeStatus) -> Vec<Event> {
         let before = std::mem::take(&mut self.unlinked);
         let (mut lost, mut back) = (Vec::new(), Vec::new());
-        // A node that has never told its version was never linked: nothing was lost.
+        // A peer with no known version was never connected, so no link was lost.
         for peer in status.peers.iter().filter(|peer| peer.version.is_some()) {
             match (before.contains(&peer.node), peer.up) {
                 (false, false) => lost.push(name(status.cluster.as_ref(), peer.node)),
@@ -134,7 +134,7 @@ impl Trouble {
     }
 }
 
-/// The shards that the node leads now and followed before. It is news if their leader was lost.
+/// Reports the shards that the node has started to lead. Routine unless their old leader was lost.
 fn leads(old: &NodeStatus, new: &NodeStatus) -> Option<Event> {
     let before = |shard: &ShardStatus| {
         let at = old.shards.binary_search_by_key(&shard.shard, |old| old.shard).ok()?;

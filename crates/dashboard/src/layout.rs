@@ -1,4 +1,4 @@
-//! Nodes in columns, and the links between these.
+//! Groups nodes into columns and summarises the links between columns.
 
 use crate::Level;
 use crate::scene::Scene;
@@ -10,14 +10,14 @@ use quorate_node::status::NodeStatus;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
-/// With more columns, only the links of the node's own column are drawn, and those that are broken.
+/// Above this many columns, only broken links and those of the local column are drawn.
 const ALL_LINKS_COLUMNS: usize = 4;
 
-/// Links that are drawn.
-/// At the bound: the broken ones come first, and the rest is left out.
+/// Links drawn.
+/// At the bound: the rest are omitted, healthy ones before broken ones.
 const LINKS_MAX: usize = 8;
 
-/// What a column is: the widest kind of place of which the cluster has several.
+/// What a column represents: the largest failure domain of which the cluster has several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Grouping {
@@ -29,7 +29,7 @@ pub(crate) enum Grouping {
 #[derive(Debug, Serialize)]
 pub(crate) struct Column {
     pub(crate) name: String,
-    /// 0 if some node of it is known to run, else 1: the page splits between different sides.
+    /// 0 if any of its nodes is known to be running, else 1. Different sides are drawn with a gap.
     pub(crate) side: u8,
     pub(crate) nodes: Vec<Node>,
 }
@@ -39,16 +39,16 @@ pub(crate) struct Node {
     pub(crate) node: NodeId,
     name: String,
     zone: String,
-    /// It told how it is.
+    /// Whether the node reported its status.
     seen: bool,
     level: Level,
-    /// In a word or two.
+    /// A label of one or two words.
     state: String,
-    /// Why it tells nothing, and since when.
+    /// Why the node did not report.
     reason: Option<String>,
     since_ms: Option<Millis>,
     requests_per_second: Option<f64>,
-    /// How long its disk takes for a sync.
+    /// Recent mean sync latency.
     sync_us: Option<u64>,
 }
 
@@ -58,7 +58,7 @@ pub(crate) struct Link {
     a: usize,
     b: usize,
     state: LinkState,
-    /// The shortest.
+    /// The minimum over all node pairs.
     round_trip_us: Option<u64>,
 }
 
@@ -66,15 +66,15 @@ pub(crate) struct Link {
 #[serde(rename_all = "lowercase")]
 enum LinkState {
     Down,
-    /// Some nodes that run have no link.
+    /// Some running nodes are not connected.
     Partly,
     Up,
-    /// Neither end has told.
+    /// Neither end has reported.
     Unseen,
 }
 
 impl Column {
-    /// Whether no node of it is known to run.
+    /// Returns whether none of the column's nodes is known to be running.
     pub(crate) fn is_away(&self) -> bool {
         self.side != 0
     }
@@ -84,7 +84,7 @@ impl Column {
     }
 }
 
-/// The columns, in the order in which their first nodes joined.
+/// Returns the columns, ordered by when their first node joined.
 pub(crate) fn columns(scene: &Scene) -> (Grouping, Vec<Column>) {
     let members = scene.survey.members();
     let regions: BTreeSet<_> = members.iter().map(|member| &member.region).collect();
@@ -138,7 +138,7 @@ fn node(scene: &Scene, asked: &Asked, leads: usize) -> Node {
     }
 }
 
-/// The first thing to know of a node that answered.
+/// Returns the most important state of a node that answered.
 fn state(scene: &Scene, status: &NodeStatus, leads: usize) -> (Level, String) {
     let member = scene.survey.member(status.node);
     let own = scene.problems.iter().filter(|problem| problem.nodes == [status.node]);
@@ -162,14 +162,14 @@ fn state(scene: &Scene, status: &NodeStatus, leads: usize) -> (Level, String) {
     }
 }
 
-/// The links that are drawn, by their columns.
+/// Returns the links to draw, sorted by column.
 pub(crate) fn links(scene: &Scene, columns: &[Column]) -> Vec<Link> {
     let own = columns.iter().position(|column| column.ids().any(|node| node == scene.from));
     let pairs = (0..columns.len()).flat_map(|b| (0..b).map(move |a| (a, b)));
     let mut links: Vec<_> = pairs.map(|(a, b)| link(scene, columns, a, b)).collect();
     if columns.len() > ALL_LINKS_COLUMNS {
         let is_own = |link: &Link| own == Some(link.a) || own == Some(link.b);
-        // Of a column that is away, one broken link says it all.
+        // One broken link is enough to show an unreachable column.
         let is_away = |link: &Link| columns[link.a].is_away() || columns[link.b].is_away();
         links.retain(|link| is_own(link) || link.state < LinkState::Up && !is_away(link));
         links.sort_by_key(|link| link.state);

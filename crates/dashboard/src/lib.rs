@@ -1,23 +1,23 @@
-//! The page: how a cluster is, for people, as one of its nodes can know it.
+//! The web dashboard: the state of a cluster as seen from one node.
 //!
 //! ```text
-//!  every node, each second          the node that is looked at            the browser
+//!  every node, each second          the node that serves the dashboard    the browser
 //!  NodeStatus ─▶ Recorder ─ Report ─▶ Observer ─▶ View ─────── JSON ─────▶ assets/
 //!
-//! recorder.rs  the last minutes of one node: its load, and what happened
-//! changes.rs   what happened, from one status to the next
+//! recorder.rs  one node's recent load and events
+//! changes.rs   derives events from successive statuses
 //! observer.rs  the reports of all nodes, on one time axis
-//! scene.rs     what is known at one moment: `quorate status`' survey and its problems
-//! layout.rs    nodes in columns, and the links between these
-//! spaces.rs    what each space promises, whether that holds, and where it is served
+//! scene.rs     the current survey and its problems, as in `quorate status`
+//! layout.rs    columns of nodes, and the links between them
+//! spaces.rs    each space's guarantee, health and availability
 //! answers.rs   the headline; clients, data, and what to do
-//! sessions.rs  who is logged in, and who has tried too often
-//! site.rs      the assets, and what guards every request
+//! sessions.rs  login sessions and rate limits
+//! site.rs      static assets and request guards
 //! server.rs    connections and their bounds
 //! ```
 //!
-//! Only the last two touch the outside; for the rest, time is an argument. Nothing here knows where
-//! statuses come from: a node's own threads (`server/src/watch.rs`), or a simulated world.
+//! Only the last two do I/O; the others take time as an argument. Statuses may come from a real
+//! node (`server/src/watch.rs`) or from the simulator.
 
 mod answers;
 mod changes;
@@ -41,10 +41,10 @@ pub use site::{Asset, is_local, local_only, site};
 use quorate_client::terminal::count;
 use serde::{Deserialize, Serialize};
 
-/// More nodes, places or spaces than this are counted in a sentence, not named.
+/// The most nodes, locations or spaces that a sentence names. Longer lists become a count.
 const NAMED: usize = 3;
 
-/// How much something matters. Each has a shape as well as a colour.
+/// Severity. Each level has a shape as well as a colour.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
@@ -59,19 +59,19 @@ pub enum Level {
     Bad,
 }
 
-/// Names in a sentence: `a`, `a and b`, `a, b and c`.
+/// Joins names for a sentence: `a`, `a and b`, `a, b and c`.
 pub fn list<S: AsRef<str>>(names: &[S]) -> String {
     let before = separators(names.len());
     names.iter().zip(before).flat_map(|(name, before)| [before, name.as_ref()]).collect()
 }
 
-/// The same of a few names; of many, how many they are.
+/// Lists up to [`NAMED`] names, or else counts them.
 #[expect(clippy::needless_pass_by_value, reason = "all callers collect them for this")]
 fn named(names: Vec<String>, noun: &str) -> String {
     if names.len() > NAMED { count(names.len(), noun) } else { list(&names) }
 }
 
-/// What stands before each of so many names.
+/// Returns the separator before each of `len` names.
 fn separators(len: usize) -> impl Iterator<Item = &'static str> {
     (0..len).map(move |at| match at {
         0 => "",

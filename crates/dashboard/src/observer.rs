@@ -1,7 +1,6 @@
-//! The reports of all nodes as one node has heard them, on the time axis of that node.
+//! Merges the reports of all nodes onto the observing node's time axis.
 //!
-//! What was heard of a node stays when it falls silent; what it did meanwhile is added when it is
-//! back.
+//! A silent node's history is kept, and is filled in when the node returns.
 
 use crate::answers::{self, Trouble, Verdict};
 use crate::changes::Event;
@@ -16,25 +15,25 @@ use quorate_client::terminal::count;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// A sample stands for so long if no other follows.
+/// How long a sample stays valid if no other follows.
 const SAMPLE_LASTS_MS: Millis = 2_500;
 
-/// A node's record is moved along the axis when it is off by more: our clock was set.
+/// A larger drift means that the local clock was stepped, and shifts the node's history.
 const DRIFT_MS: Millis = 5_000;
 
-/// The same event at several nodes within this time is told once.
+/// Equal events from several nodes within this window are merged.
 const TOGETHER_MS: Millis = 3_000;
 
-/// Shards may lack a leader for so long before that is an outage and not an election.
+/// How long shards may be leaderless before an election counts as an outage.
 const ELECTION_MS: Millis = 1_500;
 
-/// All that the page shows.
+/// Everything that the dashboard shows.
 #[derive(Debug, Serialize)]
 pub struct View {
     time_ms: Millis,
-    /// What the cluster is called.
+    /// The cluster's name.
     cluster: Option<String>,
-    /// The node that sees it so, unless it stands alone.
+    /// The observing node, unless it is standalone.
     from: Option<String>,
     verdict: Verdict,
     problems: Vec<Trouble>,
@@ -43,18 +42,19 @@ pub struct View {
     links: Vec<Link>,
     spaces: Vec<Space>,
     history: History,
-    /// The newest first.
+    /// Newest first.
     events: Vec<Told>,
 }
 
-/// One point a second, the last at `end_ms`; none where no node has told anything.
+/// One point per second, ending at `end_ms`. A point is `None` if no node has a sample for it.
 #[derive(Debug, Serialize)]
 struct History {
     end_ms: Millis,
     points: Vec<Option<Point>>,
 }
 
-/// Requests a second, answered and refused; p50 and p99 in microseconds.
+/// Requests answered and refused per second, p50 and p99 in microseconds, and a lower bound of the
+/// first. The first is `None` if a restart may have erased a node's share of it.
 type Point = (u64, u64, Option<u64>, Option<u64>);
 
 #[derive(Debug, Serialize)]
@@ -64,15 +64,15 @@ struct Told {
     text: String,
 }
 
-/// Makes views of reports.
+/// Builds views from reports.
 #[derive(Default)]
 pub struct Observer {
     heard: BTreeMap<NodeId, Heard>,
-    /// Since when shards have lacked a leader for no lasting reason.
+    /// When shards became leaderless for a reason that may be transient.
     electing_since: Option<Millis>,
 }
 
-/// The record of one node, with the observer's time for each entry.
+/// One node's history, with timestamps from the observer's clock.
 #[derive(Default)]
 struct Heard {
     cursor: Cursor,
@@ -83,12 +83,12 @@ struct Heard {
 }
 
 impl Observer {
-    /// How far it has the record of a node.
+    /// Returns how much of `node`'s history has been received.
     pub fn cursor(&self, node: NodeId) -> Cursor {
         self.heard.get(&node).map(|heard| heard.cursor.clone()).unwrap_or_default()
     }
 
-    /// The view from the node whose report is `own`. Nodes without a report are silent.
+    /// Builds the view from the node that reported `own`. Nodes without a report count as silent.
     pub fn view(&mut self, now_ms: Millis, own: Report, others: Vec<Report>) -> View {
         let peers = &own.status.peers;
         let is_peer = |node: NodeId| peers.iter().any(|peer| peer.node == node);
@@ -152,7 +152,7 @@ impl Observer {
         for (time_ms, event, node) in all {
             let mut recent = groups.iter_mut().rev().take_while(|it| time_ms - it.0 <= TOGETHER_MS);
             let alike = recent.find(|(_, it, _)| it.text == event.text && it.level == event.level);
-            // The same again at one node is news, unless it can be added up.
+            // A repeat on the same node is a new event, unless it has a shard count to sum.
             match alike.filter(|(.., nodes)| event.shards > 0 || !nodes.contains(&node)) {
                 Some((_, together, nodes)) => {
                     together.shards = together.shards.saturating_add(event.shards);
@@ -200,8 +200,8 @@ impl Heard {
     }
 }
 
-/// The samples of several nodes as one. Quantiles cannot be added: p99 is that of the slowest node,
-/// and p50 that of the node in the middle, by their requests.
+/// Combines the samples of several nodes. Quantiles cannot be summed, so p99 is the slowest node's
+/// and p50 the request-weighted median node's.
 fn point(samples: &mut [Sample]) -> Option<Point> {
     samples.first()?;
     let answered: u64 = samples.iter().map(|sample| sample.answered).sum();

@@ -1,6 +1,6 @@
-//! The last minutes of one node, kept by that node whether or not somebody looks.
+//! A node's recent history, recorded even while no dashboard is open.
 //!
-//! Times are the node's uptime, which no change of its clock disturbs.
+//! Timestamps are uptimes, so clock steps do not affect them.
 
 use crate::changes::{Changes, Event};
 use quorate_base::{Millis, SpaceId};
@@ -8,29 +8,29 @@ use quorate_node::status::{NodeStatus, TrafficStatus};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Samples that are kept of a node, one a second.
-/// At the bound: the oldest goes.
+/// Samples kept per node, one per second.
+/// At the bound: the oldest is dropped.
 pub(crate) const SAMPLES_MAX: usize = 600;
 
-/// Events that are kept of a node.
-/// At the bound: the oldest goes.
+/// Events kept per node.
+/// At the bound: the oldest is dropped.
 pub(crate) const EVENTS_MAX: usize = 100;
 
-/// Over so many samples rates are taken.
+/// Rates are averaged over this many samples.
 const RATE_SAMPLES: usize = 3;
 
-/// Makes samples and events of a node's successive statuses.
+/// Derives samples and events from a node's successive statuses.
 #[derive(Default)]
 pub struct Recorder {
     last: Option<NodeStatus>,
     changes: Changes,
     samples: VecDeque<Sample>,
     events: VecDeque<Event>,
-    /// The counters of the spaces at the last samples.
+    /// Per-space counters at the most recent samples.
     traffic: VecDeque<(Millis, BTreeMap<SpaceId, TrafficStatus>)>,
 }
 
-/// What a node's clients got in the second before `uptime_ms`.
+/// A node's client traffic in the second before `uptime_ms`.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Sample {
@@ -41,7 +41,7 @@ pub(crate) struct Sample {
     pub(crate) p99_us: Option<u64>,
 }
 
-/// What a node's clients got of a space in the last seconds.
+/// A node's client traffic for one space over the last few seconds.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Recent {
@@ -49,36 +49,36 @@ pub(crate) struct Recent {
     pub(crate) traffic: TrafficStatus,
 }
 
-/// How far somebody has a node's record.
+/// A position in a node's history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Cursor {
-    /// Of which process: its id, and when it started.
+    /// The process's run id and start time.
     pub(crate) run: (String, Millis),
     pub(crate) uptime_ms: Option<Millis>,
 }
 
-/// What a node tells the one whose page is looked at. Like a status it goes between releases:
-/// fields are only added.
+/// What a node sends to the node that serves the dashboard. Different releases exchange it, so
+/// fields may only be added.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {
     /// The node's latest status.
     pub status: NodeStatus,
-    /// How far the record goes.
+    /// The end of the node's history.
     pub(crate) cursor: Cursor,
-    /// What the one who asked did not have of it.
+    /// The history after the requester's cursor.
     pub(crate) samples: Vec<Sample>,
     pub(crate) events: Vec<Event>,
-    /// Of the last seconds: all commands, and those of each space.
+    /// The recent rate of all commands.
     pub(crate) requests_per_second: f64,
     pub(crate) spaces: BTreeMap<SpaceId, Recent>,
-    /// For how long its disk or its replicas have been in trouble.
+    /// The age of the node's latest disk, pause or replica problem.
     pub(crate) troubled_ms: Option<Millis>,
 }
 
 impl Recorder {
-    /// Takes the node's status; to be called once a second.
+    /// Records the node's status. Call once per second.
     pub fn note(&mut self, status: &NodeStatus) {
         if self.last.as_ref().is_some_and(|last| last.uptime_ms >= status.uptime_ms) {
             return;
@@ -93,7 +93,7 @@ impl Recorder {
         self.last = Some(status.clone());
     }
 
-    /// The report of the node, whose status this is now, for somebody who has its record so far.
+    /// Builds a report from the current `status` and the history after `known`.
     pub fn report(&self, status: NodeStatus, known: &Cursor) -> Report {
         let run = (status.run_id.clone(), status.started_ms);
         let known = known.uptime_ms.filter(|_| known.run == run);
@@ -138,7 +138,7 @@ impl Recorder {
     }
 }
 
-/// Appends, and lets the oldest go beyond `max`.
+/// Appends `item`, dropping the oldest if the queue already holds `max`.
 pub(crate) fn push<T>(queue: &mut VecDeque<T>, item: T, max: usize) {
     if queue.len() >= max {
         queue.pop_front();
@@ -153,7 +153,7 @@ fn sample(old: &NodeStatus, new: &NodeStatus) -> Sample {
         status.spaces.iter().map(|space| space.traffic.refused).sum()
     };
     let refused = if new.node == 0 && new.disk.full {
-        // It has no gateways that would count them.
+        // A standalone node has no gateways to count refusals.
         new.load.errors.saturating_sub(old.load.errors)
     } else {
         refusals(new).saturating_sub(refusals(old))
@@ -170,7 +170,7 @@ fn sample(old: &NodeStatus, new: &NodeStatus) -> Sample {
     }
 }
 
-/// The counters of each space. A node that stands alone has only those of its shards.
+/// Returns per-space counters. On a standalone node they are summed from its shards.
 fn traffic(status: &NodeStatus) -> BTreeMap<SpaceId, TrafficStatus> {
     let spaces = status.spaces.iter().filter_map(|space| Some((space.id?, space.traffic)));
     let mut spaces: BTreeMap<_, _> = spaces.collect();

@@ -1,4 +1,4 @@
-//! What one node knows at one moment: a survey, judged as `quorate status` judges it.
+//! One node's current survey of the cluster, with the problems that `quorate status` would find.
 
 use crate::recorder::Report;
 use crate::separators;
@@ -12,14 +12,14 @@ use std::collections::BTreeMap;
 
 pub(crate) struct Scene {
     pub(crate) now_ms: Millis,
-    /// The node that knows it.
+    /// The observing node.
     pub(crate) from: NodeId,
     pub(crate) survey: Survey,
-    /// The worst first.
+    /// Worst first.
     pub(crate) problems: Vec<Problem>,
-    /// Shards without a leader are about to get one.
+    /// Whether leaderless shards are assumed to be in an election.
     pub(crate) is_electing: bool,
-    /// What the nodes reported beside their statuses, which the survey has.
+    /// The reports, without the statuses, which are moved into `survey`.
     pub(crate) reports: BTreeMap<NodeId, Report>,
 }
 
@@ -38,39 +38,38 @@ impl Scene {
         Self { now_ms, from, survey, problems, is_electing: false, reports }
     }
 
-    /// Whether shards are not served for no reason that would last.
+    /// Returns whether shards are unavailable for a reason that may be transient.
     pub(crate) fn may_pass(&self) -> bool {
         health::may_pass(&self.survey)
     }
 
-    /// Takes them to be in an election, which is no problem.
+    /// Treats leaderless shards as electing, and drops their problems.
     pub(crate) fn await_election(&mut self) {
         self.is_electing = true;
         self.problems.retain(|problem| problem.health < Health::Down || !problem.nodes.is_empty());
     }
 
-    /// What a node said, if it did.
+    /// Returns the status of `node`, if it answered.
     pub(crate) fn status(&self, node: NodeId) -> Option<&NodeStatus> {
         self.survey.answers().find(|status| status.node == node)
     }
 
-    /// Whether a node is known to run: it answered, or one that did has a link with it.
+    /// Returns whether `node` answered, or is connected to a node that did.
     pub(crate) fn runs(&self, node: NodeId) -> bool {
         self.status(node).is_some() || self.survey.is_linked(node)
     }
 
-    /// Whether all nodes are known to run.
     pub(crate) fn all_run(&self) -> bool {
         self.survey.nodes.iter().all(|asked| self.runs(asked.node))
     }
 
-    /// Whether two nodes have a link, if one of them has said.
+    /// Returns whether two nodes are connected, or `None` if neither reported.
     pub(crate) fn are_linked(&self, one: NodeId, other: NodeId) -> Option<bool> {
         let link = self.survey.link(one, other).or_else(|| self.survey.link(other, one));
         link.map(|link| link.up).or((one == other).then_some(true))
     }
 
-    /// Since when this node has had no link with another.
+    /// Returns when the observing node lost its link to `node`.
     pub(crate) fn unlinked_since(&self, node: NodeId) -> Option<Millis> {
         let link = self.survey.link(self.from, node).filter(|link| !link.up)?;
         let for_ms = self.status(self.from)?.time_ms.saturating_sub(link.since_ms);
@@ -81,8 +80,8 @@ impl Scene {
         name(self.survey.map(), node)
     }
 
-    /// A sentence of `quorate status` with the names of nodes for their numbers: the page has no
-    /// table in which to look these up.
+    /// Replaces node numbers in a `quorate status` message with names, since the dashboard does not
+    /// show the numbers.
     pub(crate) fn with_names(&self, text: &str) -> String {
         let (mut out, mut rest) = (String::new(), text);
         while let Some(at) = rest.find("node") {
@@ -107,7 +106,7 @@ impl Scene {
     }
 }
 
-/// What people call a node.
+/// Returns a node's display name.
 pub(crate) fn name(map: Option<&ClusterStatus>, node: NodeId) -> String {
     match map.and_then(|map| map.nodes.iter().find(|member| member.node == node)) {
         Some(member) => member.name.clone(),
@@ -116,7 +115,7 @@ pub(crate) fn name(map: Option<&ClusterStatus>, node: NodeId) -> String {
     }
 }
 
-/// The numbers of a text that begins with `node 1` or `nodes 1, 2 and 3`, and what follows them.
+/// Parses a leading `node 1` or `nodes 1, 2 and 3`. Returns the numbers and the remaining text.
 fn numbered(text: &str) -> (Vec<NodeId>, &str) {
     let (mut nodes, mut rest) = (Vec::new(), text);
     let leads: &[&str] =
@@ -130,7 +129,7 @@ fn numbered(text: &str) -> (Vec<NodeId>, &str) {
     (nodes, rest)
 }
 
-/// How commands of ours reach this node.
+/// Returns the options with which suggested commands reach this node.
 fn reached_at(status: &NodeStatus) -> At {
     let mut members = status.cluster.iter().flat_map(|map| &map.nodes);
     let member = members.find(|member| member.node == status.node);

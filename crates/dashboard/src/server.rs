@@ -1,8 +1,6 @@
-//! HTTP connections. Each has a time to send its request and a time to be done, and there are only
-//! so many.
+//! The HTTP server, with timeouts and a connection limit.
 //!
-//! TLS and plain text share the port, as they do for clients: a handshake begins with a byte that
-//! begins no request.
+//! TLS and plain text share the port. No HTTP request starts with the first byte of a handshake.
 
 use axum::Router;
 use axum::http::header::{CONNECTION, HeaderValue};
@@ -21,38 +19,37 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_rustls::TlsAcceptor;
 
-/// Connections at a time.
-/// At the bound: the one that has been idle longest is closed for a new one.
+/// Concurrent connections.
+/// At the bound: a new one evicts the longest idle one.
 const CONNECTIONS_MAX: usize = 128;
 
-/// With more connections than this, none is kept open after its reply.
+/// Above this many connections, keep-alive is disabled.
 const CROWDED: usize = 16;
 
-/// How long a connection has to send a request before it may be closed for a new one.
+/// How long a connection has to send a request before it may be evicted.
 const GRACE: Duration = Duration::from_millis(100);
 
-/// How long a connection may be idle, or take to send the head of a request. Who looks regularly does so
-/// every 5, 10 or 15 seconds: none of that meets the moment in which the connection is closed.
-/// At the bound: it is closed.
+/// Time to idle or send request headers, chosen not to race with polls every 5, 10 or 15 seconds.
+/// At the bound: the connection is closed.
 const IDLE_PATIENCE: Duration = Duration::from_secs(12);
 
-/// How long a request may take, however slowly its client reads.
-/// At the bound: it is closed.
+/// Duration of a request, including a slow client's reads.
+/// At the bound: the connection is closed.
 const REQUEST_PATIENCE: Duration = Duration::from_secs(30);
 
-/// The most bytes of a request's head.
+/// Bytes of a request's headers.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 
-/// How long accepting pauses after it failed.
+/// Delay after a failed `accept`.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// The first byte of a handshake (RFC 8446, 5.1).
 const HANDSHAKE: u8 = 22;
 
-/// Gives the certificate as it is now: it may be renewed.
+/// Returns the current TLS configuration, which changes when the certificate is renewed.
 pub type Tls = Arc<dyn Fn() -> Arc<ServerConfig> + Send + Sync>;
 
-/// Who makes a request; each has it as an extension.
+/// The client of a request, attached to each request as an extension.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
     /// The remote address.
@@ -61,7 +58,7 @@ pub struct Caller {
     pub has_tls: bool,
 }
 
-/// Answers requests; never ends.
+/// Serves requests forever.
 pub async fn serve(listener: TcpListener, router: Router, tls: Option<Tls>) {
     let listener =
         listener.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(listener));
@@ -89,7 +86,7 @@ pub async fn serve(listener: TcpListener, router: Router, tls: Option<Tls>) {
     }
 }
 
-/// Waits for a free place, and closes idle connections for it, so that they do not keep health checks out.
+/// Waits for a connection permit. Evicts idle connections so that they cannot block health checks.
 async fn take_place(
     places: &Arc<Semaphore>,
     open: &mut Vec<(AbortHandle, Arc<Activity>)>,
@@ -136,9 +133,9 @@ struct Server {
 }
 
 impl Server {
-    /// Whoever sends nonsense, or is too slow, is its own trouble.
+    /// Detects TLS and serves the connection. Malformed input or a timeout closes it silently.
     async fn greet(&self, stream: TcpStream, address: IpAddr, activity: &Activity) -> Option<()> {
-        // A socket without it still works, only slower.
+        // A failure only costs latency.
         let _ = stream.set_nodelay(true);
         if let Some(tls) = &self.tls {
             let mut first = [0];
@@ -183,7 +180,7 @@ impl Server {
             .header_read_timeout(IDLE_PATIENCE)
             .max_buf_size(HEAD_BYTES_MAX)
             .serve_connection(TokioIo::new(stream), service);
-        // A request that is done is followed by another, or its connection ends for want of one.
+        // Each request extends the deadline. Between requests the shorter idle timeout applies.
         let deadline = || *activity.begun() + REQUEST_PATIENCE;
         let takes_too_long = async {
             while Instant::now() < deadline() {

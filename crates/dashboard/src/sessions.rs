@@ -1,4 +1,4 @@
-//! Who is logged in, and who has tried too often. Both live in the memory of one node.
+//! Login sessions and rate limits, both kept in one node's memory.
 
 use quorate_base::Millis;
 use quorate_node::Credentials;
@@ -6,30 +6,30 @@ use ring::digest::{SHA256, digest};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 
-/// Sessions of the page at one node.
-/// At the bound: the least recently used of the user who has the most ends.
+/// Dashboard sessions per node.
+/// At the bound: the user with the most loses the least recently used.
 const SESSIONS_MAX: usize = 256;
 
-/// How long a session lasts while no open page uses it.
-/// At the bound: its user logs in again.
+/// Idle time of a session.
+/// At the bound: the user must log in again.
 const SESSION_IDLE_MS: Millis = 60 * 60 * 1_000;
 
-/// How long a session lasts at most.
-/// At the bound: its user logs in again.
+/// Lifetime of a session.
+/// At the bound: the user must log in again.
 const SESSION_MS: Millis = 12 * 60 * 60 * 1_000;
 
-/// Wrong passwords that one address may try in a row.
-/// At the bound: one more for each `ATTEMPT_MS`, else 429.
+/// Consecutive failed logins per address.
+/// At the bound: one attempt per `ATTEMPT_MS`; others get 429.
 const ATTEMPTS_MAX: u64 = 5;
 
-/// After this time a wrong password is forgotten.
+/// Time for one failed login to expire.
 const ATTEMPT_MS: Millis = 10_000;
 
-/// Addresses whose wrong passwords are remembered.
-/// At the bound: further ones share one allowance.
+/// Addresses tracked for failed logins.
+/// At the bound: further addresses share one allowance.
 const ADDRESSES_MAX: usize = 1_024;
 
-/// Sessions by the digests of their tokens, so that looking one up tells nothing about others.
+/// Sessions, keyed by token digest so that lookup timing reveals nothing about tokens.
 #[derive(Default)]
 pub struct Sessions(BTreeMap<Vec<u8>, Session>);
 
@@ -40,7 +40,7 @@ struct Session {
 }
 
 impl Sessions {
-    /// Begins one that is known by `token`, which nobody can guess.
+    /// Starts a session. `token` must be unguessable.
     pub fn begin(&mut self, now_ms: Millis, token: &str, credentials: Credentials) {
         self.0.retain(|_, session| session.lasts(now_ms));
         if self.0.len() >= SESSIONS_MAX {
@@ -54,7 +54,8 @@ impl Sessions {
         self.0.insert(key(token), Session { credentials, begun_ms: now_ms, used_ms: now_ms });
     }
 
-    /// With what its user logged in, if it lasts. Whether that is still right is for the caller to ask.
+    /// Returns the credentials of an unexpired session. The caller must check that they are still
+    /// valid.
     pub fn resume(&mut self, now_ms: Millis, token: &str) -> Option<Credentials> {
         let session = self.0.get_mut(&key(token)).filter(|session| session.lasts(now_ms))?;
         session.used_ms = now_ms;
@@ -77,13 +78,13 @@ fn key(token: &str) -> Vec<u8> {
     digest(&SHA256, token.as_bytes()).as_ref().to_vec()
 }
 
-/// For each address, when all its wrong passwords will be forgotten; `None` stands for the rest.
+/// When each address's failed logins will all have expired. `None` covers untracked addresses.
 #[derive(Default)]
 pub struct Attempts(BTreeMap<Option<IpAddr>, Millis>);
 
 impl Attempts {
-    /// Counts an attempt before its outcome is known, so that many at once gain nothing; or says how
-    /// long to wait.
+    /// Counts an attempt up front, so that concurrent attempts cannot exceed the limit. Fails with
+    /// the time to wait.
     pub fn begin(&mut self, now_ms: Millis, from: IpAddr) -> Result<(), Millis> {
         self.0.retain(|_, until_ms| *until_ms > now_ms);
         let until_ms = self.0.entry(self.key(from)).or_insert(now_ms);
@@ -94,7 +95,7 @@ impl Attempts {
         Ok(())
     }
 
-    /// The password was right: that attempt does not count. Earlier ones do.
+    /// Refunds a successful attempt. Earlier failures still count.
     pub fn succeed(&mut self, from: IpAddr) {
         let key = self.key(from);
         self.0.entry(key).and_modify(|until_ms| *until_ms = until_ms.saturating_sub(ATTEMPT_MS));
@@ -151,7 +152,7 @@ mod tests {
     fn wrong_passwords_slow_their_address_down() {
         let (mut attempts, one) = (Attempts::default(), IpAddr::from([10, 0, 0, 1]));
         for _ in 0..ATTEMPTS_MAX {
-            // A right one in between neither counts nor clears the others.
+            // A successful login neither counts nor clears earlier failures.
             attempts.begin(0, one).unwrap();
             attempts.succeed(one);
             attempts.begin(0, one).unwrap();

@@ -1,4 +1,4 @@
-//! The files of the page, which are part of the binary, and what guards every request for it.
+//! The dashboard's embedded assets, and the guards on every request.
 
 use axum::Router;
 use axum::extract::{Path, Request};
@@ -41,7 +41,8 @@ const ASSETS: &[Asset] = assets![
     "format.js"
 ];
 
-/// Nothing but our own files, no markup from strings, no frame around it. The icon is a `data:` URL.
+/// Allows only our own files, and forbids markup from strings and framing. The icon is a `data:`
+/// URL.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
     img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'";
@@ -53,7 +54,7 @@ const HEADERS: [(HeaderName, &str); 4] = [
     (header::CACHE_CONTROL, "no-store"),
 ];
 
-/// The page with the routes that feed it. `extra` are further files, or replace those of their names.
+/// Adds the dashboard's routes to `api`. `extra` adds assets, or overrides those of the same name.
 pub fn site(extra: &'static [Asset], api: Router) -> Router {
     let asset = move |Path(name): Path<String>| async move {
         let asset = extra.iter().chain(ASSETS).find(|asset| asset.name == name);
@@ -67,7 +68,7 @@ pub fn site(extra: &'static [Asset], api: Router) -> Router {
     api.route("/", get(Html(INDEX))).route("/assets/{name}", get(asset)).layer(from_fn(guard))
 }
 
-/// Answers only requests that name this machine, see [`is_local`].
+/// Rejects requests that fail [`is_local`].
 pub fn local_only(router: Router) -> Router {
     router.layer(from_fn(|request: Request, next: Next| async move {
         match is_local(request.headers()) {
@@ -77,8 +78,8 @@ pub fn local_only(router: Router) -> Router {
     }))
 }
 
-/// Whether a request names this machine or an address. Any site can point a name of its own at
-/// 127.0.0.1, and its scripts could then read what listens there (DNS rebinding).
+/// Checks that the `Host` header names this machine or an IP address. This prevents DNS rebinding,
+/// in which a site points its own name at 127.0.0.1 to read local services.
 pub fn is_local(headers: &HeaderMap) -> Result<(), (StatusCode, &'static str)> {
     let authority = text(headers, &header::HOST).and_then(|host| host.parse::<Authority>().ok());
     let host = authority.map(|it| it.host().to_ascii_lowercase()).unwrap_or_default();
@@ -103,7 +104,7 @@ async fn guard(request: Request, next: Next) -> Response {
     response
 }
 
-/// Browsers say where a request comes from in one of two ways; who says nothing is no browser.
+/// Checks `Sec-Fetch-Site`, or else `Origin`. A request with neither is not from a browser.
 fn is_same_origin(headers: &HeaderMap) -> bool {
     if let Some(site) = headers.get("sec-fetch-site") {
         return site == "same-origin";

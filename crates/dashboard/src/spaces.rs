@@ -1,4 +1,4 @@
-//! What each space promises, whether that holds, and where it is served.
+//! Each space's guarantee, health and availability per column.
 
 use crate::Level;
 use crate::layout::{Column, Grouping};
@@ -18,20 +18,20 @@ pub(crate) struct Space {
     #[serde(skip)]
     pub(crate) is_eventual: bool,
     promise: &'static str,
-    /// Whether that holds.
+    /// Whether the guarantee holds.
     pub(crate) level: Level,
     state: String,
-    /// Of its weakest shard: the copies that are known to run, and how many there should be.
+    /// The weakest shard's live replicas.
     copies: usize,
     copies_wanted: usize,
     /// One for each column.
     pub(crate) cells: Vec<Cell>,
-    /// How many shards it has, and those of which some node told, by their slots.
+    /// The total; `shards` has only the reported ones, sorted by slot.
     shard_count: usize,
     pub(crate) shards: Vec<Shard>,
 }
 
-/// What clients get of a space at the nodes of a column.
+/// A space's availability and load at the nodes of one column.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Cell {
     pub(crate) level: Level,
@@ -40,13 +40,13 @@ pub(crate) struct Cell {
     /// What is wrong, and why.
     word: Option<String>,
     note: Option<&'static str>,
-    /// How long a write takes on average; in a node that stands alone, the median request.
+    /// Mean write latency; on a standalone node, median request latency.
     write_us: Option<u64>,
     requests_per_second: f64,
     pub(crate) refused_per_second: f64,
 }
 
-/// What clients are known not to get.
+/// What is known to be unavailable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Failure {
     Writes,
@@ -64,14 +64,14 @@ pub(crate) struct Shard {
     pub(crate) is_served: bool,
     #[serde(skip)]
     leader_node: Option<NodeId>,
-    /// The nodes that have a copy which counts, and are known to run.
+    /// The running nodes with an intact voting or serving replica.
     pub(crate) nodes: Vec<NodeId>,
-    /// How many of them it takes to serve it.
+    /// Replicas required to serve the shard.
     pub(crate) needed: usize,
     copies_wanted: usize,
 }
 
-/// The spaces by their ids, as any node that answered has them.
+/// Returns the spaces reported by any node, sorted by id.
 pub(crate) fn spaces(scene: &Scene, grouping: Grouping, columns: &[Column]) -> Vec<Space> {
     let told = scene.survey.answers().flat_map(|status| &status.spaces);
     let told: BTreeMap<_, _> = told.filter_map(|space| Some((space.id?, space))).collect();
@@ -98,7 +98,7 @@ fn shard(scene: &Scene, led: &Led<'_>) -> Shard {
     };
     let needed = if led.is_eventual() { 1 } else { voters.len() / 2 + 1 };
     let copies_wanted = told.voters_wanted.unwrap_or(0).max(voters.len());
-    // A leader that is cut off may not know yet.
+    // A partitioned leader may not have stepped down yet.
     let reached =
         |leader| voters.iter().filter(|it| scene.are_linked(leader, **it) != Some(false)).count();
     let leader = led.leader.filter(|leader| reached(*leader) >= needed);
@@ -125,7 +125,7 @@ fn shard(scene: &Scene, led: &Led<'_>) -> Shard {
 
 fn space(scene: &Scene, status: &SpaceStatus, shards: Vec<Shard>) -> Space {
     let is_eventual = status.is_eventual();
-    // While all nodes answer, a shard of which none tells is one that is just being made.
+    // If all nodes answered, an unreported shard is still being created.
     let is_complete = scene.survey.nodes.iter().all(|asked| asked.answer.is_ok());
     let shard_count =
         if is_complete { shards.len() } else { shards.len().max(status.shards as usize) };
@@ -189,7 +189,7 @@ fn cell(scene: &Scene, grouping: Grouping, column: &Column, id: SpaceId, space: 
     Cell { level, failure, word: Some(word.into()), note: Some(note), ..cell }
 }
 
-/// How many shards of a space the clients of a node reach.
+/// Counts the shards of `space` that a node's clients can reach.
 fn served_at(scene: &Scene, status: &NodeStatus, space: &Space) -> usize {
     let reaches = |node: &NodeId| scene.are_linked(status.node, *node) == Some(true);
     let is_in_reach = |shard: &&Shard| match &shard.leader_node {
@@ -199,8 +199,8 @@ fn served_at(scene: &Scene, status: &NodeStatus, space: &Space) -> usize {
     space.shards.iter().filter(|shard| shard.is_served).filter(is_in_reach).count()
 }
 
-/// What can be said of a column none of whose nodes has answered. Only who has all leaders on its
-/// side knows that a strong space is not served on the other.
+/// Describes a column in which no node answered. A strong space is known to be unavailable there
+/// only if all its leaders are on this side.
 fn unseen(
     scene: &Scene,
     grouping: Grouping,

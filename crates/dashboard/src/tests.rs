@@ -3,9 +3,9 @@ use quorate_client::survey::testing::{cluster, with_eventual};
 use quorate_node::status::NodeStatus;
 use serde_json::{Value, json};
 
-/// Three nodes with their records, and the page of the first.
+/// Three nodes with their recorders, observed from the first.
 struct World {
-    /// What each would say.
+    /// Each node's status.
     nodes: Vec<Value>,
     recorders: [Recorder; 3],
     observer: Observer,
@@ -32,7 +32,7 @@ impl World {
         world
     }
 
-    /// With names, a strong and an eventual space, and each node in a region of its own.
+    /// Creates named nodes in three regions, with a strong and an eventual space.
     fn regions() -> Self {
         let mut nodes = with_eventual();
         for node in &mut nodes {
@@ -43,7 +43,7 @@ impl World {
         Self::new(nodes)
     }
 
-    /// A second passes, in which each node answers ten commands.
+    /// Advances one second, in which each node answers ten commands.
     fn tick(&mut self) {
         self.now_ms += 1_000;
         for (node, recorder) in self.nodes.iter_mut().zip(&mut self.recorders) {
@@ -67,7 +67,7 @@ impl World {
         }
     }
 
-    /// The view from the first node, of itself and these others. Reports travel as JSON.
+    /// Returns the first node's view when `others` answer. Reports round-trip through JSON.
     fn view(&mut self, others: &[usize]) -> Value {
         let report = |node: usize| -> Report {
             let status = NodeStatus::deserialize(&self.nodes[node - 1]).unwrap();
@@ -84,7 +84,7 @@ fn each(list: &mut Value, change: impl Fn(&mut Value)) {
     list.as_array_mut().unwrap().iter_mut().for_each(change);
 }
 
-/// The headline and the three answers.
+/// Returns the headline and the three answers.
 fn said(view: &Value) -> [String; 4] {
     let verdict = &view["verdict"];
     let plain = |name: &str| verdict[name].as_str().unwrap_or("-");
@@ -96,7 +96,7 @@ fn said(view: &Value) -> [String; 4] {
     [headline, text("clients"), text("data"), format!("{} {}", plain("urgency"), plain("advice"))]
 }
 
-/// One field of each in a list.
+/// Extracts `field` from each item.
 fn all(list: &Value, field: &str) -> Value {
     list.as_array().unwrap().iter().map(|item| item[field].clone()).collect()
 }
@@ -155,7 +155,7 @@ fn a_node_that_is_cut_off_claims_nothing_of_the_others() {
         json!(["refuses", "not seen", "not seen"])
     );
     assert_eq!(all(&view["links"], "state"), json!(["down", "down", "unseen"]));
-    // It still takes itself for the leader of a shard.
+    // The node still believes that it leads a shard.
     assert_eq!(all(&view["spaces"][0]["shards"], "leader"), json!([null, null]));
 }
 
@@ -236,13 +236,13 @@ fn what_a_node_did_while_away_appears_when_it_is_back() {
     let answered = |view: Value| all_at(&view["history"]["points"], 0);
     (0..2).for_each(|_| world.tick());
     assert_eq!(answered(world.view(&[2, 3])), [30, 30]);
-    // Its clock is no matter.
+    // The remote clock is irrelevant.
     world.nodes[2]["time_ms"] = json!(7);
     (0..4).for_each(|_| world.tick());
     assert_eq!(answered(world.view(&[2])), [30, 30, 30, 30, 20, 20]);
     assert_eq!(answered(world.view(&[2, 3])), [30; 6]);
 
-    // Nor is ours, and the record is bounded.
+    // So is the local clock, and the history is bounded.
     world.now_ms += 3_600_000;
     assert_eq!(answered(world.view(&[2, 3])), [30; 6]);
     (0..2 * recorder::SAMPLES_MAX).for_each(|_| world.tick());

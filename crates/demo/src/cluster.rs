@@ -1,4 +1,4 @@
-//! The demo's cluster: its regions, nodes and spaces, and who reaches whom.
+//! The demo's cluster: regions, nodes, spaces and connectivity.
 
 use quorate_base::ShardId;
 use quorate_node::cluster::Change;
@@ -7,20 +7,20 @@ use quorate_sim::{MILLISECOND, Micros, SECOND};
 
 pub(crate) const REGIONS: [&str; 3] = ["Frankfurt", "Virginia", "Tokyo"];
 
-/// The region with one node: without it the others keep their majority, and one to spare.
+/// The single-node region. Without it the others keep a majority, with one node to spare.
 pub(crate) const FAR: usize = 2;
 
-/// Each with its region.
+/// Name and region index.
 pub(crate) const NODES: [(&str, usize); 5] =
     [("fra-1", 0), ("fra-2", 0), ("iad-1", 1), ("iad-2", 1), ("nrt-1", 2)];
 
 pub(crate) const MAJORITY: usize = NODES.len() / 2 + 1;
 
-/// The regions at both ends, and how long a packet takes from one to the other.
+/// Two regions and their one-way latency.
 pub(crate) const LINKS: [(usize, usize, Micros); 3] =
     [(0, 1, 44 * MILLISECOND), (0, 2, 112 * MILLISECOND), (1, 2, 73 * MILLISECOND)];
 
-/// By [`STRONG`] and [`EVENTUAL`]. Each has one shard, with a replica on every node.
+/// Indexed by [`STRONG`] and [`EVENTUAL`]. Each has one shard, with a replica on every node.
 pub(crate) const SPACES: [Space; 2] = [
     Space { name: "orders", prefix: "order:", consistency: "strong" },
     Space { name: "carts", prefix: "cart:", consistency: "eventual" },
@@ -28,10 +28,10 @@ pub(crate) const SPACES: [Space; 2] = [
 pub(crate) const STRONG: usize = 0;
 pub(crate) const EVENTUAL: usize = 1;
 
-/// A sync of a disk that is well.
+/// Sync latency of a healthy disk.
 pub(crate) const SYNC_US: Micros = 1_500;
 
-/// Making the cluster takes less simulated time than this.
+/// An upper bound on the simulated time needed to form the cluster.
 const MAKING_US: Micros = 60 * SECOND;
 
 #[derive(Clone, Copy, Debug)]
@@ -45,7 +45,7 @@ pub(crate) struct Space {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Ports {
     pub(crate) regions: [u16; REGIONS.len()],
-    /// Those that nodes name to `quorate status` and to clients that know of clusters.
+    /// The ports that nodes advertise to `quorate status` and cluster-aware clients.
     pub(crate) nodes: [u16; NODES.len()],
 }
 
@@ -55,7 +55,7 @@ impl Space {
     }
 }
 
-/// Makes the cluster as an operator would. Then its clocks show `time_us` since 1970.
+/// Forms the cluster as an operator would, then sets its clocks to the Unix time `time_us`.
 pub(crate) fn make(ports: Ports, time_us: u64) -> Result<ManualCluster, String> {
     let site = |((name, region), port): ((&str, usize), u16)| Site {
         client_address: format!("127.0.0.1:{port}"),
@@ -70,7 +70,7 @@ pub(crate) fn make(ports: Ports, time_us: u64) -> Result<ManualCluster, String> 
         time_us: time_us.saturating_sub(MAKING_US),
         ..Setup::default()
     })?;
-    // A visitor's benchmark is not to split the shards that the page speaks of.
+    // A user's benchmark must not split the shards that the demo describes.
     stage.change(0, Change::SetShardLoad(0));
     for Space { name, prefix, consistency } in SPACES {
         let copies = NODES.len().to_string();
@@ -79,7 +79,8 @@ pub(crate) fn make(ports: Ports, time_us: u64) -> Result<ManualCluster, String> 
             &[&[name, "PREFIX", prefix, "CONSISTENCY", consistency], &shape[..]].concat(),
         )?;
     }
-    // The first cut is to leave the leader with the majority: that is the simpler story.
+    // Keep the leader on the majority side of the first suggested partition, which is easier to
+    // follow.
     let shard = strong_shard(&stage);
     if let Some(far) = stage.leader(shard).filter(|leader| NODES[*leader].1 == FAR) {
         stage.freeze(far);
@@ -91,7 +92,7 @@ pub(crate) fn make(ports: Ports, time_us: u64) -> Result<ManualCluster, String> 
     Ok(stage)
 }
 
-/// The shard with the sample keys of the strong space.
+/// Returns the shard that holds the strong space's sample keys.
 pub(crate) fn strong_shard(stage: &ManualCluster) -> ShardId {
     stage.shard_of(SPACES[STRONG].key("count").as_bytes())
 }
@@ -100,19 +101,19 @@ pub(crate) fn nodes_in(region: usize) -> impl Iterator<Item = usize> + Clone {
     (0..NODES.len()).filter(move |node| NODES[*node].1 == region)
 }
 
-/// Whether a node runs and is not frozen.
+/// Returns whether `node` is running and not frozen.
 pub(crate) fn is_active(stage: &ManualCluster, node: usize) -> bool {
     let condition = stage.condition(node);
     condition.runs && !condition.frozen
 }
 
-/// The node that a region's clients go to, as a load balancer there would choose it.
+/// Chooses the node for a region's clients, as a local load balancer would.
 pub(crate) fn entrance(stage: &ManualCluster, region: usize) -> Option<usize> {
     let active = nodes_in(region).find(|node| is_active(stage, *node));
     active.or_else(|| nodes_in(region).find(|node| stage.condition(*node).runs))
 }
 
-/// Whether the link between two regions is cut. All their nodes share it.
+/// Returns whether the link between two regions, which all their nodes share, is cut.
 pub(crate) fn is_cut(stage: &ManualCluster, a: usize, b: usize) -> bool {
     nodes_in(a).zip(nodes_in(b)).any(|(from, to)| stage.is_cut(from, to))
 }
@@ -121,7 +122,7 @@ pub(crate) fn is_cut_off(stage: &ManualCluster, region: usize) -> bool {
     (0..REGIONS.len()).all(|other| other == region || is_cut(stage, region, other))
 }
 
-/// A number for each region, equal for those that reach each other, if only through a third.
+/// Labels each region with its side of a partition. Regions connected through a third share a side.
 pub(crate) fn sides(stage: &ManualCluster) -> [usize; REGIONS.len()] {
     let lives = |region| nodes_in(region).any(|node| is_active(stage, node));
     let mut sides = std::array::from_fn(|region| region);
@@ -130,7 +131,7 @@ pub(crate) fn sides(stage: &ManualCluster) -> [usize; REGIONS.len()] {
         let (kept, gone) = (sides[a], sides[b]);
         sides = sides.map(|side| if side == gone { kept } else { side });
     }
-    // A region without nodes passes nothing on: it is shown beside one of its neighbours.
+    // A region without active nodes relays nothing, and is drawn on a neighbour's side.
     for &(a, b, _) in whole {
         if !lives(b) {
             sides[b] = sides[a];
@@ -141,7 +142,7 @@ pub(crate) fn sides(stage: &ManualCluster) -> [usize; REGIONS.len()] {
     sides
 }
 
-/// Whether there are nodes at work that cannot reach each other.
+/// Returns whether the active nodes are partitioned.
 pub(crate) fn is_split(stage: &ManualCluster) -> bool {
     let sides = sides(stage);
     let active = (0..NODES.len()).filter(|node| is_active(stage, *node));

@@ -1,5 +1,5 @@
-//! What a visitor can do to the cluster. An action says how things are to be, so that one which
-//! comes twice, or from two browsers, does no more than once.
+//! The faults that a user can inject and clear. Actions are idempotent, so repeats and concurrent
+//! browsers are harmless.
 
 use crate::cluster::{LINKS, NODES, REGIONS, SYNC_US, is_cut, nodes_in};
 use quorate_sim::MILLISECOND;
@@ -7,11 +7,11 @@ use quorate_sim::manual::ManualCluster;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// So slow that a node notices it, and hands over what it leads.
+/// Slow enough that a node notices and transfers its leaderships.
 const DISK_FACTOR: u64 = 500;
 pub(crate) const SLOW_SYNC_MS: u64 = SYNC_US * DISK_FACTOR / MILLISECOND;
 
-/// So far that the other nodes raise an alarm.
+/// Large enough to trigger the clock skew warning.
 pub(crate) const SKEW_S: i64 = 30;
 
 /// As JSON: `{"do": "kill", "node": "fra-1"}`.
@@ -33,16 +33,16 @@ pub(crate) enum Action {
     Heal,
 }
 
-/// A place in [`REGIONS`]; in JSON, its name.
+/// An index into [`REGIONS`], serialized as the name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Region(pub(crate) usize);
 
-/// A place in [`NODES`]; in JSON, its name.
+/// An index into [`NODES`], serialized as the name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Node(pub(crate) usize);
 
 impl Action {
-    /// Carries it out; false if things were that way already.
+    /// Applies the action. Returns whether anything changed.
     pub(crate) fn apply(self, stage: &mut ManualCluster) -> bool {
         let state = |stage: &ManualCluster| {
             let nodes: Vec<_> = (0..NODES.len()).map(|node| stage.condition(node)).collect();
@@ -80,7 +80,7 @@ impl Action {
         state(stage) != before
     }
 
-    /// The faults that there are now, as the actions that bring them about; the gravest first.
+    /// Returns the current faults as the actions that cause them, most severe first.
     pub(crate) fn in_effect(stage: &ManualCluster) -> Vec<Self> {
         let regions = (0..REGIONS.len()).filter(|it| crate::cluster::is_cut_off(stage, *it));
         let mut all: Vec<_> = regions.map(|it| Self::CutOff { region: Region(it) }).collect();
@@ -96,7 +96,7 @@ impl Action {
         all
     }
 
-    /// That it was done, in words.
+    /// Describes the action for the event list.
     pub(crate) fn told(self) -> String {
         match self {
             Self::Cut { link: [a, b] } => format!("The link {} – {} was cut", a.name(), b.name()),
@@ -116,7 +116,7 @@ impl Action {
     }
 }
 
-/// Does something to each link between the nodes of two regions.
+/// Applies `act` to each link between the nodes of two regions.
 fn each_pair(
     stage: &mut ManualCluster,
     [a, b]: [Region; 2],

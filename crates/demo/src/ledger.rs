@@ -1,48 +1,48 @@
-//! What the demo's clients were promised by a space, held against what its nodes have.
+//! Checks the replies that the demo's clients received against the data on each node.
 //!
-//! Each write also adds 1 to a field of a hash, the one of the node that it was sent to. So a field
-//! must count every write that was acknowledged, and none that was refused; one without an answer
-//! may count or not. A strong space must show that at once and everywhere. An eventual one must
-//! show it at once at the node that took the write, and at the others after they have met.
+//! Each write also increments a hash field named after the node that received it. A field must
+//! count every acknowledged write and no refused one; unanswered writes may go either way. A strong
+//! space must show a write everywhere immediately. An eventual space must show it immediately on
+//! the receiving node, and elsewhere after replication.
 
 use crate::cluster::NODES;
 use quorate_sim::{Micros, SECOND};
 
-/// While nothing is wrong, every copy of an eventual space has a write after this time.
-/// At the bound: it counts as lost, within twice as long.
+/// Fault-free time for an eventual write to reach every replica.
+/// At the bound: it counts as lost, within twice this time.
 const SPREAD_US_MAX: Micros = 15 * SECOND;
 
-/// A number for each node.
+/// One counter per node.
 pub(crate) type Fields = [u64; NODES.len()];
 
 /// How a write ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// After so long.
+    /// Carries the latency.
     Acknowledged(Micros),
     Refused,
-    /// It may have been executed or not.
+    /// The write may or may not have executed.
     Unknown,
 }
 
-/// See the module.
+/// The expected and observed counters of one space.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     is_eventual: bool,
-    /// What each field holds at least, and at most.
+    /// Lower and upper bounds of each field.
     least: Fields,
     most: Fields,
-    /// Writes that await their answers.
+    /// Writes in flight.
     pending: Fields,
-    /// By node: what it showed last, what that lacked, and what it had too much.
+    /// Each node's last read, followed by the shortfall and excess found.
     seen: [Fields; NODES.len()],
     lacks: [Fields; NODES.len()],
     surplus: Fields,
-    /// What all copies must have by now, what they must have next, and when that was noted.
+    /// What every replica must have by now. `due_next` replaces it one period after `due_noted_at`.
     due: Fields,
     due_next: Fields,
     due_noted_at: Micros,
-    /// Writes made during a split that are not everywhere yet, and what their field held after them.
+    /// Unmerged writes made during a partition, and the field values that include them.
     apart: Fields,
     apart_until: Fields,
 }
@@ -52,13 +52,11 @@ impl Ledger {
         Self { is_eventual, ..Self::default() }
     }
 
-    /// A write is sent to a node.
     pub(crate) fn on_sent(&mut self, node: usize) {
         self.most[node] += 1;
         self.pending[node] += 1;
     }
 
-    /// It has ended.
     pub(crate) fn on_outcome(&mut self, node: usize, outcome: Outcome, is_split: bool) {
         self.pending[node] -= 1;
         match outcome {
@@ -74,25 +72,26 @@ impl Ledger {
         }
     }
 
-    /// What a read that is sent to this node now must find.
+    /// Returns the minimum that a read sent to `node` now must find.
     pub(crate) fn owed_by(&self, node: usize) -> Fields {
         let is_at_once = |field| !self.is_eventual || field == node;
         std::array::from_fn(|f| if is_at_once(f) { self.least[f] } else { self.due[f] })
     }
 
-    /// What it has found.
+    /// Checks the result of a read.
     pub(crate) fn on_read(&mut self, node: usize, owed: Fields, found: Fields) {
         self.seen[node] = found;
         for (field, found) in found.into_iter().enumerate() {
             self.lacks[node][field] = owed[field].saturating_sub(found);
             self.surplus[field] = self.surplus[field].max(found.saturating_sub(self.most[field]));
-            // Writes without an answer that were executed must not make up for one that is lost.
+            // Raise the lower bound, so that an executed but unanswered write cannot mask a lost
+            // one.
             let answered = found.min(self.most[field]).saturating_sub(self.pending[field]);
             self.least[field] = self.least[field].max(answered);
         }
     }
 
-    /// Time has passed, in which nothing was wrong, or something was.
+    /// Advances the replication deadline. A fault restarts the period.
     pub(crate) fn on_time(&mut self, now: Micros, is_well: bool) {
         if !is_well {
             (self.due_next, self.due_noted_at) = (self.due, now);
@@ -101,7 +100,7 @@ impl Ledger {
         }
     }
 
-    /// How many writes that were made apart all these nodes have now; they are told only once.
+    /// Counts and clears the partitioned writes that all `nodes` now have.
     pub(crate) fn take_merged(&mut self, nodes: &[usize]) -> u64 {
         let mut merged = 0;
         for (field, apart) in self.apart.iter_mut().enumerate() {
@@ -113,18 +112,18 @@ impl Ledger {
         merged
     }
 
-    /// Writes that were made apart and are not merged yet.
+    /// Counts the partitioned writes that have not merged yet.
     pub(crate) fn apart(&self) -> u64 {
         self.apart.iter().sum()
     }
 
-    /// Writes that a node should have and has not.
+    /// Counts the writes missing from a node that must have them.
     pub(crate) fn lost(&self) -> u64 {
         let worst = |field: usize| self.lacks.iter().map(|lacks| lacks[field]).max();
         (0..NODES.len()).filter_map(worst).sum()
     }
 
-    /// Writes that were executed twice, or although they were refused.
+    /// Counts the writes that executed twice, or despite being refused.
     pub(crate) fn surplus(&self) -> u64 {
         self.surplus.iter().sum()
     }
@@ -150,7 +149,7 @@ mod tests {
         write(&mut ledger, 0, Outcome::Unknown, false);
         read(&mut ledger, 3, 1);
         assert_eq!(ledger.lost(), 0);
-        // The second one has shown, so it must stay.
+        // Once read, the second write must stay.
         read(&mut ledger, 3, 2);
         write(&mut ledger, 0, Outcome::Acknowledged(1), false);
         read(&mut ledger, 3, 2);

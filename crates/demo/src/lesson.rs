@@ -1,6 +1,6 @@
-//! What the page says of it all: what has happened, how each space fares, and what to try next.
+//! The demo's commentary: what happened, how each space behaves, and what to try next.
 //!
-//! What is said of a space follows from what its clients have just seen, not from the fault.
+//! The text about a space follows from what its clients observed, not from the injected fault.
 
 use crate::cluster::{
     self, EVENTUAL, MAJORITY, NODES, REGIONS, STRONG, is_active, is_cut_off, is_split, sides,
@@ -13,7 +13,7 @@ use quorate_sim::{MILLISECOND, Micros, SECOND};
 use serde::Serialize;
 use std::mem::discriminant;
 
-/// For so long a merge is news.
+/// How long a completed merge is announced.
 const MERGE_NEWS_US: Micros = 20 * SECOND;
 
 const FAR: Region = Region(cluster::FAR);
@@ -37,12 +37,12 @@ struct Verdict {
 #[derive(Debug, Serialize)]
 struct Tool {
     label: String,
-    /// `None` if there is nothing that it could act on.
+    /// `None` disables the button.
     action: Option<Action>,
     is_next: bool,
 }
 
-/// The tools, in their order on the page.
+/// The buttons, in display order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Cut,
@@ -87,7 +87,7 @@ impl Step {
         }
     }
 
-    /// Where it has a choice, a fault hits the leader: there is most to see then.
+    /// Returns the button's action. Faults prefer the leader, where their effect is most visible.
     fn action(self, show: &Show) -> Option<Action> {
         let nodes = show.leader.into_iter().chain(0..NODES.len());
         let active = nodes.filter(|node| is_active(&show.stage, *node)).map(Node);
@@ -104,7 +104,7 @@ impl Step {
     }
 }
 
-/// With when that happened.
+/// Returns the headline's severity, text and start time.
 fn headline(show: &Show) -> (Level, String, Option<Micros>) {
     if show.loads.iter().any(|load| load.ledger.lost() + load.ledger.surplus() > 0) {
         return (Level::Bad, "A promise was broken. Please report this bug.".into(), None);
@@ -196,7 +196,7 @@ fn eventual(show: &Show) -> String {
     }
 }
 
-/// Where a space does not answer, if there is such a region.
+/// Describes the regions in which `space` is unavailable, if any.
 fn unserved(show: &Show, space: usize) -> Option<String> {
     let silent = regions_where(show, space, |it| !matches!(it, Service::Answered { .. }));
     let empty = regions_where(show, space, |it| *it == Service::NoNode);
@@ -210,7 +210,7 @@ fn unserved(show: &Show, space: usize) -> Option<String> {
     }
 }
 
-/// The tool to use next, and why.
+/// Returns the suggested button and its advice.
 fn next(show: &Show) -> (Step, String) {
     let Some((gravest, _)) = show.faults.first() else {
         let is_new = |step: &Step| {
@@ -250,12 +250,12 @@ fn regions_where(show: &Show, space: usize, is_so: fn(&Service) -> bool) -> Vec<
     regions.map(|region| REGIONS[region]).collect()
 }
 
-/// Whether enough nodes for a majority are at work on one side.
+/// Returns whether one side has a majority of active nodes.
 fn has_majority(show: &Show) -> bool {
     has_majority_of(show, |_| true)
 }
 
-/// Whether there is no leader, and no majority without a node whose disk is slow.
+/// Returns whether an election needs the vote of a node with a slow disk.
 fn waits_for_slow_vote(show: &Show) -> bool {
     let is_fast = |node| !show.has(Action::SlowDisk { node: Node(node) });
     show.leader.is_none() && !has_majority_of(show, is_fast)
@@ -267,7 +267,7 @@ fn has_majority_of(show: &Show, counts: impl Fn(usize) -> bool) -> bool {
     sides.iter().any(|side| nodes().filter(|it| sides[NODES[*it].1] == *side).count() >= MAJORITY)
 }
 
-/// The writes of a merge that has just ended.
+/// Returns the number of writes in a recently completed merge.
 fn fresh_merge(show: &Show) -> Option<u64> {
     let (at, writes) = show.merges.last?;
     (show.stage.now() < at + MERGE_NEWS_US).then_some(writes)

@@ -1,21 +1,21 @@
-//! `quorate demo`: five nodes in three regions on the simulator's stage, in real time, to be broken
-//! from a browser and used with any Redis client.
+//! `quorate demo`: five simulated nodes in three regions, running in real time. Users inject faults
+//! from a browser and connect with any Redis client.
 //!
 //! ```text
-//! main thread: sockets                    stage thread
-//! web.rs    the page and its API ─┐       pace.rs     keeps simulated time with the real one
-//! ports.rs  Redis clients ────────┴─────▶ show.rs     all that goes on, without a clock:
+//! main thread: sockets                    simulation thread
+//! web.rs    the web UI and API ───┐       pace.rs     paces simulated time to real time
+//! ports.rs  Redis clients ────────┴─────▶ show.rs     the demo's state; reads no clock:
 //!                               Request     cluster.rs  nodes, regions, spaces
-//!                                           faults.rs   what a visitor can do to them
+//!                                           faults.rs   the faults that a user can inject
 //!                                           load.rs     the clients that write and read
-//!                                           ledger.rs   what they were promised, and what is there
-//!                                         view.rs     what the page shows of it
-//!                                         lesson.rs   what it means, and what to try next
-//!                                         watch.rs    the page that each node would serve
+//!                                           ledger.rs   detects lost and duplicated writes
+//!                                         view.rs     the JSON for the browser
+//!                                         lesson.rs   commentary, and what to try next
+//!                                         watch.rs    each node's dashboard
 //! ```
 //!
-//! The nodes are the production code; their network, disks and clocks are simulated. So nothing is
-//! written to a file, and there is nothing to clean up.
+//! The nodes run production code on a simulated network, disks and clocks, so the demo writes no
+//! files.
 
 // Replaces the standard print macros with ones that do not panic.
 #[macro_use]
@@ -46,8 +46,8 @@ use tokio::signal::unix::{SignalKind, signal};
 const HTTP_PORT: u16 = 7080;
 const FIRST_PORT: u16 = 7001;
 
-/// How many ports after a taken one are tried, where the user has not named it.
-/// At the bound: the system chooses one.
+/// Ports tried when a default port is in use.
+/// At the bound: the operating system chooses one.
 const PORTS_TRIED_MAX: u16 = 50;
 
 /// The options of `quorate demo`.
@@ -121,7 +121,7 @@ async fn run(args: &DemoArgs) -> Result<(), String> {
     }
 }
 
-/// Listens on the port that the user has named, or else on the first free one from `usual` on.
+/// Listens on the `named` port, or else on the first free one starting at `usual`.
 fn listen(named: Option<u16>, usual: u16, flag: &str) -> Result<(TcpListener, u16), String> {
     let Some(port) = named else {
         let near = (usual..usual + PORTS_TRIED_MAX).find_map(|port| bind(port).ok());
@@ -159,7 +159,7 @@ fn banner(url: &str, ports: Ports) -> String {
     )
 }
 
-/// Opens the page if there is a desktop. If that fails, the banner has said where it is.
+/// Opens `url` if there is a desktop. Failures are ignored, since the banner shows the URL.
 fn open_browser(url: &str) {
     let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     let opener = if cfg!(target_os = "macos") {
@@ -171,7 +171,7 @@ fn open_browser(url: &str) {
     };
     let mut command = Command::new(opener);
     command.arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    // In a group of its own, so that Ctrl-C does not end the browser too.
+    // Use a separate process group, so that Ctrl-C does not kill the browser.
     if let Ok(mut child) = command.process_group(0).spawn() {
         std::thread::spawn(move || child.wait());
     }

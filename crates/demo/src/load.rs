@@ -1,8 +1,8 @@
-//! The demo's own clients of one space: a writer in each region, and a reader at each node.
+//! The built-in workload of one space: a writer in each region and a reader on each node.
 //!
-//! They go in rounds. First all write; when that has had time to get everywhere, all read. So the
-//! values that stand side by side on the page are of one moment, and equal unless something is wrong.
-//! A writer does not wait for its last write: like an application, it takes another connection.
+//! In each round all writers write and, after time for replication, all readers read. The displayed
+//! values are therefore equal unless there is a fault. A writer with a write in flight uses another
+//! pooled connection, as an application would.
 
 use crate::cluster::{NODES, REGIONS, Space, entrance, is_split};
 use crate::ledger::{Fields, Ledger, Outcome};
@@ -14,44 +14,44 @@ use std::collections::{BTreeSet, VecDeque};
 
 pub(crate) const ROUND_US: Micros = 500 * MILLISECOND;
 
-/// When in a round they read.
+/// Offset of the reads within a round.
 pub(crate) const READ_AT_US: Micros = 300 * MILLISECOND;
 
-/// The connections that write to one node; enough for all that wait until the node gives up.
-/// At the bound: its region leaves out a round.
+/// Writer connections per node, enough to outlast a request timeout.
+/// At the bound: the region skips a round.
 const CONNECTIONS_MAX: usize = 12;
 
-/// How many writes a writer remembers.
-/// At the bound: the oldest is forgotten.
+/// Writes in a writer's history.
+/// At the bound: the oldest is dropped.
 const TAPE_MAX: usize = 90;
 
-/// What is kept of a sample: members of the set, and characters of a value. Visitors may write more.
+/// Set members, and characters per value, in a sample.
 /// At the bound: the rest is not shown.
 const SHOWN_MAX: usize = 12;
 
-/// What each region puts into the set and takes out again.
+/// The set members that each region adds and removes.
 const ITEMS: [[&str; 2]; REGIONS.len()] = [["lamp", "mug"], ["tea", "soap"], ["pen", "bowl"]];
 
-/// One write in so many changes the set.
+/// One in this many writes changes the set.
 const ITEM_EVERY: u64 = 8;
 
-/// See the module.
+/// The writers, readers and ledger of one space.
 pub(crate) struct Load {
     pub(crate) space: Space,
     pub(crate) ledger: Ledger,
-    /// Part of the ledger's key.
+    /// The ledger's generation, which is part of its key.
     ledgers: u64,
     pub(crate) writers: [Writer; REGIONS.len()],
-    /// By node: the connections of its region's writer.
+    /// Writer connections, by node.
     pools: [[Client; CONNECTIONS_MAX]; NODES.len()],
     readers: [Reader; NODES.len()],
-    /// What each node said in the last round; `None` if it gave no value.
+    /// Each node's values in the last round; `None` if the read failed.
     pub(crate) samples: [Option<Sample>; NODES.len()],
     pub(crate) counts: Counts,
     prng: Prng,
 }
 
-/// How writes ended.
+/// Write counts by outcome.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) acknowledged: u64,
@@ -64,28 +64,28 @@ pub(crate) struct Counts {
 pub(crate) struct Sample {
     pub(crate) count: String,
     pub(crate) items: BTreeSet<String>,
-    /// The ledger at the same moment.
+    /// The ledger fields, read in the same transaction.
     pub(crate) fields: Fields,
 }
 
-/// What the client in a region has seen.
+/// The write history of one region's client.
 #[derive(Default)]
 pub(crate) struct Writer {
-    /// The last writes, the oldest first: when each was sent, and how it ended.
+    /// Send time and outcome of recent writes, oldest first.
     pub(crate) tape: VecDeque<(Micros, Option<Outcome>)>,
-    /// The code of the last refusal; empty if there was no node to ask.
+    /// The last error prefix; empty if the region had no running node.
     pub(crate) error: String,
 }
 
 #[derive(Default)]
 struct Reader {
     client: Client,
-    /// What the ledger must have.
+    /// The minimum that the pending read must find.
     owed: Fields,
     sample: Option<Sample>,
 }
 
-/// A connection to a node, with one transaction under way at most.
+/// A connection to a node, with at most one transaction in flight.
 #[derive(Default)]
 struct Client {
     conn: Option<Conn>,
@@ -95,7 +95,7 @@ struct Client {
 #[derive(Clone, Copy)]
 struct Pending {
     sent_at: Micros,
-    /// The ledger that it is about.
+    /// The ledger generation at send time.
     ledger: u64,
     replies_missing: usize,
 }
@@ -111,12 +111,12 @@ impl Load {
             readers: Default::default(),
             samples: Default::default(),
             counts: Counts::default(),
-            // The same for all spaces, so that they get the same writes.
+            // All spaces share the seed, so they get the same writes.
             prng: Prng::new(1),
         }
     }
 
-    /// Each writer writes.
+    /// Sends one write from each region.
     pub(crate) fn write(&mut self, stage: &mut ManualCluster) {
         let (count, items) = (self.space.key("count"), self.space.key("items"));
         let ledger = self.ledger_key();
@@ -142,7 +142,7 @@ impl Load {
         }
     }
 
-    /// Each reader that is not waiting reads.
+    /// Sends a read from each idle reader.
     pub(crate) fn read(&mut self, stage: &mut ManualCluster) {
         let (count, items) = (self.space.key("count"), self.space.key("items"));
         let (ledger, shown) = (self.ledger_key(), SHOWN_MAX.to_string());
@@ -161,7 +161,7 @@ impl Load {
         }
     }
 
-    /// Takes the replies that have come.
+    /// Processes the replies that have arrived.
     pub(crate) fn collect(&mut self, stage: &mut ManualCluster) {
         for node in 0..NODES.len() {
             (0..CONNECTIONS_MAX).for_each(|nth| self.collect_write(stage, node, nth));
@@ -172,7 +172,7 @@ impl Load {
         }
     }
 
-    /// Begins another ledger, after a visitor has changed this one.
+    /// Starts a new ledger after a user has modified the current one.
     pub(crate) fn begin_ledger(&mut self) {
         self.ledger = Ledger::new(self.space.consistency == "eventual");
         self.ledgers += 1;
@@ -214,7 +214,7 @@ impl Load {
         }
     }
 
-    /// Whether a read has ended.
+    /// Returns whether a read completed.
     fn collect_read(&mut self, stage: &mut ManualCluster, node: usize) -> bool {
         let reader = &mut self.readers[node];
         let Some((read, reply)) = reader.client.poll(stage) else { return false };
@@ -235,7 +235,7 @@ impl Load {
 }
 
 impl Writer {
-    /// How the latest write ended that has, and when the next one was sent.
+    /// Returns the outcome of the latest completed write, and the send time of the one after it.
     pub(crate) fn latest(&self) -> (Option<Outcome>, Option<Micros>) {
         let open = self.tape.iter().rev().take_while(|(_, outcome)| outcome.is_none());
         (self.tape.iter().rev().find_map(|(_, outcome)| *outcome), open.last().map(|(at, _)| *at))
@@ -271,7 +271,7 @@ impl Client {
         self.pending = Some(Pending { sent_at: stage.now(), ledger, replies_missing });
     }
 
-    /// The transaction once it has ended, with the reply to its `EXEC` unless the connection broke.
+    /// Returns a completed transaction, with its `EXEC` reply unless the connection broke.
     fn poll(&mut self, stage: &mut ManualCluster) -> Option<(Pending, Option<Reply>)> {
         let (conn, pending) = (self.conn?, self.pending.as_mut()?);
         while let Some(reply) = stage.reply(conn) {
@@ -291,7 +291,7 @@ fn members(value: &Value) -> &[Value] {
     }
 }
 
-/// The beginning of a value as text.
+/// Formats a value for display, truncating it.
 fn shown(value: &Value) -> String {
     match value {
         Value::Bulk(bytes) => {

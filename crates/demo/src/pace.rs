@@ -1,4 +1,4 @@
-//! The stage's thread: it keeps simulated time with the real one, and serves the other thread.
+//! The simulation thread: paces simulated time to real time and serves the socket thread.
 
 use crate::cluster::Ports;
 use crate::faults::{Action, Node};
@@ -11,53 +11,53 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::oneshot;
 
-/// Requests that wait for the stage.
-/// At the bound: a browser is told to try again, and a new client is turned away.
+/// Requests queued for the simulation.
+/// At the bound: browsers get 503 and new clients are disconnected.
 const REQUESTS_MAX: usize = 1_024;
 
-/// Simulated time that passes before requests are looked at again.
+/// Simulated time between checks for requests.
 const SLICE_US: Micros = 20 * MILLISECOND;
 
-/// How far simulated time may fall behind.
-/// At the bound: the rest is not made up for, and the page says how slow the demo runs.
+/// Lag of simulated time.
+/// At the bound: the demo stops catching up and displays its speed.
 const BEHIND_US_MAX: Micros = 500 * MILLISECOND;
 
-/// Wall clocks that are so far behind, as after the machine has slept, are set forward.
+/// Simulated wall clocks that lag by this much, as after a suspend, are stepped forward.
 const CLOCKS_BEHIND_US: Micros = 10 * SECOND;
 
-/// Over how long the speed is measured.
 const SPEED_WINDOW: Duration = Duration::from_secs(3);
 
-/// The longest sleep, and that while a visitor is connected, whose replies should be on time.
+/// The longest sleep. `SHORT_NAP` applies while a Redis client is connected, to keep replies on
+/// time.
 const NAP: Duration = Duration::from_millis(20);
 const SHORT_NAP: Duration = Duration::from_millis(1);
 
 /// Scripts nest deeply, and all nodes run on this one thread.
 const STACK_BYTES: usize = 16 << 20;
 
-/// What the sockets' thread wants.
+/// A request from the socket thread.
 pub(crate) enum Request {
     View(oneshot::Sender<View>),
-    /// The cluster as a node sees it; `None` if that does not answer.
+    /// A node's dashboard view; `None` if the node does not answer.
     Cluster(Node, oneshot::Sender<Option<quorate_dashboard::View>>),
     Act(Action, oneshot::Sender<()>),
     /// A client has connected to a port.
     Visit(Socket),
-    /// One has sent something.
+    /// A client has sent data.
     Wake,
 }
 
-/// The way to the stage's thread.
+/// Sends requests to the simulation thread.
 #[derive(Clone)]
 pub(crate) struct Handle(SyncSender<Request>);
 
 impl Handle {
-    /// False if the stage is too busy.
+    /// Returns false if the queue is full.
     pub(crate) fn tell(&self, request: Request) -> bool {
         self.0.try_send(request).is_ok()
     }
 
-    /// `None` if the stage is too busy.
+    /// Returns `None` if the queue is full.
     pub(crate) async fn ask<T>(
         &self,
         request: impl FnOnce(oneshot::Sender<T>) -> Request,
@@ -68,7 +68,8 @@ impl Handle {
     }
 }
 
-/// Starts the thread, and waits until the cluster serves. The future says why it has ended.
+/// Starts the thread and waits until the cluster serves. The future yields the reason if the thread
+/// ends.
 pub(crate) async fn start(ports: Ports) -> Result<(Handle, impl Future<Output = String>), String> {
     let (handle, requests) = sync_channel(REQUESTS_MAX);
     let (tell_end, end) = oneshot::channel();
@@ -89,7 +90,7 @@ pub(crate) async fn start(ports: Ports) -> Result<(Handle, impl Future<Output = 
     }
 }
 
-/// Returns only if a node does what must not be.
+/// Returns only if the simulation detects a failure.
 fn run(mut show: Show, requests: &Receiver<Request>) -> String {
     let (mut visitors, mut watch) = (Visitors::default(), Watch::default());
     let mut pace = Pace::new(Instant::now(), show.stage.now());
@@ -108,7 +109,7 @@ fn run(mut show: Show, requests: &Receiver<Request>) -> String {
         let nap = if show.stage.now() < due { Duration::ZERO } else { nap };
         let first = requests.recv_timeout(nap).ok();
         for request in first.into_iter().chain(requests.try_iter().take(REQUESTS_MAX)) {
-            // Whoever has asked may have gone.
+            // The requester may have disconnected.
             match request {
                 Request::View(to) => drop(to.send(View::of(&show, pace.slow_percent))),
                 Request::Cluster(from, to) => drop(to.send(watch.view(&show.stage, from))),
@@ -123,13 +124,13 @@ fn run(mut show: Show, requests: &Receiver<Request>) -> String {
     }
 }
 
-/// Which simulated time is due at a real one.
+/// Maps real time to simulated time.
 struct Pace {
-    /// Two that belong together.
+    /// A real time and its corresponding simulated time.
     origin: (Instant, Micros),
-    /// Both when the current window began.
+    /// The start of the current measurement window.
     window: (Instant, Micros),
-    /// How much of the real speed the last window reached, if that was much less.
+    /// The last window's speed as a percentage of real time, if much slower.
     slow_percent: Option<u64>,
 }
 

@@ -1,7 +1,7 @@
-//! A real port for each region and each node, whose clients become clients of a node on the stage.
+//! Proxies a real TCP port for each region and node to the simulated nodes.
 //!
-//! Bytes are passed on as they are, so whatever a node can do works, blocking commands too. A task
-//! on the sockets' thread holds the stream, and [`Visitors`] on the stage's thread the connection.
+//! Bytes pass through unchanged, so blocking commands work too. A task on the socket thread owns
+//! each stream; [`Visitors`] owns the simulated connections.
 
 use crate::cluster::{NODES, REGIONS, entrance};
 use crate::pace::{Handle, Request};
@@ -15,34 +15,34 @@ use tokio::sync::Semaphore;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
-/// Clients of one port.
-/// At the bound: the next one gets an error, and is closed.
+/// Clients per port.
+/// At the bound: a new client gets an error and is disconnected.
 const CLIENTS_MAX: usize = 128;
 
-/// Replies that a client has not read, in bytes.
-/// At the bound: it is closed.
+/// Bytes of unread replies per client.
+/// At the bound: the client is disconnected.
 const UNSENT_BYTES_MAX: usize = 64 << 20;
 
-/// Pieces of a stream on their way between the two threads, each way.
+/// Chunks queued between the threads, per stream and direction.
 /// At the bound: the sender waits.
 const PIECES_MAX: usize = 2;
 
 const READ_BYTES: usize = 16 << 10;
 
-/// How long accepting pauses after it failed.
+/// Delay after a failed `accept`.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-/// Bytes with one of these words may change or delete a ledger.
+/// Input containing one of these words may modify or delete a ledger.
 const MEDDLING: [&[u8]; 4] = [b"flush", b"swapdb", b"drop", b"ledger"];
 
-/// Where a port leads.
+/// The destination of a port.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Target {
     Region(usize),
     Node(usize),
 }
 
-/// The stage's end of a client's stream.
+/// The simulation's end of a client's stream.
 pub(crate) struct Socket {
     target: Target,
     input: Receiver<Vec<u8>>,
@@ -59,7 +59,7 @@ pub(crate) async fn accept(listener: std::net::TcpListener, target: Target, stag
             continue;
         };
         let (place, stage) = (Arc::clone(&places).try_acquire_owned(), stage.clone());
-        // A stream that fails is its client's trouble.
+        // An I/O error only ends this connection.
         tokio::spawn(async move {
             match place {
                 Ok(_place) => serve(&stream, target, &stage).await,
@@ -75,7 +75,7 @@ async fn serve(stream: &TcpStream, target: Target, stage: &Handle) -> io::Result
     stage.tell(Request::Visit(Socket { target, input, output }));
     let requests = async {
         while let Some(bytes) = read(stream).await? {
-            // Once the stage has hung up, what is left of its replies is still to be written.
+            // Ignore a closed channel: the remaining replies must still be written.
             let _ = to_stage.send(bytes).await;
             stage.tell(Request::Wake);
         }
@@ -94,7 +94,7 @@ async fn serve(stream: &TcpStream, target: Target, stage: &Handle) -> io::Result
     }
 }
 
-/// `None` at the end of the stream.
+/// Returns `None` at the end of the stream.
 async fn read(stream: &TcpStream) -> io::Result<Option<Vec<u8>>> {
     let mut buffer = [0; READ_BYTES];
     loop {
@@ -117,7 +117,7 @@ async fn write(stream: &TcpStream, mut bytes: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// The clients of all ports, on the stage's side.
+/// The external Redis clients, as seen from the simulation thread.
 #[derive(Default)]
 pub(crate) struct Visitors(Vec<Visitor>);
 
@@ -133,7 +133,7 @@ impl Visitors {
         self.0.is_empty()
     }
 
-    /// Connects a client to its node, or tells it that there is none.
+    /// Connects a client to its node, or replies with an error if none is running.
     pub(crate) fn admit(&mut self, stage: &mut ManualCluster, socket: Socket) {
         let (node, missing) = match socket.target {
             Target::Region(at) => (entrance(stage, at), format!("No node runs in {}", REGIONS[at])),
@@ -147,7 +147,7 @@ impl Visitors {
         self.0.push(Visitor { socket, conn, has_ended: false, unsent: Vec::new() });
     }
 
-    /// Passes bytes on, both ways, and forgets the clients that are gone.
+    /// Forwards bytes in both directions and drops disconnected clients.
     pub(crate) fn pump(&mut self, show: &mut Show) {
         self.0.retain_mut(|visitor| {
             visitor.pass_requests(show);
@@ -177,7 +177,7 @@ impl Visitor {
         }
     }
 
-    /// Whether the connection goes on.
+    /// Returns whether the connection stays open.
     fn pass_replies(&mut self, stage: &mut ManualCluster) -> bool {
         let is_behind = self.unsent.len() > UNSENT_BYTES_MAX;
         self.unsent.append(&mut stage.receive_bytes(self.conn));

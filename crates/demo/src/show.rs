@@ -1,5 +1,4 @@
-//! All that goes on in the demo: the stage, the load on it, and what is worth telling. It reads no
-//! clock, so a test can let an hour pass.
+//! The demo's state. It reads no clock, so tests can run faster than real time.
 
 use crate::cluster::{self, EVENTUAL, NODES, Ports, SPACES, STRONG, is_active, is_split};
 use crate::faults::Action;
@@ -11,44 +10,44 @@ use serde::Serialize;
 use std::collections::VecDeque;
 use std::mem::{Discriminant, discriminant};
 
-/// How often the demo's clients look for replies. Their latencies are exact all the same.
+/// How often the built-in clients poll for replies. Does not affect measured latencies.
 const TICK_US: Micros = 50 * MILLISECOND;
 
-/// Events that the page lists.
-/// At the bound: the oldest is forgotten.
+/// Events listed in the demo.
+/// At the bound: the oldest is dropped.
 const EVENTS_MAX: usize = 30;
 
-/// See the module.
+/// The simulated cluster, with its workload, faults and events.
 pub(crate) struct Show {
     pub(crate) stage: ManualCluster,
     /// By space.
     pub(crate) loads: [Load; SPACES.len()],
     tick_at: Micros,
-    /// What is wrong and since when, the gravest first.
+    /// Current faults and their start times, most severe first.
     pub(crate) faults: Vec<(Action, Micros)>,
-    /// The kinds of faults that there have been.
+    /// The kinds of fault injected so far.
     pub(crate) tried: Vec<Discriminant<Action>>,
     pub(crate) ports: Ports,
-    /// Who leads the strong space, with a majority behind it.
+    /// The strong space's leader, if a majority follows it.
     pub(crate) leader: Option<usize>,
-    /// By node: whom it takes for that leader, if it can hear that one.
+    /// The leader that each node follows, if reachable.
     pub(crate) follows: [Option<usize>; NODES.len()],
     last_leader: Option<usize>,
     pub(crate) merges: Merges,
-    /// A visitor has sent something that may change or delete a ledger.
+    /// Whether an external client may have modified or deleted a ledger.
     pub(crate) visitor_meddles: bool,
-    /// The newest first.
+    /// Newest first.
     pub(crate) events: VecDeque<Event>,
 }
 
-/// What the sides of the eventual space wrote without each other.
+/// Counts of the eventual writes made during partitions.
 #[derive(Debug, Default)]
 pub(crate) struct Merges {
-    /// Writes that were made apart and have since been read at every node.
+    /// Writes that have since been read on every active node.
     pub(crate) all: u64,
-    /// Those of them that no event has told of.
+    /// Merged writes not yet reported in an event.
     untold: u64,
-    /// When the last merge was complete, and of how many writes.
+    /// The completion time and write count of the last merge.
     pub(crate) last: Option<(Micros, u64)>,
 }
 
@@ -60,7 +59,7 @@ pub(crate) struct Event {
 }
 
 impl Show {
-    /// The cluster after its first rounds of load; its clocks then show about `time_us`.
+    /// Forms the cluster and runs two rounds of load, ending at about the Unix time `time_us`.
     pub(crate) fn new(ports: Ports, time_us: u64) -> Result<Self, String> {
         let stage = cluster::make(ports, time_us.saturating_sub(2 * ROUND_US))?;
         let mut show = Self {
@@ -109,12 +108,11 @@ impl Show {
         self.note_leader();
     }
 
-    /// Whether this fault is in effect.
     pub(crate) fn has(&self, fault: Action) -> bool {
         self.faults.iter().any(|(it, _)| *it == fault)
     }
 
-    /// Whether the copies of the eventual space are apart, or have not yet caught up since.
+    /// Returns whether the eventual space's replicas are partitioned or still catching up.
     pub(crate) fn is_apart(&self) -> bool {
         is_split(&self.stage) || self.loads[EVENTUAL].ledger.apart() > 0
     }
@@ -139,7 +137,7 @@ impl Show {
         self.note_leader();
     }
 
-    /// Also a node that a visitor has shut down is a fault.
+    /// Refreshes the faults from the cluster, which also catches a client's `SHUTDOWN`.
     fn note_faults(&mut self) {
         let now = self.stage.now();
         let since = |fault| self.faults.iter().find(|(it, _)| *it == fault).map_or(now, |it| it.1);
@@ -152,7 +150,7 @@ impl Show {
         }
     }
 
-    /// What a visitor has deleted is not lost.
+    /// Restarts the check if an external client may have caused a mismatch.
     fn excuse_visitor(&mut self, space: usize) {
         let load = &mut self.loads[space];
         if self.visitor_meddles && load.ledger.lost() + load.ledger.surplus() > 0 {

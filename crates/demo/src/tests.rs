@@ -1,4 +1,4 @@
-//! The show in simulated time, as fast as it goes.
+//! Runs the demo in unpaced simulated time.
 
 use crate::cluster::{EVENTUAL, NODES, Ports, REGIONS};
 use crate::faults::{Action, Node, Region};
@@ -19,7 +19,7 @@ fn after(show: &mut Show, us: Micros) -> Value {
     serde_json::to_value(View::of(show, None)).unwrap()
 }
 
-/// `QUORATE_DEMO_MINUTES=60` for more.
+/// Set `QUORATE_DEMO_MINUTES=60` for a longer run.
 #[test]
 #[ignore = "long"]
 fn random_faults_lose_nothing() {
@@ -34,7 +34,7 @@ fn random_faults_lose_nothing() {
         assert!(counts["lost"] == 0 && counts["surplus"] == 0, "{:#?} {counts}", show.events);
     }
     show.act(Action::Heal);
-    // Long enough for all copies to owe everything.
+    // Long enough for every write to be due on every replica.
     let view = after(&mut show, 35 * SECOND);
     let counts = &view["counts"];
     println!("{counts}");
@@ -48,7 +48,7 @@ fn random_faults_lose_nothing() {
 #[test]
 fn the_parts_of_the_counter_add_up_to_all_writes() {
     let mut show = show();
-    // Writes are on their way then.
+    // Partition while writes are in flight.
     let round = show.stage.now().next_multiple_of(ROUND_US);
     show.run_until(round + 60 * MILLISECOND);
     show.act(Action::CutOff { region: Region(2) });
@@ -66,7 +66,7 @@ fn the_parts_of_the_counter_add_up_to_all_writes() {
 fn writes_that_vanish_are_counted_as_lost() {
     let mut show = show();
     after(&mut show, 2 * SECOND);
-    // Not through a port, so nobody is to blame.
+    // Bypass the ports, so that the change is not attributed to an external client.
     let ledger = show.loads[EVENTUAL].ledger_key();
     show.stage.ask(0, &["HINCRBY", &ledger, NODES[0].0, "-3"]);
     let view = after(&mut show, 2 * SECOND);

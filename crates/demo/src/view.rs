@@ -1,4 +1,4 @@
-//! What the demo's view shows, as `GET /api/demo` tells it. Unlike a node, it knows everything.
+//! The response to `GET /api/demo`. Unlike a node's dashboard, it has global knowledge.
 
 use crate::cluster::{
     EVENTUAL, LINKS, NODES, REGIONS, SPACES, entrance, is_active, is_cut, is_cut_off, nodes_in,
@@ -18,7 +18,7 @@ const WAITS_US: Micros = 900 * MILLISECOND;
 #[derive(Debug, Serialize)]
 pub(crate) struct View {
     time_ms: u64,
-    /// How much of the real speed the demo reaches, if that is much less.
+    /// The demo's speed as a percentage of real time, if much slower.
     slow_percent: Option<u64>,
     #[serde(flatten)]
     lesson: Lesson,
@@ -26,7 +26,7 @@ pub(crate) struct View {
     links: Vec<Link>,
     spaces: Vec<Space>,
     counts: Counts,
-    /// How slow a slow disk is, and how wrong a wrong clock.
+    /// The sizes of the slow-disk and clock-skew faults.
     slow_sync_ms: u64,
     skew_s: i64,
     events: Vec<Event>,
@@ -51,7 +51,7 @@ struct Station {
     wrong_clock: bool,
 }
 
-/// What a node is to the strong space.
+/// A node's role in the strong space.
 #[derive(Clone, Copy, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Role {
@@ -73,9 +73,9 @@ struct Link {
 #[derive(Debug, Serialize)]
 struct Space {
     prefix: &'static str,
-    /// Its copies are apart, or have not caught up since.
+    /// Whether the replicas are partitioned or still catching up.
     is_apart: bool,
-    /// All regions that gave values gave the same.
+    /// Whether all regions that answered read the same values.
     is_equal: bool,
     /// By region.
     clients: Vec<Client>,
@@ -90,7 +90,7 @@ struct Client {
     values: Option<Values>,
 }
 
-/// How a region's writer fares.
+/// The state of a region's writer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "state", rename_all = "kebab-case")]
 pub(crate) enum Service {
@@ -103,7 +103,7 @@ pub(crate) enum Service {
     Refused {
         error: String,
     },
-    /// Its last write may have been executed or not.
+    /// The last write may or may not have executed.
     Unknown,
     NoNode,
 }
@@ -122,9 +122,9 @@ pub(crate) enum Cause {
 #[derive(Debug, Serialize)]
 struct Values {
     count: String,
-    /// While the copies are apart: what all sides have of the counter, and what only this one has.
+    /// During a partition: the part of the counter that all sides have, and this side's own part.
     parts: Option<(i64, i64)>,
-    /// Each with whether another region lacks it while they are apart.
+    /// Set members, each flagged if a partitioned region lacks it.
     items: Vec<(String, bool)>,
 }
 
@@ -134,10 +134,10 @@ struct Counts {
     lost: u64,
     refused: u64,
     unknown: u64,
-    /// Executed twice, or although they were refused.
+    /// Executed twice, or despite being refused.
     surplus: u64,
     merged: u64,
-    /// Made apart, and not merged yet.
+    /// Written during a partition and not yet merged.
     apart: u64,
 }
 
@@ -185,7 +185,8 @@ impl Service {
         let is_slow = |node| show.has(Action::SlowDisk { node: Node(node) });
         match outcome {
             _ if waits && !is_active(stage, node) => Self::Waits { on: Cause::FrozenNode },
-            // Until it is served again, a client that was refused waits only for the next refusal.
+            // Keep showing a refusal while the next write waits, as it will probably be refused
+            // too.
             Some(Outcome::Refused) if !writer.error.is_empty() => {
                 Self::Refused { error: writer.error.clone() }
             }
@@ -254,7 +255,7 @@ fn space(show: &Show, space: usize) -> Space {
     }
 }
 
-/// The counter without the writes that some of these samples lack.
+/// Returns the part of the counter that all `samples` share.
 fn common_count(samples: &[&Sample]) -> Option<i64> {
     let shared = |field: usize| samples.iter().map(|it| it.fields[field]).min().unwrap_or(0);
     let without_own = |sample: &&Sample| {

@@ -1,4 +1,4 @@
-//! The cluster's own page for the nodes on the stage: each sees only what it would in production.
+//! The production dashboard for simulated nodes. Each sees only what a real node would.
 
 use crate::cluster::{NODES, is_active};
 use crate::faults::Node;
@@ -6,7 +6,7 @@ use quorate_dashboard::{Observer, Recorder, View};
 use quorate_sim::manual::ManualCluster;
 use quorate_sim::{Micros, SECOND};
 
-/// See the module.
+/// The dashboard state of every node.
 #[derive(Default)]
 pub(crate) struct Watch {
     /// By node.
@@ -16,7 +16,7 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    /// Once a second each node notes how it is.
+    /// Records each active node's status once per second.
     pub(crate) fn record(&mut self, stage: &ManualCluster) {
         for node in (0..NODES.len()).filter(|node| !stage.condition(*node).runs) {
             self.forget(node);
@@ -32,7 +32,7 @@ impl Watch {
         }
     }
 
-    /// What a node's page shows; `None` if it would not answer.
+    /// Returns a node's dashboard view, or `None` if it would not answer.
     pub(crate) fn view(&mut self, stage: &ManualCluster, Node(from): Node) -> Option<View> {
         let observer = &mut self.observers[from];
         let report = |node: usize| {
@@ -47,7 +47,7 @@ impl Watch {
         Some(observer.view(own.time_ms, report, others))
     }
 
-    /// What a node has recorded ends with its process.
+    /// Drops a node's history, which does not outlive its process.
     fn forget(&mut self, node: usize) {
         (self.recorders[node], self.observers[node]) = Default::default();
     }

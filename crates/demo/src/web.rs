@@ -1,4 +1,4 @@
-//! The demo's page: the cluster's own, with one more view, and the routes behind both.
+//! The demo's web UI and API: the dashboard with one additional view.
 
 use crate::faults::{Action, Node};
 use crate::pace::{Handle, Request};
