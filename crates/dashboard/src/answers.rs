@@ -154,7 +154,7 @@ fn news(scene: &Scene, grouping: Grouping, columns: &[Column]) -> News {
         happened(
             format!("{} lost the majority", scene.name(scene.from)),
             format!(
-                "Start {names} again, or mend the network. The page of another node may show more."
+                "Restart {names}, or repair the network. Another node's dashboard may show more."
             ),
         )
     } else if is_about_others && worst.health == Health::Down {
@@ -164,10 +164,10 @@ fn news(scene: &Scene, grouping: Grouping, columns: &[Column]) -> News {
         let places = named(places.iter().map(|place| place.name.clone()).collect(), noun);
         happened(
             format!("{places} stopped answering"),
-            format!("Mend the network to {places}, or start the nodes there again."),
+            format!("Repair the network to {places}, or restart the nodes there."),
         )
     } else if away.len() > 1 || is_about_others {
-        let advice = format!("Start {names} again, or look at the logs there.");
+        let advice = format!("Restart {names}, or check the logs there.");
         happened(format!("{names} stopped answering"), advice)
     } else {
         News { headline: format!("{names} stopped answering"), since_ms, lasts: false, ..news }
@@ -211,7 +211,7 @@ fn clients(scene: &Scene, columns: &[Column], spaces: &[Space]) -> Text {
         let places = named(hurt.iter().map(|(_, column)| column.name.clone()).collect(), "place");
         let text = Text::default().say(format!("{what} in {places}: ")).names(names(failing));
         let elsewhere = if scene.is_electing {
-            ". Elsewhere some wait for a leader."
+            ". Elsewhere, some requests are waiting for a leader."
         } else {
             ". Served everywhere else."
         };
@@ -228,9 +228,9 @@ fn all_served(scene: &Scene, spaces: &[Space]) -> Text {
     let refused: f64 = cells.map(|cell| cell.refused_per_second).sum();
     let is_down = scene.problems.iter().any(|problem| problem.health == Health::Down);
     Text::default().say(if scene.is_electing {
-        "Some wait a moment, while leaders are elected.".into()
+        "Some are waiting for a leader election.".into()
     } else if refused >= 1.0 {
-        format!("Some are refused: {} a second.", count(refused.round() as usize, "request"))
+        format!("Some are refused: {} per second.", count(refused.round() as usize, "request"))
     } else if is_down {
         "Some are not served.".into()
     } else if scene.all_run() {
@@ -247,24 +247,27 @@ fn data(scene: &Scene, spaces: &[Space], margin: Margin) -> Text {
     let shards = || scene.survey.answers().flat_map(|status| &status.shards);
     let is_whole = |id| shards().any(|it| it.shard == id && it.state != ReplicaState::Damaged);
     let mut damaged = shards().filter(|shard| shard.state == ReplicaState::Damaged);
-    let out_of_reach = names(|space| space.level == Level::Bad);
-    let apart = names(|space| space.is_eventual && space.level == Level::Warn);
+    let unreachable = names(|space| space.level == Level::Bad);
+    let partitioned = names(|space| space.is_eventual && space.level == Level::Warn);
     let text = Text::default();
     let text = if damaged.any(|shard| !is_whole(shard.shard)) {
-        text.say("Some is damaged, and no other copy is in reach.")
-    } else if !out_of_reach.is_empty() && !scene.all_run() {
+        text.say("Some data is corrupt, and no other replica is reachable.")
+    } else if !unreachable.is_empty() && !scene.all_run() {
         let text = text.say("Safe if the silent nodes keep their disks: the newest writes to ");
-        text.names(out_of_reach).say(" may be only there.")
-    } else if !apart.is_empty() && !scene.all_run() {
-        let text =
-            text.say(if apart.len() < spaces.len() { "Strong spaces lost nothing. " } else { "" });
-        text.names(apart).say(" will merge when all copies are back.")
+        text.names(unreachable).say(" may exist only there.")
+    } else if !partitioned.is_empty() && !scene.all_run() {
+        let text = text.say(if partitioned.len() < spaces.len() {
+            "Strong spaces lost nothing. "
+        } else {
+            ""
+        });
+        text.names(partitioned).say(" will merge when all replicas are back.")
     } else {
         text.say("Nothing is lost. ").say(match margin {
             Margin::Place(Grouping::Region) => "Any one region may fail.",
             Margin::Place(Grouping::Zone) => "Any one zone may fail.",
             Margin::Place(Grouping::Node) | Margin::Node => "Any one node may fail.",
-            Margin::Nothing if scene.survey.nodes.len() == 1 => "This node has the only copy.",
+            Margin::Nothing if scene.survey.nodes.len() == 1 => "This node has the only replica.",
             Margin::Nothing => "The next failure may stop some writes.",
         })
     };

@@ -64,7 +64,7 @@ impl Changes {
             let routine = |text| Event { of_cluster: true, ..event(Level::Quiet, text) };
             events.extend(of_cluster(old, new).into_iter().map(routine));
         } else {
-            events.push(event(Level::Quiet, format!("started, with release {}", new.version)));
+            events.push(event(Level::Quiet, format!("started with version {}", new.version)));
         }
         events.into_iter().map(|event| Event { uptime_ms: new.uptime_ms, ..event }).collect()
     }
@@ -88,7 +88,7 @@ impl Changes {
         }
         let all = |names: Vec<String>| (!names.is_empty()).then(|| named(names, "node"));
         let lost = all(lost).map(|nodes| event(Level::Warn, format!("lost touch with {nodes}")));
-        let back = all(back).map(|nodes| event(Level::Well, format!("reached {nodes} again")));
+        let back = all(back).map(|nodes| event(Level::Well, format!("reconnected to {nodes}")));
         lost.into_iter().chain(back).collect()
     }
 }
@@ -115,21 +115,21 @@ impl Trouble {
         match self {
             Self::Minority => event(Level::Bad, "lost the majority"),
             Self::DiskFull => event(Level::Bad, "ran out of disk space"),
-            Self::DiskSlow => event(Level::Warn, "began to wait for a slow disk"),
-            Self::Throttled => event(Level::Warn, "began to hold writes back for the disk"),
-            Self::Paused => event(Level::Bad, "paused clients, as CLIENT PAUSE asked"),
-            Self::Damaged => event(Level::Warn, "found damaged data"),
+            Self::DiskSlow => event(Level::Warn, "detected a slow disk"),
+            Self::Throttled => event(Level::Warn, "started throttling writes"),
+            Self::Paused => event(Level::Bad, "paused clients (CLIENT PAUSE)"),
+            Self::Damaged => event(Level::Warn, "found corrupt data"),
         }
     }
 
     fn end(self) -> &'static str {
         match self {
-            Self::Minority => "reached a majority again",
-            Self::DiskFull => "had disk space again",
-            Self::DiskSlow => "had a fast disk again",
-            Self::Throttled => "stopped holding writes back",
-            Self::Paused => "let clients go on",
-            Self::Damaged => "replaced the damaged data",
+            Self::Minority => "regained the majority",
+            Self::DiskFull => "regained free disk space",
+            Self::DiskSlow => "recovered from a slow disk",
+            Self::Throttled => "stopped throttling writes",
+            Self::Paused => "resumed clients",
+            Self::Damaged => "replaced the corrupt data",
         }
     }
 }
@@ -149,43 +149,43 @@ fn leads(old: &NodeStatus, new: &NodeStatus) -> Option<Event> {
 }
 
 fn of_cluster(old: &NodeStatus, new: &NodeStatus) -> Vec<String> {
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     if new.backup.verified_ms > old.backup.verified_ms && old.backup.until_ms > 0 {
-        told.push("A backup was verified".into());
+        reported.push("A backup was verified".into());
     }
-    let (Some(old_map), Some(new_map)) = (&old.cluster, &new.cluster) else { return told };
+    let (Some(old_map), Some(new_map)) = (&old.cluster, &new.cluster) else { return reported };
     if old_map.version == new_map.version {
-        return told;
+        return reported;
     }
-    told.extend(of_members(old_map, new_map));
+    reported.extend(of_members(old_map, new_map));
     let lacks = |status: &NodeStatus, name: &str| status.spaces.iter().all(|it| it.name != name);
     for space in &new.spaces {
         match old.spaces.iter().find(|old| old.name == space.name) {
-            None => told.push(format!("The space {} was created", space.name)),
+            None => reported.push(format!("Space {} was created", space.name)),
             Some(old) if old.shards != space.shards => {
                 let shards = count(space.shards as usize, "shard");
-                told.push(format!("{} has {shards} instead of {}", space.name, old.shards));
+                reported.push(format!("{} now has {shards} (was {})", space.name, old.shards));
             }
             Some(_) => {}
         }
     }
     let gone = old.spaces.iter().filter(|space| lacks(new, &space.name));
-    told.extend(gone.map(|space| format!("The space {} was removed", space.name)));
-    told
+    reported.extend(gone.map(|space| format!("Space {} was dropped", space.name)));
+    reported
 }
 
 fn of_members(old: &ClusterStatus, new: &ClusterStatus) -> Vec<String> {
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     for member in &new.nodes {
         let what = match old.nodes.iter().find(|old| old.node == member.node) {
             None => "joined",
-            Some(old) if member.draining && !old.draining => "is being emptied",
-            Some(old) if old.draining && !member.draining => "may hold data again",
+            Some(old) if member.draining && !old.draining => "is draining",
+            Some(old) if old.draining && !member.draining => "is no longer draining",
             Some(_) => continue,
         };
-        told.push(format!("{} {what}", member.name));
+        reported.push(format!("{} {what}", member.name));
     }
     let gone = old.nodes.iter().filter(|old| new.nodes.iter().all(|new| new.node != old.node));
-    told.extend(gone.map(|member| format!("{} was removed", member.name)));
-    told
+    reported.extend(gone.map(|member| format!("{} was removed", member.name)));
+    reported
 }

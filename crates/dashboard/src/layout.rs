@@ -144,17 +144,17 @@ fn state(scene: &Scene, status: &NodeStatus, leads: usize) -> (Level, String) {
     let own = scene.problems.iter().filter(|problem| problem.nodes == [status.node]);
     let worst = own.map(|problem| problem.health).max();
     let states = [
-        (status.turned_away, Level::Bad, "turned away"),
+        (status.turned_away, Level::Bad, "rejected"),
         (!status.quorum, Level::Bad, "no majority"),
         (status.disk.full, Level::Bad, "disk full"),
         (status.pause.is_some(), Level::Bad, "paused"),
         (status.stopping, Level::Warn, "stopping"),
         (has_slow_disk(status) || status.disk.throttled, Level::Warn, "slow disk"),
         (worst == Some(Health::Down), Level::Bad, "refuses"),
-        (worst.is_some(), Level::Warn, "unwell"),
-        (member.is_some_and(|member| member.draining), Level::Well, "emptying"),
+        (worst.is_some(), Level::Warn, "degraded"),
+        (member.is_some_and(|member| member.draining), Level::Well, "draining"),
         (member.is_some_and(|member| member.gateway), Level::Well, "gateway"),
-        (status.node == 0, Level::Well, "alone"),
+        (status.node == 0, Level::Well, "standalone"),
     ];
     match states.into_iter().find(|(is_so, ..)| *is_so) {
         Some((_, level, word)) => (level, word.into()),

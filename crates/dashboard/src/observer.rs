@@ -43,7 +43,7 @@ pub struct View {
     spaces: Vec<Space>,
     history: History,
     /// Newest first.
-    events: Vec<Told>,
+    events: Vec<ListedEvent>,
 }
 
 /// One point per second, ending at `end_ms`. A point is `None` if no node has a sample for it.
@@ -58,7 +58,7 @@ struct History {
 type Point = (u64, u64, Option<u64>, Option<u64>);
 
 #[derive(Debug, Serialize)]
-struct Told {
+struct ListedEvent {
     time_ms: Millis,
     level: Level,
     text: String,
@@ -67,14 +67,14 @@ struct Told {
 /// Builds views from reports.
 #[derive(Default)]
 pub struct Observer {
-    heard: BTreeMap<NodeId, Heard>,
+    heard: BTreeMap<NodeId, NodeHistory>,
     /// When shards became leaderless for a reason that may be transient.
     electing_since: Option<Millis>,
 }
 
 /// One node's history, with timestamps from the observer's clock.
 #[derive(Default)]
-struct Heard {
+struct NodeHistory {
     cursor: Cursor,
     /// When its process started.
     started_ms: i64,
@@ -141,7 +141,7 @@ impl Observer {
         History { end_ms, points }
     }
 
-    fn events(&self, scene: &Scene) -> Vec<Told> {
+    fn events(&self, scene: &Scene) -> Vec<ListedEvent> {
         let mut all: Vec<(Millis, &Event, NodeId)> = Vec::new();
         for (&node, heard) in &self.heard {
             let events = heard.events.iter().filter(|(_, it)| !it.of_cluster || node == scene.from);
@@ -161,20 +161,20 @@ impl Observer {
                 None => groups.push((time_ms, event.clone(), [node].into())),
             }
         }
-        let tell = |(time_ms, event, nodes): (Millis, Event, BTreeSet<NodeId>)| {
+        let describe = |(time_ms, event, nodes): (Millis, Event, BTreeSet<NodeId>)| {
             let who = named(nodes.iter().map(|node| scene.name(*node)).collect(), "node");
             let text = match event.shards {
                 _ if event.of_cluster => event.text,
                 0 => format!("{who} {}", event.text),
                 shards => format!("{who} {} {}", event.text, count(shards, "shard")),
             };
-            Told { time_ms, level: event.level, text }
+            ListedEvent { time_ms, level: event.level, text }
         };
-        groups.into_iter().rev().take(EVENTS_MAX).map(tell).collect()
+        groups.into_iter().rev().take(EVENTS_MAX).map(describe).collect()
     }
 }
 
-impl Heard {
+impl NodeHistory {
     fn take(&mut self, now_ms: Millis, report: &Report) {
         let started_ms = (now_ms as i64).saturating_sub(report.status.uptime_ms as i64);
         let drift = started_ms.saturating_sub(self.started_ms);

@@ -69,7 +69,7 @@ pub async fn serve(listener: TcpListener, router: Router, tls: Option<Tls>) {
     loop {
         match listener.accept().await {
             Ok((stream, from)) => {
-                let place = take_place(&server.places, &mut open).await;
+                let place = acquire_permit(&server.places, &mut open).await;
                 let (server, activity) = (Arc::clone(&server), Arc::new(Activity::new()));
                 let own = Arc::clone(&activity);
                 let task = tokio::spawn(async move {
@@ -79,7 +79,7 @@ pub async fn serve(listener: TcpListener, router: Router, tls: Option<Tls>) {
                 open.push((task.abort_handle(), activity));
             }
             Err(error) => {
-                tracing::warn!(%error, "an HTTP connection could not be accepted");
+                tracing::warn!(%error, "cannot accept an HTTP connection");
                 sleep(ACCEPT_RETRY).await;
             }
         }
@@ -87,7 +87,7 @@ pub async fn serve(listener: TcpListener, router: Router, tls: Option<Tls>) {
 }
 
 /// Waits for a connection permit. Evicts idle connections so that they cannot block health checks.
-async fn take_place(
+async fn acquire_permit(
     places: &Arc<Semaphore>,
     open: &mut Vec<(AbortHandle, Arc<Activity>)>,
 ) -> OwnedSemaphorePermit {

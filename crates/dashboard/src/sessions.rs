@@ -48,7 +48,7 @@ impl Sessions {
             self.0.values().for_each(|it| *counts.entry(it.credentials.user()).or_default() += 1);
             let rank = |it: &Session| (counts[it.credentials.user()], now_ms - it.used_ms);
             let spare = self.0.iter().max_by_key(|(_, session)| rank(session));
-            let spare = spare.map(|(key, _)| key.clone()).expect("there are many");
+            let spare = spare.map(|(key, _)| key.clone()).expect("the session table is full");
             self.0.remove(&spare);
         }
         self.0.insert(key(token), Session { credentials, begun_ms: now_ms, used_ms: now_ms });

@@ -58,7 +58,7 @@ const HEADERS: [(HeaderName, &str); 4] = [
 pub fn site(extra: &'static [Asset], api: Router) -> Router {
     let asset = move |Path(name): Path<String>| async move {
         let asset = extra.iter().chain(ASSETS).find(|asset| asset.name == name);
-        let asset = asset.ok_or((StatusCode::NOT_FOUND, "The page has no such file.\n"))?;
+        let asset = asset.ok_or((StatusCode::NOT_FOUND, "No such file.\n"))?;
         let kind = match name.rsplit('.').next() {
             Some("css") => "text/css; charset=utf-8",
             _ => "text/javascript; charset=utf-8",
@@ -87,7 +87,7 @@ pub fn is_local(headers: &HeaderMap) -> Result<(), (StatusCode, &'static str)> {
         || host.ends_with(".localhost")
         || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
         || host.as_bytes().eq_ignore_ascii_case(rustix::system::uname().nodename().to_bytes());
-    let refusal = "Without a login this page is shown only as localhost, or by its address.\n";
+    let refusal = "Without a login, open the dashboard as localhost or by IP address.\n";
     if is_local { Ok(()) } else { Err((StatusCode::FORBIDDEN, refusal)) }
 }
 
@@ -96,7 +96,7 @@ async fn guard(request: Request, next: Next) -> Response {
     let mut response = if changes_nothing || is_same_origin(request.headers()) {
         next.run(request).await
     } else {
-        (StatusCode::FORBIDDEN, "Requests from other sites are refused.\n").into_response()
+        (StatusCode::FORBIDDEN, "Cross-origin requests are not allowed.\n").into_response()
     };
     for (name, value) in HEADERS {
         response.headers_mut().insert(name, HeaderValue::from_static(value));

@@ -73,8 +73,8 @@ pub(crate) struct Shard {
 
 /// Returns the spaces reported by any node, sorted by id.
 pub(crate) fn spaces(scene: &Scene, grouping: Grouping, columns: &[Column]) -> Vec<Space> {
-    let told = scene.survey.answers().flat_map(|status| &status.spaces);
-    let told: BTreeMap<_, _> = told.filter_map(|space| Some((space.id?, space))).collect();
+    let reported = scene.survey.answers().flat_map(|status| &status.spaces);
+    let reported: BTreeMap<_, _> = reported.filter_map(|space| Some((space.id?, space))).collect();
     let led = scene.survey.shards();
     let space = |(id, status): (SpaceId, &SpaceStatus)| {
         let own = led.iter().filter(|led| led.shard.space == id);
@@ -85,35 +85,35 @@ pub(crate) fn spaces(scene: &Scene, grouping: Grouping, columns: &[Column]) -> V
             columns.iter().map(|column| cell(scene, grouping, column, id, &space)).collect();
         space
     };
-    told.into_iter().map(space).collect()
+    reported.into_iter().map(space).collect()
 }
 
 fn shard(scene: &Scene, led: &Led<'_>) -> Shard {
-    let told = led.shard;
-    let listed = scene.survey.eventual_shard(told.shard);
+    let reported = led.shard;
+    let listed = scene.survey.eventual_shard(reported.shard);
     let voters: Vec<NodeId> = match listed {
         Some(listed) => listed.servers().collect(),
-        None if told.voter_nodes.is_empty() => vec![led.node],
-        None => told.voter_nodes.clone(),
+        None if reported.voter_nodes.is_empty() => vec![led.node],
+        None => reported.voter_nodes.clone(),
     };
     let needed = if led.is_eventual() { 1 } else { voters.len() / 2 + 1 };
-    let copies_wanted = told.voters_wanted.unwrap_or(0).max(voters.len());
+    let copies_wanted = reported.voters_wanted.unwrap_or(0).max(voters.len());
     // A partitioned leader may not have stepped down yet.
     let reached =
         |leader| voters.iter().filter(|it| scene.are_linked(leader, **it) != Some(false)).count();
     let leader = led.leader.filter(|leader| reached(*leader) >= needed);
-    let has_copy = |node: &NodeId| match scene.status(*node) {
+    let has_replica = |node: &NodeId| match scene.status(*node) {
         Some(status) => status.shards.iter().all(|own| {
-            own.shard != told.shard
+            own.shard != reported.shard
                 || !matches!(own.state, ReplicaState::Damaged | ReplicaState::Lost)
         }),
         None => scene.runs(*node),
     };
-    let nodes: Vec<_> = voters.iter().copied().filter(has_copy).collect();
+    let nodes: Vec<_> = voters.iter().copied().filter(has_replica).collect();
     Shard {
-        shard: told.shard,
-        first_slot: told.first_slot,
-        last_slot: told.last_slot,
+        shard: reported.shard,
+        first_slot: reported.first_slot,
+        last_slot: reported.last_slot,
         leader: leader.map(|leader| scene.name(leader)),
         is_served: !nodes.is_empty() && (led.is_eventual() || leader.is_some()),
         leader_node: leader,
@@ -133,19 +133,19 @@ fn space(scene: &Scene, status: &SpaceStatus, shards: Vec<Shard>) -> Space {
     let weakest = shards.iter().max_by_key(|it| it.copies_wanted.saturating_sub(it.nodes.len()));
     let (copies, copies_wanted) = weakest.map_or((0, 0), |it| (it.nodes.len(), it.copies_wanted));
     let (level, state) = match copies_wanted.saturating_sub(copies) {
-        _ if served < shard_count && scene.is_electing => (Level::Warn, "elects leaders".into()),
+        _ if served < shard_count && scene.is_electing => (Level::Warn, "electing leaders".into()),
         _ if served == 0 && shard_count > 0 => (Level::Bad, lacks(is_eventual).into()),
         _ if served < shard_count => {
             (Level::Bad, format!("{served} of {shard_count} shards served"))
         }
-        0 => (Level::Well, "holds".into()),
-        _ if is_eventual && !scene.all_run() => (Level::Warn, "apart, will merge".into()),
-        1 => (Level::Warn, "holds, a copy short".into()),
-        short => (Level::Warn, format!("holds, {short} copies short")),
+        0 => (Level::Well, "healthy".into()),
+        _ if is_eventual && !scene.all_run() => (Level::Warn, "partitioned, will merge".into()),
+        1 => (Level::Warn, "1 replica missing".into()),
+        short => (Level::Warn, format!("{short} replicas missing")),
     };
     let promise = match (is_eventual, copies_wanted > 1, status.durability == "relaxed") {
-        (true, ..) => "Any copy answers; they merge.",
-        (false, true, _) => "Most copies have each write.",
+        (true, ..) => "Every replica accepts writes.",
+        (false, true, _) => "A majority stores each write.",
         (false, false, false) => "On disk before each reply.",
         (false, false, true) => "On disk within a second.",
     };
@@ -165,7 +165,7 @@ fn space(scene: &Scene, status: &SpaceStatus, shards: Vec<Shard>) -> Space {
 }
 
 fn lacks(is_eventual: bool) -> &'static str {
-    if is_eventual { "no copy in reach" } else { "no majority" }
+    if is_eventual { "no reachable replica" } else { "no majority" }
 }
 
 fn cell(scene: &Scene, grouping: Grouping, column: &Column, id: SpaceId, space: &Space) -> Cell {
@@ -178,7 +178,7 @@ fn cell(scene: &Scene, grouping: Grouping, column: &Column, id: SpaceId, space: 
             (Some(Failure::Paused), "paused", "on request")
         }
         _ if seen.iter().all(|it| it.disk.full) => {
-            (Some(Failure::Writes), "reads only", "disk full")
+            (Some(Failure::Writes), "read-only", "disk full")
         }
         Some(served) if served >= all => return cell,
         _ if scene.is_electing || scene.problems.is_empty() => (None, "waits", "for a leader"),
@@ -192,11 +192,11 @@ fn cell(scene: &Scene, grouping: Grouping, column: &Column, id: SpaceId, space: 
 /// Counts the shards of `space` that a node's clients can reach.
 fn served_at(scene: &Scene, status: &NodeStatus, space: &Space) -> usize {
     let reaches = |node: &NodeId| scene.are_linked(status.node, *node) == Some(true);
-    let is_in_reach = |shard: &&Shard| match &shard.leader_node {
+    let is_reachable = |shard: &&Shard| match &shard.leader_node {
         Some(leader) => reaches(leader),
         None => shard.nodes.iter().any(reaches),
     };
-    space.shards.iter().filter(|shard| shard.is_served).filter(is_in_reach).count()
+    space.shards.iter().filter(|shard| shard.is_served).filter(is_reachable).count()
 }
 
 /// Describes a column in which no node answered. A strong space is known to be unavailable there
@@ -211,9 +211,9 @@ fn unseen(
     if !column.is_away() || !has_majority {
         (None, "not seen", "from here")
     } else if grouping != Grouping::Region {
-        (None, "away", "clients go elsewhere")
+        (None, "silent", "clients go elsewhere")
     } else if space.is_eventual {
-        (None, "apart", "merges later")
+        (None, "isolated", "merges later")
     } else if space.level == Level::Bad {
         (None, "not seen", "from here")
     } else {

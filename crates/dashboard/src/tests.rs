@@ -102,7 +102,7 @@ fn all(list: &Value, field: &str) -> Value {
 }
 
 #[test]
-fn a_region_that_is_cut_off_splits_the_page() {
+fn a_partitioned_region_splits_the_dashboard() {
     let mut world = World::regions();
     assert_eq!(
         said(&world.view(&[2, 3])),
@@ -122,15 +122,18 @@ fn a_region_that_is_cut_off_splits_the_page() {
         [
             "bad: Tokyo stopped answering",
             "Refused in Tokyo: default. Served everywhere else.",
-            "Strong spaces lost nothing. likes will merge when all copies are back.",
-            "Now Mend the network to Tokyo, or start the nodes there again."
+            "Strong spaces lost nothing. likes will merge when all replicas are back.",
+            "Now Repair the network to Tokyo, or restart the nodes there."
         ]
     );
     assert_eq!(view["verdict"]["since_ms"], cut_ms);
     assert_eq!(all(&view["columns"], "side"), json!([0, 0, 1]));
     assert_eq!(all(&view["links"], "state"), json!(["up", "down", "down"]));
-    assert_eq!(all(&view["spaces"], "state"), json!(["holds, a copy short", "apart, will merge"]));
-    assert_eq!(all(&view["spaces"][1]["cells"], "word"), json!([null, null, "apart"]));
+    assert_eq!(
+        all(&view["spaces"], "state"),
+        json!(["1 replica missing", "partitioned, will merge"])
+    );
+    assert_eq!(all(&view["spaces"][1]["cells"], "word"), json!([null, null, "isolated"]));
     assert_eq!(view["events"][0]["text"], "a and b lost touch with c");
 }
 
@@ -145,11 +148,8 @@ fn a_node_that_is_cut_off_claims_nothing_of_the_others() {
         [headline, clients],
         ["bad: a lost the majority", "Refused here: default. Served: likes."]
     );
-    assert!(
-        data.starts_with("Safe if") && you.starts_with("Now Start b and c again"),
-        "{data} {you}"
-    );
-    assert_eq!(view["verdict"]["commands"], json!([]), "the others may be well");
+    assert!(data.starts_with("Safe if") && you.starts_with("Now Restart b and c"), "{data} {you}");
+    assert_eq!(view["verdict"]["commands"], json!([]), "the other nodes may be healthy");
     assert_eq!(
         all(&view["spaces"][0]["cells"], "word"),
         json!(["refuses", "not seen", "not seen"])
@@ -187,7 +187,7 @@ fn an_election_is_an_outage_only_if_it_lasts() {
     let [headline, clients, ..] = said(&world.view(&[2, 3]));
     assert_eq!(
         [headline, clients],
-        ["well: All is well", "Some wait a moment, while leaders are elected."]
+        ["well: All is well", "Some are waiting for a leader election."]
     );
     (0..2).for_each(|_| world.tick());
     let view = world.view(&[2, 3]);
@@ -196,7 +196,7 @@ fn an_election_is_an_outage_only_if_it_lasts() {
 }
 
 #[test]
-fn a_full_disk_is_told_with_its_beginning() {
+fn a_full_disk_is_reported_with_its_start_time() {
     let mut world = World::regions();
     world.nodes[1]["disk"]["full"] = json!(true);
     (0..5).for_each(|_| world.tick());

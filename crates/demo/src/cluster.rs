@@ -61,7 +61,7 @@ pub(crate) fn make(ports: Ports, time_us: u64) -> Result<ManualCluster, String> 
         client_address: format!("127.0.0.1:{port}"),
         ..Site::new(name, REGIONS[region])
     };
-    let mut stage = ManualCluster::new(&Setup {
+    let mut sim = ManualCluster::new(&Setup {
         name: "demo".into(),
         nodes: NODES.into_iter().zip(ports.nodes).map(site).collect(),
         distances: LINKS.map(|(a, b, us)| Distance::new(REGIONS[a], REGIONS[b], us)).into(),
@@ -71,30 +71,30 @@ pub(crate) fn make(ports: Ports, time_us: u64) -> Result<ManualCluster, String> 
         ..Setup::default()
     })?;
     // A user's benchmark must not split the shards that the demo describes.
-    stage.change(0, Change::SetShardLoad(0));
+    sim.change(0, Change::SetShardLoad(0));
     for Space { name, prefix, consistency } in SPACES {
-        let copies = NODES.len().to_string();
-        let shape = ["SHARDS", "1", "REPLICAS", &copies];
-        stage.create_space(
+        let replicas = NODES.len().to_string();
+        let shape = ["SHARDS", "1", "REPLICAS", &replicas];
+        sim.create_space(
             &[&[name, "PREFIX", prefix, "CONSISTENCY", consistency], &shape[..]].concat(),
         )?;
     }
     // Keep the leader on the majority side of the first suggested partition, which is easier to
     // follow.
-    let shard = strong_shard(&stage);
-    if let Some(far) = stage.leader(shard).filter(|leader| NODES[*leader].1 == FAR) {
-        stage.freeze(far);
-        stage.run_for(2 * SECOND);
-        stage.thaw(far);
-        stage.settle()?;
+    let shard = strong_shard(&sim);
+    if let Some(far) = sim.leader(shard).filter(|leader| NODES[*leader].1 == FAR) {
+        sim.freeze(far);
+        sim.run_for(2 * SECOND);
+        sim.thaw(far);
+        sim.settle()?;
     }
-    stage.set_time(time_us);
-    Ok(stage)
+    sim.set_time(time_us);
+    Ok(sim)
 }
 
 /// Returns the shard that holds the strong space's sample keys.
-pub(crate) fn strong_shard(stage: &ManualCluster) -> ShardId {
-    stage.shard_of(SPACES[STRONG].key("count").as_bytes())
+pub(crate) fn strong_shard(sim: &ManualCluster) -> ShardId {
+    sim.shard_of(SPACES[STRONG].key("count").as_bytes())
 }
 
 pub(crate) fn nodes_in(region: usize) -> impl Iterator<Item = usize> + Clone {
@@ -102,31 +102,31 @@ pub(crate) fn nodes_in(region: usize) -> impl Iterator<Item = usize> + Clone {
 }
 
 /// Returns whether `node` is running and not frozen.
-pub(crate) fn is_active(stage: &ManualCluster, node: usize) -> bool {
-    let condition = stage.condition(node);
+pub(crate) fn is_active(sim: &ManualCluster, node: usize) -> bool {
+    let condition = sim.condition(node);
     condition.runs && !condition.frozen
 }
 
 /// Chooses the node for a region's clients, as a local load balancer would.
-pub(crate) fn entrance(stage: &ManualCluster, region: usize) -> Option<usize> {
-    let active = nodes_in(region).find(|node| is_active(stage, *node));
-    active.or_else(|| nodes_in(region).find(|node| stage.condition(*node).runs))
+pub(crate) fn entrance(sim: &ManualCluster, region: usize) -> Option<usize> {
+    let active = nodes_in(region).find(|node| is_active(sim, *node));
+    active.or_else(|| nodes_in(region).find(|node| sim.condition(*node).runs))
 }
 
 /// Returns whether the link between two regions, which all their nodes share, is cut.
-pub(crate) fn is_cut(stage: &ManualCluster, a: usize, b: usize) -> bool {
-    nodes_in(a).zip(nodes_in(b)).any(|(from, to)| stage.is_cut(from, to))
+pub(crate) fn is_cut(sim: &ManualCluster, a: usize, b: usize) -> bool {
+    nodes_in(a).zip(nodes_in(b)).any(|(from, to)| sim.is_cut(from, to))
 }
 
-pub(crate) fn is_cut_off(stage: &ManualCluster, region: usize) -> bool {
-    (0..REGIONS.len()).all(|other| other == region || is_cut(stage, region, other))
+pub(crate) fn is_cut_off(sim: &ManualCluster, region: usize) -> bool {
+    (0..REGIONS.len()).all(|other| other == region || is_cut(sim, region, other))
 }
 
 /// Labels each region with its side of a partition. Regions connected through a third share a side.
-pub(crate) fn sides(stage: &ManualCluster) -> [usize; REGIONS.len()] {
-    let lives = |region| nodes_in(region).any(|node| is_active(stage, node));
+pub(crate) fn sides(sim: &ManualCluster) -> [usize; REGIONS.len()] {
+    let lives = |region| nodes_in(region).any(|node| is_active(sim, node));
     let mut sides = std::array::from_fn(|region| region);
-    let whole = LINKS.iter().filter(|(a, b, _)| !is_cut(stage, *a, *b));
+    let whole = LINKS.iter().filter(|(a, b, _)| !is_cut(sim, *a, *b));
     for &(a, b, _) in whole.clone().filter(|(a, b, _)| lives(*a) && lives(*b)) {
         let (kept, gone) = (sides[a], sides[b]);
         sides = sides.map(|side| if side == gone { kept } else { side });
@@ -143,9 +143,9 @@ pub(crate) fn sides(stage: &ManualCluster) -> [usize; REGIONS.len()] {
 }
 
 /// Returns whether the active nodes are partitioned.
-pub(crate) fn is_split(stage: &ManualCluster) -> bool {
-    let sides = sides(stage);
-    let active = (0..NODES.len()).filter(|node| is_active(stage, *node));
+pub(crate) fn is_split(sim: &ManualCluster) -> bool {
+    let sides = sides(sim);
+    let active = (0..NODES.len()).filter(|node| is_active(sim, *node));
     let mut sides = active.map(|node| sides[NODES[node].1]);
     sides.next().is_some_and(|first| sides.any(|side| side != first))
 }

@@ -43,51 +43,51 @@ pub(crate) struct Node(pub(crate) usize);
 
 impl Action {
     /// Applies the action. Returns whether anything changed.
-    pub(crate) fn apply(self, stage: &mut ManualCluster) -> bool {
-        let state = |stage: &ManualCluster| {
-            let nodes: Vec<_> = (0..NODES.len()).map(|node| stage.condition(node)).collect();
-            (nodes, LINKS.map(|(a, b, _)| is_cut(stage, a, b)))
+    pub(crate) fn apply(self, sim: &mut ManualCluster) -> bool {
+        let state = |sim: &ManualCluster| {
+            let nodes: Vec<_> = (0..NODES.len()).map(|node| sim.condition(node)).collect();
+            (nodes, LINKS.map(|(a, b, _)| is_cut(sim, a, b)))
         };
-        let before = state(stage);
+        let before = state(sim);
         let links_of = |Region(a)| (0..REGIONS.len()).map(move |b| [Region(a), Region(b)]);
         match self {
-            Self::Cut { link } => each_pair(stage, link, ManualCluster::cut),
-            Self::Mend { link } => each_pair(stage, link, ManualCluster::heal),
+            Self::Cut { link } => each_pair(sim, link, ManualCluster::cut),
+            Self::Mend { link } => each_pair(sim, link, ManualCluster::heal),
             Self::CutOff { region } => {
-                links_of(region).for_each(|link| each_pair(stage, link, ManualCluster::cut));
+                links_of(region).for_each(|link| each_pair(sim, link, ManualCluster::cut));
             }
             Self::Reconnect { region } => {
-                links_of(region).for_each(|link| each_pair(stage, link, ManualCluster::heal));
+                links_of(region).for_each(|link| each_pair(sim, link, ManualCluster::heal));
             }
-            Self::Kill { node } => stage.kill(node.0),
-            Self::Start { node } => stage.start(node.0),
-            Self::Freeze { node } => stage.freeze(node.0),
-            Self::Thaw { node } => stage.thaw(node.0),
-            Self::SlowDisk { node } => stage.slow_disk(node.0, DISK_FACTOR),
-            Self::MendDisk { node } => stage.slow_disk(node.0, 1),
-            Self::SkewClock { node } => stage.skew_clock(node.0, SKEW_S * 1_000_000),
-            Self::MendClock { node } => stage.skew_clock(node.0, 0),
+            Self::Kill { node } => sim.kill(node.0),
+            Self::Start { node } => sim.start(node.0),
+            Self::Freeze { node } => sim.freeze(node.0),
+            Self::Thaw { node } => sim.thaw(node.0),
+            Self::SlowDisk { node } => sim.slow_disk(node.0, DISK_FACTOR),
+            Self::MendDisk { node } => sim.slow_disk(node.0, 1),
+            Self::SkewClock { node } => sim.skew_clock(node.0, SKEW_S * 1_000_000),
+            Self::MendClock { node } => sim.skew_clock(node.0, 0),
             Self::Heal => {
-                stage.heal_links();
+                sim.heal_links();
                 for node in 0..NODES.len() {
-                    stage.slow_disk(node, 1);
-                    stage.skew_clock(node, 0);
-                    stage.thaw(node);
-                    stage.start(node);
+                    sim.slow_disk(node, 1);
+                    sim.skew_clock(node, 0);
+                    sim.thaw(node);
+                    sim.start(node);
                 }
             }
         }
-        state(stage) != before
+        state(sim) != before
     }
 
     /// Returns the current faults as the actions that cause them, most severe first.
-    pub(crate) fn in_effect(stage: &ManualCluster) -> Vec<Self> {
-        let regions = (0..REGIONS.len()).filter(|it| crate::cluster::is_cut_off(stage, *it));
+    pub(crate) fn in_effect(sim: &ManualCluster) -> Vec<Self> {
+        let regions = (0..REGIONS.len()).filter(|it| crate::cluster::is_cut_off(sim, *it));
         let mut all: Vec<_> = regions.map(|it| Self::CutOff { region: Region(it) }).collect();
-        let nodes = || (0..NODES.len()).map(|node| (Node(node), stage.condition(node)));
+        let nodes = || (0..NODES.len()).map(|node| (Node(node), sim.condition(node)));
         all.extend(nodes().filter(|(_, it)| !it.runs).map(|(node, _)| Self::Kill { node }));
         all.extend(nodes().filter(|(_, it)| it.frozen).map(|(node, _)| Self::Freeze { node }));
-        let cut = LINKS.into_iter().filter(|(a, b, _)| is_cut(stage, *a, *b));
+        let cut = LINKS.into_iter().filter(|(a, b, _)| is_cut(sim, *a, *b));
         all.extend(cut.map(|(a, b, _)| Self::Cut { link: [Region(a), Region(b)] }));
         let slow = nodes().filter(|(_, it)| it.disk_factor > 1);
         all.extend(slow.map(|(node, _)| Self::SlowDisk { node }));
@@ -97,20 +97,22 @@ impl Action {
     }
 
     /// Describes the action for the event list.
-    pub(crate) fn told(self) -> String {
+    pub(crate) fn describe(self) -> String {
         match self {
             Self::Cut { link: [a, b] } => format!("The link {} – {} was cut", a.name(), b.name()),
-            Self::Mend { link: [a, b] } => format!("The link {} – {} is back", a.name(), b.name()),
+            Self::Mend { link: [a, b] } => {
+                format!("The link {} – {} was restored", a.name(), b.name())
+            }
             Self::CutOff { region } => format!("{} was cut off", region.name()),
-            Self::Reconnect { region } => format!("{} is linked again", region.name()),
+            Self::Reconnect { region } => format!("{} was reconnected", region.name()),
             Self::Kill { node } => format!("{} was killed", node.name()),
-            Self::Start { node } => format!("{} started, with the data on its disk", node.name()),
+            Self::Start { node } => format!("{} restarted from its disk", node.name()),
             Self::Freeze { node } => format!("{} froze", node.name()),
-            Self::Thaw { node } => format!("{} goes on", node.name()),
+            Self::Thaw { node } => format!("{} resumed", node.name()),
             Self::SlowDisk { node } => format!("The disk of {} became slow", node.name()),
             Self::MendDisk { node } => format!("The disk of {} is fast again", node.name()),
             Self::SkewClock { node } => format!("The clock of {} jumped ahead", node.name()),
-            Self::MendClock { node } => format!("The clock of {} is right again", node.name()),
+            Self::MendClock { node } => format!("The clock of {} was corrected", node.name()),
             Self::Heal => "Everything was healed".into(),
         }
     }
@@ -118,12 +120,12 @@ impl Action {
 
 /// Applies `act` to each link between the nodes of two regions.
 fn each_pair(
-    stage: &mut ManualCluster,
+    sim: &mut ManualCluster,
     [a, b]: [Region; 2],
     act: fn(&mut ManualCluster, usize, usize),
 ) {
     for from in nodes_in(a.0).filter(|_| a != b) {
-        nodes_in(b.0).for_each(|to| act(stage, from, to));
+        nodes_in(b.0).for_each(|to| act(sim, from, to));
     }
 }
 
@@ -166,5 +168,5 @@ impl<'de> Deserialize<'de> for Node {
 fn one_of<'de, D: Deserializer<'de>>(deserializer: D, names: &[&str]) -> Result<usize, D::Error> {
     let name = String::deserialize(deserializer)?;
     let place = names.iter().position(|known| *known == name);
-    place.ok_or_else(|| D::Error::custom(format!("{name:?} is none of {}", names.join(", "))))
+    place.ok_or_else(|| D::Error::custom(format!("{name:?} is not one of {}", names.join(", "))))
 }

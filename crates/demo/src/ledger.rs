@@ -43,8 +43,8 @@ pub(crate) struct Ledger {
     due_next: Fields,
     due_noted_at: Micros,
     /// Unmerged writes made during a partition, and the field values that include them.
-    apart: Fields,
-    apart_until: Fields,
+    unmerged: Fields,
+    unmerged_until: Fields,
 }
 
 impl Ledger {
@@ -63,8 +63,8 @@ impl Ledger {
             Outcome::Acknowledged(_) => {
                 self.least[node] += 1;
                 if is_split && self.is_eventual {
-                    self.apart[node] += 1;
-                    self.apart_until[node] = self.least[node];
+                    self.unmerged[node] += 1;
+                    self.unmerged_until[node] = self.least[node];
                 }
             }
             Outcome::Refused => self.most[node] -= 1,
@@ -103,18 +103,18 @@ impl Ledger {
     /// Counts and clears the partitioned writes that all `nodes` now have.
     pub(crate) fn take_merged(&mut self, nodes: &[usize]) -> u64 {
         let mut merged = 0;
-        for (field, apart) in self.apart.iter_mut().enumerate() {
-            let has_them = |node: &usize| self.seen[*node][field] >= self.apart_until[field];
+        for (field, unmerged) in self.unmerged.iter_mut().enumerate() {
+            let has_them = |node: &usize| self.seen[*node][field] >= self.unmerged_until[field];
             if !nodes.is_empty() && nodes.iter().all(has_them) {
-                merged += std::mem::take(apart);
+                merged += std::mem::take(unmerged);
             }
         }
         merged
     }
 
     /// Counts the partitioned writes that have not merged yet.
-    pub(crate) fn apart(&self) -> u64 {
-        self.apart.iter().sum()
+    pub(crate) fn unmerged(&self) -> u64 {
+        self.unmerged.iter().sum()
     }
 
     /// Counts the writes missing from a node that must have them.
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_write_that_is_there_is_too_much() {
+    fn a_refused_write_that_executed_is_surplus() {
         let mut ledger = Ledger::new(false);
         write(&mut ledger, 0, Outcome::Refused, false);
         read(&mut ledger, 0, 1);
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn other_copies_owe_a_write_only_after_they_have_met() {
+    fn a_write_is_due_on_other_replicas_only_after_healing() {
         let mut ledger = Ledger::new(true);
         write(&mut ledger, 0, Outcome::Acknowledged(1), true);
         ledger.on_time(100 * SECOND, false);
@@ -178,6 +178,6 @@ mod tests {
         read(&mut ledger, 1, 0);
         assert_eq!(ledger.lost(), 1);
         read(&mut ledger, 1, 1);
-        assert_eq!((ledger.lost(), ledger.take_merged(&[0, 1]), ledger.apart()), (0, 1, 0));
+        assert_eq!((ledger.lost(), ledger.take_merged(&[0, 1]), ledger.unmerged()), (0, 1, 0));
     }
 }

@@ -59,7 +59,7 @@ const STEPS: [Step; 6] =
 impl Lesson {
     pub(crate) fn of(show: &Show) -> Self {
         let (level, headline, since) = headline(show);
-        let since_ms = since.map(|at| show.time_ms() - (show.stage.now() - at) / MILLISECOND);
+        let since_ms = since.map(|at| show.time_ms() - (show.sim.now() - at) / MILLISECOND);
         let (next, advice) = next(show);
         let tool = |step: Step| Tool {
             label: step.label(show),
@@ -77,7 +77,7 @@ impl Lesson {
 impl Step {
     fn label(self, show: &Show) -> String {
         match self {
-            Self::Cut if is_cut_off(&show.stage, FAR.0) => format!("Reconnect {}", FAR.name()),
+            Self::Cut if is_cut_off(&show.sim, FAR.0) => format!("Reconnect {}", FAR.name()),
             Self::Cut => format!("Cut off {}", FAR.name()),
             Self::Kill => "Kill the leader".into(),
             Self::Freeze => "Freeze a node".into(),
@@ -90,10 +90,10 @@ impl Step {
     /// Returns the button's action. Faults prefer the leader, where their effect is most visible.
     fn action(self, show: &Show) -> Option<Action> {
         let nodes = show.leader.into_iter().chain(0..NODES.len());
-        let active = nodes.filter(|node| is_active(&show.stage, *node)).map(Node);
+        let active = nodes.filter(|node| is_active(&show.sim, *node)).map(Node);
         let first = |fault: fn(Node) -> Action| active.clone().map(fault).find(|it| !show.has(*it));
         match self {
-            Self::Cut if is_cut_off(&show.stage, FAR.0) => Some(Action::Reconnect { region: FAR }),
+            Self::Cut if is_cut_off(&show.sim, FAR.0) => Some(Action::Reconnect { region: FAR }),
             Self::Cut => Some(Action::CutOff { region: FAR }),
             Self::Kill => show.leader.map(|leader| Action::Kill { node: Node(leader) }),
             Self::Freeze => first(|node| Action::Freeze { node }),
@@ -107,12 +107,12 @@ impl Step {
 /// Returns the headline's severity, text and start time.
 fn headline(show: &Show) -> (Level, String, Option<Micros>) {
     if show.loads.iter().any(|load| load.ledger.lost() + load.ledger.surplus() > 0) {
-        return (Level::Bad, "A promise was broken. Please report this bug.".into(), None);
+        return (Level::Bad, "A guarantee was violated. Please report this bug.".into(), None);
     }
     let Some(&(gravest, _)) = show.faults.first() else {
-        let has_met = show.is_apart() || fresh_merge(show).is_some();
+        let has_met = show.is_diverged() || fresh_merge(show).is_some();
         let text =
-            if has_met { "Together again" } else { "Five nodes, two promises. Break something." };
+            if has_met { "Together again" } else { "Five nodes, two guarantees. Break something." };
         return (Level::Well, text.into(), None);
     };
     let alike = || show.faults.iter().filter(|it| discriminant(&it.0) == discriminant(&gravest));
@@ -125,13 +125,14 @@ fn headline(show: &Show) -> (Level, String, Option<Micros>) {
         _ => None,
     };
     let names: Vec<_> = alike().filter_map(name).collect();
-    let (latest, since) = *alike().max_by_key(|(_, since)| *since).expect("the gravest is one");
+    let (latest, since) =
+        *alike().max_by_key(|(_, since)| *since).expect("the worst fault matches itself");
     let text = match gravest {
         Action::Kill { .. } if names.len() > 1 => format!("{} were killed", list(&names)),
         Action::Freeze { .. } => format!("{} froze", list(&names)),
-        _ => latest.told(),
+        _ => latest.describe(),
     };
-    let is_bad = is_split(&show.stage) || waits_for_slow_vote(show);
+    let is_bad = is_split(&show.sim) || waits_for_slow_vote(show);
     (if is_bad { Level::Bad } else { Level::Warn }, text, Some(since))
 }
 
@@ -145,30 +146,30 @@ fn strong(show: &Show) -> String {
             format!("No side has {MAJORITY} of {nodes} nodes. Writes wait, and will be refused.")
         }
         _ if !has_majority(show) => {
-            format!("Refuses everywhere: no side has {MAJORITY} of {nodes} nodes.")
+            format!("Unavailable everywhere: no side has {MAJORITY} of {nodes} nodes.")
         }
         None if waits_for_slow_vote(show) => {
-            "No leader yet: the election needs a slow disk, and allows it more time in each round."
-                .into()
+            "No leader yet: the election needs a slow disk, so its timeout grows each round.".into()
         }
-        None => "Writes wait a moment while a new leader is chosen.".into(),
-        Some(name) if !refused.is_empty() && !is_split(&show.stage) => {
-            format!("Refuses in {}, which does not reach the leader, {name}.", list(&refused))
+        None => "Writes wait while a new leader is elected.".into(),
+        Some(name) if !refused.is_empty() && !is_split(&show.sim) => {
+            format!("Unavailable in {}, which cannot reach the leader, {name}.", list(&refused))
         }
         _ if !refused.is_empty() => format!(
-            "Refuses in {}: no majority there. It would rather say no than be wrong.",
+            "Unavailable in {}: no majority there. Consistency comes first.",
             list(&refused)
         ),
         _ if !waits.is_empty() => format!("Writes in {} wait for a leader.", list(&waits)),
         Some(name) => match (unserved(show, STRONG), show.faults.first()) {
             (Some(text), _) => text,
             (None, None) => format!(
-                "Answers everywhere. Each write waits for {MAJORITY} of {nodes} nodes, so distance costs time."
+                "Available everywhere. Writes wait for {MAJORITY} of {nodes} nodes, so distance \
+                 adds latency."
             ),
             (None, Some((Action::SkewClock { .. }, _))) => {
-                "Answers everywhere. The log orders its writes, not the clock.".into()
+                "Available everywhere. Writes are ordered by the log, not by clocks.".into()
             }
-            (None, Some(_)) => format!("Answers everywhere. {name} leads."),
+            (None, Some(_)) => format!("Available everywhere. {name} is the leader."),
         },
     }
 }
@@ -179,20 +180,20 @@ fn eventual(show: &Show) -> String {
         _ => *it == Service::Waits { on: Cause::SlowDisk },
     };
     let slow = regions_where(show, EVENTUAL, is_slow);
-    if is_split(&show.stage) {
-        "Each side goes on by itself. The values drift apart, and merge later.".into()
+    if is_split(&show.sim) {
+        "Each side keeps accepting writes. The values diverge, and merge later.".into()
     } else if !slow.is_empty() {
-        format!("Slow in {}: a write waits for the disk of its own node.", list(&slow))
+        format!("Slow in {}: writes wait for the local disk.", list(&slow))
     } else if let Some(text) = unserved(show, EVENTUAL) {
         text
-    } else if show.is_apart() {
-        "Answers everywhere. Writes made apart are not at every node yet.".into()
+    } else if show.is_diverged() {
+        "Available everywhere. Writes from the partition are still merging.".into()
     } else if let Some(writes) = fresh_merge(show).filter(|_| show.faults.is_empty()) {
-        format!("Merged {writes} writes made apart. Every node has them all.")
+        format!("Merged {writes} writes from the partition. Every node has them all.")
     } else if show.faults.iter().any(|(fault, _)| matches!(fault, Action::Cut { .. })) {
-        "Answers everywhere at once. Changes go round the cut.".into()
+        "Available everywhere. Changes are relayed around the cut link.".into()
     } else {
-        "Answers everywhere at once. The copies follow.".into()
+        "Available everywhere at local latency. Replication is asynchronous.".into()
     }
 }
 
@@ -203,10 +204,10 @@ fn unserved(show: &Show, space: usize) -> Option<String> {
     match silent.len() {
         0 => None,
         all if all == empty.len() && all < REGIONS.len() => {
-            Some(format!("Answers wherever a node runs. None does in {}.", list(&empty)))
+            Some(format!("Available except in {}, where no node is running.", list(&empty)))
         }
-        all if all == REGIONS.len() => Some("No write is answered at the moment.".into()),
-        _ => Some(format!("Answers, but not in {} at the moment.", list(&silent))),
+        all if all == REGIONS.len() => Some("No writes are being answered.".into()),
+        _ => Some(format!("Currently unavailable in {}.", list(&silent))),
     }
 }
 
@@ -220,8 +221,10 @@ fn next(show: &Show) -> (Step, String) {
         let advice = match step {
             Some(Step::Cut) => "Cut off Tokyo, or click any node or link.",
             Some(Step::Kill) => "Kill the leader, and see how long writes wait.",
-            Some(Step::Freeze) => "Freeze a node: it keeps its connections and says nothing.",
-            Some(Step::SlowDisk) => "Slow the leader's disk, and see who suffers for how long.",
+            Some(Step::Freeze) => {
+                "Freeze a node: its connections stay open, but it stops responding."
+            }
+            Some(Step::SlowDisk) => "Slow the leader's disk, and watch the write latency.",
             Some(Step::SkewClock) => "Skew a clock, and see whether it matters.",
             Some(Step::Heal) | None => "Try several at once: cut off Tokyo, then kill nodes.",
         };
@@ -232,15 +235,16 @@ fn next(show: &Show) -> (Step, String) {
         _ if !has_majority(show) || waits_for_slow_vote(show) => {
             "Heal everything, and see that nothing was lost."
         }
-        Action::CutOff { .. } => "Heal the cut, and watch them merge.",
+        Action::CutOff { .. } => "Heal the partition, and watch the values merge.",
         Action::Kill { .. } => {
-            let advice = format!("Kill the next leader too. It takes {MAJORITY} of {nodes} nodes.");
+            let advice =
+                format!("Kill the current leader too. A majority is {MAJORITY} of {nodes} nodes.");
             return (Step::Kill, advice);
         }
-        Action::Freeze { .. } => "Heal it: it wakes up, and learns what it has missed.",
-        Action::Cut { .. } => "Heal it, or cut another link to leave a region alone.",
+        Action::Freeze { .. } => "Heal the node, and watch it catch up.",
+        Action::Cut { .. } => "Heal the link, or cut another to isolate a region.",
         Action::SlowDisk { .. } => "A slow leader hands over. Heal it when you have seen that.",
-        _ => "The Cluster tab has noticed. Look there, then heal it.",
+        _ => "See the warning on the Cluster tab, then heal the clock.",
     };
     (Step::Heal, advice.into())
 }
@@ -262,13 +266,13 @@ fn waits_for_slow_vote(show: &Show) -> bool {
 }
 
 fn has_majority_of(show: &Show, counts: impl Fn(usize) -> bool) -> bool {
-    let sides = sides(&show.stage);
-    let nodes = || (0..NODES.len()).filter(|node| is_active(&show.stage, *node) && counts(*node));
+    let sides = sides(&show.sim);
+    let nodes = || (0..NODES.len()).filter(|node| is_active(&show.sim, *node) && counts(*node));
     sides.iter().any(|side| nodes().filter(|it| sides[NODES[*it].1] == *side).count() >= MAJORITY)
 }
 
 /// Returns the number of writes in a recently completed merge.
 fn fresh_merge(show: &Show) -> Option<u64> {
     let (at, writes) = show.merges.last?;
-    (show.stage.now() < at + MERGE_NEWS_US).then_some(writes)
+    (show.sim.now() < at + MERGE_NEWS_US).then_some(writes)
 }

@@ -53,14 +53,14 @@ const PORTS_TRIED_MAX: u16 = 50;
 /// The options of `quorate demo`.
 #[derive(Debug, clap::Args)]
 pub struct DemoArgs {
-    /// The port of the page, on 127.0.0.1; 0 for any [default: 7080, or the next that is free]
+    /// Dashboard port on 127.0.0.1; 0 picks any free port [default: 7080, or the next free port]
     #[arg(long, value_name = "PORT")]
     http_port: Option<u16>,
-    /// The first of three ports for Redis clients, one for each region; 0 for any [default: 7001, or
-    /// the next that are free]
+    /// First of three Redis ports, one per region; 0 picks any free ports [default: 7001, or the
+    /// next free ports]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(..=65533))]
     port: Option<u16>,
-    /// Do not open the page in a browser
+    /// Do not open a browser
     #[arg(long)]
     no_browser: bool,
 }
@@ -68,7 +68,7 @@ pub struct DemoArgs {
 /// Runs until Ctrl-C.
 pub fn demo(args: &DemoArgs) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| format!("the demo cannot start: {error}"));
+    let runtime = runtime.map_err(|error| format!("cannot start the demo: {error}"));
     match runtime.and_then(|runtime| runtime.block_on(until_interrupted(args))) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -79,7 +79,7 @@ pub fn demo(args: &DemoArgs) -> ExitCode {
 }
 
 async fn until_interrupted(args: &DemoArgs) -> Result<(), String> {
-    let catch = |kind| signal(kind).map_err(|error| format!("signals cannot be caught: {error}"));
+    let catch = |kind| signal(kind).map_err(|error| format!("cannot handle signals: {error}"));
     let (mut interrupt, mut terminate) =
         (catch(SignalKind::interrupt())?, catch(SignalKind::terminate())?);
     tokio::select! {
@@ -106,9 +106,9 @@ async fn run(args: &DemoArgs) -> Result<(), String> {
     }
 
     println!("Starting five nodes in three regions…");
-    let (stage, ended) = pace::start(ports).await?;
+    let (sim, ended) = pace::start(ports).await?;
     for (listener, target) in listeners {
-        tokio::spawn(ports::accept(listener, target, stage.clone()));
+        tokio::spawn(ports::accept(listener, target, sim.clone()));
     }
     let url = format!("http://127.0.0.1:{http_port}/");
     print!("{}", banner(&url, ports));
@@ -116,7 +116,7 @@ async fn run(args: &DemoArgs) -> Result<(), String> {
         open_browser(&url);
     }
     tokio::select! {
-        () = web::serve(http, stage) => Ok(()),
+        () = web::serve(http, sim) => Ok(()),
         why = ended => Err(why),
     }
 }
@@ -130,7 +130,7 @@ fn listen(named: Option<u16>, usual: u16, flag: &str) -> Result<(TcpListener, u1
     };
     bind(port).map_err(|error| match error.kind() {
         ErrorKind::AddrInUse => {
-            format!("port {port} is in use; without {flag} the demo takes one that is free")
+            format!("port {port} is in use; omit {flag} to pick a free port")
         }
         _ => format!("cannot listen on 127.0.0.1:{port} ({flag}): {error}"),
     })
@@ -154,8 +154,8 @@ fn banner(url: &str, ports: Ports) -> String {
     }
     let [strong, eventual] = SPACES.map(|space| space.prefix);
     text + &format!(
-        "\n  Keys that begin with {strong} are strong, those with {eventual} eventual.\n  \
-         Everything is in memory. Ctrl-C ends it.\n"
+        "\n  Keys with the prefix {strong} are strong; keys with {eventual} are eventual.\n  \
+         All data is in memory. Press Ctrl-C to stop.\n"
     )
 }
 

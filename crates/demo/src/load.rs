@@ -117,16 +117,16 @@ impl Load {
     }
 
     /// Sends one write from each region.
-    pub(crate) fn write(&mut self, stage: &mut ManualCluster) {
+    pub(crate) fn write(&mut self, sim: &mut ManualCluster) {
         let (count, items) = (self.space.key("count"), self.space.key("items"));
         let ledger = self.ledger_key();
         for (region, own) in ITEMS.iter().enumerate() {
             // The first write adds an item, so that there is something to see.
             let is_first = self.writers[region].tape.is_empty();
             let draw = if is_first { 0 } else { self.prng.below(4 * ITEM_EVERY) as usize };
-            let Some(node) = entrance(stage, region) else {
-                self.writers[region].begin(stage.now());
-                self.end_write(region, stage.now(), Outcome::Refused, "");
+            let Some(node) = entrance(sim, region) else {
+                self.writers[region].begin(sim.now());
+                self.end_write(region, sim.now(), Outcome::Refused, "");
                 continue;
             };
             let mut pool = self.pools[node].iter_mut();
@@ -136,37 +136,37 @@ impl Load {
             if draw < 4 {
                 commands.push(vec![["SADD", "SREM"][draw / 2], &items, own[draw % 2]]);
             }
-            client.send(stage, node, self.ledgers, &commands);
-            self.writers[region].begin(stage.now());
+            client.send(sim, node, self.ledgers, &commands);
+            self.writers[region].begin(sim.now());
             self.ledger.on_sent(node);
         }
     }
 
     /// Sends a read from each idle reader.
-    pub(crate) fn read(&mut self, stage: &mut ManualCluster) {
+    pub(crate) fn read(&mut self, sim: &mut ManualCluster) {
         let (count, items) = (self.space.key("count"), self.space.key("items"));
         let (ledger, shown) = (self.ledger_key(), SHOWN_MAX.to_string());
         let fields = [&["HMGET", &ledger][..], &NODES.map(|(name, _)| name)].concat();
         let commands = [vec!["GET", &count], vec!["SRANDMEMBER", &items, &shown], fields];
         for (node, reader) in self.readers.iter_mut().enumerate() {
-            let is_stuck = |it: Pending| stage.now() > it.sent_at + 2 * ROUND_US;
-            if !stage.condition(node).runs || reader.client.pending.is_some_and(is_stuck) {
+            let is_stuck = |it: Pending| sim.now() > it.sent_at + 2 * ROUND_US;
+            if !sim.condition(node).runs || reader.client.pending.is_some_and(is_stuck) {
                 reader.sample = None;
             }
             self.samples[node].clone_from(&reader.sample);
-            if stage.condition(node).runs && reader.client.pending.is_none() {
+            if sim.condition(node).runs && reader.client.pending.is_none() {
                 reader.owed = self.ledger.owed_by(node);
-                reader.client.send(stage, node, self.ledgers, &commands);
+                reader.client.send(sim, node, self.ledgers, &commands);
             }
         }
     }
 
     /// Processes the replies that have arrived.
-    pub(crate) fn collect(&mut self, stage: &mut ManualCluster) {
+    pub(crate) fn collect(&mut self, sim: &mut ManualCluster) {
         for node in 0..NODES.len() {
-            (0..CONNECTIONS_MAX).for_each(|nth| self.collect_write(stage, node, nth));
+            (0..CONNECTIONS_MAX).for_each(|nth| self.collect_write(sim, node, nth));
         }
-        let ended = (0..NODES.len()).filter(|node| self.collect_read(stage, *node)).count();
+        let ended = (0..NODES.len()).filter(|node| self.collect_read(sim, *node)).count();
         if ended > 0 && self.readers.iter().all(|reader| reader.client.pending.is_none()) {
             self.samples = std::array::from_fn(|node| self.readers[node].sample.clone());
         }
@@ -182,8 +182,8 @@ impl Load {
         self.space.key(&format!("ledger:{}", self.ledgers))
     }
 
-    fn collect_write(&mut self, stage: &mut ManualCluster, node: usize, nth: usize) {
-        let Some((write, reply)) = self.pools[node][nth].poll(stage) else { return };
+    fn collect_write(&mut self, sim: &mut ManualCluster, node: usize, nth: usize) {
+        let Some((write, reply)) = self.pools[node][nth].poll(sim) else { return };
         let (outcome, error) = match &reply {
             Some(Reply { value: Value::Array(_), at }) => {
                 (Outcome::Acknowledged(at - write.sent_at), "")
@@ -194,7 +194,7 @@ impl Load {
             _ => (Outcome::Unknown, ""),
         };
         if write.ledger == self.ledgers {
-            self.ledger.on_outcome(node, outcome, is_split(stage));
+            self.ledger.on_outcome(node, outcome, is_split(sim));
         }
         self.end_write(NODES[node].1, write.sent_at, outcome, error);
     }
@@ -215,9 +215,9 @@ impl Load {
     }
 
     /// Returns whether a read completed.
-    fn collect_read(&mut self, stage: &mut ManualCluster, node: usize) -> bool {
+    fn collect_read(&mut self, sim: &mut ManualCluster, node: usize) -> bool {
         let reader = &mut self.readers[node];
-        let Some((read, reply)) = reader.client.poll(stage) else { return false };
+        let Some((read, reply)) = reader.client.poll(sim) else { return false };
         reader.sample = None;
         if let Some(Reply { value: Value::Array(values), .. }) = reply
             && let [count, items, fields] = &values[..]
@@ -251,36 +251,30 @@ impl Writer {
 
 impl Client {
     /// Sends commands as one transaction.
-    fn send(
-        &mut self,
-        stage: &mut ManualCluster,
-        node: usize,
-        ledger: u64,
-        commands: &[Vec<&str>],
-    ) {
-        if let Some(broken) = self.conn.take_if(|conn| !stage.is_open(*conn)) {
-            stage.close(broken);
+    fn send(&mut self, sim: &mut ManualCluster, node: usize, ledger: u64, commands: &[Vec<&str>]) {
+        if let Some(broken) = self.conn.take_if(|conn| !sim.is_open(*conn)) {
+            sim.close(broken);
         }
-        let conn = *self.conn.get_or_insert_with(|| stage.connect(node, node));
+        let conn = *self.conn.get_or_insert_with(|| sim.connect(node, node));
         let mut bytes = Vec::new();
         write_request(&mut bytes, &["MULTI"]);
         commands.iter().for_each(|command| write_request(&mut bytes, command));
         write_request(&mut bytes, &["EXEC"]);
-        stage.send_bytes(conn, bytes);
+        sim.send_bytes(conn, bytes);
         let replies_missing = commands.len() + 2;
-        self.pending = Some(Pending { sent_at: stage.now(), ledger, replies_missing });
+        self.pending = Some(Pending { sent_at: sim.now(), ledger, replies_missing });
     }
 
     /// Returns a completed transaction, with its `EXEC` reply unless the connection broke.
-    fn poll(&mut self, stage: &mut ManualCluster) -> Option<(Pending, Option<Reply>)> {
+    fn poll(&mut self, sim: &mut ManualCluster) -> Option<(Pending, Option<Reply>)> {
         let (conn, pending) = (self.conn?, self.pending.as_mut()?);
-        while let Some(reply) = stage.reply(conn) {
+        while let Some(reply) = sim.reply(conn) {
             pending.replies_missing -= 1;
             if pending.replies_missing == 0 {
                 return Some((self.pending.take()?, Some(reply)));
             }
         }
-        self.pending.take_if(|_| !stage.is_open(conn)).map(|pending| (pending, None))
+        self.pending.take_if(|_| !sim.is_open(conn)).map(|pending| (pending, None))
     }
 }
 
@@ -300,6 +294,6 @@ fn shown(value: &Value) -> String {
             text.chars().take(SHOWN_MAX).chain(more).collect()
         }
         Value::Null => "0".into(),
-        _ => "(another type)".into(),
+        _ => "(wrong type)".into(),
     }
 }

@@ -53,7 +53,7 @@ pub(crate) struct Handle(SyncSender<Request>);
 
 impl Handle {
     /// Returns false if the queue is full.
-    pub(crate) fn tell(&self, request: Request) -> bool {
+    pub(crate) fn send(&self, request: Request) -> bool {
         self.0.try_send(request).is_ok()
     }
 
@@ -63,7 +63,7 @@ impl Handle {
         request: impl FnOnce(oneshot::Sender<T>) -> Request,
     ) -> Option<T> {
         let (sender, answer) = oneshot::channel();
-        self.tell(request(sender));
+        self.send(request(sender));
         answer.await.ok()
     }
 }
@@ -72,16 +72,16 @@ impl Handle {
 /// ends.
 pub(crate) async fn start(ports: Ports) -> Result<(Handle, impl Future<Output = String>), String> {
     let (handle, requests) = sync_channel(REQUESTS_MAX);
-    let (tell_end, end) = oneshot::channel();
-    let thread = std::thread::Builder::new().name("stage".into()).stack_size(STACK_BYTES);
+    let (end_sender, end) = oneshot::channel();
+    let thread = std::thread::Builder::new().name("simulation".into()).stack_size(STACK_BYTES);
     let spawned = thread.spawn(move || {
         let failure = Show::new(ports, wall_us()).map(|show| run(show, &requests));
-        tell_end.send(failure.unwrap_or_else(|why| why))
+        end_sender.send(failure.unwrap_or_else(|why| why))
     });
-    spawned.map_err(|error| format!("the demo cannot start a thread: {error}"))?;
+    spawned.map_err(|error| format!("cannot start the simulation thread: {error}"))?;
     let ended = async {
         let why = end.await.unwrap_or_else(|_| "an assertion failed".into());
-        format!("the demo has met a bug, please report it: {why}")
+        format!("the demo hit a bug, please report it: {why}")
     };
     let handle = Handle(handle);
     match handle.ask(Request::View).await {
@@ -93,31 +93,31 @@ pub(crate) async fn start(ports: Ports) -> Result<(Handle, impl Future<Output = 
 /// Returns only if the simulation detects a failure.
 fn run(mut show: Show, requests: &Receiver<Request>) -> String {
     let (mut visitors, mut watch) = (Visitors::default(), Watch::default());
-    let mut pace = Pace::new(Instant::now(), show.stage.now());
+    let mut pace = Pace::new(Instant::now(), show.sim.now());
     loop {
-        let due = pace.due(Instant::now(), show.stage.now());
-        show.run_until(due.min(show.stage.now() + SLICE_US));
-        if let Some(failure) = show.stage.failure() {
+        let due = pace.due(Instant::now(), show.sim.now());
+        show.run_until(due.min(show.sim.now() + SLICE_US));
+        if let Some(failure) = show.sim.failure() {
             return failure.into();
-        } else if wall_us() > show.stage.time_us() + CLOCKS_BEHIND_US {
-            show.stage.set_time(wall_us());
+        } else if wall_us() > show.sim.time_us() + CLOCKS_BEHIND_US {
+            show.sim.set_time(wall_us());
         }
-        watch.record(&show.stage);
+        watch.record(&show.sim);
         visitors.pump(&mut show);
 
         let nap = if visitors.is_empty() { NAP } else { SHORT_NAP };
-        let nap = if show.stage.now() < due { Duration::ZERO } else { nap };
+        let nap = if show.sim.now() < due { Duration::ZERO } else { nap };
         let first = requests.recv_timeout(nap).ok();
         for request in first.into_iter().chain(requests.try_iter().take(REQUESTS_MAX)) {
             // The requester may have disconnected.
             match request {
                 Request::View(to) => drop(to.send(View::of(&show, pace.slow_percent))),
-                Request::Cluster(from, to) => drop(to.send(watch.view(&show.stage, from))),
+                Request::Cluster(from, to) => drop(to.send(watch.view(&show.sim, from))),
                 Request::Act(action, to) => {
                     show.act(action);
                     let _ = to.send(());
                 }
-                Request::Visit(socket) => visitors.admit(&mut show.stage, socket),
+                Request::Visit(socket) => visitors.admit(&mut show.sim, socket),
                 Request::Wake => {}
             }
         }
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stage_that_falls_behind_says_so_and_does_not_race() {
+    fn a_lagging_simulation_reports_its_speed_and_does_not_race() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut pace = Pace::new(start, 0);

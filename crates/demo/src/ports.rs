@@ -50,7 +50,7 @@ pub(crate) struct Socket {
 }
 
 /// Serves a port until the process ends.
-pub(crate) async fn accept(listener: std::net::TcpListener, target: Target, stage: Handle) {
+pub(crate) async fn accept(listener: std::net::TcpListener, target: Target, sim: Handle) {
     let listener = TcpListener::from_std(listener).expect("a listening socket can be polled");
     let places = Arc::new(Semaphore::new(CLIENTS_MAX));
     loop {
@@ -58,26 +58,26 @@ pub(crate) async fn accept(listener: std::net::TcpListener, target: Target, stag
             tokio::time::sleep(ACCEPT_RETRY).await;
             continue;
         };
-        let (place, stage) = (Arc::clone(&places).try_acquire_owned(), stage.clone());
+        let (place, sim) = (Arc::clone(&places).try_acquire_owned(), sim.clone());
         // An I/O error only ends this connection.
         tokio::spawn(async move {
             match place {
-                Ok(_place) => serve(&stream, target, &stage).await,
+                Ok(_place) => serve(&stream, target, &sim).await,
                 Err(_) => write(&stream, b"-ERR max number of clients reached\r\n").await,
             }
         });
     }
 }
 
-async fn serve(stream: &TcpStream, target: Target, stage: &Handle) -> io::Result<()> {
+async fn serve(stream: &TcpStream, target: Target, sim: &Handle) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let ((to_stage, input), (output, mut from_stage)) = (channel(PIECES_MAX), channel(PIECES_MAX));
-    stage.tell(Request::Visit(Socket { target, input, output }));
+    sim.send(Request::Visit(Socket { target, input, output }));
     let requests = async {
         while let Some(bytes) = read(stream).await? {
             // Ignore a closed channel: the remaining replies must still be written.
             let _ = to_stage.send(bytes).await;
-            stage.tell(Request::Wake);
+            sim.send(Request::Wake);
         }
         drop(to_stage);
         std::future::pending().await
@@ -134,16 +134,16 @@ impl Visitors {
     }
 
     /// Connects a client to its node, or replies with an error if none is running.
-    pub(crate) fn admit(&mut self, stage: &mut ManualCluster, socket: Socket) {
+    pub(crate) fn admit(&mut self, sim: &mut ManualCluster, socket: Socket) {
         let (node, missing) = match socket.target {
-            Target::Region(at) => (entrance(stage, at), format!("No node runs in {}", REGIONS[at])),
-            Target::Node(at) => (Some(at), format!("{} does not run", NODES[at].0)),
+            Target::Region(at) => (entrance(sim, at), format!("No node runs in {}", REGIONS[at])),
+            Target::Node(at) => (Some(at), format!("{} is not running", NODES[at].0)),
         };
-        let Some(node) = node.filter(|node| stage.condition(*node).runs) else {
-            let error = format!("-ERR {missing}; see the demo's page\r\n");
+        let Some(node) = node.filter(|node| sim.condition(*node).runs) else {
+            let error = format!("-ERR {missing}; see the demo in your browser\r\n");
             return drop(socket.output.try_send(error.into_bytes()));
         };
-        let conn = stage.connect(node, node);
+        let conn = sim.connect(node, node);
         self.0.push(Visitor { socket, conn, has_ended: false, unsent: Vec::new() });
     }
 
@@ -151,9 +151,9 @@ impl Visitors {
     pub(crate) fn pump(&mut self, show: &mut Show) {
         self.0.retain_mut(|visitor| {
             visitor.pass_requests(show);
-            let stays = visitor.pass_replies(&mut show.stage);
+            let stays = visitor.pass_replies(&mut show.sim);
             if !stays {
-                show.stage.close(visitor.conn);
+                show.sim.close(visitor.conn);
             }
             stays
         });
@@ -162,31 +162,31 @@ impl Visitors {
 
 impl Visitor {
     fn pass_requests(&mut self, show: &mut Show) {
-        while !self.has_ended && show.stage.wants_input(self.conn) {
+        while !self.has_ended && show.sim.wants_input(self.conn) {
             match self.socket.input.try_recv() {
                 Ok(bytes) => {
                     show.visitor_meddles = show.visitor_meddles || may_meddle(&bytes);
-                    show.stage.send_bytes(self.conn, bytes);
+                    show.sim.send_bytes(self.conn, bytes);
                 }
                 Err(TryRecvError::Empty) => break,
                 Err(TryRecvError::Disconnected) => {
                     self.has_ended = true;
-                    show.stage.end_input(self.conn);
+                    show.sim.end_input(self.conn);
                 }
             }
         }
     }
 
     /// Returns whether the connection stays open.
-    fn pass_replies(&mut self, stage: &mut ManualCluster) -> bool {
+    fn pass_replies(&mut self, sim: &mut ManualCluster) -> bool {
         let is_behind = self.unsent.len() > UNSENT_BYTES_MAX;
-        self.unsent.append(&mut stage.receive_bytes(self.conn));
+        self.unsent.append(&mut sim.receive_bytes(self.conn));
         if !self.unsent.is_empty()
             && let Ok(place) = self.socket.output.try_reserve()
         {
             place.send(std::mem::take(&mut self.unsent));
         }
-        let has_more = stage.is_open(self.conn) || !self.unsent.is_empty();
+        let has_more = sim.is_open(self.conn) || !self.unsent.is_empty();
         has_more && !is_behind && !self.socket.output.is_closed()
     }
 }

@@ -19,7 +19,7 @@ const EVENTS_MAX: usize = 30;
 
 /// The simulated cluster, with its workload, faults and events.
 pub(crate) struct Show {
-    pub(crate) stage: ManualCluster,
+    pub(crate) sim: ManualCluster,
     /// By space.
     pub(crate) loads: [Load; SPACES.len()],
     tick_at: Micros,
@@ -46,7 +46,7 @@ pub(crate) struct Merges {
     /// Writes that have since been read on every active node.
     pub(crate) all: u64,
     /// Merged writes not yet reported in an event.
-    untold: u64,
+    unreported: u64,
     /// The completion time and write count of the last merge.
     pub(crate) last: Option<(Micros, u64)>,
 }
@@ -61,10 +61,10 @@ pub(crate) struct Event {
 impl Show {
     /// Forms the cluster and runs two rounds of load, ending at about the Unix time `time_us`.
     pub(crate) fn new(ports: Ports, time_us: u64) -> Result<Self, String> {
-        let stage = cluster::make(ports, time_us.saturating_sub(2 * ROUND_US))?;
+        let sim = cluster::make(ports, time_us.saturating_sub(2 * ROUND_US))?;
         let mut show = Self {
             loads: SPACES.map(Load::new),
-            tick_at: stage.now().next_multiple_of(TICK_US),
+            tick_at: sim.now().next_multiple_of(TICK_US),
             faults: Vec::new(),
             tried: Vec::new(),
             ports,
@@ -74,24 +74,24 @@ impl Show {
             merges: Merges::default(),
             visitor_meddles: false,
             events: VecDeque::new(),
-            stage,
+            sim,
         };
-        show.tell(Level::Quiet, "Five nodes have formed a cluster".into());
-        show.run_until(show.stage.now() + 2 * ROUND_US);
+        show.add_event(Level::Quiet, "Five nodes have formed a cluster".into());
+        show.run_until(show.sim.now() + 2 * ROUND_US);
         Ok(show)
     }
 
     pub(crate) fn run_until(&mut self, end: Micros) {
         while self.tick_at <= end {
-            self.stage.run_until(self.tick_at);
+            self.sim.run_until(self.tick_at);
             self.tick();
             self.tick_at += TICK_US;
         }
-        self.stage.run_until(end);
+        self.sim.run_until(end);
     }
 
     pub(crate) fn act(&mut self, action: Action) {
-        if !action.apply(&mut self.stage) {
+        if !action.apply(&mut self.sim) {
             return;
         }
         self.note_faults();
@@ -104,7 +104,7 @@ impl Show {
         if level != Level::Well {
             self.merges.last = None;
         }
-        self.tell(level, action.told());
+        self.add_event(level, action.describe());
         self.note_leader();
     }
 
@@ -113,21 +113,21 @@ impl Show {
     }
 
     /// Returns whether the eventual space's replicas are partitioned or still catching up.
-    pub(crate) fn is_apart(&self) -> bool {
-        is_split(&self.stage) || self.loads[EVENTUAL].ledger.apart() > 0
+    pub(crate) fn is_diverged(&self) -> bool {
+        is_split(&self.sim) || self.loads[EVENTUAL].ledger.unmerged() > 0
     }
 
     pub(crate) fn time_ms(&self) -> u64 {
-        self.stage.time_us() / MILLISECOND
+        self.sim.time_us() / MILLISECOND
     }
 
     fn tick(&mut self) {
         self.note_faults();
         for load in &mut self.loads {
-            load.collect(&mut self.stage);
+            load.collect(&mut self.sim);
             match self.tick_at % ROUND_US {
-                0 => load.write(&mut self.stage),
-                READ_AT_US => load.read(&mut self.stage),
+                0 => load.write(&mut self.sim),
+                READ_AT_US => load.read(&mut self.sim),
                 _ => {}
             }
             load.ledger.on_time(self.tick_at, self.faults.is_empty());
@@ -139,9 +139,9 @@ impl Show {
 
     /// Refreshes the faults from the cluster, which also catches a client's `SHUTDOWN`.
     fn note_faults(&mut self) {
-        let now = self.stage.now();
+        let now = self.sim.now();
         let since = |fault| self.faults.iter().find(|(it, _)| *it == fault).map_or(now, |it| it.1);
-        let faults = Action::in_effect(&self.stage).into_iter();
+        let faults = Action::in_effect(&self.sim).into_iter();
         self.faults = faults.map(|fault| (fault, since(fault))).collect();
         for (fault, _) in &self.faults {
             if !self.tried.contains(&discriminant(fault)) {
@@ -156,53 +156,53 @@ impl Show {
         if self.visitor_meddles && load.ledger.lost() + load.ledger.surplus() > 0 {
             let key = load.ledger_key();
             load.begin_ledger();
-            let text = format!("A client has changed or deleted {key}: the check begins anew");
-            self.tell(Level::Quiet, text);
+            let text = format!("A client changed or deleted {key}: restarting the check");
+            self.add_event(Level::Quiet, text);
         }
     }
 
     fn note_merges(&mut self) {
-        if is_split(&self.stage) {
+        if is_split(&self.sim) {
             return;
         }
-        let active: Vec<_> = (0..NODES.len()).filter(|it| is_active(&self.stage, *it)).collect();
+        let active: Vec<_> = (0..NODES.len()).filter(|it| is_active(&self.sim, *it)).collect();
         let load = &mut self.loads[EVENTUAL];
         let merged = load.ledger.take_merged(&active);
         self.merges.all += merged;
-        self.merges.untold += merged;
-        if load.ledger.apart() == 0
-            && let writes @ 1.. = std::mem::take(&mut self.merges.untold)
+        self.merges.unreported += merged;
+        if load.ledger.unmerged() == 0
+            && let writes @ 1.. = std::mem::take(&mut self.merges.unreported)
         {
-            self.merges.last = Some((self.stage.now(), writes));
+            self.merges.last = Some((self.sim.now(), writes));
             let name = SPACES[EVENTUAL].name;
-            self.tell(
+            self.add_event(
                 Level::Well,
-                format!("{name}: all nodes have the {writes} writes made apart"),
+                format!("{name}: merged {writes} writes from the partition"),
             );
         }
     }
 
     fn note_leader(&mut self) {
-        let (stage, shard) = (&self.stage, cluster::strong_shard(&self.stage));
+        let (sim, shard) = (&self.sim, cluster::strong_shard(&self.sim));
         self.follows = std::array::from_fn(|node| {
-            let replica = stage.replicas(node).into_iter().find(|it| it.shard == shard)?;
+            let replica = sim.replicas(node).into_iter().find(|it| it.shard == shard)?;
             let leader = replica.leader? as usize - 1;
-            let both_work = is_active(stage, node) && is_active(stage, leader);
-            (both_work && !stage.is_cut(leader, node)).then_some(leader)
+            let both_work = is_active(sim, node) && is_active(sim, leader);
+            (both_work && !sim.is_cut(leader, node)).then_some(leader)
         });
         let followers = |node| self.follows.iter().filter(|it| **it == Some(node)).count();
         self.leader = (0..NODES.len()).find(|node| followers(*node) >= cluster::MAJORITY);
         if let Some(leader) = self.leader.filter(|_| self.leader != self.last_leader) {
             let (space, name) = (SPACES[STRONG].name, NODES[leader].0);
             let text = match self.last_leader.replace(leader) {
-                Some(old) => format!("{space}: {name} leads in place of {}", NODES[old].0),
-                None => format!("{space}: {name} leads"),
+                Some(old) => format!("{space}: {name} replaced {} as leader", NODES[old].0),
+                None => format!("{space}: {name} is the leader"),
             };
-            self.tell(Level::Quiet, text);
+            self.add_event(Level::Quiet, text);
         }
     }
 
-    fn tell(&mut self, level: Level, text: String) {
+    fn add_event(&mut self, level: Level, text: String) {
         self.events.truncate(EVENTS_MAX - 1);
         self.events.push_front(Event { time_ms: self.time_ms(), level, text });
     }

@@ -14,8 +14,8 @@ fn show() -> Show {
 }
 
 fn after(show: &mut Show, us: Micros) -> Value {
-    show.run_until(show.stage.now() + us);
-    assert_eq!(show.stage.failure(), None);
+    show.run_until(show.sim.now() + us);
+    assert_eq!(show.sim.failure(), None);
     serde_json::to_value(View::of(show, None)).unwrap()
 }
 
@@ -25,8 +25,8 @@ fn after(show: &mut Show, us: Micros) -> Value {
 fn random_faults_lose_nothing() {
     let minutes = std::env::var("QUORATE_DEMO_MINUTES").map_or(1, |it| it.parse().unwrap());
     let (mut show, mut prng) = (show(), Prng::new(minutes));
-    let end = show.stage.now() + minutes * 60 * SECOND;
-    while show.stage.now() < end {
+    let end = show.sim.now() + minutes * 60 * SECOND;
+    while show.sim.now() < end {
         let action = draw(&mut prng);
         show.act(action);
         let view = after(&mut show, prng.below(3_000) * MILLISECOND);
@@ -49,7 +49,7 @@ fn random_faults_lose_nothing() {
 fn the_parts_of_the_counter_add_up_to_all_writes() {
     let mut show = show();
     // Partition while writes are in flight.
-    let round = show.stage.now().next_multiple_of(ROUND_US);
+    let round = show.sim.now().next_multiple_of(ROUND_US);
     show.run_until(round + 60 * MILLISECOND);
     show.act(Action::CutOff { region: Region(2) });
     let view = after(&mut show, 5 * ROUND_US + 350 * MILLISECOND);
@@ -68,7 +68,7 @@ fn writes_that_vanish_are_counted_as_lost() {
     after(&mut show, 2 * SECOND);
     // Bypass the ports, so that the change is not attributed to an external client.
     let ledger = show.loads[EVENTUAL].ledger_key();
-    show.stage.ask(0, &["HINCRBY", &ledger, NODES[0].0, "-3"]);
+    show.sim.ask(0, &["HINCRBY", &ledger, NODES[0].0, "-3"]);
     let view = after(&mut show, 2 * SECOND);
     assert_eq!(view["counts"]["lost"], 3);
     assert_eq!(view["verdict"]["level"], "bad");

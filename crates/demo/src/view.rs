@@ -143,21 +143,21 @@ struct Counts {
 
 impl View {
     pub(crate) fn of(show: &Show, slow_percent: Option<u64>) -> Self {
-        let stage = &show.stage;
+        let sim = &show.sim;
         let column = |(region, side)| Column {
             name: Region(region),
             port: show.ports.regions[region],
             side,
-            is_cut_off: is_cut_off(stage, region),
+            is_cut_off: is_cut_off(sim, region),
             nodes: nodes_in(region).map(|node| station(show, node)).collect(),
         };
-        let link = |(a, b, us)| Link { a, b, is_cut: is_cut(stage, a, b), round_trip_us: 2 * us };
+        let link = |(a, b, us)| Link { a, b, is_cut: is_cut(sim, a, b), round_trip_us: 2 * us };
         let sum = |count: fn(&Load) -> u64| show.loads.iter().map(count).sum();
         Self {
             time_ms: show.time_ms(),
             slow_percent,
             lesson: Lesson::of(show),
-            columns: sides(stage).into_iter().enumerate().map(column).collect(),
+            columns: sides(sim).into_iter().enumerate().map(column).collect(),
             links: LINKS.map(link).into(),
             spaces: (0..SPACES.len()).map(|at| space(show, at)).collect(),
             counts: Counts {
@@ -167,7 +167,7 @@ impl View {
                 unknown: sum(|load| load.counts.unknown),
                 surplus: sum(|load| load.ledger.surplus()),
                 merged: show.merges.all,
-                apart: sum(|load| load.ledger.apart()),
+                apart: sum(|load| load.ledger.unmerged()),
             },
             slow_sync_ms: SLOW_SYNC_MS,
             skew_s: SKEW_S,
@@ -178,13 +178,13 @@ impl View {
 
 impl Service {
     pub(crate) fn of(show: &Show, space: usize, region: usize) -> Self {
-        let (stage, writer) = (&show.stage, &show.loads[space].writers[region]);
-        let Some(node) = entrance(stage, region) else { return Self::NoNode };
+        let (sim, writer) = (&show.sim, &show.loads[space].writers[region]);
+        let Some(node) = entrance(sim, region) else { return Self::NoNode };
         let (outcome, waits_since) = writer.latest();
-        let waits = waits_since.is_some_and(|since| stage.now() > since + WAITS_US);
+        let waits = waits_since.is_some_and(|since| sim.now() > since + WAITS_US);
         let is_slow = |node| show.has(Action::SlowDisk { node: Node(node) });
         match outcome {
-            _ if waits && !is_active(stage, node) => Self::Waits { on: Cause::FrozenNode },
+            _ if waits && !is_active(sim, node) => Self::Waits { on: Cause::FrozenNode },
             // Keep showing a refusal while the next write waits, as it will probably be refused
             // too.
             Some(Outcome::Refused) if !writer.error.is_empty() => {
@@ -205,7 +205,7 @@ impl Service {
 }
 
 fn station(show: &Show, node: usize) -> Station {
-    let condition = show.stage.condition(node);
+    let condition = show.sim.condition(node);
     let role = match show.leader {
         _ if !condition.runs => Role::Killed,
         _ if condition.frozen => Role::Frozen,
@@ -223,9 +223,9 @@ fn station(show: &Show, node: usize) -> Station {
 
 fn space(show: &Show, space: usize) -> Space {
     let load = &show.loads[space];
-    let sample = |region| load.samples[entrance(&show.stage, region)?].as_ref();
+    let sample = |region| load.samples[entrance(&show.sim, region)?].as_ref();
     let all: Vec<&Sample> = (0..REGIONS.len()).filter_map(sample).collect();
-    let is_apart = space == EVENTUAL && show.is_apart();
+    let is_apart = space == EVENTUAL && show.is_diverged();
     let common = common_count(&all).filter(|_| is_apart);
     let values = |sample: &Sample| {
         let own = |common| sample.count.parse::<i64>().ok()?.checked_sub(common);

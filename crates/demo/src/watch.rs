@@ -17,32 +17,32 @@ pub(crate) struct Watch {
 
 impl Watch {
     /// Records each active node's status once per second.
-    pub(crate) fn record(&mut self, stage: &ManualCluster) {
-        for node in (0..NODES.len()).filter(|node| !stage.condition(*node).runs) {
+    pub(crate) fn record(&mut self, sim: &ManualCluster) {
+        for node in (0..NODES.len()).filter(|node| !sim.condition(*node).runs) {
             self.forget(node);
         }
-        if stage.now() < self.next_at {
+        if sim.now() < self.next_at {
             return;
         }
-        self.next_at = (stage.now() + 1).next_multiple_of(SECOND);
-        for node in (0..NODES.len()).filter(|node| is_active(stage, *node)) {
-            if let Some(status) = stage.status(node) {
+        self.next_at = (sim.now() + 1).next_multiple_of(SECOND);
+        for node in (0..NODES.len()).filter(|node| is_active(sim, *node)) {
+            if let Some(status) = sim.status(node) {
                 self.recorders[node].note(&status);
             }
         }
     }
 
     /// Returns a node's dashboard view, or `None` if it would not answer.
-    pub(crate) fn view(&mut self, stage: &ManualCluster, Node(from): Node) -> Option<View> {
+    pub(crate) fn view(&mut self, sim: &ManualCluster, Node(from): Node) -> Option<View> {
         let observer = &mut self.observers[from];
         let report = |node: usize| {
-            let status = stage.status(node).filter(|_| is_active(stage, node))?;
+            let status = sim.status(node).filter(|_| is_active(sim, node))?;
             let known = observer.cursor(status.node);
             Some(self.recorders[node].report(status, &known))
         };
-        let own = stage.status(from)?;
+        let own = sim.status(from)?;
         let linked = own.peers.iter().filter(|peer| peer.up).map(|peer| peer.node as usize - 1);
-        let others = linked.filter(|node| !stage.is_cut(from, *node)).filter_map(report).collect();
+        let others = linked.filter(|node| !sim.is_cut(from, *node)).filter_map(report).collect();
         let report = report(from)?;
         Some(observer.view(own.time_ms, report, others))
     }

@@ -27,12 +27,12 @@ struct Viewpoint {
 }
 
 /// Serves until the process ends.
-pub(crate) async fn serve(listener: TcpListener, stage: Handle) {
+pub(crate) async fn serve(listener: TcpListener, sim: Handle) {
     let api = Router::new()
         .route("/api/demo", get(demo))
         .route("/api/demo/act", post(act))
         .route("/api/cluster", get(cluster))
-        .with_state(stage);
+        .with_state(sim);
     quorate_dashboard::serve(
         listener,
         quorate_dashboard::local_only(quorate_dashboard::site(ASSETS, api)),
@@ -41,22 +41,22 @@ pub(crate) async fn serve(listener: TcpListener, stage: Handle) {
     .await;
 }
 
-async fn demo(State(stage): State<Handle>) -> Answer<Json<View>> {
-    stage.ask(Request::View).await.map(Json).ok_or_else(busy)
+async fn demo(State(sim): State<Handle>) -> Answer<Json<View>> {
+    sim.ask(Request::View).await.map(Json).ok_or_else(busy)
 }
 
-async fn act(State(stage): State<Handle>, Json(action): Json<Action>) -> Answer<StatusCode> {
-    stage.ask(|done| Request::Act(action, done)).await.ok_or_else(busy)?;
+async fn act(State(sim): State<Handle>, Json(action): Json<Action>) -> Answer<StatusCode> {
+    sim.ask(|done| Request::Act(action, done)).await.ok_or_else(busy)?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 async fn cluster(
-    State(stage): State<Handle>,
+    State(sim): State<Handle>,
     Query(Viewpoint { from }): Query<Viewpoint>,
 ) -> Answer<Json<quorate_dashboard::View>> {
     let from = from.unwrap_or(Node(0));
-    let view = stage.ask(|to| Request::Cluster(from, to)).await.ok_or_else(busy)?;
-    let silent = || format!("{} does not answer. Choose another node to look from.\n", from.name());
+    let view = sim.ask(|to| Request::Cluster(from, to)).await.ok_or_else(busy)?;
+    let silent = || format!("{} does not answer. Select another node.\n", from.name());
     view.map(Json).ok_or_else(|| (StatusCode::SERVICE_UNAVAILABLE, silent()))
 }
 

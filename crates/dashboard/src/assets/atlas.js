@@ -52,7 +52,7 @@ function makeGrid({ columns, links }, { corner, head, rows, onLink }) {
       h('div.lab', { role: 'rowheader' }, use(row.label())),
       columns.map((_, at) => h('div.cell', { role: 'cell', style: place(at) }, use(row.cell(at))))));
   const style = `--columns:${columns.length};grid-template-rows:repeat(${2 + 2 * rows.length},auto)`;
-  const element = h('div.atlas', { role: 'table', 'aria-label': 'Places', style },
+  const element = h('div.atlas', { role: 'table', 'aria-label': 'Locations', style },
     links.length ? use(lanes(links, heads, onLink)) : null,
     columns.map((_, at) => h('div.slab', { 'aria-hidden': 'true', style: place(at) })),
     rifts,
@@ -147,7 +147,7 @@ function wire(way, at, onLink) {
       attr(label, 'class', `link ${CLASSES[link.state]}`);
       attr(line, 'class', CLASSES[link.state]);
       const meaning = link.state === 'up' && link.round_trip_us != null ? ' round trip' : '';
-      const action = !onLink ? '' : link.state === 'up' ? '. Cut it' : '. Mend it';
+      const action = !onLink ? '' : link.state === 'up' ? '. Cut it' : '. Restore it';
       attr(label, onLink ? 'aria-label' : 'title', `${columns[link.a].name} – ${columns[link.b].name}: ${text}${meaning}${action}`);
       dots.forEach((it) => it.pace(link.state === 'up' && link.round_trip_us));
       return before !== link.state;

@@ -1,4 +1,4 @@
-// The view of a cluster, from the JSON of `page/observer.rs`.
+// The view of a cluster, from the JSON of `observer.rs`.
 
 import { atlas } from './atlas.js';
 import { charts } from './charts.js';
@@ -12,7 +12,7 @@ export const clusterView = {
   title: 'Cluster',
   url: 'api/cluster',
   create() {
-    const verdict = headline(['Clients', 'Data', 'You']);
+    const verdict = headline(['Clients', 'Data', 'Action']);
     const [left, side] = [[places(), shards(), problems()], [charts(), events()]];
     const elements = (parts) => parts.map(({ element }) => element);
     return {
@@ -37,9 +37,9 @@ function places() {
       const isAlone = view.columns[0].nodes[0].node === 0;
       fill(element, [isAlone, view.spaces.map(({ name, kind }) => [name, kind])], () => {
         const rows = view.spaces.map((space, nth) => ({ label: () => promise(space, nth), cell: (at) => service(nth, at) }));
-        const label = h('div', {}, h('b', {}, 'Nodes'), h('p.soft', {}, 'with their load, and how long a disk takes'));
+        const label = h('div', {}, h('b', {}, 'Nodes'), h('p.soft', {}, 'Request rate and disk sync latency'));
         rows.push({ label: () => ({ element: label, update() {} }), cell: nodes });
-        const corner = h('p.soft', {}, `How long a ${isAlone ? 'request' : 'write'} takes there, and requests a second`);
+        const corner = h('p.soft', {}, `${isAlone ? 'Request' : 'Write'} latency and requests per second`);
         table = atlas({ corner, head, rows });
         return table.element;
       });
@@ -70,7 +70,7 @@ function promise(space, nth) {
     update({ spaces }) {
       const { copies, copies_wanted, level } = spaces[nth];
       fill(pips, [copies, copies_wanted], () => Array.from({ length: copies_wanted }, (_, at) => h(at < copies ? 'i.in' : 'i')));
-      for (const name of ['aria-label', 'title']) attr(pips, name, `${copies} of ${copies_wanted} copies`);
+      for (const name of ['aria-label', 'title']) attr(pips, name, `${copies} of ${copies_wanted} replicas`);
       put(state, spaces[nth].state);
       put(words, spaces[nth].promise);
       attr(line, 'class', `state ${tone(level)}`);
@@ -106,7 +106,7 @@ function nodes(at) {
         put(state, node.state);
         attr(state, 'class', tone(node.level));
         put(load, node.seen ? rate(node.requests_per_second) : 'no answer');
-        attr(load, 'title', node.reason ?? 'Requests a second');
+        attr(load, 'title', node.reason ?? 'Requests per second');
         if (node.seen) put(disk, node.sync_us == null ? 'disk idle' : `disk ${micros(node.sync_us)}`);
         else put(disk, node.since_ms && age(time_ms - node.since_ms));
       });

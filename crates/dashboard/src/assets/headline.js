@@ -17,7 +17,7 @@ export function headline(questions) {
   const answers = questions.map(() => h('dd'));
   const facts = questions.map((question, at) => h('div', {}, h('dt', {}, question), answers[at]));
   return {
-    element: h('section.verdict', { 'aria-label': 'How it is' }, title, h('dl.facts', {}, facts)),
+    element: h('section.verdict', { 'aria-label': 'Summary' }, title, h('dl.facts', {}, facts)),
     update(verdict, timeMs) {
       fill(mark, verdict.level, () => sign(verdict.level));
       put(text, verdict.headline);

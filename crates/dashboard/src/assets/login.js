@@ -16,10 +16,10 @@ export function login(onDone) {
     password.select();
   }
 
-  const exposed = 'This connection is not encrypted: whoever is on the way can read the password.';
+  const exposed = 'This connection is not encrypted: anyone on the network path can read the password.';
   return h('form.login', { onsubmit: submit },
     h('h1', {}, 'Log in'),
-    h('p.soft', {}, 'As a user of this database, the same as for its clients.'),
+    h('p.soft', {}, 'Use your database user name and password.'),
     h('label', {}, 'User', user),
     h('label', {}, 'Password', password),
     h('button.btn.main', {}, 'Log in'),

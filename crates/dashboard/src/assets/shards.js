@@ -20,7 +20,7 @@ export function shards() {
       spaces.forEach((space, at) => bars[at].update(space, isAlone));
       const all = spaces.reduce((sum, space) => sum + space.shard_count, 0);
       const unserved = all - spaces.flatMap((space) => space.shards).filter((shard) => shard.is_served).length;
-      put(summary, unserved ? `${unserved} of ${all} are not served here` : isAlone ? '' : 'and the node that leads each');
+      put(summary, unserved ? `${unserved} of ${all} are not served here` : isAlone ? '' : 'and their leaders');
       attr(summary, 'class', unserved ? 'bad' : 'soft');
     },
   };
@@ -49,7 +49,7 @@ function bar(name) {
 function partsOf({ kind, shards, shard_count }, isAlone) {
   const isWhole = shards.length === shard_count && shards.every((shard) => shard.is_served);
   if (isWhole && (kind === 'eventual' || isAlone)) {
-    const text = `${count(shard_count, 'shard')}, ${isAlone ? 'all on this node' : 'each copy answers by itself'}`;
+    const text = `${count(shard_count, 'shard')}, ${isAlone ? 'all on this node' : 'served by every replica'}`;
     return [{ slots: SLOTS, text, title: text, isServed: true }];
   }
   if (!shards.some((shard) => shard.is_served)) {
@@ -59,14 +59,14 @@ function partsOf({ kind, shards, shard_count }, isAlone) {
   const parts = [];
   let next = 0;
   const skipTo = (slot) => {
-    const title = `Slots ${next} to ${slot - 1}: no node in reach has them`;
+    const title = `Slots ${next} to ${slot - 1}: no reachable replica`;
     if (slot > next) parts.push({ slots: slot - next, text: 'not seen', title, isServed: false });
   };
   for (const { shard, first_slot, last_slot, leader, is_served, nodes, copies_wanted } of shards) {
     skipTo(first_slot);
     next = last_slot + 1;
     const text = is_served ? (leader ?? 'served') : 'none';
-    const title = `Shard ${shard}, slots ${first_slot} to ${last_slot}: ${text}, ${nodes.length} of ${copies_wanted} copies`;
+    const title = `Shard ${shard}, slots ${first_slot} to ${last_slot}: ${text}, ${nodes.length} of ${copies_wanted} replicas`;
     parts.push({ slots: next - first_slot, text, title, isServed: is_served });
   }
   skipTo(SLOTS);

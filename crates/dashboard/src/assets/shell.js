@@ -11,7 +11,7 @@ const PATIENCE_MS = 5000;
 /** A hidden tab asks only often enough to keep its title and icon true. */
 const HIDDEN_MS = 10000;
 
-const GONE = 'This node does not answer. The page of another node may show more.';
+const GONE = 'This node does not answer. Try the dashboard of another node.';
 
 const $ = (selector) => document.querySelector(selector);
 
@@ -75,7 +75,7 @@ export function start({ views, first = Object.keys(views)[0], from, gone = GONE 
 
   // What was last seen stays, and is marked as old: it may be all that is left to go by.
   function showOutage(why) {
-    const old = shown ? ` What you see is ${age(Date.now() - answeredAt)} old.` : '';
+    const old = shown ? ` The data shown is ${age(Date.now() - answeredAt)} old.` : '';
     const text = why ?? gone;
     if (why && chooser) showSeenFrom(true);
     // Its age is left out of what a screen reader announces, or it would never stop.
@@ -126,7 +126,7 @@ async function ask(url, controller) {
 function offerThemes() {
   const { dataset } = document.documentElement;
   const isDark = () => (dataset.theme ? dataset.theme === 'dark' : matchMedia('(prefers-color-scheme: dark)').matches);
-  const label = () => attr($('#theme'), 'aria-label', isDark() ? 'Light colours' : 'Dark colours');
+  const label = () => attr($('#theme'), 'aria-label', isDark() ? 'Light theme' : 'Dark theme');
   // A browser may forbid the storage; the choice then lasts as long as the page.
   const stored = (use) => {
     try {

@@ -34,8 +34,8 @@ export function client(space, region) {
 function outcome({ state, us, on, error }) {
   if (state === 'answered') return ['well', micros(us), 'answered'];
   if (state === 'waits') return ['warn', 'waits', CAUSES[on]];
-  if (state === 'unknown') return ['warn', 'unknown', 'no answer came'];
-  if (state === 'no-node') return ['bad', 'no node', 'none runs here'];
+  if (state === 'unknown') return ['warn', 'unknown', 'no reply'];
+  if (state === 'no-node') return ['bad', 'no node', 'none running'];
   return ['bad', 'refused', error === 'NOQUORUM' ? 'no majority' : error];
 }
 

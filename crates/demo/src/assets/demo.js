@@ -68,11 +68,11 @@ function regions(act) {
     rows: [
       { label: () => ({ element: nodes, update() {} }), cell: (at) => stations(at, act) },
       {
-        label: () => promise(STRONG, kind('strong', 'Strong'), 'A write counts when 3 of 5 nodes have it.'),
+        label: () => promise(STRONG, kind('strong', 'Strong'), 'A write commits when 3 of 5 nodes have it.'),
         cell: (at) => client(STRONG, at),
       },
       {
-        label: () => promise(EVENTUAL, kind('eventual', 'Eventual'), 'Each node answers by itself.'),
+        label: () => promise(EVENTUAL, kind('eventual', 'Eventual'), 'Every node accepts writes.'),
         cell: (at) => client(EVENTUAL, at),
       },
     ],
@@ -120,22 +120,22 @@ function promise(space, title, text) {
 }
 
 function compare(space, { is_apart, is_equal, clients }) {
-  if (is_apart) return 'Apart: + is not everywhere yet.';
+  if (is_apart) return 'Diverged: + is not merged yet.';
   if (is_equal && clients.every(({ values }) => values)) return 'Equal everywhere.';
-  if (space === STRONG) return is_equal ? 'Never two versions.' : 'One version, read at different moments.';
-  return is_equal ? 'Equal wherever it answers.' : 'Changes are on their way.';
+  if (space === STRONG) return is_equal ? 'Never two versions.' : 'One version, read at different times.';
+  return is_equal ? 'Equal wherever available.' : 'Changes are replicating.';
 }
 
 function counts() {
   const all = [
-    ['Acknowledged', ({ acknowledged }) => [acknowledged, 'writes that were answered']],
+    ['Acknowledged', ({ acknowledged }) => [acknowledged, 'successful writes']],
     ['Lost', ({ lost }) => [lost, 'of these, at any node']],
     ['Refused', ({ refused, unknown }) => [refused, `and not written${unknown ? `; ${number(unknown)} unknown` : ''}`]],
-    ['Merged', ({ merged, apart }) => [merged, apart ? `${number(apart)} more are still apart` : 'made apart, now together']],
+    ['Merged', ({ merged, apart }) => [merged, apart ? `${number(apart)} more waiting to merge` : 'written during a partition']],
   ].map(([name, read]) => ({ name, read, value: h('span'), note: h('small') }));
   const list = all.map(({ name, value, note }) => h('div', {}, h('dt', {}, name), h('dd', {}, value, note)));
   return {
-    element: h('section.counts', { 'aria-label': 'Counted' }, h('dl.count', {}, list)),
+    element: h('section.counts', { 'aria-label': 'Write counts' }, h('dl.count', {}, list)),
     update(data) {
       for (const { read, value, note } of all) {
         const [count, text] = read(data.counts);
@@ -148,9 +148,9 @@ function counts() {
 
 function joinIn() {
   const lines = h('div');
-  const text = 'Each region has a port. Cut off Tokyo, then be a client there:';
+  const text = 'Each region has a port. Cut off Tokyo, then connect to it:';
   return {
-    element: h('section.panel.join', {}, h('h2', {}, 'Join in'), h('p.soft', {}, text), lines),
+    element: h('section.panel.join', {}, h('h2', {}, 'Connect a client'), h('p.soft', {}, text), lines),
     update({ columns, spaces }) {
       const { port } = columns.at(-1);
       fill(lines, port, () => spaces.map(({ prefix }) => command(`redis-cli -p ${port} incr ${prefix}count`)));

@@ -7,7 +7,7 @@ import { micros } from './format.js';
 const ROLES = {
   leader: ['leads', 7, ''],
   follower: ['follows', 3, ''],
-  leaderless: ['finds no leader', 0, ''],
+  leaderless: ['no leader', 0, ''],
   frozen: ['frozen', 0, 'M10.5 8v10M15.5 8v10'],
   killed: ['killed', 0, 'M8.5 8.5l9 9m0-9l-9 9'],
 };
@@ -57,14 +57,14 @@ function choices({ role, slow_disk, wrong_clock }, { slow_sync_ms, skew_s }) {
   if (role === 'killed') return [['start', 'Start it', 'with the data on its disk']];
   return [
     role === 'frozen'
-      ? ['thaw', 'Let it go on', 'it has missed what happened since']
-      : ['freeze', 'Freeze it', 'it takes connections and says nothing'],
-    ['kill', 'Kill it', 'kill -9, in the middle of everything'],
+      ? ['thaw', 'Resume it', 'it will catch up on missed writes']
+      : ['freeze', 'Freeze it', 'it stays connected but stops responding'],
+    ['kill', 'Kill it', 'kill -9, with no clean shutdown'],
     slow_disk
-      ? ['mend-disk', 'Make its disk fast', 'as it was before']
+      ? ['mend-disk', 'Restore its disk', 'back to normal speed']
       : ['slow-disk', 'Slow its disk', `a sync takes about ${micros(slow_sync_ms * 1000)}`],
     wrong_clock
-      ? ['mend-clock', 'Set its clock right', `${skew_s} seconds back`]
+      ? ['mend-clock', 'Correct its clock', `${skew_s} seconds back`]
       : ['skew-clock', 'Skew its clock', `${skew_s} seconds ahead`],
   ];
 }
