@@ -55,7 +55,7 @@ struct History {
 
 /// Requests answered and refused per second, p50 and p99 in microseconds, and a lower bound of the
 /// first. The first is `None` if a restart may have erased a node's share of it.
-type Point = (u64, u64, Option<u64>, Option<u64>);
+type Point = (Option<u64>, u64, Option<u64>, Option<u64>, u64);
 
 #[derive(Debug, Serialize)]
 struct ListedEvent {
@@ -127,12 +127,15 @@ impl Observer {
         let mut samples = Vec::new();
         let mut at = |time_ms: Millis| {
             samples.clear();
-            for node in &mut nodes {
+            let mut is_complete = true;
+            for (node, heard) in nodes.iter_mut().zip(self.heard.values()) {
                 while node.next_if(|(taken_ms, _)| *taken_ms > time_ms).is_some() {}
                 let last = node.peek().filter(|(taken_ms, _)| time_ms - taken_ms < SAMPLE_LASTS_MS);
+                // An earlier process of this node may have served requests that we never saw.
+                is_complete &= last.is_some() || heard.started_ms <= time_ms as i64;
                 samples.extend(last.map(|(_, sample)| *sample));
             }
-            point(&mut samples)
+            point(&mut samples, is_complete)
         };
         let times = (0..SAMPLES_MAX as u64).map_while(|ago| end_ms.checked_sub(ago * 1_000));
         let mut points: Vec<_> = times.map(&mut at).collect();
@@ -202,7 +205,7 @@ impl NodeHistory {
 
 /// Combines the samples of several nodes. Quantiles cannot be summed, so p99 is the slowest node's
 /// and p50 the request-weighted median node's.
-fn point(samples: &mut [Sample]) -> Option<Point> {
+fn point(samples: &mut [Sample], is_complete: bool) -> Option<Point> {
     samples.first()?;
     let answered: u64 = samples.iter().map(|sample| sample.answered).sum();
     let refused = samples.iter().map(|sample| sample.refused).sum();
@@ -213,5 +216,6 @@ fn point(samples: &mut [Sample]) -> Option<Point> {
         sample.p50_us.is_some() && 2 * below >= answered
     });
     let p99_us = samples.iter().filter_map(|sample| sample.p99_us).max();
-    Some((answered, refused, middle.and_then(|sample| sample.p50_us), p99_us))
+    let p50_us = middle.and_then(|sample| sample.p50_us);
+    Some((is_complete.then_some(answered), refused, p50_us, p99_us, answered))
 }

@@ -249,6 +249,28 @@ fn what_a_node_did_while_away_appears_when_it_is_back() {
     assert_eq!(answered(world.view(&[2, 3])), [30; recorder::SAMPLES_MAX]);
 }
 
+#[test]
+fn totals_that_a_restart_erased_are_only_lower_bounds() {
+    for was_observed in [false, true] {
+        let mut world = World::new(cluster());
+        (0..2).for_each(|_| world.tick());
+        if was_observed {
+            world.view(&[2, 3]);
+        }
+        world.tick();
+        world.nodes[2]["run_id"] = json!("restarted");
+        world.nodes[2]["uptime_ms"] = json!(0);
+        world.recorders[2] = Recorder::default();
+        (0..2).for_each(|_| world.tick());
+
+        let view = world.view(&[2, 3]);
+        let points = &view["history"]["points"];
+        let before = if was_observed { json!([30, 30]) } else { json!([null, 20]) };
+        assert_eq!(json!([points[0][0], points[0][4]]), before);
+        assert_eq!(points[4][0], 30, "the total is known again after the restart");
+    }
+}
+
 fn all_at(points: &Value, at: usize) -> Vec<u64> {
     points.as_array().unwrap().iter().map(|point| point[at].as_u64().unwrap()).collect()
 }

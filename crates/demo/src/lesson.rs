@@ -243,7 +243,13 @@ fn next(show: &Show) -> (Step, String) {
         }
         Action::Freeze { .. } => "Heal the node, and watch it catch up.",
         Action::Cut { .. } => "Heal the link, or cut another to isolate a region.",
-        Action::SlowDisk { .. } => "A slow leader hands over. Heal it when you have seen that.",
+        Action::SlowDisk { .. } => match show.leader.map(Node) {
+            Some(node) if show.has(Action::SlowDisk { node }) => {
+                "Watch the slow leader transfer its leadership, then heal it."
+            }
+            Some(_) => "A slow follower delays commits only if the majority needs it. Heal it.",
+            None => "Wait for the new leader, then heal the disk.",
+        },
         _ => "See the warning on the Cluster tab, then heal the clock.",
     };
     (Step::Heal, advice.into())

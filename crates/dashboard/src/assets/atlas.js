@@ -22,7 +22,11 @@ const CLASSES = { up: '', down: 'off', partly: 'partly', unseen: 'unk' };
  */
 export function atlas({ corner, head, rows, onLink }) {
   const element = h('div.scroller');
-  let shape, grid;
+  let shape, grid, revealed;
+  const worstCell = () => (element.querySelector('.cell .big.bad') ?? element.querySelector('.cell .big.warn'))?.closest('.cell');
+  const reveal = () => revealed && element.scrollTo({ left: revealed.offsetLeft + (revealed.offsetWidth - element.clientWidth) / 2 });
+  // A partition widens the grid gradually.
+  element.addEventListener('transitionend', ({ target }) => target === grid.element && reveal());
   return {
     element,
     update(data) {
@@ -33,6 +37,10 @@ export function atlas({ corner, head, rows, onLink }) {
         element.replaceChildren(grid.element);
       }
       grid.update(data);
+      // Scroll a failing column into view, but only once, so that the user can scroll away.
+      if (worstCell() === revealed) return;
+      revealed = worstCell();
+      reveal();
     },
   };
 }
@@ -149,7 +157,7 @@ function wire(way, at, onLink) {
       const meaning = link.state === 'up' && link.round_trip_us != null ? ' round trip' : '';
       const action = !onLink ? '' : link.state === 'up' ? '. Cut it' : '. Restore it';
       attr(label, onLink ? 'aria-label' : 'title', `${columns[link.a].name} – ${columns[link.b].name}: ${text}${meaning}${action}`);
-      dots.forEach((it) => it.pace(link.state === 'up' && link.round_trip_us));
+      dots.forEach((it) => it.pace(link.state === 'up' && !link.isIdle && link.round_trip_us));
       return before !== link.state;
     },
   };

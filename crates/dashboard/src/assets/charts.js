@@ -29,8 +29,8 @@ export function charts() {
     update({ history, events }) {
       if (data?.endMs === history.end_ms) return;
       const points = history.points.map((it, at) => {
-        const [answered, refused, p50, p99] = it ?? [];
-        return { ago: history.points.length - 1 - at, answered, refused, p50, p99 };
+        const [total, refused, p50, p99, answered] = it ?? [];
+        return { ago: history.points.length - 1 - at, answered, refused, p50, p99, isPartial: total === null };
       });
       const span = SPANS.find((seconds) => seconds >= points.length) ?? points.length;
       data = { endMs: history.end_ms, span, points, events };
@@ -74,7 +74,7 @@ function chart(title, kind, point, step) {
         svg('path.cur', { d: cursor == null ? '' : `M${frame.x(cursor)} 0V${height}` }),
         label(0, 'start', `${span / 60} min ago`), label(width / 2, 'middle', span > 60 ? span / 120 : '30 s'), label(width, 'end', 'now'));
       const at = points.at(-1 - (cursor ?? 0));
-      const [time, text] = [clock(endMs - (cursor ?? 0) * 1000), at?.answered == null ? 'not known' : kind.read(at)];
+      const [time, text] = [clock(endMs - (cursor ?? 0) * 1000), at?.answered == null ? 'no data' : kind.read(at)];
       put(reading, cursor == null ? text : `${time}: ${text}`);
       attr(reading, 'class', kind === requests && at?.refused ? 'bad' : '');
       attr(canvas, 'aria-valuemin', -seconds);
@@ -85,11 +85,12 @@ function chart(title, kind, point, step) {
 }
 
 const requests = {
-  read: ({ answered, refused }) => `${number(answered)}/s answered, ${number(refused)} refused`,
+  read: ({ answered, refused, isPartial }) => `${isPartial ? '≥ ' : ''}${number(answered)}/s answered, ${number(refused)} refused`,
   plot(points, frame) {
     const top = roundUp(Math.max(10, ...points.map(({ answered, refused }) => answered + refused || 0)));
     const y = (value) => frame.height - (value / top) * (frame.height - 14);
-    const known = runs(points, ({ answered }) => answered != null);
+    const known = runs(points, ({ answered, isPartial }) => answered != null && !isPartial);
+    const partial = runs(points, ({ isPartial }) => isPartial);
     const [answered, all] = [(it) => y(it.answered), (it) => y(it.answered + it.refused)];
     const band = (run, upper, lower) => `${line(run, frame, upper)}L${line([...run].reverse(), frame, lower).slice(1)}Z`;
     const { lines, labels } = grid([0, top / 2, top], y, frame, (value) => (value ? `${number(value)}/s` : ''));
@@ -97,6 +98,8 @@ const requests = {
       ...lines,
       svg('path.fill', { d: known.map((run) => band(run, answered, () => frame.height)).join('') }),
       svg('path.a', { d: known.map((run) => line(run, frame, answered)).join('') }),
+      svg('path.b', { d: partial.map((run) => line(run, frame, answered)).join('') }),
+      partial.length ? svg('text', { x: frame.width, y: 10, 'text-anchor': 'end' }, 'dashed: some nodes have no history') : '',
       svg('path.ref', { d: runs(points, ({ refused }) => refused).map((run) => band(run, all, answered)).join('') }),
       ...labels,
     ];

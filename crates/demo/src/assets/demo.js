@@ -82,11 +82,13 @@ function regions(act) {
     element: grid.element,
     update(data) {
       const columns = data.columns.map((column) => ({ ...column, note: `port ${column.port}` }));
+      const isDown = (at) => columns[at].nodes.every(({ role }) => role === 'killed' || role === 'frozen');
       const links = data.links.map((link) => ({
         ...link,
         names: [columns[link.a].name, columns[link.b].name],
         state: link.is_cut ? 'down' : 'up',
         label: link.is_cut ? 'cut' : null,
+        isIdle: isDown(link.a) || isDown(link.b),
       }));
       grid.update({ ...data, columns, links });
     },
