@@ -71,19 +71,19 @@ pub(crate) async fn accept(listener: std::net::TcpListener, target: Target, sim:
 
 async fn serve(stream: &TcpStream, target: Target, sim: &Handle) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let ((to_stage, input), (output, mut from_stage)) = (channel(PIECES_MAX), channel(PIECES_MAX));
+    let ((to_sim, input), (output, mut from_sim)) = (channel(PIECES_MAX), channel(PIECES_MAX));
     sim.send(Request::Visit(Socket { target, input, output }));
     let requests = async {
         while let Some(bytes) = read(stream).await? {
             // Ignore a closed channel: the remaining replies must still be written.
-            let _ = to_stage.send(bytes).await;
+            let _ = to_sim.send(bytes).await;
             sim.send(Request::Wake);
         }
-        drop(to_stage);
+        drop(to_sim);
         std::future::pending().await
     };
     let replies = async {
-        while let Some(bytes) = from_stage.recv().await {
+        while let Some(bytes) = from_sim.recv().await {
             write(stream, &bytes).await?;
         }
         Ok(())
