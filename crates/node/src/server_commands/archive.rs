@@ -59,9 +59,9 @@ pub(super) fn archive(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         (3, 3) | (4, 3..) if is_word(verb, "table") => ask(b"table"),
         (2, 1..) if is_word(verb, "unshared") && knows_copies => ask(b"unshared"),
         _ => conn.error(
-            "ERR QUORATE ARCHIVE expects ABOUT, MOMENT time [backed-up verified], LOG shard \
-             archiver [after term], TABLE shard archiver since [from], UNSHARED shard context, \
-             HISTORY or DATABASES",
+            "ERR QUORATE ARCHIVE has these actions: ABOUT, MOMENT time [backed-up verified], \
+             LOG shard archiver [after term], TABLE shard archiver since [from], UNSHARED shard \
+             context, HISTORY and DATABASES",
         ),
     }
 }

@@ -86,9 +86,9 @@ pub(super) fn cluster(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
             }
         }
         _ => conn.error(
-            "ERR QUORATE CLUSTER expects INIT [NAME name], TOKEN [EXPIRES seconds], EXPLAIN \
-             shard, SET REPAIR-AFTER seconds, SET SHARD-SIZE size, SET SHARD-LOAD requests or \
-             ROTATE-CA [STATUS]",
+            "ERR QUORATE CLUSTER has these actions: INIT [NAME name], TOKEN [EXPIRES seconds], \
+             EXPLAIN shard, SET REPAIR-AFTER seconds, SET SHARD-SIZE size, SET SHARD-LOAD \
+             requests and ROTATE-CA [STATUS]",
         ),
     }
 }

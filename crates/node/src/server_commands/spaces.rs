@@ -19,14 +19,14 @@ use quorate_log::ElectionRule;
 /// With how many shards a space begins unless its user says otherwise.
 const SHARDS: u32 = 4;
 
-const USAGE: &str = "ERR QUORATE SPACE takes LIST, SHOW name, CREATE name PREFIX prefix [REPLICAS n] \
+const USAGE: &str = "ERR QUORATE SPACE has LIST, SHOW name, CREATE name PREFIX prefix [REPLICAS n] \
                      [CONSENSUS raft|paxos] [DURABILITY sync|relaxed] [REGIONS name,…] [SHARDS n] \
                      [MAXSIZE size] [EVICTION policy] [CONSISTENCY strong|eventual] \
                      [UNSAFE-COMMANDS allow|refuse] [SPLIT-TRANSACTIONS allow|refuse], \
                      ALTER name [REPLICAS n] [CONSENSUS raft|paxos] [DURABILITY sync|relaxed] \
                      [REGIONS name,…|ANY] [MAXSIZE size] [EVICTION policy] \
                      [UNSAFE-COMMANDS allow|refuse] [SPLIT-TRANSACTIONS allow|refuse] \
-                     or DROP name [KEEP [strong|eventual]|DELETE]";
+                     and DROP name [KEEP [strong|eventual]|DELETE]";
 
 /// `QUORATE SPACE verb …`.
 pub(super) fn space(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
