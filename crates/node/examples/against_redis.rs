@@ -2,8 +2,8 @@
 //! clients, and prints where what they receive differs:
 //! `cargo run -p quorate-node --example against_redis -- PORT [WORKERS] < script`.
 //!
-//! `b: GET k` is sent by client `b` (without a letter: by client `a`), as an inline command;
-//! `sleep 100` lets so many milliseconds pass; `#` begins a comment.
+//! `b: GET k` is sent by client `b` (default: `a`) as an inline command; `sleep 100` waits 100
+//! milliseconds; `#` begins a comment.
 
 use quorate_node::testing::Node;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// How long the server has for what a line makes it send.
+/// How long to wait for the Redis server's replies to a line.
 const WAIT: Duration = Duration::from_millis(25);
 
 struct Pair {

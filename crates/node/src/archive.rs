@@ -1,11 +1,11 @@
-//! What archivers want of a shard: they copy its table and follow its log (`quorate_archive`), as
-//! clients, and the shard neither waits for them nor writes anything for them.
+//! Per-shard state for archivers (`quorate_archive`): clients that copy a shard's table and tail
+//! its log. The shard neither waits for them nor writes anything for them.
 //!
-//! A *moment* is a number from an archiver's clock. A worker that hears of a newer one tells all
-//! others, in front of whatever else it tells them, and notes how far the logs have come that it
-//! leads. So whatever is done after a moment, and because of something else that was, is behind that
-//! place in its log, and the places of all shards make a backup without half a transaction.
-//! `quorate_archive` says what else it takes.
+//! A *marker* (`MOMENT` in the protocol) is a timestamp from an archiver's clock. A worker that
+//! sees a newer marker forwards it to all others ahead of any other message, and records the last
+//! index of each log that it leads. Anything that causally depends on a write after the marker
+//! therefore also lies after it, and the recorded indexes form a consistent cut. `quorate_archive`
+//! describes the rest of the protocol.
 
 use quorate_base::{Index, Millis, Term};
 use quorate_data::table::Table;
@@ -14,59 +14,60 @@ use std::collections::VecDeque;
 
 mod worker;
 
-/// The internal command by which leaders are asked.
+/// The internal command that carries an archiver's request to a leader.
 pub(crate) const ARCHIVE: &[u8] = b"archive";
 
-/// Entries in one answer have about so many bytes.
-/// At the bound: the next answer has the others.
+/// Approximate bytes of log entries in one reply.
+/// At the bound: the rest goes in the next reply.
 const LOG_BYTES_MAX: usize = 4 << 20;
 
-/// Pairs of a table in one answer have so many bytes, unless a single pair is larger.
-/// At the bound: the next answer has the others.
+/// Bytes of table pairs in one reply, unless a single pair is larger.
+/// At the bound: the rest goes in the next reply.
 const TABLE_BYTES_MAX: usize = 512 << 10;
 
-/// The same while the worker serves clients, who wait as long as it reads.
-/// At the bound: the next answer has the others.
+/// Bytes of table pairs in one reply while the worker has active clients, which the read delays.
+/// At the bound: the rest goes in the next reply.
 const BUSY_TABLE_BYTES_MAX: usize = 128 << 10;
 
-/// Moments that a shard remembers.
-/// At the bound: the oldest is forgotten, and backups have none of that moment.
+/// Markers that a shard remembers.
+/// At the bound: the oldest is dropped and yields no restore point.
 const MOMENTS_MAX: usize = 8;
 
-/// Archivers of a shard.
-/// At the bound: the one that was silent longest has to copy the shard anew if entries went.
+/// Archivers per shard.
+/// At the bound: the longest idle one is dropped, and copies the shard again if the log was
+/// truncated.
 const ARCHIVERS_MAX: usize = 4;
 
-/// Nothing is kept for an archiver that has asked nothing for so long.
-/// At the bound: it copies the shard anew if entries went.
+/// How long the log is retained for an idle archiver.
+/// At the bound: it copies the shard again if the log was truncated.
 const SILENT_MS: Millis = 60_000;
 
-/// A number in a question of an archiver.
+/// Parses a numeric argument of an archiver's request.
 pub(crate) fn number(arg: &[u8]) -> Option<u64> {
-    // Archivers name themselves by any number of 64 bits.
+    // Archiver ids use all 64 bits.
     std::str::from_utf8(arg).ok()?.parse().ok()
 }
 
-/// See the module.
+/// The markers and archivers of one shard.
 #[derive(Debug, Default)]
 pub(crate) struct Archived {
-    /// The newest moment that the worker knew who had the shard last.
+    /// The newest marker known to the worker that last held the shard.
     heard: Millis,
-    /// The last moments, ascending: in which term it was led, and the last index before.
+    /// Recent markers, ascending: the leader's term, the marker, and the last index before it.
     moments: VecDeque<(Term, Millis, Index)>,
     archivers: Vec<Archiver>,
-    /// Somebody waits until the table has the log up to here.
+    /// An archiver is waiting for the table to be flushed up to this index.
     table_since: Index,
 }
 
 struct Archiver {
     id: u64,
-    /// It has the log up to here.
+    /// The last index that the archiver has.
     after: Index,
     asked_at: Millis,
-    /// The table that it copies, as it was when it began.
+    /// The table snapshot being copied.
     table: Option<Box<dyn Table>>,
-    /// How many commands the worker had executed when it began, or got its last piece.
+    /// The worker's command count at the start of the copy or at its last piece.
     commands: u64,
 }
 
@@ -77,8 +78,8 @@ impl std::fmt::Debug for Archiver {
 }
 
 impl Archived {
-    /// The worker that has the shard knows of this moment, and of none later. All that the shard has
-    /// executed is proposed.
+    /// Records the log position of the worker's newest marker. Everything that the shard has
+    /// executed must already be proposed.
     fn hear(&mut self, moment: Millis, log: &dyn Log) {
         if moment <= self.heard {
             return;
@@ -93,24 +94,24 @@ impl Archived {
         }
     }
 
-    /// The moments that were heard of in this term, and the last index before each.
+    /// Returns the markers seen in `term`, each with the last index before it.
     fn moments_in(&self, term: Term) -> Vec<(Millis, Index)> {
         let of_term = self.moments.iter().filter(|(of, ..)| *of == term);
         of_term.map(|&(_, moment, index)| (moment, index)).collect()
     }
 
-    /// Whether a table that has the log up to `durable` lacks what somebody waits for.
+    /// Whether an archiver is waiting for a flush beyond `durable`.
     #[inline]
     pub(crate) fn wants_flush(&self, durable: Index) -> bool {
         durable < self.table_since
     }
 
-    /// What is kept for an archiver, who asks at this time.
+    /// Returns an archiver's state, creating it if needed, and marks it active.
     fn archiver(&mut self, id: u64, now: Millis) -> &mut Archiver {
         let at = self.archivers.iter().position(|one| one.id == id).unwrap_or_else(|| {
             if self.archivers.len() == ARCHIVERS_MAX {
                 let silent = self.archivers.iter().enumerate().min_by_key(|(_, one)| one.asked_at);
-                let silent = silent.expect("there are some").0;
+                let silent = silent.expect("the list is full").0;
                 self.archivers.remove(silent);
             }
             let after = Index::MAX;
@@ -121,17 +122,17 @@ impl Archived {
         &mut self.archivers[at]
     }
 
-    /// Whether an archiver has got something of the log here.
+    /// Whether the archiver has read from this replica's log.
     fn is_followed_by(&self, id: u64) -> bool {
         self.archivers.iter().any(|one| one.id == id && one.after != Index::MAX)
     }
 
-    /// What the log has to keep.
+    /// Returns the index after which the log must be retained.
     fn needed_after(&self) -> Option<Index> {
         self.archivers.iter().map(|one| one.after).min()
     }
 
-    /// Forgets those that ask no more. False if there are none.
+    /// Drops idle archivers. Returns whether there were any.
     fn forget_silent(&mut self, now: Millis) -> bool {
         let before = self.archivers.len();
         self.archivers.retain(|one| now < one.asked_at + SILENT_MS);

@@ -1,5 +1,5 @@
-//! Keeps the list of commands in `docs/compatibility.md` equal to the tables that the node
-//! dispatches by, which are also what `COMMAND LIST` answers from. To write the list anew:
+//! Checks the command list in `docs/compatibility.md` against the dispatch tables, which also back
+//! `COMMAND LIST`. To regenerate the list:
 //!
 //! ```text
 //! QUORATE_BLESS=1 cargo test -p quorate-node compatibility
@@ -77,7 +77,7 @@ const REDIS: &[(&str, &str)] = &[
     ("transactions", "discard exec multi unwatch watch"),
 ];
 
-/// The table of the documentation.
+/// Renders the Markdown table.
 fn table() -> String {
     let known: BTreeSet<&str> =
         Commands::new().all().iter().map(|entry| entry.command.name()).collect();

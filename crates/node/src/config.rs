@@ -1,4 +1,4 @@
-//! What a node is: its spaces and shards, its workers, its bounds.
+//! Node configuration: spaces, shards, workers and limits.
 
 use crate::cluster::{ClusterMap, SpaceKind};
 use crate::protocol::ids::WorkerId;
@@ -19,9 +19,9 @@ pub struct Config {
     pub map: SpaceMap,
     /// Name and durability of each space, by its id.
     pub spaces: Vec<Space>,
-    /// The cluster that the node is part of; `None` for a node that stands alone.
+    /// The node's cluster; `None` if standalone.
     pub cluster: Option<Cluster>,
-    /// What reads of the shards that the node leads rest on.
+    /// How a leader confirms its leadership for reads.
     pub reads: Proof,
     /// Bytes of memory for data, over all workers; beyond it cold shards are served from disk.
     pub memory_bytes_max: u64,
@@ -33,25 +33,23 @@ pub struct Config {
     pub unread_bytes_max: usize,
     /// How much all clients of the node may leave unread together.
     pub unread_bytes_total: usize,
-    /// A clock in milliseconds by which scripts are ended; without one only what they execute is
-    /// counted.
+    /// A millisecond clock for the script time limit; without it, only instructions are limited.
     pub script_watch: Option<fn() -> u64>,
-    /// Connections from the same machine may do everything without logging in: for whoever has
-    /// forgotten the password.
+    /// Gives local connections full access without authentication, to recover from a lost password.
     pub trust_local: bool,
-    /// Over how long the load of shards is measured; see [`LOAD_WINDOW_MS`].
+    /// The window for measuring shard load; see [`LOAD_WINDOW_MS`].
     pub load_window_ms: Millis,
-    /// How much shards hand over to each other in one piece; see [`PIECE_BYTES`].
+    /// The size of a migration piece; see [`PIECE_BYTES`].
     pub piece_bytes: usize,
-    /// Longer entries of logs, and messages between nodes, go in pieces; see [`LONG_BYTES`].
+    /// Longer log entries and peer messages are fragmented; see [`LONG_BYTES`].
     pub long_bytes: usize,
-    /// What a log spends on entries for a follower that is behind; see [`RETAINED_BYTES_MAX`].
+    /// Bytes of entries retained for a lagging follower; see [`RETAINED_BYTES_MAX`].
     pub retained_bytes: usize,
     /// How many pairs of a table are loaded into memory in one go; see [`LOAD_PAIRS`].
     pub load_pairs: usize,
-    /// What a copy of an eventual shard keeps for others; see [`BACKLOG_BYTES`].
+    /// The backlog limit of an eventual replica; see [`BACKLOG_BYTES`].
     pub backlog_bytes: u64,
-    /// What INFO and HELLO say of the node.
+    /// Node details for INFO and HELLO.
     pub about: About,
 }
 
@@ -62,47 +60,47 @@ pub struct Cluster {
     pub node: NodeId,
     /// All nodes, this one included, ascending.
     pub nodes: Vec<NodeId>,
-    /// The cluster map as last known, of a cluster whose nodes come and go. In one without a map
-    /// the nodes are fixed, and each holds a replica of every shard.
+    /// The last known cluster map. `None` in a static cluster, where every node has a replica of
+    /// every shard.
     pub map: Option<Box<ClusterMap>>,
 }
 
-/// A space as its users know it.
+/// The settings of a space.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Space {
     /// Its name.
     pub name: String,
-    /// What it promises while nodes cannot reach each other.
+    /// Its consistency model.
     pub kind: SpaceKind,
-    /// It is eventual, and executes commands all the same that need agreement.
+    /// If eventual: allows commands that are only safe with consensus.
     pub allows_unsafe: bool,
-    /// It is eventual, and executes transactions over several shards shard by shard.
+    /// If eventual: executes cross-shard transactions shard by shard.
     pub splits_transactions: bool,
     /// How its shards elect their leaders.
     pub elections: ElectionRule,
     /// Whether a write is on disk before its reply.
     pub durability: Durability,
-    /// How big it may become.
+    /// Its size limit.
     pub size: SizeLimit,
 }
 
-/// How big a space may become, and which keys go then.
+/// The size limit and eviction policy of a space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SizeLimit {
-    /// What its keys may take; 0: as much as there is room.
+    /// The maximum total size of its keys; 0 means no limit.
     pub bytes: u64,
-    /// What goes beyond it.
+    /// Which keys are evicted above the limit.
     pub eviction: Eviction,
 }
 
 impl SizeLimit {
-    /// Whether keys ever go.
+    /// Whether keys can be evicted.
     pub(crate) fn applies(self) -> bool {
         self.bytes > 0 && self.eviction != Eviction::Never
     }
 }
 
-/// What INFO and HELLO say of the node.
+/// Node details for INFO and HELLO.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct About {
     /// The version of Quorate.
@@ -111,10 +109,10 @@ pub struct About {
     pub pid: u32,
     /// The TCP port.
     pub port: u16,
-    /// 40 hexadecimal digits, another at each start.
+    /// 40 hexadecimal digits, regenerated at each start.
     pub run_id: String,
-    /// What backups know the data by where there is no cluster map: another number for a node that goes on
-    /// with data of this one.
+    /// Identifies the data set in backups when there is no cluster map. A node that starts from
+    /// this node's data gets a different value.
     pub origin: u64,
     /// The operating system.
     pub os: String,
@@ -122,8 +120,7 @@ pub struct About {
     pub data_dir: String,
     /// The configuration file; empty if there is none.
     pub config_file: String,
-    /// `ADDR:PORT` where clients connect, told to the other nodes of the cluster; empty if it is
-    /// nobody's business.
+    /// The client `ADDR:PORT` advertised to peers; empty if not advertised.
     pub client_address: String,
 }
 
@@ -158,7 +155,7 @@ impl Config {
     }
 }
 
-/// Whether a write is on disk before its reply.
+/// When a write reaches the disk, relative to its reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Durability {
     /// On disk at a quorum before the reply.
@@ -169,7 +166,7 @@ pub enum Durability {
 }
 
 impl Durability {
-    /// In a word.
+    /// Returns the name used in settings and reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Sync => "sync",
@@ -178,23 +175,22 @@ impl Durability {
     }
 }
 
-/// Over how long load is measured, unless a simulation is in a hurry.
+/// The window for measuring load. Simulations may shorten it.
 pub const LOAD_WINDOW_MS: Millis = 10_000;
 
-/// Bytes of one piece, unless a single element has more, or a simulation wants smaller ones.
-/// At the bound: the next waits.
+/// Bytes in one migration piece, unless a single element is larger.
+/// At the bound: the rest goes in the next piece.
 pub const PIECE_BYTES: usize = 256 << 10;
 
-/// An entry of a shard's log, or a message to another node, that is longer than this goes in
-/// pieces.
-/// At the bound: it goes in pieces of this size.
+/// Bytes of an unfragmented log entry or peer message.
+/// At the bound: it is split into fragments of this size.
 pub const LONG_BYTES: usize = 256 << 10;
 
-/// Pairs of a table that are loaded in one go, unless a simulation wants fewer.
-/// At the bound: clients first, then the rest.
+/// Table pairs loaded in one step.
+/// At the bound: loading resumes after clients are served.
 pub const LOAD_PAIRS: usize = 2_000;
 
-/// Bytes of batches that a copy of an eventual shard keeps for others, unless a simulation wants fewer.
-/// At the bound: those that lack the oldest are retired. Where that cannot be decided, the copy refuses
-/// writes at twice as much.
+/// Bytes of batches that an eventual replica retains for its peers.
+/// At the bound: replicas that lack the oldest are retired. If that cannot be agreed, writes are
+/// rejected at twice the bound.
 pub const BACKLOG_BYTES: u64 = 256 << 20;

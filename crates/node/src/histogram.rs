@@ -1,13 +1,12 @@
-//! How long things took, in counters of fixed size.
+//! A fixed-size latency histogram.
 
-/// A power of two is cut into so many buckets, so a bucket is at most a quarter as wide as what it
-/// holds.
+/// Buckets per power of two, which bounds the relative error at 25%.
 const STEPS: usize = 4;
 
-/// Buckets: up to 2^27 microseconds, which are over two minutes; the last takes all that is longer.
+/// Covers 2^27 microseconds (over two minutes); the last bucket also holds anything longer.
 const BUCKETS: usize = 26 * STEPS;
 
-/// Durations in microseconds, counted by size.
+/// A histogram of durations in microseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Histogram {
     counts: [u64; BUCKETS],
@@ -22,7 +21,7 @@ impl Default for Histogram {
 }
 
 impl Histogram {
-    /// Counts `times` that took `us` microseconds each.
+    /// Records `times` samples of `us` microseconds.
     #[inline]
     pub fn record(&mut self, us: u64, times: u64) {
         self.counts[bucket(us)] += times;
@@ -30,14 +29,14 @@ impl Histogram {
         self.sum_us = self.sum_us.saturating_add(us.saturating_mul(times));
     }
 
-    /// Adds what another one counted.
+    /// Merges another histogram into this one.
     pub fn add(&mut self, other: &Self) {
         self.counts.iter_mut().zip(&other.counts).for_each(|(all, more)| *all += more);
         self.count += other.count;
         self.sum_us = self.sum_us.saturating_add(other.sum_us);
     }
 
-    /// What was counted since it was `earlier`.
+    /// Returns the samples recorded since the snapshot `earlier`.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         let mut since = self.clone();
@@ -47,29 +46,28 @@ impl Histogram {
         since
     }
 
-    /// The same where it may have been reset meanwhile; `None` if that shows.
+    /// Like [`Histogram::since`], but returns `None` if it detects a reset.
     pub fn checked_since(&self, earlier: &Self) -> Option<Self> {
         let has_grown = self.counts.iter().zip(&earlier.counts).all(|(now, old)| now >= old);
         (has_grown && self.sum_us >= earlier.sum_us).then(|| self.since(earlier))
     }
 
-    /// How many were counted.
+    /// Returns the number of samples.
     pub fn count(&self) -> u64 {
         self.count
     }
 
-    /// Their microseconds together.
+    /// Returns the sum of all samples.
     pub fn sum_us(&self) -> u64 {
         self.sum_us
     }
 
-    /// How many took less than `us`, which must be 0 or a power of two to be exact.
+    /// Counts the samples below `us`. Exact only if `us` is 0 or a power of two.
     pub fn below(&self, us: u64) -> u64 {
         self.counts[..bucket(us)].iter().sum()
     }
 
-    /// A duration that `per_mille` of 1,000 did not exceed, rounded up by at most a quarter;
-    /// `None` if there are none.
+    /// Returns a quantile, rounded up by at most 25%; `None` if there are no samples.
     pub fn quantile(&self, per_mille: u64) -> Option<u64> {
         let wanted = (self.count * per_mille).div_ceil(1_000).max(1);
         let mut seen = 0;
@@ -81,7 +79,6 @@ impl Histogram {
     }
 }
 
-/// The bucket of a duration.
 #[inline]
 fn bucket(us: u64) -> usize {
     let steps = STEPS as u64;
@@ -93,7 +90,7 @@ fn bucket(us: u64) -> usize {
     (at as usize).min(BUCKETS - 1)
 }
 
-/// Where a bucket begins.
+/// Returns a bucket's lower bound.
 fn start(bucket: usize) -> u64 {
     let (octave, step) = (bucket / STEPS, (bucket % STEPS) as u64);
     match octave {

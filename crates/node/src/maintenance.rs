@@ -1,4 +1,4 @@
-//! What a worker does without being asked: expire, flush, load, keep to its memory.
+//! A worker's background tasks: expiry, flushing, loading and enforcing the memory budget.
 
 pub(crate) mod eviction;
 pub(crate) mod read_ahead;
@@ -29,88 +29,86 @@ use std::collections::{BTreeSet, VecDeque};
 /// How often maintenance runs while there is something for it to do.
 const INTERVAL_MS: Millis = 100;
 
-/// Keys that one shard expires in one go.
-/// At the bound: clients first, then the rest.
+/// Keys that a shard expires in one step.
+/// At the bound: expiry resumes after clients are served.
 const EXPIRE_KEYS_MAX: usize = 400;
 
-/// Pairs of the tables of shards that are not in memory which are looked at for expired keys, one
-/// shard after the other each [`INTERVAL_MS`].
-/// At the bound: the next round goes on.
+/// Table pairs of a non-resident shard scanned for expired keys per [`INTERVAL_MS`].
+/// At the bound: the next round continues.
 pub(crate) const SWEEP_PAIRS_MAX: usize = 500;
 
-/// On a full disk a shard is flushed after so small a part of the usual changes.
+/// On a full disk, the flush threshold is divided by this.
 const FULL_FLUSH_PARTS: usize = 64;
 
-/// Flushes under way at once, so that their memory stays small beside the data's.
+/// Concurrent flushes, limited to keep their memory small.
 /// At the bound: the others wait.
 const FLUSHES_MAX: usize = 2;
 
-/// How long a node that stops waits for others to agree on what its tables would contain. They may
-/// be stopping, too, and the journal has it.
-/// At the bound: the journal keeps what the tables lack.
+/// How long shutdown waits for peers, which may also be stopping, to commit the entries of a flush.
+/// At the bound: unflushed entries stay in the journal.
 const STOP_PATIENCE: Millis = 5_000;
 
-/// How long a node that stops flushes its shards: there may be thousands. The journal has the rest.
-/// At the bound: the journal keeps what the tables lack.
+/// How long shutdown spends flushing shards.
+/// At the bound: unflushed entries stay in the journal.
 const FLUSH_PATIENCE: Millis = 10_000;
 
-/// Entries that the cuts under way write in one turn, besides as many as it had commands.
-/// At the bound: the next turn goes on.
+/// Entries added to a flush per turn, plus one for each command of the turn.
+/// At the bound: the next turn continues.
 const CUT_ENTRIES_MIN: u64 = 500;
 
 /// Memory is checked before the interval is over once reads have loaded this part of the budget.
 const LOADED_PART: u64 = 20;
 
-/// The maintenance of a worker.
+/// A worker's maintenance state.
 #[derive(Debug, Default)]
 pub(crate) struct Maintenance {
     pub(crate) sizes: eviction::SpaceSizes,
     pub(crate) ahead: read_ahead::Ahead,
     /// When it runs next.
     next: Millis,
-    /// There is more to do than fits one interval.
+    /// Run again without waiting for the interval.
     hurry: bool,
-    /// There was too much in memory when it last looked.
+    /// Memory was over budget at the last check.
     excess: bool,
-    /// What reads have brought into memory since then.
+    /// Bytes that reads have loaded since the last check.
     loaded_bytes: u64,
-    /// A full space has keys to evict that only a table has.
+    /// A full space has more on-disk keys to evict.
     sweeps_on: bool,
-    /// The journal's last ticket then: without a further one memory has not grown.
+    /// The journal ticket at the last check; if unchanged, no write has added memory.
     looked: u64,
-    /// Which shard is loaded next, and which is looked at for expired keys.
+    /// Round-robin cursors over the shards, for loading and sweeping.
     loading: usize,
     sweeping: usize,
-    /// When the last entries of a shard were last written to the journal again.
+    /// When a shard's log tail was last rewritten to the journal.
     written_again: Option<Millis>,
-    /// Shards whose flush is being cut.
+    /// Shards whose flush is being built.
     cutting: VecDeque<ShardId>,
     /// Flushes begun and not yet in their tables.
     flushes: usize,
-    /// Shards that the journal waits for.
+    /// Shards that must be flushed before the journal can drop segments.
     wanted: BTreeSet<ShardId>,
-    /// The number of commands when cuts last went on.
+    /// The command count when a flush last advanced.
     commands: u64,
-    /// Jobs that wait for values which are loaded.
+    /// Jobs that wait for values to load.
     aside: Vec<JobId>,
     /// Flushes that ended while their shard was lent.
     flushed_late: Vec<(ShardId, Checkpoint)>,
-    /// When the node was told to stop.
+    /// When shutdown began.
     pub(crate) stopping_since: Option<Millis>,
 }
 
-/// Whether a command looks at more than which keys there are.
+/// Whether a command needs its keys' values, not just their existence.
 pub(crate) fn needs_values(spec: &Spec) -> bool {
     !spec.deletes_keys()
 }
 
 impl Maintenance {
-    /// There is something to do at once.
+    /// Requests a run without waiting for the interval.
     pub(crate) fn hurry(&mut self) {
         self.hurry = true;
     }
 
-    /// Settings have changed: everything is looked at anew.
+    /// Makes all tasks due, after a change of settings.
     pub(crate) fn begin_anew(&mut self) {
         (self.next, self.hurry) = (0, true);
     }
@@ -119,12 +117,12 @@ impl Maintenance {
         self.loaded_bytes > config.worker_memory_bytes() / LOADED_PART
     }
 
-    /// The jobs that wait for values, in the order in which they came.
+    /// Returns the jobs that wait for values, in arrival order.
     pub(crate) fn aside(&self) -> &[JobId] {
         &self.aside
     }
 
-    /// A job waits for values.
+    /// Parks a job until values have loaded.
     pub(crate) fn set_aside(&mut self, job: JobId) {
         self.aside.push(job);
     }
@@ -175,7 +173,7 @@ impl Worker {
         }
         if interval_over {
             self.maintainer().sample();
-            // What was read without a command.
+            // Background reads may have found corruption.
             for shard in self.shards.ids() {
                 self.check_damage(shard);
                 self.forget_archivers(shard);
@@ -186,8 +184,8 @@ impl Worker {
         }
     }
 
-    /// Whether expired keys may be removed. On a full disk that makes room, as long as the reserve
-    /// lasts.
+    /// Whether expired keys may be removed. On a full disk, expiry frees space, so it continues
+    /// while the reserve lasts.
     fn may_expire(&self) -> bool {
         let has_room = !self.disk.is_full || !self.disk.reserve_used && !self.journal.is_behind();
         let is_own = self.redis_sync.source().is_none();
@@ -221,7 +219,7 @@ impl Worker {
         }
     }
 
-    /// Removes keys that have expired, or that a full space lets go, and lie only in their table.
+    /// Expires and evicts keys that are only on disk.
     fn sweep(&mut self) {
         self.maintenance.sweeps_on = false;
         if !self.may_expire() {
@@ -245,7 +243,7 @@ impl Worker {
         self.shards.touch(&mut self.turn, shard);
         let before = self.shards.batch_bytes(shard);
         let goal = self.maintenance.sizes.goal_on_disk(shard);
-        // A table that cannot be read says so to the command that needs it.
+        // A read error is reported to the next command that needs the data.
         let keyspace = self.shards.db.shard(shard);
         let swept = keyspace.sweep(SWEEP_PAIRS_MAX, until.as_deref(), goal).unwrap_or_default();
         self.metrics.stats.expired += swept.expired as u64;
@@ -282,7 +280,7 @@ impl Worker {
         self.maintainer().flush_more();
     }
 
-    /// Notes flushes that ended while their shards were away.
+    /// Handles flushes that completed while their shards were lent.
     pub(crate) fn note_late_flushes(&mut self) {
         for (shard, mark) in std::mem::take(&mut self.maintenance.flushed_late) {
             self.on_flushed(shard, mark);
@@ -298,8 +296,8 @@ impl Worker {
         self.maintainer().flush_more();
     }
 
-    /// The table of a shard has all that is committed, and still its log keeps old segments of the
-    /// journal: what is not committed goes to the newest.
+    /// Rewrites a flushed shard's uncommitted entries to the newest journal segment, so that they
+    /// no longer pin old segments.
     fn write_rest_again(&mut self, shard: ShardId) {
         let Some(durable) = self.shards.db.get(shard).map(|keyspace| keyspace.durable().applied)
         else {
@@ -323,25 +321,27 @@ impl Worker {
         }
     }
 
-    // --- room --------------------------------------------------------------------------------
+    // --- disk space --------------------------------------------------------------------------
 
-    /// While the disk is full, what makes room may record little, and reads record nothing.
+    /// Enters or leaves disk-full mode, in which commands that free space may log only a little,
+    /// and reads log nothing.
     pub(crate) fn on_disk_full(&mut self, full: bool) {
         self.disk.is_full = full;
-        // Only now: where all disks are full, leading would go round and round.
+        // Only on the transition: if all disks are full, leadership would otherwise circulate
+        // forever.
         if full && self.topology.in_cluster() {
             self.scheduler().lead_nothing();
         }
         self.settings.records_counts = !full;
         self.settings.command_bytes_max =
             if full { RESERVE_COMMAND_BYTES_MAX } else { COMMAND_BYTES_MAX };
-        // Writes that wait for the tables are refused now.
+        // Throttled writes are now rejected.
         self.clients.release_held();
         self.maintainer().flush_more();
     }
 
-    /// Lets writes wait until the tables have caught up with the journal, or go on. Nothing that
-    /// a flush needs waits with them.
+    /// Holds or releases writes while the tables catch up with the journal. Nothing that a flush
+    /// needs is held.
     pub(crate) fn on_throttled(&mut self, on: bool) {
         self.disk.throttled = on && !self.stopping;
         self.clients.release_held();
@@ -349,9 +349,9 @@ impl Worker {
 
     // --- memory ------------------------------------------------------------------------------
 
-    /// Loads a little more of what somebody waits for; false if nobody does.
+    /// Loads more of the values that requests wait for. Returns false if there are none.
     fn load_wanted(&mut self, interval_over: bool) -> bool {
-        // While another node is asked to lead, nothing goes on.
+        // Loading pauses during a leadership transfer.
         let is_here = |k: &&Keyspace| k.has_wanted() && self.shards.may_execute(k.shard());
         let wanted: Vec<ShardId> =
             self.shards.db.iter().filter(is_here).map(Keyspace::shard).collect();
@@ -372,7 +372,7 @@ impl Worker {
             }
         }
         if has_come {
-            // What another worker loads for them, they look for from time to time.
+            // Jobs also retry each interval, as another worker may be loading their values.
             let jobs = std::mem::take(&mut self.maintenance.aside);
             self.start_again(jobs);
         }
@@ -398,7 +398,7 @@ pub(crate) struct Maintainer<'a> {
 impl Maintainer<'_> {
     // --- flushing ----------------------------------------------------------------------------
 
-    /// Flushes a shard if enough of it has changed, or if this is the last opportunity.
+    /// Flushes a shard if enough of it has changed, or on shutdown.
     #[inline]
     pub(crate) fn flush_if_due(&mut self, shard: ShardId) {
         if self.stopping {
@@ -413,7 +413,7 @@ impl Maintainer<'_> {
             self.maintenance.hurry();
         }
         let due = self.shards.db.get(shard).is_some_and(|k| {
-            // What is removed gives its room back once the table knows.
+            // Deletions free disk space only once they are flushed.
             let parts = if self.disk.is_full { FULL_FLUSH_PARTS } else { 1 };
             let is_dropped = || self.disk.is_full && (k.is_cleared() || k.is_emptied());
             let is_wanted = || {
@@ -428,7 +428,7 @@ impl Maintainer<'_> {
         }
     }
 
-    /// Begins a flush, unless one is running or the shard is not here in a state to be cut.
+    /// Begins a flush, unless one is running or the shard is lent or not ready.
     fn flush(&mut self, shard: ShardId) {
         if home(shard, self.config.workers) != self.id || !self.shards.is_serving(shard) {
             return;
@@ -454,13 +454,13 @@ impl Maintainer<'_> {
             && (!self.redis_sync.holds_flushes() || self.stopping)
     }
 
-    /// Goes on with a flush that a job has begun.
+    /// Takes over a flush that a job has begun.
     pub(crate) fn resume_flush(&mut self, shard: ShardId) {
         self.maintenance.flushes += 1;
         self.maintenance.cutting.push_back(shard);
     }
 
-    /// The same for a shard that comes home from the worker whose job that was.
+    /// Takes over a flush that another worker's job began, when the shard is returned.
     pub(crate) fn take_over_cut(&mut self, shard: ShardId) {
         let is_cut = self.shards.get(shard).is_some_and(|slot| slot.is_cut);
         if is_cut
@@ -471,7 +471,7 @@ impl Maintainer<'_> {
         }
     }
 
-    /// Goes on with the flushes under way: a little more than commands can add to them meanwhile.
+    /// Advances the oldest flush, slightly faster than commands can add to it.
     pub(crate) fn cut(&mut self) {
         let commands = std::mem::replace(&mut self.maintenance.commands, self.stats.commands);
         let Some(&shard) = self.maintenance.cutting.front() else { return };
@@ -487,8 +487,8 @@ impl Maintainer<'_> {
         }
     }
 
-    /// Hands on a flush whose last entry is committed: what a crash may take back must not be in
-    /// a table.
+    /// Submits a flush once its last entry is committed: a table must hold nothing that can be
+    /// rolled back.
     pub(crate) fn release_flush(&mut self, shard: ShardId) {
         let slot = &mut self.shards.logs[shard];
         let commit = self.shards.commits[shard as usize];
@@ -497,8 +497,7 @@ impl Maintainer<'_> {
         }
     }
 
-    /// Gives up flushes of what others have not committed, and lets others go first that can be
-    /// written.
+    /// Abandons flushes of uncommitted entries, so that other flushes can run.
     fn give_up_flushes(&mut self) {
         for shard in self.shards.ids() {
             let commit = self.shards.commits[shard as usize];
@@ -510,7 +509,7 @@ impl Maintainer<'_> {
         self.flush_more();
     }
 
-    /// Gives up the flush of a shard that was begun and has not left yet.
+    /// Abandons a shard's flush if it has not been submitted yet.
     pub(crate) fn drop_cut(&mut self, shard: ShardId) {
         let slot = &mut self.shards[shard];
         let cut = slot.flush.take().is_some();
@@ -519,7 +518,7 @@ impl Maintainer<'_> {
             self.maintenance.flushes -= 1;
             self.shards.db.shard(shard).drop_cut();
             if std::mem::take(&mut self.shards[shard].is_cut) {
-                // Whoever writes an RDB file waits for this table.
+                // The RDB writer is waiting for this table.
                 let why = format!("the flush of shard {shard} was abandoned");
                 self.turn.effects.push(Effect::NoCut(why));
             }
@@ -540,7 +539,7 @@ impl Maintainer<'_> {
         }
     }
 
-    // --- room --------------------------------------------------------------------------------
+    // --- disk space --------------------------------------------------------------------------
 
     /// Flushes a shard if its table lacks anything.
     fn flush_rest(&mut self, shard: ShardId) {
@@ -551,7 +550,7 @@ impl Maintainer<'_> {
 
     // --- memory ------------------------------------------------------------------------------
 
-    /// Drops the coldest shards from memory while there is too much in it.
+    /// Unloads the coldest shards until memory is within budget.
     fn keep_to_memory(&mut self) {
         let mut excess =
             self.shards.memory_bytes().saturating_sub(self.config.worker_memory_bytes());
@@ -561,10 +560,10 @@ impl Maintainer<'_> {
         for slot in self.shards.logs.iter_mut() {
             let keyspace = self.shards.db.shard(slot.id);
             if keyspace.has_wanted() {
-                // Who waits for several values needs them at the same moment.
+                // A waiting command needs all its values in memory at once.
                 continue;
             }
-            // One that hands keys over, or gets some, needs them again for the next piece.
+            // A migrating shard needs its keys again for the next piece.
             let moves = keyspace.interest().trail().is_some() || !keyspace.ownership().is_plain();
             by_use.push((moves, slot.uses, slot.id));
             slot.uses /= 2;
@@ -575,11 +574,11 @@ impl Maintainer<'_> {
                 return;
             }
             let bytes = self.shards.db.shard(shard).held_bytes();
-            // A node that stops gives up flushes, whose entries then look clean and are not.
+            // Shutdown abandons flushes, which leaves dirty entries marked clean.
             if bytes == 0 || !self.shards.is_serving(shard) || self.stopping {
                 continue;
             }
-            // Clean entries go at once; dirty ones after a flush, which may have to wait for its turn.
+            // Clean entries are dropped now, dirty ones after a flush, which may have to wait.
             let keyspace = self.shards.db.shard(shard);
             keyspace.unload();
             if keyspace.held_bytes() > 0 {
@@ -590,8 +589,8 @@ impl Maintainer<'_> {
         }
     }
 
-    /// Whether a command finds its values in memory, or soon. What takes longer is loaded from now
-    /// on.
+    /// Returns whether a command's values are in memory or load quickly. Starts loading the others
+    /// in the background.
     #[inline]
     pub(crate) fn is_near(&mut self, shards: &[ShardId], spec: &Spec, args: &[&[u8]]) -> bool {
         let is_resident =
@@ -604,7 +603,7 @@ impl Maintainer<'_> {
             })
     }
 
-    /// The same for the commands that a client has queued.
+    /// Applies [`Self::is_near`] to every queued command of a transaction.
     pub(crate) fn is_exec_near(&mut self, conn: &Conn, shards: &[ShardId]) -> bool {
         let queued = conn.multi.iter().flat_map(|multi| &multi.queued);
         queued.fold(true, |is_near, (command, args)| match command {
@@ -613,12 +612,12 @@ impl Maintainer<'_> {
         })
     }
 
-    /// The same for keys of one shard.
+    /// Starts loading keys of one shard. Returns whether all are ready.
     pub(crate) fn want_all(&mut self, shard: ShardId, keys: &[Vec<u8>]) -> bool {
         let (keyspace, load_pairs) = (self.shards.db.shard(shard), self.config.load_pairs);
         let (mut is_near, before) = (true, keyspace.memory_bytes());
         for key in keys {
-            // A table that cannot be read says so to the command that needs it.
+            // A read error is reported to the next command that needs the data.
             is_near &= keyspace.want(key, load_pairs).unwrap_or(true);
         }
         self.maintenance.hurry |= !is_near;
@@ -627,7 +626,7 @@ impl Maintainer<'_> {
         is_near
     }
 
-    /// Finds out how much data there is where that is not known.
+    /// Samples the table of a shard whose data size is unknown.
     fn sample(&mut self) {
         for shard in self.shards.ids() {
             if self.shards.is_free(shard)
@@ -640,8 +639,8 @@ impl Maintainer<'_> {
         }
     }
 
-    /// Loads a little more of a shard that is only partly in memory, if there is room for all of
-    /// it: of one that has to leave again, only what is used is worth loading.
+    /// Loads more of a non-resident shard if all of it fits in memory. Otherwise only the keys in
+    /// use are worth loading.
     fn load(&mut self) {
         let count = self.shards.len();
         let room =
@@ -657,7 +656,7 @@ impl Maintainer<'_> {
             let Some(from) = keyspace.loads_from().filter(|_| has_room) else { continue };
             self.maintenance.loading = shard;
             if self.read_until(shard as ShardId, Reader::Load, &from).is_some() {
-                // A table that cannot be read says so to the command that needs it.
+                // A read error is reported to the next command that needs the data.
                 let loaded =
                     self.shards.db.shard(shard as ShardId).load_some(self.config.load_pairs);
                 self.maintenance.hurry |= loaded.is_ok();
@@ -679,7 +678,7 @@ pub(crate) struct FlushView<'a> {
 }
 
 impl FlushView<'_> {
-    /// Whether a node that stops has waited long enough for others.
+    /// Whether shutdown has stopped waiting for peers.
     fn is_impatient(&self) -> bool {
         self.topology.in_cluster() && self.stops_for(STOP_PATIENCE)
     }
@@ -691,7 +690,7 @@ impl FlushView<'_> {
     /// True if the table of `shard` contains everything.
     fn is_contained(&self, shard: ShardId) -> bool {
         match (self.shards.get(shard), self.shards.db.get(shard)) {
-            // Its table gets nothing more.
+            // A corrupt table is never flushed to.
             (Some(slot), _) if slot.damage.is_unserved() && !self.topology.in_cluster() => true,
             (Some(slot), Some(keyspace)) => {
                 if let Some(replica) = slot.replica.as_ref().filter(|_| self.stopping) {
@@ -708,7 +707,7 @@ impl FlushView<'_> {
         }
     }
 
-    /// Whether the tables have everything, or have had the time for it.
+    /// Whether all shards are flushed, or the shutdown deadline has passed.
     pub(crate) fn is_flushed(&self) -> bool {
         self.stops_for(FLUSH_PATIENCE) || self.shards.ids().all(|shard| self.is_contained(shard))
     }

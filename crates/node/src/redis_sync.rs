@@ -1,53 +1,51 @@
-//! Whole data sets from and to Redis: the server that this node follows (`REPLICAOF`), and RDB files of
-//! its own data (`BGSAVE`).
+//! Data transfer from and to Redis: following a server (`REPLICAOF`) and writing RDB files
+//! (`BGSAVE`).
 //!
-//! The outside does the work: it holds the connection to that server, whose commands it hands in as a
-//! client that is trusted, and writes the files. This part knows how that stands.
+//! The runtime holds the connection to the source, submits its commands as a trusted client, and
+//! writes the files. This module tracks the state of both.
 //!
-//! In a cluster one node holds the connection and executes what comes like a client, wherever the keys
-//! are. That the cluster follows is one of its settings ([`Authority`]), so that all nodes refuse writes of
-//! clients and keep expired keys until the server deletes them. Requests say which change of that their
-//! gateway knows, so that nothing is written in the name of one that is over. When the node that holds
-//! the connection ends, the cluster stays as it is until somebody says REPLICAOF again; the log and the
-//! status say so.
+//! In a cluster, one node holds the connection and routes the commands like any client's. Following
+//! is a cluster setting ([`Authority`]), so all nodes reject client writes and keep expired keys
+//! until the source deletes them. Requests carry their gateway's version of that setting, which
+//! fences off stale writers. If the connected node stops, the cluster stays read-only until the
+//! next REPLICAOF, which the log and the status report.
 //!
-//! A file shows the data as of one moment. Once no flush is under way, and none begins, a job that holds
-//! all shards begins a flush of each in one turn, the *cut*; each table is handed out as soon as it
-//! contains that flush (`redis_sync/worker.rs`).
+//! An RDB file is a consistent *cut*. New flushes are held back; once none is running, a job that
+//! holds all shards starts a flush of each in one turn. Each table goes to the runtime as soon as
+//! that flush completes (`redis_sync/worker.rs`).
 
 use crate::cluster::definitions::Authority;
 use crate::protocol::redis_sync::{SaveFacts, SourceFacts};
 
 mod worker;
 
-/// See the module.
+/// The state of `REPLICAOF` and `BGSAVE`.
 #[derive(Debug, Default)]
 pub(crate) struct RedisSync {
     source: Option<Box<SourceFacts>>,
-    /// The outside of this node follows a server. In a cluster it does so first, and then the cluster
-    /// comes to know; a process that has just begun does not.
+    /// This node's runtime is following a server. Set before the cluster setting changes, and false
+    /// after a restart.
     is_followed_here: bool,
-    /// Of the cluster that this node is part of.
     authority: Authority,
     save: SaveFacts,
-    /// A cut is to be made, or under way: no other flush begins.
+    /// A cut is pending or in progress, which holds back other flushes.
     cuts: bool,
 }
 
 impl RedisSync {
-    /// The server that this node follows. Then only what comes from there may change data.
+    /// Returns the followed server, if any. Only its commands may then change data.
     #[inline]
     pub(crate) fn source(&self) -> Option<&SourceFacts> {
         self.source.as_deref()
     }
 
-    /// Who changes the data of this node's cluster.
+    /// Returns the cluster setting that determines who may write.
     #[inline]
     pub(crate) fn authority(&self) -> &Authority {
         &self.authority
     }
 
-    /// How it stands with the RDB file.
+    /// Returns the state of the RDB save.
     pub(crate) fn save(&self) -> SaveFacts {
         self.save
     }

@@ -34,13 +34,13 @@ pub(crate) mod slowlog;
 mod spaces;
 mod tracking;
 
-/// The version of Redis whose commands and replies these are, for clients that look.
+/// The Redis version reported to clients.
 pub(crate) const REDIS_VERSION: &str = "7.2.5";
 
-/// The error of a client whose wait another one ended.
+/// The error for `CLIENT UNBLOCK … ERROR`.
 pub(crate) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
-/// Executes a session command: writes its reply to `conn`, or parks it.
+/// Executes a server command: writes its reply to `conn`, or parks the connection.
 pub(crate) type Run = fn(&mut Worker, &mut Conn, &[&[u8]]);
 
 /// A command about the connection or the server.
@@ -60,7 +60,7 @@ pub(crate) const fn container(
     command(name, -2, 0, run).subs(subs)
 }
 
-/// Every family.
+/// All server commands, by family.
 pub(crate) const FAMILIES: &[Family<Run>] = &[
     Family::new("connection", "connection", connection::COMMANDS),
     Family::new("connection", "connection", client::COMMANDS),
@@ -79,12 +79,12 @@ pub(crate) const FAMILIES: &[Family<Run>] = &[
     Family::new("scripting", "scripting", crate::script::SERVER_COMMANDS),
 ];
 
-/// The node executes some subcommands of a command of the data layer.
+/// Returns the server-side subcommands of a data command. Only MEMORY has any.
 pub(crate) fn other_half(spec: &Spec) -> Option<&'static ServerSpec> {
     (spec.name == memory::COMMAND.name).then_some(&memory::COMMAND)
 }
 
-/// The reply of a HELP subcommand, laid out as Redis does.
+/// Writes a HELP reply in Redis' layout.
 pub(crate) fn help(reply: &mut Reply<'_>, command: &str, lines: &[(&str, &str)]) {
     reply.array(2 + lines.len() * 2 + 1);
     reply.simple(&format!("{command} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"));
@@ -103,7 +103,7 @@ pub(crate) fn wrong_subcommand(command: &str, sub: &[u8]) -> String {
 }
 
 impl Worker {
-    /// Drops the reply of a command that is done if its client does not want it (`CLIENT REPLY`).
+    /// Drops a finished command's reply if `CLIENT REPLY` suppresses it.
     pub(crate) fn silence(&mut self, conn: &mut Conn) {
         let next = match conn.reply_mode {
             ReplyMode::SkipNext => ReplyMode::Skip,

@@ -1,4 +1,4 @@
-//! The worker's side: it hears of moments, and answers archivers.
+//! Propagates backup markers and serves archivers' requests.
 
 use super::{ARCHIVE, BUSY_TABLE_BYTES_MAX, LOG_BYTES_MAX, TABLE_BYTES_MAX, number};
 use crate::clients::conn::Conn;
@@ -35,14 +35,14 @@ impl Worker {
         &mut self.backup_history
     }
 
-    /// An archiver wants to know how things are now. Returns the number of the moment.
+    /// Starts a marker at an archiver's request and returns its timestamp.
     pub(crate) fn begin_moment(&mut self, moment: Moment) -> Millis {
         let time = moment.time.max(self.moment.time + 1);
         self.learn_moment(Moment { time, ..moment }, true);
         time
     }
 
-    /// Somebody knows of this moment. It is noted before anything else is done that they tell.
+    /// Records a received marker, before any later message from the same sender is handled.
     pub(crate) fn hear_moment(&mut self, moment: Moment) {
         self.learn_moment(moment, !active(Mutation::WithholdMarker));
     }
@@ -51,7 +51,7 @@ impl Worker {
         if moment.time <= self.moment.time {
             return;
         }
-        // What was done so far belongs before it.
+        // Everything executed so far precedes the marker.
         if self.topology.in_cluster() {
             self.divide_turn();
         } else {
@@ -69,7 +69,7 @@ impl Worker {
         linked.into_iter().for_each(|node| self.tell_moment(node));
     }
 
-    /// Tells a node of the newest moment, before anything that was done since.
+    /// Sends a node the newest marker, ahead of anything that follows it.
     pub(crate) fn tell_moment(&mut self, node: NodeId) {
         if self.moment.time > 0 {
             let moment = PeerMessage::Moment(self.moment);
@@ -77,7 +77,7 @@ impl Worker {
         }
     }
 
-    /// Notes how far the logs of the shards have come that are here, if a moment is new to them.
+    /// Records the log position of each local shard that has not seen the newest marker.
     pub(crate) fn note_moment(&mut self) {
         if self.moment.time > 0 {
             let time = self.moment.time;
@@ -85,7 +85,7 @@ impl Worker {
         }
     }
 
-    /// Asks whoever leads a shard, on behalf of an archiver.
+    /// Routes an archiver's request to the shard's leader.
     pub(crate) fn ask_for_archive(&mut self, conn: &mut Conn, shard: ShardId, args: &[&[u8]]) {
         let args = Args::new(&[&[ARCHIVE], args].concat());
         if self.topology.in_cluster() {
@@ -103,7 +103,7 @@ impl Worker {
         self.turn.send(worker, Message::Forward(forwarded));
     }
 
-    /// The same, asked by a client of another worker of a node that stands alone.
+    /// Handles an archiver's request forwarded by another worker of a standalone node.
     pub(crate) fn on_archive_forward(&mut self, worker: WorkerId, forwarded: Forwarded) {
         let Forwarded { conn, slot, args, .. } = forwarded;
         let shard = args.slices().get(2).and_then(|shard| number(shard));
@@ -111,13 +111,13 @@ impl Worker {
         self.start_archive(Origin::Remote { worker, conn, slot }, shard as ShardId, args);
     }
 
-    /// Whoever has borrowed the shard gives it back first.
+    /// Runs the request as a job, which waits if the shard is lent to another worker.
     fn start_archive(&mut self, origin: Origin, shard: ShardId, question: Args) {
         let job = self.jobs.new_job(origin, Proto::Resp2, Work::Archive(question), &[shard]);
         self.start(job);
     }
 
-    /// Answers an archiver; nobody else has the shard.
+    /// Replies to an archiver once the job holds the shard.
     pub(crate) fn run_archive(&mut self, origin: Origin, shard: ShardId, question: &Args) {
         let reply = match self.refuse_unserved(&[shard]) {
             Some(refusal) => refusal,
@@ -126,7 +126,7 @@ impl Worker {
         self.turn.replies.push((origin, reply));
     }
 
-    /// What the shard's leader says to an archiver.
+    /// Executes an archiver's request at the shard's leader.
     pub(crate) fn answer_archiver(&mut self, shard: ShardId, args: &Args) -> Done {
         let args = args.slices();
         let numbers: Vec<u64> = args[2..].iter().map_while(|arg| number(arg)).collect();
@@ -160,7 +160,7 @@ impl Worker {
     ) -> LogAnswer {
         let (now, commit) = (self.turn.now.mono, self.shards.commits[shard as usize]);
         let slot = &mut self.shards[shard];
-        // Indexes say nothing of which copy's log they are of.
+        // Each eventual replica has its own log, which an index alone does not identify.
         let is_of_any = match log_kind(&*slot.log) {
             SpaceKind::Strong => false,
             SpaceKind::Eventual => after.is_some_and(|(_, term)| term == 0),
@@ -187,7 +187,7 @@ impl Worker {
         LogAnswer::Here { term, commit, size, moments, entries }
     }
 
-    /// A piece of the table as it is when it has all up to `since`.
+    /// Returns a piece of a table snapshot that covers at least index `since`.
     fn table_answer(
         &mut self,
         shard: ShardId,
@@ -201,7 +201,7 @@ impl Worker {
             SpaceKind::Eventual => !slot.archived.is_followed_by(archiver),
         };
         if must_wait {
-            // It may have the log of another copy.
+            // The archiver may have been following another replica's log.
             return Ok(TableAnswer::Later);
         }
         let commands = self.shards.iter().map(|slot| slot.commands).sum();
@@ -236,7 +236,7 @@ impl Worker {
         Ok(TableAnswer::Piece { mark, next, pairs, is_busy })
     }
 
-    /// The batches that the copy here keeps for others, and that are not in an archiver's `context`.
+    /// Returns the backlog batches that the archiver's version vector (`context`) does not cover.
     fn unshared_answer(&mut self, shard: ShardId, context: &[u8]) -> Result<Vec<u8>, String> {
         let has = VersionVector::decode(&mut Bytes::new(context)).ok_or("malformed version vector")?;
         let (log, commit) = (&self.shards[shard].log, self.shards.commits[shard as usize]);
@@ -249,7 +249,7 @@ impl Worker {
         Ok(UnsharedAnswer { copy, has_more: stretch.upto < commit, batches }.encode())
     }
 
-    /// What the leader of the meta group knows of the cluster.
+    /// Describes the cluster from the map at the meta group's leader.
     fn about_cluster(&mut self, meta: ShardId) -> (Result<Vec<u8>, String>, Index) {
         self.shards.touch(&mut self.turn, meta);
         let map = self.membership().read_map();
@@ -272,7 +272,7 @@ impl Worker {
         (about.map(|about| about.encode()), observed)
     }
 
-    /// The same of nodes without a cluster map: everything is in their settings.
+    /// Describes a standalone node or static cluster from its configuration.
     pub(crate) fn about_fixed(&self) -> About {
         let map = self.shards.db.map();
         let spaces = map.spaces().iter().filter(|space| space.database() == 0);
@@ -305,7 +305,7 @@ impl Worker {
         }
     }
 
-    /// Nothing is kept any more for archivers that are gone.
+    /// Releases the log entries retained for idle archivers.
     pub(crate) fn forget_archivers(&mut self, shard: ShardId) {
         let now = self.turn.now.mono;
         if let Some(slot) = self.shards.get_mut(shard)
@@ -317,7 +317,7 @@ impl Worker {
 }
 
 impl Maintainer<'_> {
-    /// The table that an archiver copies.
+    /// Returns the table snapshot that an archiver is copying.
     pub(crate) fn table_for(
         &self,
         shard: ShardId,

@@ -1,10 +1,9 @@
-//! Spaces with a size: keys go once the space has more.
+//! Eviction from spaces with a size limit.
 //!
-//! The size is that of the whole space, wherever its shards are led. So workers tell each other what
-//! their shards of such spaces have, over all nodes, and each works out a *goal* for each of its own
-//! shards. While the space has room, that is the shard's equal part of it, and whoever has used that up
-//! looks again. Once the space is full, each shard gives up the same small part of what it has: its
-//! oldest keys, so that new ones stay, however few their shard has.
+//! The limit applies to the whole space, so the workers of all nodes exchange their shards' sizes,
+//! and each computes a *goal* for each of its shards. Below the limit, a shard may grow by an equal
+//! share of the headroom before goals are recomputed. Above it, every shard evicts the same small
+//! fraction, oldest keys first, so new keys survive even in a small shard.
 //!
 //! An eviction cannot be undone, so where the size is uncertain it is underestimated:
 //!
@@ -31,65 +30,65 @@ use quorate_data::keyspace::slot_ownership::Role;
 use quorate_data::place::{Migration, SpaceShards};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Keys that one shard evicts in one go.
-/// At the bound: clients first, then the rest.
+/// Keys that a shard evicts in one step.
+/// At the bound: eviction resumes after clients are served.
 const EVICT_KEYS_MAX: usize = 400;
 
-/// Others hear of a worker's part of a space again when it has changed by such a part of the size.
+/// A worker reports its sizes again once they have changed by the limit divided by this.
 const TOLD_PART: u64 = 128;
 
-/// Such a part of its size a space has free after keys were evicted.
-/// More would be a waste, and with less a shard of few keys would lose one each time another grows.
+/// Eviction frees the limit divided by this. More would waste capacity; with less, a small shard
+/// would lose a key whenever another shard grows.
 const FREED_PART: u64 = 64;
 
-/// A shard that is not all in memory may have so much more than its goal, a tenth, before keys go
-/// that are: those that only its table has are found more slowly, and are wanted less.
+/// A non-resident shard may exceed its goal by a tenth before in-memory keys are evicted: on-disk
+/// keys are colder, but slower to find.
 const UNLOADED_PART: u64 = 10;
 
 /// How long the goal of an eventual shard in a full space is not lowered again. After a partition all shards
 /// have a large excess at once, and each would evict that of the others too until it hears their new sizes.
 const HOLD_GOAL_MS: Millis = 500;
 
-/// What a worker knows of spaces with a size.
+/// A worker's eviction state.
 #[derive(Debug, Default)]
 pub(crate) struct SpaceSizes {
-    /// What the shards of other workers have, of this node (0) and of others.
+    /// The reports of other workers; node 0 is this node.
     others: BTreeMap<(NodeId, WorkerId), SizeReport>,
     /// The last report of this worker; none if a node may have missed it.
     reported: Option<ShardSizes>,
-    /// How much each shard may have, and what goes beyond it.
+    /// The eviction policy and target size of each shard.
     goals: BTreeMap<ShardId, (Eviction, u64)>,
     /// Goals that are not lowered, and until when: see [`HOLD_GOAL_MS`].
     held: BTreeMap<ShardId, (u64, Millis)>,
-    /// Shards of which nothing may go, as was just found out.
+    /// Shards in which the last attempt found nothing to evict.
     stuck: BTreeSet<ShardId>,
-    /// Others have told something since the goals were set.
+    /// The goals' inputs have changed.
     news: bool,
 }
 
 impl SpaceSizes {
-    /// Something is known that the goals do not take into account.
+    /// Whether the goals need recomputing.
     pub(crate) fn has_news(&self) -> bool {
         self.news || !self.held.is_empty()
     }
 
-    /// What becomes of a shard's keys.
+    /// Returns a shard's eviction policy and target size.
     pub(crate) fn goal(&self, shard: ShardId) -> (Eviction, u64) {
         let goal = self.goals.get(&shard).filter(|_| !self.stuck.contains(&shard));
         goal.copied().unwrap_or(KEEP_ALL)
     }
 
-    /// The goal for keys that only the table has. These can go even if none in memory can.
+    /// Returns the goal for on-disk keys, which may be evictable even if none in memory is.
     pub(crate) fn goal_on_disk(&self, shard: ShardId) -> (Eviction, u64) {
         self.goals.get(&shard).copied().unwrap_or(KEEP_ALL)
     }
 
-    /// Time has passed: what was stuck is tried again.
+    /// Lets stuck shards retry eviction.
     pub(crate) fn try_again(&mut self) {
         self.stuck.clear();
     }
 
-    /// Whether a shard has more than it may.
+    /// Whether a shard exceeds its goal.
     #[inline]
     pub(crate) fn is_full(&self, keyspace: &Keyspace) -> bool {
         !self.goals.is_empty() && keyspace.data_bytes() > Some(self.goal(keyspace.shard()).1)
@@ -177,7 +176,7 @@ struct Led {
 }
 
 impl Worker {
-    /// Sets anew how much each shard may have.
+    /// Recomputes the goal of each shard.
     pub(crate) fn set_goals(&mut self) {
         self.maintenance.sizes.news = false;
         let now = self.turn.now.mono;
@@ -250,7 +249,7 @@ impl Worker {
         }
     }
 
-    /// The space whose size a space counts in: all databases are in that of the default space.
+    /// Returns the space whose limit applies: all databases count toward the default space.
     fn counted_with(&self, space: &SpaceShards) -> SpaceId {
         if space.database() > 0 { self.shards.default_space().id } else { space.id }
     }
@@ -275,13 +274,13 @@ impl Worker {
         self.maintenance.sizes.reported = Some(own);
     }
 
-    /// Removes keys from shards that have more than they may.
+    /// Evicts keys from shards that exceed their goals.
     pub(crate) fn evict(&mut self) {
         let sizes = &self.maintenance.sizes;
         if !self.shards.db.iter().any(|keyspace| sizes.is_full(keyspace)) || !self.may_expire() {
             return;
         }
-        // There may be room that another shard has not used.
+        // Another shard may have unused headroom.
         self.set_goals();
         for shard in self.shards.ids() {
             self.bound_turn();
@@ -289,7 +288,7 @@ impl Worker {
             let Some(keyspace) = self.shards.db.get(shard) else { continue };
             let slack = if keyspace.resident() { 0 } else { goal / UNLOADED_PART };
             let Some(bytes) = keyspace.data_bytes() else { continue };
-            // Of few keys none goes for the sake of a fraction of it.
+            // Round to whole keys, which matters in small shards.
             let half_a_key = bytes / keyspace.keys().max(1) / 2;
             if bytes <= goal.saturating_add(slack + half_a_key)
                 || !self.shards.is_free(shard)
@@ -300,12 +299,12 @@ impl Worker {
             self.shards.touch(&mut self.turn, shard);
             let before = self.shards.batch_bytes(shard);
             let keyspace = self.shards.db.shard(shard);
-            // A table that cannot be read says so to the command that needs it.
+            // A read error is reported to the next command that needs the data.
             let evicted = keyspace
                 .evict(policy, goal + slack, EVICT_KEYS_MAX, &mut self.turn.prng)
                 .unwrap_or(0);
             if evicted == 0 {
-                // Nothing here may go: it need not be looked for again with each write.
+                // Nothing is evictable; avoid searching again on every write.
                 self.maintenance.sizes.stuck.insert(shard);
             }
             self.metrics.stats.evicted += evicted as u64;

@@ -1,18 +1,16 @@
-//! Tables are read ahead, so that a worker does not wait for the disk.
+//! Read-ahead for table scans, so that a worker does not block on the disk.
 //!
-//! What nobody has used for long comes from the disk, and where much is written a read may take
-//! tenths of a second. While a worker reads, nothing else goes on there: clients wait, and other
-//! nodes take this one for dead. So what a worker is about to go through, be it to load a shard, to
-//! look for expired keys or to send something away, is read by the outside first, a stretch at a
-//! time. It is then in the system's memory, and read again quickly.
+//! Under heavy writes, a cold read can take hundreds of milliseconds. A worker that blocks that
+//! long stalls its clients and looks dead to peers. So before a worker scans a table (to load,
+//! expire or send its keys), the runtime reads it into the page cache, one range at a time.
 //!
 //! ```text
-//!  worker   is to go on from a ─┐               ┌─▶ goes through a … b ─┬─▶ goes through b … c
-//!  outside                      └─▶ reads a … b ┴─▶ reads b … c ────────┴─▶ reads c … d
+//!  worker   wants to scan at a ─┐               ┌─▶ scans a … b ────────┬─▶ scans b … c
+//!  runtime                      └─▶ reads a … b ┴─▶ reads b … c ────────┴─▶ reads c … d
 //! ```
 //!
-//! What a command needs is read at once. Nothing depends on what was read ahead: it may be on the
-//! disk only again, or have changed.
+//! Commands read synchronously. Correctness never depends on read-ahead: the data may have changed
+//! or left the cache.
 
 use crate::config::LOAD_PAIRS;
 use crate::maintenance::{Maintainer, SWEEP_PAIRS_MAX};
@@ -24,48 +22,48 @@ use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
 use std::collections::BTreeMap;
 
-/// What was read is taken to be in memory for so long.
+/// How long prefetched data is assumed to stay cached.
 /// At the bound: it is read again.
 const FRESH_MS: Millis = 10_000;
 
-/// For a snapshot so many times as many pairs are read in one go as are loaded: it goes through all
-/// of a table. Simulations that load few read no fewer than this.
+/// A snapshot scans the whole table, so it prefetches this multiple of `load_pairs`, with a minimum
+/// for simulations.
 const SNAPSHOT_LOADS: usize = 4;
 const SNAPSHOT_PAIRS_MIN: usize = 120;
 
-/// Who goes through a table.
+/// The task that scans a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reader {
     /// Loads the shard into memory.
     Load,
     /// Looks for expired keys.
     Sweep,
-    /// Wants to know how much there is, and goes through nothing.
+    /// Estimates the data size from the prefetch alone.
     Sample,
-    /// Hands keys to another shard.
+    /// Migrates keys to another shard.
     Migration,
     /// Sends a snapshot to this node.
     Snapshot(NodeId),
-    /// Hands a copy to this archiver.
+    /// Sends the table to this archiver.
     Archive(u64),
 }
 
-/// What was read for a reader, and is still to be gone through.
+/// The key range that is prefetched for a reader and not yet scanned.
 #[derive(Debug, Default)]
 struct Way {
-    /// Where it begins, and where what was read last does.
+    /// The start of the window, and of the last prefetch.
     from: Vec<u8>,
     last: Vec<u8>,
-    /// Where it ends, and when that was read.
+    /// The end of the window, and when it was read.
     until: Option<(Until, Millis)>,
-    /// The ticket of the stretch that is read now.
+    /// The ticket of the prefetch in flight.
     asked: Option<u64>,
 }
 
-/// The key behind a stretch; none behind the last one.
+/// The exclusive end of a range; `None` at the end of the table.
 pub(crate) type Until = Option<Vec<u8>>;
 
-/// What a worker has read ahead.
+/// A worker's read-ahead state.
 #[derive(Debug, Default)]
 pub(crate) struct Ahead {
     last_ticket: u64,
@@ -73,12 +71,12 @@ pub(crate) struct Ahead {
 }
 
 impl Way {
-    /// Whether anything of it is in memory, as far as one can know, or will be.
+    /// Whether the window is probably still cached, or being read.
     fn is_fresh(&self, now: Millis) -> bool {
         self.asked.is_some() || self.until.as_ref().is_some_and(|(_, at)| now < at + FRESH_MS)
     }
 
-    /// Moves on to `from`; up to where it was read if it goes there.
+    /// Advances to `from` and returns the window's end, if the window contains `from`.
     fn pass(&mut self, from: &[u8]) -> Option<Until> {
         let (until, _) = self.until.as_ref()?;
         let leads_there = *self.from <= *from && until.as_ref().is_none_or(|until| *from < **until);
@@ -88,13 +86,13 @@ impl Way {
         })
     }
 
-    /// What is to be read next.
+    /// Returns where the next prefetch starts, if one is due.
     fn next(&mut self, from: &[u8], passed: Option<&Until>) -> Option<Vec<u8>> {
         if self.asked.is_some() {
             return None;
         }
         match passed {
-            // The reader has come to the last stretch: the one behind it is read meanwhile.
+            // The reader has reached the last prefetched range: prefetch the next.
             Some(until) => until.clone().filter(|_| *from >= *self.last),
             None => {
                 (self.from, self.until) = (from.to_vec(), None);
@@ -127,7 +125,7 @@ impl Worker {
                 }
             }
             Reader::Load => self.maintenance.hurry(),
-            // They come by again.
+            // These readers poll.
             Reader::Sweep | Reader::Archive(_) => {}
             Reader::Migration => self.migrator().hurry(shard),
             Reader::Snapshot(peer) => {
@@ -141,8 +139,8 @@ impl Worker {
 }
 
 impl Maintainer<'_> {
-    /// Up to where a reader may go on from a key of its table without waiting for the disk. None if
-    /// that is to be read first: then the reader is called when it was, or comes by again.
+    /// Returns how far a reader can scan from `from` without blocking. On `None`, a prefetch is
+    /// pending, and the reader is resumed when it completes or polls again.
     pub(crate) fn read_until(
         &mut self,
         shard: ShardId,
@@ -154,7 +152,7 @@ impl Maintainer<'_> {
         let way = self.maintenance.ahead.ways.entry((shard, reader)).or_default();
         let until = way.pass(from);
         if until.is_some() && reader == Reader::Sweep {
-            // It takes its time, and what is behind would not stay in memory for so long.
+            // A sweep is slow: the next range would leave the cache before it is needed.
             return until;
         }
         if let Some(from) = way.next(from, until.as_ref()) {
@@ -190,7 +188,7 @@ mod tests {
         key.into()
     }
 
-    /// What was asked for is there, up to this key.
+    /// Completes the pending prefetch.
     fn read(way: &mut Way, until: Option<&str>) {
         (way.until, way.asked) = (Some((until.map(key), 0)), None);
     }

@@ -1,4 +1,4 @@
-//! Following another server, and the cut that an RDB file shows.
+//! Follows a Redis server, and takes the consistent cut for an RDB file.
 
 use crate::clients::job::{Job, Work};
 use crate::cluster::SOURCE_DETAILS_LEVEL;
@@ -20,15 +20,14 @@ use quorate_data::Keyspace;
 use quorate_resp::Proto;
 
 impl Worker {
-    /// A client is the outside itself.
+    /// Marks a connection as the runtime's own.
     pub(crate) fn on_trusted(&mut self, id: ConnId) {
         if let Some(client) = self.clients.connected.get_mut(&id) {
             (client.conn.is_trusted, client.conn.access) = (true, Access::Free);
         }
     }
 
-    /// The outside tells how it stands with the server that this node follows, or that it does not any
-    /// more.
+    /// Handles the runtime's report on the source; `None` means that it stopped following.
     pub(crate) fn on_following(&mut self, source: Option<Box<SourceFacts>>) {
         self.redis_sync.is_followed_here = source.is_some();
         if !self.topology.in_cluster() {
@@ -40,7 +39,7 @@ impl Worker {
         linked.into_iter().for_each(|node| self.tell_source(node));
     }
 
-    /// Tells a node that is linked how it stands with the server that the cluster follows by this one.
+    /// Sends the source's state to a peer, if this node holds the connection.
     pub(crate) fn tell_source(&mut self, node: NodeId) {
         let server = self.redis_sync.authority.server.as_ref();
         let is_here = server.is_some_and(|server| server.node == self.links.node);
@@ -55,13 +54,13 @@ impl Worker {
         }
     }
 
-    /// Another node tells how it stands with the server that it follows.
+    /// Passes a peer's report on the source to all workers.
     pub(crate) fn on_source_of_node(&mut self, node: NodeId, facts: &SourceFacts) {
         self.turn.broadcast(&self.topology, &|| Message::Source(node, Box::new(facts.clone())));
         self.on_source(node, facts);
     }
 
-    /// How it stands with the server that the cluster follows, if that is by this node.
+    /// Records the source's state, if `node` holds the cluster's connection to it.
     pub(crate) fn on_source(&mut self, node: NodeId, facts: &SourceFacts) {
         let server = self.redis_sync.authority.server.as_ref();
         if let Some(Server { host, port, .. }) = server.filter(|server| server.node == node) {
@@ -76,7 +75,7 @@ impl Worker {
         }
     }
 
-    /// The cluster follows another server from now on, or none.
+    /// Applies a change of the server that the cluster follows.
     pub(crate) fn follow_authority(&mut self, authority: Authority) {
         if authority.number <= self.redis_sync.authority.number {
             return;
@@ -98,7 +97,7 @@ impl Worker {
         }
     }
 
-    /// There is no link with a node any more. The cluster may have followed a server by it.
+    /// Handles a lost link to a node, which may have held the connection to the source.
     pub(crate) fn on_follower_gone(&mut self, node: NodeId) {
         let server = self.redis_sync.authority.server.as_ref();
         if let (0, Some(server)) = (self.id, server.filter(|server| server.node == node)) {
@@ -108,7 +107,6 @@ impl Worker {
         self.on_source(node, &SourceFacts::default());
     }
 
-    /// The server that is followed, as the status tells it.
     pub(crate) fn following_status(&self) -> Option<FollowingStatus> {
         let RedisSync { source, authority, is_followed_here, .. } = &self.redis_sync;
         let SourceFacts { host, port, .. } = &**source.as_ref()?;
@@ -117,8 +115,8 @@ impl Worker {
         Some(FollowingStatus { host: host.clone(), port: *port, node, ended })
     }
 
-    /// That server decides when its keys are gone, not this node's clock. Clients that wait for keys would
-    /// take some of them.
+    /// Sets the source. Following suspends local expiry and unblocks waiting clients, which would
+    /// otherwise consume replicated data.
     fn set_source(&mut self, source: Option<Box<SourceFacts>>) {
         let (follows, followed) = (source.is_some(), self.redis_sync.source.is_some());
         self.redis_sync.source = source;
@@ -134,7 +132,7 @@ impl Worker {
         self.redis_sync.save = facts;
     }
 
-    /// A cut is wanted, or over. The first worker makes it.
+    /// Starts or ends a cut. Worker 0 takes it.
     pub(crate) fn on_cut(&mut self, on: bool) {
         self.redis_sync.cuts = on;
         if !on {
@@ -155,7 +153,7 @@ impl Worker {
             self.turn.effects.push(Effect::NoCut(why));
             return self.release_shards_of(&job.shards, job.id);
         }
-        // What was done before belongs to it, and nothing that comes later.
+        // The cut includes everything executed so far, and nothing later.
         self.propose_changes();
         self.turn.number += 1;
         if job.shards.iter().any(|&s| self.shards.db.get(s).is_some_and(Keyspace::is_flushing)) {
@@ -179,7 +177,7 @@ impl Worker {
         self.release_shards_of(&job.shards, job.id);
     }
 
-    /// Hands out a table that contains the cut, and nothing behind it.
+    /// Gives the runtime a snapshot of a table that is exactly at the cut.
     pub(crate) fn hand_out_table(&mut self, shard: ShardId) {
         let inside = self.shards.db.map().database_of(shard);
         let database = self.databases.database_inside(inside).number;
@@ -188,7 +186,7 @@ impl Worker {
     }
 }
 
-/// That nothing comes from a server, and what to do.
+/// Formats the notice that replication from the source has stopped.
 fn ended(why: &str, Server { host, port, .. }: &Server) -> String {
     format!(
         "{why} {host}:{port}: clients cannot write; resync with REPLICAOF {host} {port} \
@@ -196,7 +194,7 @@ fn ended(why: &str, Server { host, port, .. }: &Server) -> String {
     )
 }
 
-/// What is known of a server without a connection.
+/// Returns the state of a source that is not connected.
 fn facts_of(server: &Server) -> Box<SourceFacts> {
     let Server { host, port, .. } = server;
     Box::new(SourceFacts { host: host.clone(), port: *port, ..SourceFacts::default() })
@@ -315,7 +313,7 @@ mod tests {
         node.check(client, "SET a 1", &format!("-{refused}"));
         node.check(client, "EVAL \"return 1\" 0", &format!("-{refused}"));
         node.check(client, "EVAL_RO \"return 1\" 0", ":1|");
-        // What expires here does so when the source says it.
+        // Keys expire only when the source deletes them.
         node.check(source, "SET a 1 PX 5", "+OK|");
         node.advance(10_000);
         node.check(source, "INCR a", ":2|");

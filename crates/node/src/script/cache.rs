@@ -1,6 +1,6 @@
-//! The scripts that a worker knows, by SHA-1, and the engine that runs them.
+//! A worker's script cache and Lua engine.
 //!
-//! As in Redis nothing of it survives a restart.
+//! As in Redis, the cache does not survive a restart.
 
 use crate::protocol::request::Args;
 use crate::script::reach::Reaches;
@@ -11,12 +11,12 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// How many scripts are kept; the one that was not used for longest goes.
-/// At the bound: the least recently used goes: `NOSCRIPT`.
+/// Cached scripts.
+/// At the bound: the least recently used is evicted (`NOSCRIPT`).
 pub(crate) const SCRIPTS_MAX: usize = 4_096;
 
-/// How many bytes the texts of scripts may have together.
-/// At the bound: the least recently used goes: `NOSCRIPT`.
+/// Total bytes of cached script source.
+/// At the bound: the least recently used is evicted (`NOSCRIPT`).
 pub(crate) const SCRIPTS_BYTES_MAX: usize = 32 << 20;
 
 #[derive(Debug, Default)]
@@ -25,18 +25,18 @@ pub(crate) struct Scripts {
     kept: BTreeMap<String, CachedScript>,
     bytes: usize,
     uses: u64,
-    /// Shards that the last script used besides its own, with the bytes of their effects before.
+    /// Undeclared shards that the last script used, each with its prior batch size.
     pub(crate) widened: Vec<(ShardId, usize)>,
-    /// The script that ran last is to execute again with all shards of its database at hand.
+    /// The last script must be retried holding all shards of its database.
     pub(crate) wants_all: bool,
-    /// In a cluster: the keys of other shards for which the script that ran last is to execute again.
-    /// None: whoever has it execute would not know what to do with that.
+    /// In a cluster: keys of other shards with which the last script must be retried. `None` if the
+    /// caller cannot retry.
     pub(crate) wanted: Option<BTreeSet<Vec<u8>>>,
     /// While a script may still roll its transaction back: the `PUBLISH` commands that wait for the end.
     pub(crate) deferred_messages: Option<Vec<Args>>,
-    /// Which scripts and functions are such, as far as it is known here.
+    /// Which scripts and functions are known to use undeclared keys of other shards.
     pub(super) reaches: Reaches,
-    /// It used other databases than its caller's, whose shards it needs as well.
+    /// The retry also needs the shards of other databases.
     pub(crate) wants_databases: bool,
     /// How many scripts are known to need all shards.
     wide: usize,
@@ -48,11 +48,11 @@ struct CachedScript {
     flags: Flags,
     script: Script,
     used: u64,
-    /// It was seen to use keys that it does not declare.
+    /// The script has used undeclared keys.
     wide: bool,
 }
 
-/// A SHA-1 as a client writes it, as scripts are kept by it.
+/// Normalizes a client's SHA-1 to a cache key.
 pub(super) fn lowercase(sha: &[u8]) -> Option<Cow<'_, str>> {
     let text = std::str::from_utf8(sha).ok()?;
     let has_capitals = sha.iter().any(u8::is_ascii_uppercase);
@@ -60,17 +60,17 @@ pub(super) fn lowercase(sha: &[u8]) -> Option<Cow<'_, str>> {
 }
 
 impl Scripts {
-    /// Whether what ran last is taken back, to execute again.
+    /// Whether the last script was rolled back for a retry.
     pub(crate) fn is_taken_back(&self) -> bool {
         self.wants_all || self.wanted.as_ref().is_some_and(|wanted| !wanted.is_empty())
     }
 
-    /// The keys for which it is.
+    /// Takes the additional keys that the retry needs.
     pub(crate) fn take_wanted(&mut self) -> Option<BTreeSet<Vec<u8>>> {
         self.wanted.take().filter(|wanted| !wanted.is_empty())
     }
 
-    /// The engine; made when it is first needed. Give it back with [`Scripts::put_engine`].
+    /// Takes the engine, creating it on first use. Return it with [`Scripts::put_engine`].
     pub(super) fn take_engine(&mut self) -> Box<Engine> {
         self.engine.take().unwrap_or_default()
     }
@@ -88,17 +88,17 @@ impl Scripts {
         self.kept.contains_key(sha)
     }
 
-    /// What a script has declared, by its SHA-1 as a client writes it.
+    /// Returns a script's declared flags; `sha` is case-insensitive.
     pub(super) fn flags(&self, sha: &[u8]) -> Option<Flags> {
         self.kept.get(&*lowercase(sha)?).map(|kept| kept.flags)
     }
 
-    /// The text of a script by its SHA-1 as a client writes it.
+    /// Returns a script's source; `sha` is case-insensitive.
     pub(super) fn body(&self, sha: &[u8]) -> Option<Arc<[u8]>> {
         self.kept.get(&*lowercase(sha)?).map(|kept| Arc::clone(&kept.body))
     }
 
-    /// A script that is about to run.
+    /// Returns a compiled script and marks it as recently used.
     pub(super) fn script(&mut self, sha: &str) -> Option<(Script, Flags)> {
         let kept = self.kept.get_mut(sha)?;
         self.uses += 1;
@@ -121,7 +121,7 @@ impl Scripts {
         self.kept.get(sha).is_some_and(|kept| kept.wide)
     }
 
-    /// Compiles and keeps a script; or what is wrong with it.
+    /// Compiles and caches a script.
     pub(crate) fn load(&mut self, sha: String, body: &[u8], limits: &Limits) -> Result<(), String> {
         if self.has(&sha) {
             return Ok(());
@@ -152,7 +152,7 @@ impl Scripts {
         }
     }
 
-    /// Forgets all scripts, and what they set.
+    /// Empties the cache and resets the engine's settings.
     pub(crate) fn flush(&mut self) {
         self.kept.clear();
         if let Some(engine) = &self.engine {

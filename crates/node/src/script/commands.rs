@@ -1,4 +1,4 @@
-//! The commands of scripts.
+//! The EVAL, FCALL, SCRIPT and FUNCTION commands.
 
 use super::functions;
 use super::libraries::{Change, Policy};
@@ -19,13 +19,13 @@ const EITHER: u32 = flag::NOSCRIPT
 const WRITES: u32 = EITHER | flag::MAY_REPLICATE;
 const READS: u32 = EITHER | flag::READONLY;
 
-/// What executes a script, or calls a function: see [`Worker::run_script`].
+/// Declares a command that [`Worker::run_script`] executes.
 const fn script(name: &'static str, flags: u32) -> Spec {
     Spec::new(name, -3, flags, Keys::counted(2), not_here)
 }
 
-/// The same on behalf of another node or worker, or of a user who may not do everything. The first
-/// argument says how new the functions and users are, and then maybe who calls.
+/// Declares the internal variant for forwarded calls and restricted users. Its first argument has
+/// the version of functions and users, and optionally the caller.
 const fn script_since(name: &'static str, flags: u32) -> Spec {
     Spec::new(name, -4, flags | flag::INTERNAL, Keys::counted(3), not_here)
 }
@@ -49,7 +49,7 @@ const COMMANDS: &[Spec] = &[
         .doc("function numkeys [key...] [arg...]", "Calls a read-only function."),
 ];
 
-/// What nodes and workers ask each other for.
+/// Commands that only nodes and workers send.
 pub(crate) const INTERNAL: &[Spec] = &[
     functions::INTERNAL,
     script_since("eval|since", WRITES),
@@ -58,27 +58,27 @@ pub(crate) const INTERNAL: &[Spec] = &[
     script_since("fcall_ro|since", READS | flag::FUNCTION),
 ];
 
-/// What tells scripts and functions apart, and those that only read.
+/// The flags that distinguish the internal variants.
 const KIND: u32 = flag::FUNCTION | flag::READONLY;
 
-/// The name by which nodes and workers ask for what a command with these flags does.
+/// Returns the name of the internal variant for these flags.
 pub(super) fn name_since(flags: u32) -> &'static str {
     let is_it = |spec: &&Spec| spec.is(flag::SCRIPT) && spec.flags & KIND == flags & KIND;
     INTERNAL.iter().find(is_it).expect("there is one of each kind").name
 }
 
-/// The name of what does the same with the text of the script.
+/// Maps EVALSHA or EVALSHA_RO to the command that takes the script's text.
 pub(super) fn by_text(spec: &Spec) -> &'static str {
     let is_it = |other: &&Spec| !other.is(flag::BY_SHA) && other.flags & KIND == spec.flags & KIND;
     COMMANDS.iter().find(is_it).expect("there is one of each kind").name
 }
 
-/// The node knows the engine, the data layer does not.
+/// A placeholder handler: the data layer has no Lua engine.
 fn not_here(_: &mut Ctx<'_>, _: &[&[u8]]) -> Result<(), Error> {
     Err(Error::text("ERR a script cannot execute within another command"))
 }
 
-/// The other commands.
+/// The management commands.
 pub(crate) const SERVER_COMMANDS: &[ServerSpec] = &[FUNCTION, SCRIPT];
 
 const FUNCTION: ServerSpec = container("function", FUNCTION_SUBS, |worker, conn, args| {
@@ -152,7 +152,7 @@ const FUNCTION_KILL: ServerSpec = command("kill", 2, flag::NOSCRIPT | flag::ALLO
 const KILL: ServerSpec = command("kill", 2, flag::NOSCRIPT | flag::ALLOW_BUSY, kill)
     .doc("", "Always replies NOTBUSY.");
 
-/// A script ends by itself before another command executes here.
+/// No script is ever running while this worker executes another command.
 fn kill(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     conn.error("NOTBUSY No scripts in execution right now.");
 }

@@ -1,8 +1,8 @@
-//! FUNCTION and FCALL: functions that the node keeps, and what every worker knows of them.
+//! FUNCTION and FCALL: stores libraries and distributes them to every worker.
 //!
-//! Unlike scripts, functions are data. A node that stands alone, and a cluster of fixed nodes, keep
-//! them with the shard of the empty key (`data/src/keyspace/metadata.rs`), out of reach of clients' commands; a
-//! cluster whose nodes come and go keeps them in its map. So they survive what keys survive.
+//! Unlike scripts, functions are as durable as keys. Standalone nodes and static clusters store
+//! them in the metadata of the empty key's shard (`data/src/keyspace/metadata.rs`), hidden from
+//! clients. Other clusters store them in the cluster map.
 //!
 //! ```text
 //!  FUNCTION LOAD ──▶ the client's worker runs the code once, to see what it registers
@@ -12,11 +12,11 @@
 //!       │                    │
 //!       ▼                    ▼
 //!  the answer has all      every other node learns it from its own replica, or from the map
-//!  libraries: every worker of this node takes them over, then the client is answered
+//!  libraries: every worker of this node installs them, then the client gets its reply
 //! ```
 //!
-//! The reply also waits for the other nodes (`cluster/rollout.rs`), but only for those in reach. A call that leaves a node
-//! says how new the libraries there are, and a leader that knows older ones has it sent again.
+//! The reply also waits for all reachable nodes (`cluster/rollout.rs`). A forwarded call carries
+//! the sender's version of the libraries, and a leader with an older one makes the sender retry.
 
 use super::commands::name_since;
 use super::libraries::{Function, Libraries, Library, Policy};
@@ -45,7 +45,7 @@ use quorate_script::{Limits, Registered, header};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// Begins an answer that is not for the client: the libraries after a change.
+/// The first byte of an internal reply that carries the definitions after a change.
 pub(crate) const CHANGED: u8 = 1;
 
 /// The key whose shard keeps the libraries. No space but the default one can ever have it.
@@ -59,13 +59,13 @@ pub(crate) struct Functions {
     pub(crate) known: Known,
     /// Libraries whose code the engine has run, by name.
     loaded: BTreeMap<Vec<u8>, Vec<Registered>>,
-    /// Functions that were seen to use keys which they are not given, in lower case.
+    /// Lowercase names of functions that have used undeclared keys.
     wide: BTreeSet<Vec<u8>>,
-    /// What the users may do who were looked up, by name.
+    /// Cached permissions, by username.
     pub(crate) rights: HashMap<Vec<u8>, Arc<Rights>>,
 }
 
-/// What a shard is asked on behalf of FUNCTION.
+/// The internal command that changes the definitions stored in a shard.
 pub(crate) const INTERNAL: Spec =
     Spec::write("function|change", 3, Keys::FIRST, change_definitions)
         .with(flag::NOSCRIPT | flag::INTERNAL);
@@ -87,7 +87,7 @@ fn change_definitions(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// The answer to a change: what there is now, and what the client is to be told.
+/// Encodes the result of a change: the new definitions and the client's reply.
 pub(crate) fn answer(version: Version, libraries: &[u8], reply: &[u8]) -> Vec<u8> {
     let mut out = vec![CHANGED, version.0];
     out.extend_from_slice(&version.1.to_le_bytes());
@@ -122,13 +122,13 @@ fn show_version(version: Version) -> String {
     format!("{}-{}", version.0, version.1)
 }
 
-/// The first argument of a call that says what its node knew: `source-number[:databases][ user]`.
+/// The first argument of an internal call: `source-number[:databases][ user]`.
 struct Since<'a> {
-    /// Of functions and users.
+    /// The sender's version of functions and users.
     version: Version,
-    /// Which database had which number.
+    /// The sender's database numbering.
     numbers: Option<Numbers>,
-    /// On whose behalf it executes.
+    /// The calling user, if restricted.
     user: Option<&'a [u8]>,
 }
 
@@ -162,7 +162,7 @@ impl Functions {
 }
 
 impl Worker {
-    /// Goes on with these libraries if they are newer.
+    /// Installs these definitions if they are newer.
     pub(crate) fn follow_functions(&mut self, known: &Known) {
         if known.version <= self.functions.known.version {
             return;
@@ -191,8 +191,7 @@ impl Worker {
         }
     }
 
-    /// After the commit index of a shard was looked at: if it keeps libraries that are new and
-    /// agreed on, every worker is told.
+    /// Sends a shard's definitions to every worker if they are new and committed.
     pub(crate) fn check_functions(&mut self, shard: ShardId) {
         let Some(keyspace) = self.shards.db.get(shard) else { return };
         let (index, bytes) = keyspace.kept();
@@ -203,20 +202,20 @@ impl Worker {
             return;
         }
         if self.topology.in_cluster() && Definitions::decode(bytes).is_none() {
-            // A newer node of a cluster of fixed ones, which has no users, wrote it for its like.
+            // Written by a newer release. Safe to ignore, since a static cluster has no users.
             return;
         }
         self.tell_functions(&Known::read((0, index), bytes));
     }
 
-    /// The libraries of a cluster map.
+    /// Installs the definitions from a cluster map.
     pub(crate) fn follow_map_functions(&mut self, (version, bytes): &(u64, Vec<u8>)) {
         if *version > 0 {
             self.follow_functions(&Known::read((1, *version), bytes));
         }
     }
 
-    /// Whether a request calls a function of libraries that are newer than those known here.
+    /// Whether a request needs newer definitions than this worker has.
     pub(crate) fn lags_behind(&self, body: &Body) -> bool {
         let lags = |args: &Args| self.lacks_functions(args);
         match body {
@@ -229,14 +228,14 @@ impl Worker {
         }
     }
 
-    /// The same for one command.
+    /// Whether a command needs newer definitions than this worker has.
     pub(crate) fn lacks_functions(&self, args: &Args) -> bool {
         args.first().ends_with(SINCE.as_bytes())
             && Since::parse(args.slices()[1])
                 .is_some_and(|since| since.version > self.functions.known.version)
     }
 
-    /// What a call says that leaves this node: see [`Since`].
+    /// Formats the [`Since`] argument of a forwarded call.
     pub(super) fn since(&self, version: Version) -> String {
         let mut since = show_version(version);
         if self.tells_numbers() {
@@ -245,19 +244,18 @@ impl Worker {
         since
     }
 
-    /// Whether scripts that leave this node say which database has which number.
+    /// Whether forwarded scripts carry the database numbering.
     pub(super) fn tells_numbers(&self) -> bool {
         self.topology.is_dynamic() && self.topology.has_level(NUMBERS_LEVEL)
     }
 
-    /// Which database has which number for a script: where it came from that may have been another one
-    /// than here.
+    /// Returns the caller's database numbering, which may differ from this node's.
     pub(super) fn numbers_of_caller(&self, spec: &Spec, args: &[&[u8]]) -> Numbers {
         let since = spec.is(flag::INTERNAL).then(|| Since::parse(args[1])).flatten();
         since.and_then(|since| since.numbers).unwrap_or(self.databases.numbers)
     }
 
-    /// What the user may do on whose behalf a script executes, unless that is everything.
+    /// Returns the calling user's permissions; `None` if unrestricted.
     pub(super) fn rights_of_caller(
         &mut self,
         spec: &Spec,
@@ -270,7 +268,7 @@ impl Worker {
         Ok(Some(self.authenticator().rights_of(&user)))
     }
 
-    /// The arguments of a script that executes on behalf of a user who may not do everything.
+    /// Rewrites a script call to carry its restricted user.
     pub(crate) fn script_of_user(
         &mut self,
         user: &[u8],
@@ -285,7 +283,7 @@ impl Worker {
         Some(Args::new(&[&first, &args[2..]].concat()))
     }
 
-    /// The arguments with which a call leaves for another node.
+    /// Rewrites an FCALL for forwarding to another node.
     pub(super) fn travelling_call(&self, spec: &Spec, args: &[&[u8]]) -> Option<Args> {
         if !self.topology.in_cluster() || spec.is(flag::INTERNAL) {
             return None;
@@ -297,13 +295,13 @@ impl Worker {
         Some(Args::new(&all))
     }
 
-    /// What is registered under a function's name, and its library.
+    /// Looks up a function and its library's name.
     pub(super) fn find_function(&self, name: &[u8]) -> Option<(Vec<u8>, Function)> {
         let found = self.functions.known.definitions.libraries.function(name);
         found.map(|(library, function)| (library.to_vec(), function.clone()))
     }
 
-    /// A function of the engine; its library's code runs first if it has not yet.
+    /// Returns a function's callback, loading its library into the engine if needed.
     pub(super) fn callback(
         &mut self,
         library: &[u8],
@@ -321,7 +319,7 @@ impl Worker {
         found.ok_or(Error::text("ERR The library does not register this function any more"))
     }
 
-    /// Runs the code of a library: its name, and what it registers.
+    /// Runs a library's code. Returns its name and the functions that it registers.
     fn run_library(
         &mut self,
         code: &[u8],
@@ -334,7 +332,7 @@ impl Worker {
         Ok((name, registered?))
     }
 
-    /// A library as it is kept, from its code.
+    /// Builds the stored form of a library from its code.
     fn read_library(&mut self, code: &[u8]) -> Result<(Vec<u8>, Library), String> {
         let limits = self.script_limits();
         let (name, registered) = self.run_library(code, limits)?;
@@ -358,7 +356,7 @@ impl Worker {
             (false, true) => Policy::LoadAgain,
             (false, false) => Policy::Load,
         };
-        // Redis says so before it looks at the code.
+        // Redis reports this before it compiles the code.
         if let (Ok((name, _)), Policy::Load) = (header::library(code), policy)
             && self.functions.known.definitions.libraries.0.contains_key(&name)
         {
@@ -394,7 +392,7 @@ impl Worker {
         self.change_definitions(conn, &Change::Libraries(change));
     }
 
-    /// Has a change committed; the client waits for it.
+    /// Proposes a change and parks the client until it commits.
     pub(crate) fn change_definitions(&mut self, conn: &mut Conn, change: &Change) {
         if conn.in_exec {
             return conn.error("ERR Functions and users cannot be changed in a transaction");
@@ -425,12 +423,12 @@ impl Worker {
         if !conn.forwarded.contains(&worker) {
             conn.forwarded.push(worker);
         }
-        // Also if that is this worker: the answer must come as one.
+        // Send a message even to this worker, so that the result takes the same path.
         let forwarded = Forwarded { conn: conn.id, slot, args, proto: Proto::Resp2 };
         self.turn.send(worker, Message::Forward(forwarded));
     }
 
-    /// What a client wanted changed is committed.
+    /// Handles the commit of a client's change.
     pub(crate) fn on_functions_changed(&mut self, id: ConnId, slot: u64, answer: &[u8]) {
         match read_answer(answer) {
             Some((known, reply))
@@ -465,7 +463,7 @@ pub(crate) fn reply_to_change(worker: &mut Worker, id: ConnId, slot: u64, answer
 }
 
 impl libraries::Change {
-    /// What the client is told who wanted it.
+    /// Writes the client's reply for a successful change.
     pub(crate) fn reply(&self, reply: &mut Reply<'_>) {
         match self {
             Self::Load(Policy::Load | Policy::LoadAgain | Policy::LoadReplace, libraries) => {

@@ -1,5 +1,5 @@
-//! Libraries of functions as they are kept and sent around, and what changes them. Nothing here
-//! runs any Lua: what a library registers was found out by whoever loaded it.
+//! The stored form of function libraries and their changes. No Lua runs here: the worker that loads
+//! a library determines which functions it registers.
 //!
 //! ```text
 //! libraries  format u8 = 1 │ library …
@@ -17,8 +17,7 @@ use std::collections::BTreeMap;
 
 const FORMAT: u8 = 1;
 
-/// Bytes that the code of all libraries has together: all nodes keep it, and are told it whenever
-/// it changes.
+/// Total bytes of library code, which every change sends to all nodes.
 /// At the bound: an error reply.
 pub(crate) const LIBRARIES_BYTES_MAX: usize = 1 << 20;
 
@@ -42,21 +41,21 @@ pub(crate) struct Function {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Libraries(pub(crate) BTreeMap<Vec<u8>, Library>);
 
-/// What happens to libraries that are there already.
+/// How a load treats existing libraries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Policy {
-    /// One of the same name is an error.
+    /// A duplicate name is an error.
     Load,
-    /// The same, unless it is the very same library: clients of a cluster load one at each of its
-    /// nodes.
+    /// Like [`Policy::Load`], but accepts an identical library: cluster clients load it on every
+    /// node.
     LoadAgain,
-    /// One of the same name goes.
+    /// Replaces a library of the same name.
     LoadReplace,
-    /// The same as [`Policy::Load`], in the words of FUNCTION RESTORE.
+    /// [`Policy::Load`] with the replies of FUNCTION RESTORE.
     Append,
-    /// The same as [`Policy::LoadReplace`].
+    /// [`Policy::LoadReplace`] with the replies of FUNCTION RESTORE.
     Replace,
-    /// All go.
+    /// Deletes all existing libraries.
     Flush,
 }
 
@@ -69,7 +68,7 @@ const POLICIES: [Policy; 6] = [
     Policy::Flush,
 ];
 
-/// A change of the libraries; it counts once it is committed.
+/// A change to the libraries, effective once committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     Load(Policy, Libraries),
@@ -82,7 +81,7 @@ fn show(name: &[u8]) -> std::borrow::Cow<'_, str> {
 }
 
 impl Libraries {
-    /// The function of that name, in whatever case, and the name of its library.
+    /// Looks up a function, ignoring case, and its library's name.
     pub(crate) fn function(&self, name: &[u8]) -> Option<(&[u8], &Function)> {
         self.0.iter().find_map(|(library, all)| {
             let mut functions = all.functions.iter();
@@ -107,7 +106,7 @@ impl Libraries {
         out
     }
 
-    /// Reads what [`Libraries::encode`] wrote; nothing at all is no libraries.
+    /// Decodes the output of [`Libraries::encode`]; empty input means no libraries.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(bytes);
         let mut all = Self::default();
@@ -157,7 +156,7 @@ impl Change {
         })
     }
 
-    /// Applies the change; on an error, which is Redis', nothing has changed.
+    /// Applies the change atomically, or returns the error reply.
     pub(crate) fn apply(self, all: &mut Libraries) -> Result<(), String> {
         match self {
             Self::Flush => all.0.clear(),

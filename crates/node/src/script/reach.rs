@@ -1,18 +1,18 @@
-//! Scripts and functions of a cluster that use keys which they do not name.
+//! Routes scripts and functions that use undeclared keys in a cluster.
 //!
 //! ```text
-//!  client's worker     gateway                              the leader of the keys that it names
+//!  client's worker     gateway                              leader of the declared keys
 //!     ├── the script ─────┼───────────────────────────────────▶│ executes until it needs a key of
-//!     │                   │◀── that it needs these as well ────┤ another shard; takes all back
-//!     │                   │ it executes on copies of all keys: `distributed_txn/read_set.rs`
+//!     │                   │◀── the additional keys ────────────┤ another shard; rolls back
+//!     │                   │ retries on a read set: `distributed_txn/read_set.rs`
 //! ```
 //!
-//! Each worker remembers which ones are such, and has them execute on copies at once; unless a key
-//! has a `{tag}`, as others that are made up from it then have too.
+//! Each worker remembers these scripts and runs them on a read set from the start, unless a key has
+//! a `{tag}`, which derived keys are likely to share.
 //!
-//! The commands of a client that come behind such a script in a pipeline must not overtake it. So
-//! they wait for the answer, until a script is known to be content with what it names. If it then
-//! needs more after all, and something follows it, it is refused.
+//! Pipelined commands must not overtake a retried script, so they wait for its reply until the
+//! script is known to stay within its shard. If it later needs other shards while commands follow
+//! it, it is rejected.
 
 use super::own_args;
 use crate::clients::conn::Conn;
@@ -34,28 +34,28 @@ use quorate_data::Spec;
 use quorate_data::command::{KeyPositions, flag};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Of how many scripts and functions a worker knows what keys they use.
-/// At the bound: it forgets that, and learns it anew.
+/// Scripts and functions whose key usage a worker remembers.
+/// At the bound: the cache is cleared.
 const REACHES_MAX: usize = 16_384;
 
 /// The error for a script that could not be kept in the order of its pipeline.
 const FOLLOWED: &str = "TRYAGAIN The script was not executed: it needs undeclared keys in other \
      shards, and later commands of its pipeline did not wait for it; they will from now on";
 
-/// The error for a script whose gateway may be too old to execute it on copies.
+/// The error for a script whose gateway may be too old to retry it on a read set.
 const NOT_INTRODUCED: &str = "TRYAGAIN The script was not executed: it needs undeclared keys in \
      other shards, and the nodes are still connecting";
 
 /// Which keys a script or function uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reach {
-    /// Those that it names, and others of the same shard, as far as it was seen.
+    /// So far, only keys in the shard of its declared keys.
     Named,
-    /// Those of other shards as well.
+    /// Also keys of other shards.
     Others,
 }
 
-/// What is known of scripts and functions, by a hash of the text or of the name.
+/// Observed key usage, by hash of the script's text or the function's name.
 #[derive(Debug, Default)]
 pub(super) struct Reaches(BTreeMap<u64, Reach>);
 
@@ -69,7 +69,7 @@ impl Reaches {
 }
 
 impl Worker {
-    /// In a cluster: sends a script, or a call of a function, on its way.
+    /// Routes a script or function call in a cluster.
     pub(crate) fn route_script(
         &mut self,
         conn: &mut Conn,
@@ -107,7 +107,7 @@ impl Worker {
         }
     }
 
-    /// Executes a script that names no keys. It may be content with that.
+    /// Executes a script without declared keys locally, and retries it if it needs keys.
     fn execute_without_keys(&mut self, conn: &mut Conn, spec: &'static Spec, args: &[&[u8]]) {
         self.scripts.wanted = Some(BTreeSet::new());
         self.execute_now(conn, spec, args, &ShardList::new());
@@ -116,7 +116,7 @@ impl Worker {
         }
     }
 
-    /// Has a script execute on copies of the keys that it names, and of `more`.
+    /// Executes a script on a read set of its declared keys and `more`.
     fn execute_together_with(&mut self, conn: &mut Conn, args: &[&[u8]], more: BTreeSet<Vec<u8>>) {
         let commands = vec![self.travelling_args(Args::new(args))];
         match self.driver().bring_together(Whole { commands, more, ..Whole::default() }) {
@@ -134,14 +134,14 @@ impl Worker {
         hash64(0, body.as_deref().unwrap_or(text))
     }
 
-    /// A worker of this node has seen that a script uses keys that it does not name.
+    /// Records that a script uses undeclared keys of other shards.
     pub(crate) fn note_reach(&mut self, id: u64) {
         self.scripts.reaches.note(id, Reach::Others);
     }
 
     // --- at the leader -----------------------------------------------------------------------
 
-    /// Before a request is executed: whether its scripts may be given back.
+    /// Decides, before a request executes, whether its scripts may be returned to the gateway.
     pub(crate) fn expect_wanted<'a>(
         &mut self,
         asked: &PendingRequest,
@@ -154,7 +154,7 @@ impl Worker {
         self.scripts.wanted = may_give_back.then(BTreeSet::new);
     }
 
-    /// Tells a gateway which keys a script needs besides those of this shard.
+    /// Returns a script to its gateway with the additional keys that it needs.
     pub(crate) fn give_script_back(&mut self, asked: PendingRequest, wanted: &BTreeSet<Vec<u8>>) {
         let mut reply = vec![MORE_KEYS];
         wanted.iter().for_each(|key| put_bytes(&mut reply, key));
@@ -167,7 +167,7 @@ impl Worker {
 
     // --- at the gateway ----------------------------------------------------------------------
 
-    /// A leader has given a script back.
+    /// Retries on a read set a script that its leader has returned.
     pub(crate) fn widen_request(&mut self, shard: ShardId, ticket: u64, reply: &[u8]) {
         let gateway = self.shards.gateway(shard);
         let is_followed = gateway.is_followed(ticket);

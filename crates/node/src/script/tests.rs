@@ -3,7 +3,6 @@
 use super::SCRIPT_INSTRUCTIONS_MAX;
 use crate::testing::Node;
 
-/// RESP of a command.
 fn resp(args: &[&str]) -> Vec<u8> {
     let mut out = Vec::new();
     quorate_resp::write_request(&mut out, args);
@@ -29,7 +28,7 @@ impl Bench {
         self.node.text(self.clients[worker])
     }
 
-    /// The same from the clients of both workers.
+    /// Checks the reply on both workers.
     #[track_caller]
     fn check(&mut self, args: &[&str], expected: &str) {
         for worker in [0, 1] {
@@ -42,7 +41,7 @@ const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 const SET: &str = "redis.call('SET', KEYS[1], ARGV[1]) return redis.call('GET', KEYS[1])";
 const INCR: &str = "for i, key in ipairs(KEYS) do redis.call('INCR', key) end return #KEYS";
 
-/// As rate limiters do it: each call is an element of the last second, named by its time.
+/// A sliding-window rate limiter: one element per call in the last second.
 const LIMIT: &str = "local t = redis.call('TIME') local now = t[1] * 1000000 + t[2] \
      redis.call('ZREMRANGEBYSCORE', KEYS[1], 0, now - 1000000) \
      if redis.call('ZCARD', KEYS[1]) >= 100 then return 0 end \
@@ -80,7 +79,7 @@ fn keys_that_are_not_declared_are_found_as_well() {
     let undeclared = "redis.call('INCR', 'mine') for i = 1, 6 do \
                       redis.call('INCR', string.char(96 + i)) end return redis.call('DBSIZE')";
     bench.check(&["EVAL", undeclared, "0"], ":7|");
-    // What it did before it was seen to need more was taken back.
+    // The first attempt was rolled back.
     let twos = ["$1|2|"; 7].concat();
     bench.check(&["MGET", "mine", "a", "b", "c", "d", "e", "f"], &format!("*7|{twos}"));
     // It is known by now, so a transaction has the shards as well.
@@ -154,7 +153,7 @@ fn a_script_that_is_ended_leaves_nothing() {
         bench.check(&["PTTL", "b"], ":100000|");
         bench.check(&["EXISTS", "c"], ":0|");
     }
-    // One that fails keeps what it did, as in Redis.
+    // A script that raises an error keeps its writes, as in Redis.
     let failing = "redis.call('SET', KEYS[1], 'kept') error('x')";
     assert!(bench.ask(0, &["EVAL", failing, "1", "d"]).starts_with("-ERR user_script:1: x"));
     bench.check(&["GET", "d"], "$4|kept|");
@@ -233,7 +232,7 @@ fn commands_of_a_script_do_not_block() {
         &["EVAL", "return redis.pcall('xread', 'BLOCK', 0, 'STREAMS', KEYS[1], 0)", "1", "a"],
         "-ERR xread command is not allowed with BLOCK option from scripts|",
     );
-    // Whom a script wakes is served after it.
+    // Clients that a script unblocks are served after it.
     bench.node.feed(bench.clients[0], &resp(&["BLPOP", "list", "0"]));
     bench.node.settle();
     let push = "redis.call('RPUSH', KEYS[1], 'x') return redis.call('LLEN', KEYS[1])";
@@ -253,7 +252,7 @@ fn a_transaction_takes_scripts() {
     assert_eq!(said, format!("+OK|{queued}*6|{values}"));
 }
 
-/// A library with a function for each of the names, which counts at its key.
+/// Builds a library whose functions increment their key.
 fn library(name: &str, functions: &[&str]) -> String {
     let register = |function: &&str| {
         format!(
@@ -280,7 +279,7 @@ fn functions_are_known_at_every_worker_and_kept() {
         assert_eq!(bench.ask(at, &["FCALL", "one", "1", key]), ":1|");
         assert_eq!(bench.ask(1 - at, &["fcall", "TWO", "1", key, "5"]), ":6|");
     }
-    // Nothing that clients do to keys concerns them.
+    // Keyspace commands do not affect functions.
     bench.check(&["DBSIZE"], ":6|");
     bench.check(&["FLUSHALL"], "+OK|");
     for restarted in [false, true, true] {
@@ -407,7 +406,7 @@ mod in_a_cluster {
         let leader = cluster.leader(0).unwrap();
         let (client, other) = (clients[leader], (leader + 1) % 3);
         assert_eq!(cluster.wait(leader, client, &format!("{INCR} a"), 5_000), ":1|");
-        // It is executed, but nobody else learns of it before the leader is cut off.
+        // The script executes, but the leader is partitioned before it replicates.
         cluster.nodes[leader].feed(client, format!("{INCR} a\r\n").as_bytes());
         cluster.nodes[leader].message_batches.clear();
         cluster.isolate(leader, true);
@@ -460,7 +459,7 @@ mod in_a_cluster {
             let name = format!("f{round}");
             let code = super::library("l", &[&name]);
             let leader = cluster.leader(shard).unwrap();
-            // Once at the leader, then at others; whoever loads it can call it at once.
+            // Load at the leader, then at the others; the loading client can call it immediately.
             let at = (leader + round) % 3;
             assert_eq!(load(&mut cluster, at, clients[at], &code), "$1|l|");
             for key in ["a", "b", "c", "d", "e"] {

@@ -1,4 +1,4 @@
-//! ACL: users and what they may do. Like functions they are committed, and every node knows them.
+//! ACL: users and permissions. Like functions, they are replicated to every node.
 
 use super::{CATEGORIES, ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::clients::conn::{Conn, Parked};
@@ -17,7 +17,6 @@ const ANY: u32 = flag::LOADING | flag::STALE;
 const USER: u32 = ANY | flag::NOSCRIPT;
 const ADMIN: u32 = USER | flag::ADMIN;
 
-/// The command of this file.
 pub(crate) const COMMANDS: &[ServerSpec] = &[ACL];
 
 const ACL: ServerSpec =
@@ -43,7 +42,7 @@ const SUBS: &[ServerSpec] = &[
         .doc("", "Returns the user of this connection."),
 ];
 
-/// Bits of a password that is drawn, unless the client says how many; and the most.
+/// The default and maximum bits of `ACL GENPASS`.
 const PASSWORD_BITS: i64 = 256;
 const PASSWORD_BITS_MAX: i64 = 4096;
 
@@ -136,7 +135,7 @@ fn describe(reply: &mut Reply<'_>, selector: &Selector) {
     }
 }
 
-/// Rules between parentheses may come in several words.
+/// Joins the arguments of a parenthesized selector into one rule.
 fn rules_of(words: &[&[u8]]) -> Result<Vec<Vec<u8>>, String> {
     let mut rules: Vec<Vec<u8>> = Vec::new();
     let mut is_open = false;
@@ -156,7 +155,7 @@ fn rules_of(words: &[&[u8]]) -> Result<Vec<Vec<u8>>, String> {
     Ok(rules)
 }
 
-/// Passwords go no further than here.
+/// Replaces a plaintext password with its hash, so that it never leaves this worker.
 fn without_password(rule: &[u8]) -> Vec<u8> {
     match rule {
         [b'>', password @ ..] => format!("#{}", digest(password)).into_bytes(),
@@ -166,7 +165,7 @@ fn without_password(rule: &[u8]) -> Vec<u8> {
 }
 
 impl Worker {
-    /// Whether every command and category that rules name is there.
+    /// Checks that every command and category in the rules exists.
     fn check_rules(&self, user: &User) -> Result<(), String> {
         for rule in user.selectors.iter().flat_map(|selector| &selector.commands) {
             let known = match rule.what.split_once('|') {
@@ -192,7 +191,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Gives a user other rules.
+    /// Creates or modifies a user.
     pub(super) fn set_user(&mut self, conn: &mut Conn, name: &[u8], words: &[&[u8]]) {
         let changed = rules_of(words).and_then(|rules| {
             let user = self.functions.known.definitions.users.changed(name, &rules)?;
@@ -201,9 +200,9 @@ impl Worker {
         });
         match changed {
             Ok(rules) => {
-                // The rules may have a password.
+                // Omit the rules, which may contain a password.
                 self.log_request(conn, &[b"ACL SETUSER", name]);
-                // Whoever sets a password knows it.
+                // The client that sets a password stays authenticated.
                 conn.logged_in = true;
                 self.change_definitions(
                     conn,
@@ -271,7 +270,7 @@ fn dry_run(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 const GENPASS: ServerSpec =
     command("genpass", -2, USER | flag::NO_MULTI, draw_password).doc("[bits]", "Generates a random password.");
 
-/// The outside draws it: what is random here can be foretold.
+/// Asks the runtime for a password, because the worker's PRNG is predictable.
 fn draw_password(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let bits = match args[2..] {
         [] => Some(PASSWORD_BITS),

@@ -1,12 +1,10 @@
-//! What Redis has and this server has in name only: modules. Each answers as Redis does where there are
-//! none.
+//! Registers LATENCY and SLOWLOG, and a MODULE stub that replies like a Redis without modules.
 
 use super::latency::LATENCY;
 use super::slowlog::SLOWLOG;
 use super::{ServerSpec, command, container, run_sub};
 use quorate_data::command::flag;
 
-/// The commands of this file.
 pub(crate) const COMMANDS: &[ServerSpec] = &[LATENCY, MODULE, SLOWLOG];
 
 const MODULE: ServerSpec =

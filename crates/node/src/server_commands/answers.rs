@@ -1,4 +1,4 @@
-//! What every worker answers when one of them asks all, and how the answers become one reply.
+//! Each worker's answer to a node-wide question, and the merging of answers into one reply.
 
 use crate::clients::conn::{Conn, Parked};
 use crate::membership::members::NEVER;
@@ -14,8 +14,8 @@ use quorate_script::sha1_hex;
 use serde::Serialize as _;
 
 impl Worker {
-    /// Answers a question for this worker. `asker` is the client that asks, if it is one of ours:
-    /// it is not in the map while it executes.
+    /// Answers a question for this worker. `asker` is the requesting client if it is local: it is
+    /// absent from the client map while it executes.
     pub(crate) fn answer(&mut self, question: &Question, asker: Option<&mut Conn>) -> Answer {
         let asker = asker.map(|conn| &*conn);
         match question {
@@ -79,7 +79,7 @@ impl Worker {
                 let wanted = options.as_ref().map_or(0, |options| options.redirect);
                 let is_asker = asker.is_some_and(|conn| conn.id == wanted);
                 let has = is_asker || self.clients.connected.contains_key(&wanted);
-                // The number of the worker, from 1 on.
+                // The 1-based worker number.
                 Answer::Count(if has { u64::from(self.id) + 1 } else { 0 })
             }
             Question::LoadScript(body) => {
@@ -106,7 +106,7 @@ impl Worker {
         }
     }
 
-    /// Puts the answers of all workers together and replies.
+    /// Merges the answers of all workers and replies.
     pub(crate) fn conclude(&mut self, conn: &mut Conn, question: &Question, answers: Vec<Answer>) {
         match question {
             Question::Info(sections) => {
@@ -232,12 +232,12 @@ impl Worker {
                 conn.reply().raw(reply);
                 let (before, now) = (conn.selected, self.databases.database(conn.selected.number));
                 if before != now {
-                    // It has swapped its own database.
+                    // The client swapped its own database.
                     conn.selected = now;
                     conn.watched.iter_mut().for_each(|watched| watched.token = NEVER);
                 }
                 if !self.authenticator().renew_access(conn) {
-                    // It has removed itself.
+                    // The client deleted its own user.
                     conn.parked = Some(Parked::Closing);
                 }
             }
@@ -264,7 +264,7 @@ impl Worker {
             .collect()
     }
 
-    /// Notes how much memory data takes, if that is more than ever.
+    /// Updates the peak of data memory.
     pub(crate) fn note_memory_peak(&mut self) {
         let now: usize = self.shards.db.iter().map(Keyspace::memory_bytes).sum();
         self.metrics.stats.memory_peak_bytes = self.metrics.stats.memory_peak_bytes.max(now as u64);
@@ -286,7 +286,7 @@ impl Worker {
         now.keys_with_expiry.clone_from(&now.keys);
         now.key_bytes = now.keys.clone();
         for keyspace in self.shards.db.iter() {
-            // The cluster's own keys are nobody's business.
+            // The meta group's keys are not counted.
             if let Some(space) = self.shards.db.map().space_of_shard(keyspace.shard()) {
                 now.keys[space.id as usize] += keyspace.keys();
                 now.keys_with_expiry[space.id as usize] += keyspace.keys_with_expiry() as u64;
@@ -294,7 +294,7 @@ impl Worker {
             }
             now.memory_bytes += keyspace.memory_bytes() as u64;
             if self.shards.db.map().database_of(keyspace.shard()) > 0 && keyspace.keys_held() == 0 {
-                // It is there in case that somebody uses this database.
+                // Skip the shards of unused databases.
                 continue;
             }
             now.shards += 1;

@@ -1,4 +1,4 @@
-//! `QUORATE ARCHIVE`: what `quorate backup` asks (`server_commands/archive.rs`).
+//! `QUORATE ARCHIVE`: parses the requests of `quorate backup`, which `archive/worker.rs` serves.
 
 use crate::archive::number;
 use crate::clients::conn::Conn;
@@ -9,7 +9,7 @@ use crate::worker::Worker;
 use quorate_base::{Millis, ShardId};
 use quorate_data::parse::is_word;
 
-/// A moment may lie so far ahead of this node's clock.
+/// How far a marker may be ahead of this node's clock.
 const AHEAD_MS: Millis = 60_000;
 
 /// `QUORATE ARCHIVE verb …`.

@@ -10,14 +10,14 @@ use crate::shards::shard::Shard;
 use crate::worker::Worker;
 use quorate_base::Millis;
 
-/// How long after the start of a node INFO waits until its replicas have what its journal has.
-/// At the bound: it counts the keys that they have.
+/// How long after startup INFO waits for replicas to apply the journal.
+/// At the bound: it counts the keys applied so far.
 const CATCH_UP_MS: Millis = 1_000;
 
-/// How often it is looked whether they have.
+/// How often deferred questions are retried.
 const LOOK_MS: Millis = 10;
 
-/// Who asked a worker that has just started, and waits for its answer: each client once at most.
+/// Questions deferred during startup, at most one per client.
 #[derive(Debug, Default)]
 pub(crate) struct EarlyQuestions {
     asked: Vec<(WorkerId, JobId, Question)>,
@@ -37,7 +37,7 @@ impl Worker {
         let this = self.id;
         let waits = !conn.in_exec && self.is_too_early(question);
         let own = if waits { None } else { Some(self.answer(question, Some(conn))) };
-        // What only the outside can see is asked for as if it were one worker more.
+        // The runtime is queried like one more worker.
         let outside =
             matches!(question, Question::Status | Question::Info(_) | Question::Memory { .. });
         if self.config.workers == 1 && !outside || conn.in_exec {
@@ -76,8 +76,8 @@ impl Worker {
         }
     }
 
-    /// Whether the answer counts keys, and the replicas of this node have only those that they had some
-    /// time before it stopped: the journal has the rest, and their leaders tell what of it counts.
+    /// Whether the answer would count keys too soon after a restart, while replicas still wait to
+    /// learn which journal entries are committed.
     fn is_too_early(&self, question: &Question) -> bool {
         let is_behind = |slot: &Shard| {
             let replica = slot.replica.as_ref().filter(|replica| replica.is_here());
@@ -89,7 +89,7 @@ impl Worker {
             && self.shards.iter().any(is_behind)
     }
 
-    /// Answers what was asked too early, if it is time for that.
+    /// Retries the deferred questions when due.
     pub(crate) fn answer_early_questions(&mut self) {
         let now = self.turn.now.mono;
         if self.cluster.early_questions.deadline().is_some_and(|at| at <= now) {

@@ -1,4 +1,4 @@
-//! COMMAND: what commands there are, told from their tables.
+//! COMMAND: introspection of the command tables.
 
 use super::{ServerSpec, command, docs, run_sub};
 use crate::clients::conn::Conn;
@@ -11,7 +11,6 @@ use quorate_resp::Reply;
 
 const ANY: u32 = flag::LOADING | flag::STALE;
 
-/// The command of this file.
 pub(crate) const COMMANDS: &[ServerSpec] = &[COMMAND];
 
 const COMMAND: ServerSpec = command("command", -1, ANY, |worker, conn, args| {
@@ -84,12 +83,12 @@ const FLAGS: &[(u32, &str)] = &[
     (flag::MOVABLE_KEYS, "movablekeys"),
 ];
 
-/// A command and its subcommands, these as `config|get`, each with its ACL categories.
+/// Lists a command and its subcommands (as `config|get`) with their ACL categories.
 pub(crate) fn with_categories(entry: Entry) -> impl Iterator<Item = (String, Vec<&'static str>)> {
     named(entry.command).map(move |(name, command)| (name, categories(entry, command)))
 }
 
-/// A command and its subcommands, these as `config|get`.
+/// Lists a command and its subcommands (as `config|get`).
 fn named(command: Command) -> impl Iterator<Item = (String, Command)> {
     let subs = command.subs().into_iter();
     let subs = subs.map(move |sub| (format!("{}|{}", command.name(), sub.name()), sub));
@@ -100,7 +99,7 @@ fn named(command: Command) -> impl Iterator<Item = (String, Command)> {
 fn categories(entry: Entry, command: Command) -> Vec<&'static str> {
     let flags = own_flags(command);
     let has = |flags_wanted: u32| flags & flags_wanted != 0;
-    // The subcommands belong to a family, and not what holds them.
+    // The family's category applies to subcommands, not to their container.
     let of_family = if has(flag::CONTAINER) { "" } else { entry.category };
     let applies = |category: &str| match category {
         // A script that only reads is still a script.
@@ -160,8 +159,8 @@ fn info(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-/// The flags of a command without those of its subcommands, which say where the data layer executes
-/// them.
+/// Returns a command's flags, without those that a data container has only for routing its
+/// subcommands.
 fn own_flags(command: Command) -> u32 {
     match command {
         Command::Data(_) if command.is(flag::CONTAINER) => flag::CONTAINER,
@@ -196,8 +195,8 @@ fn describe(reply: &mut Reply<'_>, entry: Entry, command: Command) {
     subs.into_iter().for_each(|sub| describe(reply, entry, sub));
 }
 
-/// Redis' hints for proxies: where a command must go in a cluster, and that its reply may differ
-/// from one time to the next. Sets and hashes are ordered here, so their replies do not.
+/// Returns the command tips for proxies: routing policy and nondeterminism. Sets and hashes are
+/// ordered here, so their replies are deterministic.
 fn tips(command: Command) -> &'static [&'static str] {
     let over_all = command.keys().are_all();
     match command.split() {
@@ -223,7 +222,7 @@ fn flags(reply: &mut Reply<'_>, flags: u32) {
 
 // --- keys ------------------------------------------------------------------------------------
 
-/// First key, last key and step as far as three numbers can say it.
+/// Returns the legacy key range: first key, last key and step.
 fn range(keys: Keys) -> (i64, i64, i64) {
     match keys {
         Keys::Range { first, last, step } => (first as i64, last as i64, step as i64),
@@ -233,7 +232,7 @@ fn range(keys: Keys) -> (i64, i64, i64) {
     }
 }
 
-/// What happens to the first key and to the others, and where they are.
+/// Writes the key specifications: access flags and positions.
 fn key_specs(reply: &mut Reply<'_>, (first_use, other_use): (KeyUse, KeyUse), keys: Keys) {
     let differ = first_use != other_use;
     match keys {
@@ -287,7 +286,7 @@ fn key_range(reply: &mut Reply<'_>, key_use: KeyUse, first: usize, last: i64, st
     numbers(reply, &[("lastkey", last), ("keystep", step), ("limit", 0)]);
 }
 
-/// A key spec up to the head of what `find_keys` is.
+/// Writes a key specification up to the `find_keys` field name.
 fn begin_search(reply: &mut Reply<'_>, key_use: KeyUse, index: usize) {
     reply.map(3);
     use_flags(reply, key_use);
@@ -323,7 +322,7 @@ fn numbers(reply: &mut Reply<'_>, fields: &[(&str, i64)]) {
     }
 }
 
-/// Whether all keys of a command are in `slot`, which is that of its first key if there is none yet.
+/// Whether all keys of a command are in `slot`. If `None`, it is set from the first key.
 pub(crate) fn is_in_slot(slot: &mut Option<u16>, command: Command, args: &[&[u8]]) -> bool {
     let mut positions = KeyPositions::new();
     command.key_positions(args, &mut positions);
@@ -445,7 +444,7 @@ mod tests {
     use crate::testing::Node;
     use std::collections::BTreeMap;
 
-    /// Categories, a colon, and below them the commands that are in just these.
+    /// Lines of categories that end in a colon, each followed by the commands with exactly those.
     const OF_REDIS: &str = include_str!("catalog/redis-7.2.txt");
 
     #[test]
@@ -457,7 +456,7 @@ mod tests {
                 None => known.extend(line.split_whitespace().map(|c| (c, categories.clone()))),
             }
         }
-        // What Redis does not have.
+        // Quorate's own commands.
         let (admin, usual) = (&["admin", "slow", "dangerous"][..], &["slow"][..]);
         let own = [
             ("quorate", usual),
@@ -534,7 +533,7 @@ mod tests {
         let client = node.client();
         node.check(client, "COMMAND GETKEYS DEL a b", "*2|$1|a|$1|b|");
         node.check(client, "COMMAND GETKEYS WATCH a b", "*2|$1|a|$1|b|");
-        // Their keys may be none.
+        // Scripts may have no keys.
         for name in ["EVAL", "EVALSHA", "FCALL"] {
             node.check(client, &format!("COMMAND GETKEYS {name} x 0"), "*0|");
         }

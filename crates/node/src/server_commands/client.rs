@@ -24,7 +24,6 @@ use std::fmt::Write as _;
 #[cfg(test)]
 mod tests;
 
-/// The command of this file.
 pub(crate) const COMMANDS: &[ServerSpec] = &[CLIENT];
 
 const CLIENT: ServerSpec =
@@ -178,7 +177,7 @@ fn list(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     worker.ask(conn, &Question::ClientList(filter));
 }
 
-/// Subscribers or not; `None` is a type of which there is no client.
+/// Parses a client type into whether it means subscribers; `None` matches no client.
 fn client_type(name: &[u8]) -> Result<Option<bool>, String> {
     match name {
         name if is_word(name, "normal") => Ok(Some(false)),
@@ -193,7 +192,7 @@ fn client_id(text: &[u8]) -> Option<u64> {
 }
 
 impl ClientFilter {
-    /// True if this client is meant; `asks` if it is the one that asks.
+    /// Whether a client matches; `asks` is true for the requesting client.
     pub(super) fn fits(&self, conn: &Conn, asks: bool) -> bool {
         let subscriber = conn.subscription_count() > 0;
         self.ids.as_ref().is_none_or(|ids| ids.contains(&conn.id))
@@ -206,7 +205,7 @@ impl ClientFilter {
 }
 
 impl Worker {
-    /// A client's line of CLIENT LIST. What this server does not measure is 0.
+    /// Formats a CLIENT LIST line. Fields that are not measured are 0.
     pub(crate) fn client_line(&self, conn: &Conn) -> String {
         let now = self.turn.now.mono;
         let [sub, psub, ssub] = &conn.subscriptions;
@@ -327,8 +326,8 @@ fn add_kill_filter(filter: &mut ClientFilter, pair: &[&[u8]], users: &Users) -> 
 }
 
 impl Worker {
-    /// Closes this worker's clients that are meant; how many they are, the asker included, which
-    /// is closed only after its reply.
+    /// Closes this worker's matching clients. The returned count includes the asker, which is
+    /// closed after its reply.
     pub(super) fn kill_clients(&mut self, filter: &ClientFilter, asker: Option<&Conn>) -> u64 {
         let mut ids: Vec<_> = self
             .clients
@@ -366,18 +365,18 @@ fn unblock(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 impl Worker {
-    /// Ends the wait of a client's command that waits at this worker; how many these are.
+    /// Unblocks a client's command. Returns 1 if it was blocked on this worker, else 0.
     pub(super) fn unblock_client(&mut self, id: u64, with_error: bool) -> u64 {
         let is_its = |client| client == id;
         u64::from(self.end_waits_of(is_its, with_error))
     }
 
-    /// The same for all clients, with an error.
+    /// Unblocks all clients with an error.
     pub(crate) fn unblock_clients(&mut self) {
         self.end_waits_of(|_| true, true);
     }
 
-    /// True if there was a command that waits.
+    /// Unblocks the matching clients. Returns whether any was blocked.
     fn end_waits_of(&mut self, which: impl Fn(ConnId) -> bool, with_error: bool) -> bool {
         let is_its = |origin: &Origin| match origin {
             Origin::Local(conn) | Origin::Slot { conn, .. } | Origin::Remote { conn, .. } => {

@@ -1,13 +1,12 @@
-//! CLUSTER, and READONLY, READWRITE and ASKING: a cluster in the words of Redis Cluster, for
-//! clients that want to talk to the leader of a key themselves.
+//! CLUSTER, READONLY, READWRITE and ASKING: Redis Cluster emulation, for clients that route to a
+//! key's leader themselves.
 //!
-//! In those words a node is either a master with slots or the replica of one master. Here each
-//! shard has its own leader, so a node may be both. It is shown as a master if it leads anything of
-//! the default space, else as a replica of whoever leads the first shard that it has a copy of.
-//! Slots that nobody is known to lead are shown as this node's: it forwards them, or waits for a
-//! leader.
+//! A Redis Cluster node is either a master or the replica of one master. Here each shard has its
+//! own leader, so a node may be both. It is shown as a master if it leads a shard of the default
+//! space, else as a replica of the leader of its first shard. Slots without a known leader are
+//! shown as this node's, which forwards their requests or waits for a leader.
 //!
-//! Nothing here can be changed by these commands; `QUORATE` has what changes a cluster.
+//! These commands never change the cluster; `QUORATE` does.
 
 #[cfg(test)]
 mod tests;
@@ -55,10 +54,10 @@ const CLUSTER: ServerSpec =
     })
     .doc("", "Describes the cluster to Redis Cluster clients.");
 
-/// What a node that stands alone says, as a Redis that is in no cluster.
+/// The error of a standalone node, as in Redis.
 const DISABLED: &str = "ERR This instance has cluster support disabled";
 
-/// What commands are told that would arrange a Redis Cluster by hand.
+/// The error for commands that reconfigure a Redis Cluster manually.
 const ARRANGED: &str = "ERR This cluster manages its nodes, slots and leaders automatically. \
      Add nodes with `quorate serve --join`; remove them with `quorate node drain` and `remove`";
 
@@ -114,7 +113,7 @@ fn arranged(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     conn.error(ARRANGED);
 }
 
-/// The client has shown that it knows redirects.
+/// Records that the client understands redirects.
 fn understands(worker: &mut Worker, conn: &mut Conn, redirects: Redirects) {
     if !worker.topology.in_cluster() {
         return conn.error(DISABLED);
@@ -125,7 +124,7 @@ fn understands(worker: &mut Worker, conn: &mut Conn, redirects: Redirects) {
     conn.reply().ok();
 }
 
-/// The client is about to be shown where slots are.
+/// Enables redirects for a client that reads the slot map.
 fn learns(worker: &mut Worker, conn: &mut Conn) {
     worker.notifier().note_map_reader(&conn.peer);
     // The slots are those of database 0.
@@ -136,27 +135,27 @@ fn learns(worker: &mut Worker, conn: &mut Conn) {
 
 // --- the cluster as Redis would see it -------------------------------------------------------
 
-/// The first and the last of neighbouring slots.
+/// An inclusive range of slots.
 type Range = (u16, u16);
 
-/// What a node is in Redis' words.
+/// A node as presented to Redis Cluster clients.
 #[derive(Debug, Default)]
 struct Seen {
     /// Host and port for clients, if known.
     address: Option<(String, u16)>,
-    /// What it leads, ascending; neighbours are one.
+    /// The slots that it leads, ascending, with adjacent ranges merged.
     slots: Vec<Range>,
     /// The master whose replica it is.
     master: Option<NodeId>,
     up: bool,
 }
 
-/// A node by the name that clients know it by: 40 digits, as in Redis, which end in its id.
+/// Formats a node id as 40 hexadecimal digits, as in Redis.
 fn name(node: NodeId) -> String {
     format!("{node:040x}")
 }
 
-/// All nodes.
+/// Builds the Redis Cluster view of all nodes.
 fn look(worker: &Worker, conn: &Conn) -> BTreeMap<NodeId, Seen> {
     let own = worker.links.node;
     let see = |&node: &NodeId| {
@@ -194,7 +193,7 @@ fn look(worker: &Worker, conn: &Conn) -> BTreeMap<NodeId, Seen> {
     all
 }
 
-/// The replicas of a master that clients can reach.
+/// Returns the nodes shown as replicas of `master`.
 fn copies_of(all: &BTreeMap<NodeId, Seen>, master: NodeId) -> Vec<(NodeId, &Seen)> {
     let copies = all.iter().filter(|(_, seen)| seen.master == Some(master));
     copies.map(|(node, seen)| (*node, seen)).collect()
@@ -211,7 +210,8 @@ fn slots(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         ranges.extend(seen.slots.iter().map(|range| (*range, *node)));
     }
     ranges.sort_unstable();
-    // One that has just started has no links yet. Its clients must know of the others all the same.
+    // A node that has just started has no links yet, but its clients must still learn of the
+    // others.
     let is_alone = all.values().filter(|seen| seen.up).count() <= 1;
     let mut reply = conn.reply();
     reply.array(ranges.len());
@@ -342,7 +342,7 @@ fn unknown_node(conn: &mut Conn, id: &[u8]) {
 const COUNT_FAILURE_REPORTS: ServerSpec = command("count-failure-reports", 3, LOOKS, count_reports)
     .doc("node", "Returns 0: nodes exchange no failure reports.");
 
-/// Nodes judge for themselves whom they reach.
+/// Always replies 0 for a known node: each node detects failures independently.
 fn count_reports(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     match worker.links.nodes.iter().any(|node| name(*node).as_bytes() == args[2]) {
         true => conn.reply().int(0),

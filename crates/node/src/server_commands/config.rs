@@ -1,5 +1,5 @@
-//! CONFIG: settings that commands look at can be changed while the node runs; others have no
-//! meaning here and are accepted; the rest tells clients how the node is set, in Redis' words.
+//! CONFIG. Settings are of three kinds: changeable at run time, accepted without effect, and
+//! read-only views of the node's configuration under Redis' names.
 
 use super::acl::log::DENIALS_MAX;
 use super::slowlog::SLOW_COMMANDS_MAX;
@@ -23,7 +23,6 @@ use std::sync::Arc;
 
 pub(crate) mod accepted;
 
-/// The command of this file.
 pub(crate) const COMMANDS: &[ServerSpec] = &[CONFIG];
 
 const CONFIG: ServerSpec =
@@ -44,7 +43,7 @@ const SUBS: &[ServerSpec] = &[
 /// A setting that may change while the node runs.
 struct Setting {
     name: &'static str,
-    /// What older versions of Redis call it.
+    /// The name in older Redis versions.
     alias: &'static str,
     min: i64,
     max: i64,
@@ -155,7 +154,7 @@ pub(super) fn size(text: &[u8]) -> Option<i64> {
 }
 
 impl Worker {
-    /// Has a setting changed that all nodes have alike.
+    /// Proposes a change to a cluster-wide setting.
     fn set_shared(&mut self, conn: &mut Conn, (name, value): (String, String)) {
         if conn.in_exec {
             return conn.error(&format!("ERR {name} cannot change in a transaction"));
@@ -169,21 +168,21 @@ impl Worker {
         );
     }
 
-    /// Goes on with the settings that all nodes have alike.
+    /// Applies the cluster-wide settings.
     pub(crate) fn follow_settings(&mut self, settings: &SharedSettings) {
         let letters = settings.get(NOTIFY.as_bytes()).map_or(&b""[..], Vec::as_slice);
-        // What a newer release knows besides is not told here.
+        // A value that only a newer release can parse disables events here.
         self.notifier().set_events(Classes::parse(letters).unwrap_or_default());
         self.notifications.listeners.by_address =
             settings.get(BY_ADDRESS.as_bytes()).is_some_and(|it| it == b"yes");
     }
 
-    /// How big the default space may become.
+    /// Returns the size limit of the default space.
     pub(super) fn default_size(&self) -> SizeLimit {
         self.config.spaces[usize::from(self.shards.default_space().id)].size
     }
 
-    /// What tools take for the server's limit: without eviction that is the memory for data.
+    /// Returns the default space's size limit, or else the memory budget.
     pub(super) fn maxmemory(&self) -> u64 {
         match self.default_size().bytes {
             0 => self.config.memory_bytes_max,
@@ -191,7 +190,7 @@ impl Worker {
         }
     }
 
-    /// Takes over values that [`valid`] accepted.
+    /// Applies values that [`valid`] accepted.
     pub(super) fn apply_settings(&mut self, values: &[(String, String)]) {
         for (name, value) in values {
             if let Some(setting) = Setting::find(name) {
@@ -219,17 +218,18 @@ const RDB_FILE: &str = "dump.rdb";
 
 const APPENDFSYNC: &str = "appendfsync";
 
-/// All nodes have it alike, and it is kept.
+/// A cluster-wide, persistent setting.
 const NOTIFY: &str = "notify-keyspace-events";
 
-/// Whether keyspace events follow the rule of `notify/listeners.rs`. It is shared and kept, too.
+/// Whether keyspace events follow the rule of `notify/listeners.rs`. Also cluster-wide and
+/// persistent.
 const BY_ADDRESS: &str = "notify-dedupe-by-address";
 
-/// How big the default space may become, and what goes then.
+/// The size limit and eviction policy of the default space.
 const MAXMEMORY: &str = "maxmemory";
 const MAXMEMORY_POLICY: &str = "maxmemory-policy";
 
-/// What valid values say of that.
+/// Extracts the size limit and eviction policy from validated values.
 fn new_size(values: &[(String, String)]) -> NewSize {
     let value = |name| values.iter().find(|(other, _)| other == name).map(|(_, value)| value);
     NewSize {
@@ -238,7 +238,7 @@ fn new_size(values: &[(String, String)]) -> NewSize {
     }
 }
 
-/// The value of one of the two, checked.
+/// Validates `maxmemory` or `maxmemory-policy`.
 fn size_setting(name: &str, text: &[u8]) -> Result<String, String> {
     if name == MAXMEMORY {
         let bytes = memory(text).ok_or("argument must be a memory value")?;
@@ -250,7 +250,7 @@ fn size_setting(name: &str, text: &[u8]) -> Result<String, String> {
     Ok(policy.name().into())
 }
 
-/// Why a setting cannot change, where Redis would change it.
+/// Explains why a setting cannot be changed.
 fn why_fixed(name: &str) -> &'static str {
     match name {
         APPENDFSYNC => "the default space is relaxed: its durability is set when the server starts",
@@ -266,7 +266,7 @@ fn why_fixed(name: &str) -> &'static str {
     }
 }
 
-/// What cannot change while the node runs, with its value.
+/// Returns the settings that are in neither table, with their current values.
 fn fixed(worker: &Worker) -> Vec<(&'static str, String)> {
     let config = &worker.config;
     let sync = match worker.default_durability() {
@@ -305,7 +305,7 @@ fn fixed(worker: &Worker) -> Vec<(&'static str, String)> {
     ]
 }
 
-/// How many bytes of replies a client may leave unread, in Redis' words.
+/// Formats `client-output-buffer-limit`.
 fn output_limits(config: &Config) -> String {
     let (normal, pubsub) = (config.unread_bytes_max, SUBSCRIBER_BYTES_MAX);
     format!("normal {normal} 0 0 slave 0 0 0 pubsub {pubsub} 0 0")
@@ -374,7 +374,7 @@ fn set(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 /// Changes settings whose values are valid.
 fn change(worker: &mut Worker, conn: &mut Conn, mut values: Vec<(String, String)>) {
     let size = new_size(&values);
-    // Without a size of its own the default space may have what the node has for data.
+    // An eviction policy without a limit uses the node's memory budget.
     if size.eviction.is_some_and(|policy| policy != Eviction::Never)
         && size.bytes.is_none()
         && worker.default_size().bytes == 0
@@ -407,7 +407,7 @@ fn change(worker: &mut Worker, conn: &mut Conn, mut values: Vec<(String, String)
     }
 }
 
-/// The settings that change with their new values as text, or Redis' error.
+/// Validates a `CONFIG SET`. Returns the normalized changes, or Redis' error.
 fn valid(worker: &Worker, pairs: &[(String, &[u8])]) -> Result<Vec<(String, String)>, String> {
     let failed = |name: &str, why: &str| {
         format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}")
@@ -459,7 +459,7 @@ fn notify(letters: &[u8]) -> Result<String, String> {
         .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".into())
 }
 
-/// The server may promise more than is asked for, not less.
+/// Validates `appendfsync`: the actual durability may be stronger than requested, but not weaker.
 fn appendfsync(worker: &Worker, text: &[u8]) -> Result<String, String> {
     let words = ["everysec", "always", "no"];
     let word = accepted::one_of(&words, text)

@@ -13,7 +13,6 @@ use quorate_resp::Proto;
 const BEFORE_AUTH: u32 =
     flag::NOSCRIPT | flag::LOADING | flag::STALE | flag::FAST | flag::NO_AUTH | flag::ALLOW_BUSY;
 
-/// The commands of this file.
 pub(crate) const COMMANDS: &[ServerSpec] = &[
     PING,
     command("echo", 2, flag::LOADING | flag::STALE | flag::FAST, |_, conn, args| {
@@ -185,7 +184,7 @@ const SWAPDB: ServerSpec =
     .categories(&["keyspace", "dangerous"])
     .doc("index1 index2", "Swaps two databases.");
 
-/// What is documented among the commands about the server.
+/// Commands of this file that Redis lists in the `server` group.
 pub(crate) const SERVER: &[ServerSpec] = &[SWAPDB];
 
 const QUIT: ServerSpec =

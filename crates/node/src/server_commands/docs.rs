@@ -1,11 +1,11 @@
-//! A line on each command, and its arguments, for COMMAND DOCS.
+//! COMMAND DOCS: each command's summary and arguments.
 //!
 //! Arguments are written as in manuals: `[a]` may be left out, `a...` may be repeated.
 
 use crate::worker::command::Command;
 use quorate_resp::Reply;
 
-/// Writes what is known of a command as a map, with its subcommands.
+/// Writes the documentation of a command and its subcommands as a map.
 pub(super) fn write(
     reply: &mut Reply<'_>,
     group: &str,
@@ -60,7 +60,7 @@ struct Argument<'a> {
     repeated: bool,
 }
 
-/// Takes the syntax of a command apart, outermost brackets first.
+/// Splits a syntax string into its top-level arguments.
 fn arguments(syntax: &str) -> Vec<Argument<'_>> {
     let mut found = Vec::new();
     let (mut depth, mut start) = (0, 0);

@@ -16,13 +16,13 @@ use quorate_data::database::DATABASES;
 use quorate_data::parse::is_word;
 use std::fmt::Write as _;
 
-/// Clients beyond which Redis would refuse connections by default; here the outside decides.
-/// At the bound: refused with `ERR max number of clients reached`.
+/// Client connections, as in Redis' default; enforced by the runtime.
+/// At the bound: rejected with `ERR max number of clients reached`.
 pub const CLIENTS_MAX: usize = 10_000;
 
 type Section = fn(&Worker, &Facts<'_>, &mut String);
 
-/// What is known of the node, beside what its workers all know.
+/// The figures collected from all workers and the runtime.
 struct Facts<'a> {
     stats: &'a Stats,
     rates: &'a Rates,
@@ -57,7 +57,7 @@ fn line(out: &mut String, name: &str, value: impl std::fmt::Display) {
     let _ = write!(out, "{name}:{}\r\n", printable(&value.to_string()));
 }
 
-/// Text of a user as one value in a line of the form `name:key=value,key=value`.
+/// Escapes user text for a line of the form `name:key=value,key=value`.
 fn field(text: &[u8]) -> String {
     printable_field(&String::from_utf8_lossy(text), &[',', '='])
 }
@@ -92,12 +92,11 @@ impl Worker {
         (self.turn.now.mono - self.metrics.started.mono) / 1000
     }
 
-    /// What Redis calls it.
     pub(super) fn redis_mode(&self) -> &'static str {
         if self.topology.in_cluster() { "cluster" } else { "standalone" }
     }
 
-    /// What the space of keys without a special prefix promises.
+    /// Returns the durability of the default space.
     pub(super) fn default_durability(&self) -> Durability {
         let spaces = self.shards.db.map().spaces();
         let default = spaces.iter().find(|s| s.prefix.is_empty());
@@ -167,15 +166,14 @@ fn memory(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
     line(out, "maxmemory", max);
     line(out, "maxmemory_human", human(max));
     line(out, "maxmemory_policy", worker.default_size().eviction.name());
-    // The allocator does not tell, and a ratio to the data alone would be an alarm without a cause.
+    // The allocator has no such figure, and a ratio to the data size would raise false alarms.
     line(out, "mem_fragmentation_ratio", "1.00");
     line(out, "mem_fragmentation_bytes", 0);
     line(out, "mem_clients_normal", stats.now.unsent_bytes);
     line(out, "mem_allocator", "mimalloc");
 }
 
-/// Every write is in the journal before its reply, or within a second where the space says so:
-/// that is an append-only file, in Redis' words.
+/// Reports the journal as an append-only file.
 fn persistence(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
     let stats = facts.stats;
     let full = if worker.disk.is_full { "err" } else { "ok" };

@@ -46,8 +46,7 @@ fn histogram(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     worker.ask(conn, &Question::Latency(names));
 }
 
-/// Replies to HISTOGRAM: the calls of each command, and how many of them took at most so many
-/// microseconds.
+/// Writes the HISTOGRAM reply: each command's call count and cumulative latency distribution.
 pub(super) fn write_histograms(conn: &mut Conn, counts: &CallCounts, names: &[Vec<u8>]) {
     let is_wanted = |name: &str, full: &str| {
         names.is_empty() || names.iter().any(|n| n == name.as_bytes() || n == full.as_bytes())
@@ -66,7 +65,7 @@ pub(super) fn write_histograms(conn: &mut Conn, counts: &CallCounts, names: &[Ve
         reply.bulk(b"histogram_usec");
         let (mut steps, mut seen) = (Vec::new(), 0);
         for exponent in 0..HISTOGRAM_STEPS {
-            // The last step takes all that is longer.
+            // The last bucket is unbounded.
             let is_last = exponent + 1 == HISTOGRAM_STEPS;
             let upto = if is_last { calls.took.count() } else { calls.took.below(2 << exponent) };
             if upto > seen {
@@ -85,7 +84,7 @@ pub(super) fn write_histograms(conn: &mut Conn, counts: &CallCounts, names: &[Ve
 /// Steps of LATENCY HISTOGRAM, each twice as long as the one before: up to half a minute.
 const HISTOGRAM_STEPS: u32 = 26;
 
-/// Replies with what workers have noted.
+/// Writes the reply to LATEST, HISTORY or DOCTOR.
 pub(super) fn write_spikes(worker: &Worker, conn: &mut Conn, spikes: &Spikes, view: &SpikeView) {
     let mut reply = conn.reply();
     match view {

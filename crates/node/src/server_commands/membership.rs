@@ -1,4 +1,4 @@
-//! `QUORATE CLUSTER` and `QUORATE NODE`: nodes come and go.
+//! `QUORATE CLUSTER`, `NODE` and `RECOVER`: membership and cluster settings.
 
 use crate::clients::conn::{Conn, Parked};
 use crate::cluster::change::NOT_YET;
@@ -11,19 +11,19 @@ use quorate_base::units::{self, SECOND_MS};
 use quorate_base::{Millis, ShardId};
 use quorate_data::parse::is_word;
 
-/// How long a token is valid unless its user says otherwise.
+/// The default lifetime of a join token.
 const TOKEN_LASTS_S: u64 = 3_600;
 
-/// And at most: thirty days.
+/// The maximum lifetime of a join token: thirty days.
 const TOKEN_LASTS_S_MAX: u64 = 30 * 24 * 3_600;
 
-/// Replicas of a node out of reach wait for it a week at most.
+/// The maximum `repair-after`: a week.
 const REPAIR_AFTER_S_MAX: u64 = 7 * 24 * 3_600;
 
-/// A shard that gets no more requests a second than this is never split because of them.
+/// The minimum `shard-load`, in requests per second.
 const SHARD_LOAD_MIN: u64 = 100;
 
-/// What a node answers that is not in a cluster whose nodes come and go.
+/// The error of a node without a cluster map.
 const NO_MAP: &str = "ERR This node is not part of a cluster that nodes can join or leave; \
      create one with `quorate cluster init`";
 
@@ -98,7 +98,7 @@ fn named_bound(text: &[u8], usual: u64) -> Option<u64> {
     is_word(text, "off").then_some(0).or(is_word(text, "default").then_some(usual))
 }
 
-/// A size as in `512mb`, none below 1 MiB; or a word.
+/// Parses a size of at least 1 MiB, `DEFAULT` or `OFF`.
 fn bytes(text: &[u8]) -> Option<u64> {
     if let Some(bytes) = named_bound(text, SHARD_BYTES_MAX) {
         return Some(bytes);
@@ -169,33 +169,33 @@ pub(super) fn recover(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 impl Worker {
-    /// Notes in the node's log what an operator asked for: none of the words may be a secret.
+    /// Logs an administrative request. `words` must contain no secrets.
     pub(super) fn log_request(&mut self, conn: &Conn, words: &[&[u8]]) {
         let words: Vec<String> = words.iter().map(|word| readable(word)).collect();
         let text = format!("{} as {}: {}", conn.peer, readable(&conn.user), words.join(" "));
         self.turn.effects.push(Effect::Notice(text));
     }
 
-    /// Has the meta group change the cluster map; the answer is the client's, who waits for it if
-    /// it is `parked`.
+    /// Sends a map change to the meta group and relays its reply. If `parked`, the client's later
+    /// commands wait for it.
     pub(crate) fn ask_meta(&mut self, conn: &mut Conn, change: Change, parked: bool) {
         let Some(meta) = self.shards.db.map().meta() else { return conn.error(NO_MAP) };
         if !self.topology.has_level(change.level()) {
             return conn.error(NOT_YET);
         } else if conn.in_exec {
-            // The reply would come after that to EXEC.
+            // The reply would arrive after EXEC's.
             return conn.error("ERR Settings of the whole cluster cannot change in a transaction");
         }
         self.ask_shard(conn, meta, Body::Change(Box::new(change)), parked);
     }
 }
 
-/// Text of a client that cannot be taken for another line, or for colours.
+/// Escapes client text, so that it cannot inject lines or terminal codes.
 fn readable(text: &[u8]) -> String {
     String::from_utf8_lossy(text).escape_debug().to_string()
 }
 
-/// Whether the node follows another server by itself; says so.
+/// Replies with an error and returns true if a standalone node is following a server.
 fn follows(worker: &Worker, conn: &mut Conn) -> bool {
     let follows = worker.redis_sync.source().is_some() && !worker.topology.in_cluster();
     if follows {
@@ -230,7 +230,7 @@ fn token(worker: &mut Worker, conn: &mut Conn, lasts: Millis) {
     ask_outside(worker, conn, Control::Token { lasts });
 }
 
-/// The client waits for what the outside says.
+/// Parks the client until the runtime replies.
 fn ask_outside(worker: &mut Worker, conn: &mut Conn, control: Control) {
     let slot = conn.output.reserve(0);
     conn.parked = Some(Parked::Slot(slot));

@@ -1,5 +1,4 @@
-//! MEMORY, as far as it is about the server: what takes its memory, and whether that is too much.
-//! `MEMORY USAGE` is about a key, and a command of the data layer.
+//! The server-wide subcommands of MEMORY. `MEMORY USAGE` takes a key and belongs to the data layer.
 
 use super::{ServerSpec, command, container, run_sub};
 use crate::clients::conn::Conn;
@@ -8,11 +7,11 @@ use crate::stats::Stats;
 use crate::worker::Worker;
 use quorate_data::command::flag;
 
-/// What MEMORY is with one of [`SUBS`].
+/// The container for [`SUBS`].
 pub(super) const COMMAND: ServerSpec =
     container("memory", SUBS, |worker, conn, args| run_sub(worker, conn, &COMMAND, args));
 
-/// Other workers are asked, which nothing waits for inside a transaction or script.
+/// These commands query other workers, which a transaction or script cannot wait for.
 const ALONE: u32 = flag::NO_MULTI | flag::NOSCRIPT;
 
 const SUBS: &[ServerSpec] = &[
@@ -37,7 +36,7 @@ fn malloc_stats(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     conn.reply().verbatim("txt", text);
 }
 
-/// Replies to a [`Question::Memory`] that all workers and the outside have answered.
+/// Replies to a [`Question::Memory`] once all workers and the runtime have answered.
 pub(super) fn write(worker: &Worker, conn: &mut Conn, answers: &[Answer], doctor: bool) {
     let (mut stats, mut process_bytes) = (Stats::default(), None);
     for answer in answers {
@@ -54,7 +53,7 @@ pub(super) fn write(worker: &Worker, conn: &mut Conn, answers: &[Answer], doctor
     write_stats(conn, &stats, process_bytes);
 }
 
-/// The fields of Redis whose numbers a node knows.
+/// Writes the MEMORY STATS fields that a node measures.
 fn write_stats(conn: &mut Conn, stats: &Stats, process_bytes: Option<u64>) {
     let now = &stats.now;
     let (data, keys) = (now.memory_bytes, now.keys.iter().sum::<u64>());
@@ -82,7 +81,7 @@ fn write_stats(conn: &mut Conn, stats: &Stats, process_bytes: Option<u64>) {
     reply.double(data as f64 * 100.0 / total.max(1) as f64);
 }
 
-/// What somebody who looks after the node should know, and do.
+/// Returns the MEMORY DOCTOR report.
 fn findings(stats: &Stats, bytes_max: u64, process_bytes: Option<u64>) -> String {
     const MIB: u64 = 1 << 20;
     let now = &stats.now;
@@ -133,7 +132,7 @@ mod tests {
         node.check(client, "MEMORY PURGE", "+OK|");
         assert!(node.run(client, "MEMORY MALLOC-STATS").contains("mimalloc"));
         assert!(node.run(client, "MEMORY HELP").contains("|+STATS|"));
-        // Keys are still asked for where they are.
+        // USAGE is still routed by key.
         assert!(node.run(client, "MEMORY USAGE 1").starts_with(':'));
         node.check(
             client,

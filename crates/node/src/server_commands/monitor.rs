@@ -1,7 +1,7 @@
-//! MONITOR: a client is shown the commands that the clients of this node send, and their scripts.
+//! MONITOR: streams the commands of this node's clients and their scripts.
 //!
-//! Every worker knows who watches. The one that a command comes to writes the line, and sends it to
-//! the workers of those clients.
+//! Every worker knows all monitors. The worker that receives a command formats the line and sends
+//! it to the monitors' workers.
 
 use super::{ServerSpec, command};
 use crate::clients::conn::{Conn, SUBSCRIBER_BYTES_MAX};
@@ -14,12 +14,12 @@ use quorate_data::command::flag;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-/// Bytes of a line, about.
-/// At the bound: the line says how many arguments are left out.
+/// Approximate bytes of a MONITOR line.
+/// At the bound: the remaining arguments are only counted.
 const LINE_BYTES_MAX: usize = 64 << 10;
 
-/// Bytes of an argument that are shown.
-/// At the bound: the line says how many more there are.
+/// Bytes of an argument in a MONITOR line.
+/// At the bound: the remaining bytes are only counted.
 const ARG_BYTES_MAX: usize = 16 << 10;
 
 pub(super) const MONITOR: ServerSpec =
@@ -34,7 +34,7 @@ fn monitor(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 }
 
 impl Worker {
-    /// Begins or ends to show commands to a client.
+    /// Registers or unregisters a monitor.
     pub(super) fn set_monitor(&mut self, worker: WorkerId, conn: ConnId, on: bool) {
         self.clients.monitors.retain(|monitor| *monitor != (worker, conn));
         if on {
@@ -42,7 +42,7 @@ impl Worker {
         }
     }
 
-    /// A client does not watch any more, if it did.
+    /// Unregisters a client on all workers if it is a monitor.
     pub(crate) fn end_monitor(&mut self, conn: &mut Conn) {
         if std::mem::take(&mut conn.is_monitor) {
             self.set_monitor(self.id, conn.id, false);
@@ -53,7 +53,7 @@ impl Worker {
         }
     }
 
-    /// Shows a command to those who watch, unless it is for operators only.
+    /// Sends a command to all monitors, unless it is an admin command.
     #[cold]
     pub(crate) fn show_command(
         &mut self,
@@ -76,7 +76,7 @@ impl Worker {
         }
     }
 
-    /// Sends a line to a client of this worker. It is not shown what it sends itself.
+    /// Sends a line to a local monitor. A monitor does not see its own commands.
     pub(crate) fn show_line(&mut self, id: ConnId, line: &[u8]) {
         let Some(client) = self.clients.connected.get_mut(&id) else { return };
         let conn = &mut client.conn;
@@ -118,7 +118,7 @@ fn line(
     line
 }
 
-/// As Redis writes it: every byte that is no visible character of ASCII is escaped.
+/// Quotes an argument as Redis does, escaping all but printable ASCII.
 fn quote(out: &mut String, text: &[u8]) {
     out.push('"');
     for &byte in text {

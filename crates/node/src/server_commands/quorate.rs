@@ -1,4 +1,4 @@
-//! `QUORATE`: what this server has and Redis has not.
+//! `QUORATE`: the commands that Redis does not have.
 
 use super::{ServerSpec, command, container, help, run_sub};
 use crate::clients::conn::Conn;
@@ -8,7 +8,6 @@ use crate::worker::Worker;
 use quorate_data::command::flag;
 use quorate_data::parse::is_word;
 
-/// The command.
 pub(crate) const COMMANDS: &[ServerSpec] = &[QUORATE];
 
 const QUORATE: ServerSpec =
@@ -18,7 +17,7 @@ const QUORATE: ServerSpec =
 
 const ANY: u32 = flag::NOSCRIPT | flag::LOADING | flag::STALE;
 
-/// Others answer it, later.
+/// Flags of subcommands that reply asynchronously.
 const LATER: u32 = ANY | flag::NO_MULTI;
 
 const ADMIN: u32 = LATER | flag::ADMIN;
@@ -137,7 +136,7 @@ fn show_help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 }
 
 impl Worker {
-    /// One line for each replica at home with this worker.
+    /// Returns the `QUORATE SHARDS` lines of this worker's replicas.
     pub(super) fn replica_lines(&self) -> Vec<(u64, String)> {
         let line = |replica: ReplicaView| {
             let is_over = self.topology.cluster_map().is_some_and(|map| map.is_over(replica.shard));

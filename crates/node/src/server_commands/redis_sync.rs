@@ -1,5 +1,4 @@
-//! The commands by which whole data sets come from Redis and go there: REPLICAOF, BGSAVE, SYNC and what
-//! belongs to them.
+//! Commands that transfer data sets from and to Redis: REPLICAOF, BGSAVE, SYNC and related ones.
 
 use super::{ServerSpec, command};
 use crate::clients::conn::{Conn, Parked};
@@ -15,7 +14,6 @@ const ADMIN: u32 = flag::ADMIN | flag::NOSCRIPT;
 const REPLICATION: u32 = ADMIN | flag::STALE | flag::NO_ASYNC_LOADING | flag::NO_MULTI;
 const QUICK: u32 = flag::LOADING | flag::STALE | flag::FAST;
 
-/// The commands of this file.
 pub(crate) const COMMANDS: &[ServerSpec] = &[
     command("replicaof", -3, REPLICATION, replicaof)
         .doc("(host port [REPLACE]|NO ONE [FORCE])", "Starts or stops following a Redis server."),
@@ -120,13 +118,13 @@ fn save(worker: &mut Worker, conn: &mut Conn, waits: bool) {
     ask_outside(worker, conn, SyncTask::Save { waits });
 }
 
-/// From here on the connection is the outside's.
+/// Passes the connection to the runtime, which sends the RDB file.
 fn replicate(worker: &mut Worker, conn: &mut Conn, names: bool) {
     worker.turn.effects.push(Effect::Replicate { conn: conn.id, names });
     conn.parked = Some(Parked::Closing);
 }
 
-/// Whoever follows gets everything, whatever it can do.
+/// Accepts and ignores a replica's capabilities: it always gets the full data set.
 fn replconf(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     match args {
         [_, word] if conn.is_trusted && is_word(word, "databases") => databases(worker, conn),
@@ -148,7 +146,7 @@ fn databases(worker: &Worker, conn: &mut Conn) {
     numbers.into_iter().for_each(|number| reply.int(number.into()));
 }
 
-/// The client waits for what the outside says.
+/// Parks the client until the runtime replies.
 fn ask_outside(worker: &mut Worker, conn: &mut Conn, task: SyncTask) {
     let slot = conn.output.reserve(0);
     conn.parked = Some(Parked::Slot(slot));
@@ -156,7 +154,7 @@ fn ask_outside(worker: &mut Worker, conn: &mut Conn, task: SyncTask) {
 }
 
 impl Worker {
-    /// The outside itself says whom it follows. A node that stands alone need not remember that.
+    /// Records which server the runtime follows. Only a cluster needs to store this.
     fn set_authority(&mut self, conn: &mut Conn, server: Option<Server>) {
         if self.topology.in_cluster() {
             self.change_definitions(conn, &Change::Follow(server));

@@ -1,4 +1,4 @@
-//! INFO, TIME, LOLWUT, SHUTDOWN, and the commands by which Redis is asked how safe a write is.
+//! INFO, TIME, LOLWUT, SHUTDOWN, WAIT and WAITAOF.
 
 use super::{ServerSpec, command};
 use crate::clients::conn::{Conn, Parked};
@@ -13,7 +13,6 @@ use quorate_data::parse::{integer, is_word};
 const ADMIN: u32 = flag::ADMIN | flag::NOSCRIPT;
 const QUICK: u32 = flag::LOADING | flag::STALE | flag::FAST;
 
-/// The commands of this file.
 pub(crate) const COMMANDS: &[ServerSpec] = &[
     command("info", -1, flag::LOADING | flag::STALE, super::info::info_command)
         .categories(&["dangerous"])
@@ -75,7 +74,7 @@ fn wait_for_copies(
     wanted: i64,
     answer: Answer,
 ) {
-    // What it sent before must be in the logs.
+    // The client's earlier writes must reach the logs first.
     if worker.topology.in_cluster() && !conn.in_exec && worker.waits_for_answers(conn, args) {
         return;
     }
@@ -88,8 +87,8 @@ const WAITAOF: ServerSpec = command("waitaof", 4, flag::NOSCRIPT, waitaof)
     .tips(&["request_policy:all_shards", "response_policy:agg_min"])
     .doc("numlocal numreplicas timeout", "Waits until the writes of this connection are on disk.");
 
-/// Replies stay in order and each waits for what its space promises, so when this one leaves, the
-/// client's earlier writes are on disk, if that is what all spaces promise.
+/// Replies are ordered and each waits for its space's durability. So if all spaces are `sync`, the
+/// client's earlier writes are on disk when this reply is sent.
 fn waitaof(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let refused = match (integer(args[1]), integer(args[2])) {
         (None, _) => Some(NOT_INTEGER),

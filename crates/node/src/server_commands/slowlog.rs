@@ -1,6 +1,7 @@
-//! SLOWLOG: the commands of this node's clients that took long, see [`Calls`](crate::stats::calls::Calls).
+//! SLOWLOG: slow commands, as timed by [`Calls`](crate::stats::calls::Calls).
 //!
-//! Each worker keeps those of its own clients, so one that executes another's command tells it.
+//! Each worker logs its own clients' commands; a worker that executes a forwarded command reports
+//! it back.
 
 use super::{ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::clients::conn::Conn;
@@ -13,14 +14,14 @@ use quorate_data::command::{Spec, flag};
 use quorate_data::parse::integer;
 use std::collections::VecDeque;
 
-/// The greatest `slowlog-max-len`.
-/// At the bound: `CONFIG SET` refuses more; the oldest entries go.
+/// The maximum `slowlog-max-len`.
+/// At the bound: `CONFIG SET` rejects larger values; the oldest entries are dropped.
 pub(crate) const SLOW_COMMANDS_MAX: usize = 100_000;
 
-/// Entries that GET shows unless it is told how many.
+/// The default entry count of GET.
 const SHOWN: usize = 10;
 
-/// The client of a command that another node's client has sent.
+/// The address shown for a client of another node.
 const ELSEWHERE: &str = "?:0";
 
 /// The slow commands of one worker's clients, the newest last.
@@ -62,7 +63,7 @@ fn get(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 impl Worker {
-    /// A command that executed here took long.
+    /// Sends a slow command to the log of its client's worker.
     #[cold]
     pub(crate) fn log_slow(&mut self, mut slow: SlowCommand, caller: Option<Caller>) {
         slow.at = self.turn.latest.wall / 1_000;
@@ -85,7 +86,7 @@ impl Worker {
         }
     }
 
-    /// A command of this worker's client, or of another node's, took long.
+    /// Logs a slow command of a local client, or of another node's.
     pub(crate) fn keep_slow(&mut self, conn: Option<ConnId>, mut slow: SlowCommand) {
         slow.peer = ELSEWHERE.into();
         if let Some(client) = conn.and_then(|conn| self.clients.connected.get(&conn)) {
@@ -155,7 +156,7 @@ mod tests {
     use crate::protocol::event::Event;
     use crate::testing::Node;
 
-    /// A command that takes so long.
+    /// Runs a command that takes `ms` milliseconds.
     fn take(node: &mut Node, client: u64, line: &str, ms: u64) {
         let (worker, bytes) = (node.worker_of(client), format!("{line}\r\n"));
         let received = Event::Received { conn: client, bytes: bytes.as_bytes() };

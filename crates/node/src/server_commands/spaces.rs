@@ -1,4 +1,4 @@
-//! `QUORATE SPACE`: which spaces there are, and what they promise.
+//! `QUORATE SPACE`: lists, creates, alters and drops spaces.
 
 use crate::clients::conn::Conn;
 use crate::cluster::known::KnownMap;
@@ -16,7 +16,7 @@ use quorate_data::parse::{integer, is_word};
 use quorate_data::place::SpaceShards;
 use quorate_log::ElectionRule;
 
-/// With how many shards a space begins unless its user says otherwise.
+/// The default shard count of a new space.
 const SHARDS: u32 = 4;
 
 const USAGE: &str = "ERR QUORATE SPACE has LIST, SHOW name, CREATE name PREFIX prefix [REPLICAS n] \
@@ -52,7 +52,7 @@ pub(super) fn space(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-/// What is said of a space, in any order.
+/// The options of CREATE and ALTER.
 #[derive(Debug, Default)]
 struct Options {
     prefix: Option<Vec<u8>>,
@@ -183,7 +183,7 @@ fn drop_space(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) 
         _ => return conn.error(USAGE),
     };
     let name = name_of(name);
-    // Keys get another promise only if their user has said which.
+    // Changing the keys' consistency model requires explicit confirmation.
     let kinds =
         worker.topology.cluster_map().and_then(|map| map.kinds_at_drop(&name)).filter(|_| keeps);
     if let Some((now, then)) = kinds.filter(|(now, then)| said.unwrap_or(*now) != *then) {
@@ -200,7 +200,7 @@ fn drop_space(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) 
         Some((space.id, stays || space.leaving))
     });
     match found {
-        // The meta group says what is wrong.
+        // In the other cases, the meta group reports any error.
         Some((id, false)) if !keeps => {
             let discards = deletes && worker.topology.has_level(DISCARD_LEVEL);
             let change =
@@ -226,7 +226,7 @@ fn change(worker: &mut Worker, conn: &mut Conn, change: Change) {
     );
 }
 
-/// The spaces, and in a cluster the databases beside 0, which have settings of their own there.
+/// Returns the spaces and, in a cluster, the databases other than 0, which have their own settings.
 fn shown(worker: &Worker) -> impl Iterator<Item = &SpaceShards> {
     let databases = if worker.topology.in_cluster() { worker.config.map.databases() } else { &[] };
     worker.config.map.spaces().iter().chain(databases)
@@ -250,7 +250,7 @@ fn show(worker: &mut Worker, conn: &mut Conn, name: &[u8]) {
     }
 }
 
-/// What is known of a space: as pairs, with its shards if `whole`.
+/// Writes a space's settings as a map, with its slot ranges if `whole`.
 fn describe(worker: &Worker, conn: &mut Conn, id: SpaceId, whole: bool) {
     let places: Option<&SpaceShards> = shown(worker).find(|space| space.id == id);
     let Some(places) = places else { return };
@@ -299,7 +299,7 @@ fn describe(worker: &Worker, conn: &mut Conn, id: SpaceId, whole: bool) {
     reply.bulk(if settings.splits_transactions { b"allow" } else { b"refuse" });
 }
 
-/// Whether its keys are where they are to be.
+/// Returns a space's migration state.
 fn state(map: Option<&KnownMap>, places: &SpaceShards, leaving: bool) -> &'static str {
     let moving = map.is_some_and(|map| places.shards().any(|shard| map.is_moving(shard)));
     match (leaving, moving) {

@@ -1,4 +1,4 @@
-//! CLIENT TRACKING and its kin: see `notify/tracking.rs`.
+//! CLIENT TRACKING and related subcommands; see `notify/tracking.rs`.
 
 use super::{ServerSpec, command};
 use crate::clients::conn::Conn;
@@ -92,7 +92,7 @@ fn cost(options: &TrackingOptions) -> usize {
     options.prefixes.iter().map(|prefix| memory::cost(prefix, 1)).sum()
 }
 
-/// Whether the options fit each other, and what the connection has asked for before.
+/// Checks the options against each other and the connection's current ones.
 fn check(conn: &Conn, options: &TrackingOptions) -> Result<(), String> {
     let broadcasts = options.mode == TrackingMode::Broadcast;
     if !broadcasts && !options.prefixes.is_empty() {
@@ -142,8 +142,8 @@ fn overlapping<'a>(prefixes: &BTreeSet<&'a [u8]>, prefix: &'a [u8]) -> Option<&'
 }
 
 impl Worker {
-    /// All workers of this node tell what changes. `has_redirect` is the number of the worker, from
-    /// 1 on, that has the connection which is to be told instead.
+    /// Enables tracking once all workers report changes. `has_redirect` is the 1-based number of
+    /// the worker with the redirect target, or 0.
     pub(super) fn conclude_tracking(
         &mut self,
         conn: &mut Conn,
@@ -208,7 +208,7 @@ pub(super) const GETREDIR: ServerSpec = command("getredir", 2, ANY, |_, conn, _|
 })
 .doc("", "Returns the client that gets the invalidation messages.");
 
-/// 0: the connection itself; -1: nobody is told.
+/// Returns the redirect target: 0 if there is none, -1 if tracking is off.
 pub(super) fn redirect_of(conn: &Conn) -> i64 {
     conn.tracking.as_ref().map_or(-1, |tracking| tracking.options.redirect as i64)
 }

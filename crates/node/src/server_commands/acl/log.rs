@@ -1,6 +1,6 @@
-//! ACL LOG: what was refused because of who asked.
+//! ACL LOG: denied commands and failed logins.
 //!
-//! Each worker keeps what it refused to its clients; the same within a minute is one entry.
+//! Each worker logs its own clients' denials. Repeats within a minute share an entry.
 
 use crate::clients::conn::Conn;
 use crate::protocol::message::{Denial, Question};
@@ -11,18 +11,18 @@ use quorate_base::Millis;
 use quorate_data::parse::{integer, is_word};
 use std::collections::VecDeque;
 
-/// The greatest `acllog-max-len`.
-/// At the bound: `CONFIG SET` refuses more; the oldest entries go.
+/// The maximum `acllog-max-len`.
+/// At the bound: `CONFIG SET` rejects larger values; the oldest entries are dropped.
 pub(crate) const DENIALS_MAX: usize = 10_000;
 
-/// Bytes of a key, channel or user's name that are kept.
-/// At the bound: the rest is left out.
+/// Logged bytes of a key, channel or username.
+/// At the bound: the name is truncated.
 const NAME_BYTES_MAX: usize = 1024;
 
-/// The same is one entry if no more time has passed, as in Redis.
+/// Identical denials within this time are merged, as in Redis.
 const SAME_MS: Millis = 60_000;
 
-/// What one worker has refused, the latest last.
+/// One worker's denials, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct DenialLog {
     kept: VecDeque<Denial>,
@@ -32,7 +32,7 @@ pub(crate) struct DenialLog {
 pub(super) const LOG: ServerSpec = command("log", -2, super::ADMIN, log)
     .doc("[count|RESET]", "Shows or clears the log of denied commands and logins.");
 
-/// Entries that are shown unless the client says how many.
+/// The default entry count.
 const SHOWN: usize = 10;
 
 fn log(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -40,7 +40,7 @@ fn log(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         [] => SHOWN,
         [word] if is_word(word, "reset") => return worker.ask(conn, &Question::ForgetDenials),
         [count] => match integer(count) {
-            // Redis takes a negative number for none.
+            // Redis treats a negative count as zero.
             Some(count) => usize::try_from(count).unwrap_or(0),
             None => return conn.error("ERR value is not an integer or out of range"),
         },
@@ -60,13 +60,13 @@ impl Denied {
 }
 
 impl Worker {
-    /// Notes that a client must not do something.
+    /// Logs a permission failure.
     pub(crate) fn log_denied(&mut self, conn: &Conn, context: &'static str, denied: &Denied) {
         let (reason, object) = denied.reason();
         self.keep_denial(conn, (reason, context), object, &conn.user);
     }
 
-    /// Notes that somebody did not prove to be this user.
+    /// Logs a failed login.
     pub(crate) fn log_wrong_password(&mut self, conn: &Conn, command: &[u8], user: &[u8]) {
         let context = if conn.in_exec { "multi" } else { "toplevel" };
         self.keep_denial(conn, ("auth", context), command, user);

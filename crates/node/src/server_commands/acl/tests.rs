@@ -1,4 +1,4 @@
-//! Users of a node that stands alone; those of clusters are in `testing/users.rs`.
+//! ACL tests on a standalone node; cluster tests are in `testing/users.rs`.
 
 use crate::testing::Node;
 
@@ -40,17 +40,17 @@ fn a_user_may_do_what_the_rules_say() {
     ] {
         node.check(client, line, reply);
     }
-    // Nor does a script that becomes known while a transaction executes.
+    // An unknown script is rejected when queued, as it could be loaded before EXEC.
     node.run(client, "MULTI");
     let unknown = "EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0";
     node.check(client, unknown, "-NOSCRIPT No matching script. Please use EVAL.|");
     node.run(client, "DISCARD");
-    // A script may do no more than who calls it.
+    // A script has its caller's permissions.
     for call in ["redis.call('get','other')", "redis.call('flushall')"] {
         let reply = node.run(client, &format!("EVAL \"return {call}\" 0"));
         assert!(reply.contains("ACL failure in script"), "{call}: {reply}");
     }
-    // It can ask before it tries.
+    // A script can check its permissions.
     for (command, allowed) in [
         ("'get','app:a'", true),
         ("'get','other'", false),
@@ -126,7 +126,7 @@ fn who_must_log_in_can_do_nothing_else_before() {
     node.check(admin, "PING", "+PONG|");
     node.check(early, "PING", "-NOAUTH Authentication required.|");
     node.check(late, "PING", "-NOAUTH Authentication required.|");
-    // What strangers may send has narrow bounds, and what follows AUTH has not.
+    // The tight input limits apply only before AUTH.
     let long = "x".repeat(20_000);
     let set = format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$20000\r\n{long}\r\n");
     node.feed(early, format!("AUTH secret\r\n{set}DEL a\r\n").as_bytes());

@@ -114,7 +114,7 @@ fn a_pause_holds_commands_back() {
     node.check(a, "CLIENT UNPAUSE", "+OK|");
     assert_eq!(node.text(b), "+OK|");
 
-    // Whoever comes now can log in, see why nothing is answered, and end it.
+    // A new client can still log in, see the pause and end it.
     node.check(a, "CLIENT PAUSE 1000 ALL", "+OK|");
     node.check(b, "GET a", "");
     let c = node.client();
@@ -157,7 +157,7 @@ fn scripts_that_declare_to_write_nothing_run_during_a_pause_of_writes() {
     node.check(b, "MULTI", "+OK|");
     node.check(b, "FCALL f 0", "+QUEUED|");
     node.check(b, "EXEC", "*1|:5|");
-    // What has declared nothing may write.
+    // A script without flags may write.
     node.check(b, "EVAL \"return 8\" 0", "");
     node.advance(100);
     assert_eq!(node.text(b), ":8|");

@@ -1,4 +1,4 @@
-//! What clients of a cluster are told of it, and that following it leads somewhere.
+//! Tests of the Redis Cluster view and of redirects.
 
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
@@ -16,7 +16,7 @@ fn three() -> (Cluster, [u64; 3]) {
     (cluster, clients)
 }
 
-/// Asks a node, and then whomever it names; the answer, and how many redirects there were.
+/// Sends a command and follows redirects, counting them in `seen`.
 fn follow(
     cluster: &mut Cluster,
     clients: &[u64],
@@ -149,14 +149,14 @@ fn only_who_knows_redirects_gets_them() {
         }
     }
     assert_eq!(redirected, 2 * names.len(), "two of three nodes do not lead a key");
-    // A transaction is forwarded as a whole, and so is what belongs to one.
+    // Transactions, including WATCH, are forwarded rather than redirected.
     for line in ["WATCH k1", "GET k1", "MULTI", "GET k1", "EXEC"] {
         for (at, &client) in clients.iter().enumerate() {
             let text = cluster.wait(at, client, line, 1_000);
             assert!(!text.contains("MOVED"), "{line}: {text}");
         }
     }
-    // Who chose a node for its reads gets them there.
+    // READONLY disables redirects for reads.
     for (line, get, set) in
         [("READONLY", false, true), ("READWRITE", true, true), ("RESET", false, false)]
     {
@@ -198,7 +198,7 @@ fn only_who_asks_for_it_gets_the_limit_of_redis_cluster() {
     across.into_iter().for_each(|line| check(line, REFUSED));
     check("MGET a {a}b", "*2|$1|1|$-1|");
     check("DBSIZE", ":2|");
-    // One command of a transaction, and several that do not lie together.
+    // One cross-slot command in a transaction, then commands in different slots.
     for (line, wanted) in [
         ("MULTI", "+OK|"),
         ("MGET a b", REFUSED),

@@ -1,33 +1,33 @@
-//! Settings of Redis that have no meaning here, or whose promise this server keeps anyway: clients
-//! may set them, and `CONFIG GET` shows what was set. What asks for more than the server does is
-//! not among them: there a client needs the error.
+//! Redis settings that do not apply here, or whose guarantee always holds. Clients may set them,
+//! and `CONFIG GET` echoes the value. Settings that would promise more than the server does are
+//! omitted, so that setting them fails.
 
 use super::memory;
 use quorate_data::parse::integer;
 use std::collections::BTreeMap;
 
-/// Bytes of the value of `save`; Redis knows no limit.
-/// At the bound: refused.
+/// Bytes of the `save` setting (unlimited in Redis).
+/// At the bound: an error reply.
 const SAVE_BYTES_MAX: usize = 4096;
 
 /// Bytes of a name or password.
-/// At the bound: refused.
+/// At the bound: an error reply.
 const TEXT_BYTES_MAX: usize = 4096;
 
-/// What was set, by name, where that is not the default.
+/// The values that clients have set, by name.
 pub(crate) type AcceptedValues = BTreeMap<&'static str, String>;
 
 /// A setting without effect.
 pub(super) struct Accepted {
     pub(super) name: &'static str,
-    /// What older versions of Redis call it.
+    /// The name in older Redis versions.
     pub(super) alias: &'static str,
-    /// Redis' own.
+    /// Redis' default.
     pub(super) default: &'static str,
     kind: Kind,
 }
 
-/// What values it takes.
+/// The type of a setting's value.
 enum Kind {
     /// `yes` or `no`.
     Switch,
@@ -62,7 +62,7 @@ impl Accepted {
 
 const INT_MAX: i64 = i32::MAX as i64;
 
-/// All of them, in order of their names.
+/// Sorted by name.
 pub(super) const ACCEPTED: &[Accepted] = &[
     accepted("active-defrag-ignore-bytes", "104857600", Kind::Memory),
     number("active-expire-effort", "1", 1, 10),
@@ -71,7 +71,7 @@ pub(super) const ACCEPTED: &[Accepted] = &[
     switch("aof-load-truncated", "yes"),
     switch("aof-rewrite-incremental-fsync", "yes"),
     switch("aof-use-rdb-preamble", "yes"),
-    // Everything is written to the journal, which promises more than `no`.
+    // The journal is always on, which is stronger than `no`.
     switch("appendonly", "yes"),
     accepted("auto-aof-rewrite-min-size", "67108864", Kind::Memory),
     number("auto-aof-rewrite-percentage", "100", 0, INT_MAX),
@@ -115,7 +115,7 @@ pub(super) const ACCEPTED: &[Accepted] = &[
     switch("replica-read-only", "yes").alias("slave-read-only"),
     switch("replica-serve-stale-data", "yes").alias("slave-serve-stale-data"),
     accepted("sanitize-dump-payload", "no", Kind::Word(&["no", "yes", "clients"])),
-    // Everything is saved at once, which promises more than any interval.
+    // Every write is journaled, which is stronger than any interval.
     accepted("save", "", Kind::Save),
     number("shutdown-timeout", "10", 0, INT_MAX),
     switch("stop-writes-on-bgsave-error", "yes"),
@@ -129,7 +129,7 @@ impl Accepted {
         ACCEPTED.iter().find(named)
     }
 
-    /// The value as `CONFIG GET` shows it, or what is wrong with it.
+    /// Validates a value and normalizes it for `CONFIG GET`.
     pub(super) fn parse(&self, text: &[u8]) -> Result<String, String> {
         match &self.kind {
             Kind::Switch => one_of(&["yes", "no"], text)
