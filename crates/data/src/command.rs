@@ -1,8 +1,8 @@
-//! What a command is: all that is known of it, and the function that executes it.
+//! Command specifications: a command's metadata and the function that executes it.
 //!
-//! A file in `commands/` has a [`Spec`] beside each function, parse and execute side by side. Whoever
-//! asks something of a command asks its `Spec`: dispatch and routing, the division among shards, the
-//! rules for users, `COMMAND` and the documentation. No other place names it.
+//! Each file in `commands/` defines a [`Spec`] next to its function. Dispatch, routing, splitting
+//! across shards, ACL checks, `COMMAND` and the documentation all read the `Spec`; none of them
+//! matches on command names.
 
 mod ctx;
 pub mod flag;
@@ -26,84 +26,85 @@ use merging::Merged;
 /// been checked.
 pub type Run = fn(&mut Ctx<'_>, &[&[u8]]) -> Result<(), Error>;
 
-/// One command, or a subcommand. `R` is what executes it: a function of the data layer, or one of the
-/// node for what is about the connection or the server.
+/// A command or subcommand. `R` is the handler type: a data-layer function, or a node function for
+/// server commands.
 ///
-/// What every request is asked for comes first, and fits a cache line.
+/// The fields that every request reads come first and fit in one cache line.
 #[derive(Clone, Copy, Debug)]
 #[repr(C, align(64))]
 pub struct Spec<R: 'static = Run> {
-    /// Its name in lower case.
+    /// The name in lower case.
     pub name: &'static str,
-    /// As in Redis: the exact number of arguments with the name, or minus the least number. For a
+    /// As in Redis: the exact argument count including the name, or the negated minimum. For a
     /// subcommand both names count.
     pub arity: i16,
-    /// It may name another database; see [`within`](crate::commands::in_database::within).
+    /// Whether an argument may name another database; see
+    /// [`within`](crate::commands::in_database::within).
     pub names_database: bool,
     /// See [`flag`].
     pub flags: u32,
-    /// Where its keys are.
+    /// The positions of the key arguments.
     pub keys: Keys,
-    /// What executes it.
+    /// The handler.
     pub run: R,
     uses: KeyUses,
-    /// What happens if its keys are in several shards.
+    /// How the command executes if its keys span several shards.
     pub split: Split,
-    /// What it would change if it was executed, for the few commands that can tell.
+    /// Computes the effects without executing the command. Few commands support this.
     pub foresee: Option<Foresee>,
-    /// How it is divided if it moves something from one key to another.
+    /// Splits a command that moves an element between two keys into single-key commands.
     pub halve: Option<Halve>,
-    /// What copies of an eventual space do with it.
+    /// The behaviour in an eventual space.
     merged: Merged,
-    /// How it waits, if it may.
+    /// How the command blocks, if it can.
     pub wait: Option<Wait>,
-    /// What it does with the channels that it names.
+    /// How the command uses pub/sub channels.
     pub channels: Channels,
-    /// The ACL categories that its family and its flags do not tell. Its subcommands have them too.
+    /// ACL categories beyond those implied by the family and flags. Subcommands inherit them.
     pub categories: &'static [&'static str],
-    /// What `COMMAND INFO` advises proxies, besides what follows from `split`.
+    /// Command tips for `COMMAND INFO`, beyond those implied by `split`.
     pub tips: &'static [&'static str],
-    /// Its arguments as in manuals: `[a]` may be left out, `a...` may be repeated.
+    /// The argument syntax: `[a]` is optional, `a...` may be repeated.
     pub syntax: &'static str,
-    /// What it does, in a sentence.
+    /// A one-sentence description.
     pub summary: &'static str,
-    /// Its subcommands in order of their names.
+    /// The subcommands, sorted by name.
     pub subs: &'static [Self],
 }
 
-/// How a command executes whose keys are in several shards, and how the shards' replies become one.
+/// How a command is split across shards, and how their replies are combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Split {
-    /// At one place, on copies of all keys.
+    /// Not split: the command executes in one place, on a read set of all its keys.
     Never,
-    /// Each shard does its part. Their integers are added.
+    /// Each shard executes its part, and the integer replies are summed.
     Sum,
-    /// All shards say the same.
+    /// All shards return the same reply.
     Same,
-    /// The same. Nothing is done unless every shard answers 1.
+    /// Nothing is applied unless every shard replies 1.
     AllOrNone,
-    /// Each shard has an element for each of its keys, and the reply has them in the client's order.
+    /// Each shard returns one element per key. The reply has them in request order.
     PerKey,
-    /// The elements of all arrays follow each other.
+    /// The arrays are concatenated.
     Join,
     /// Any reply that is not null.
     Any,
-    /// One shard after the other, call by call, as the cursor says.
+    /// Successive calls visit the shards in turn, driven by a cursor.
     Walk,
 }
 
-/// How a command waits.
+/// What a blocking command waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// Until one of its keys, which are of this type, has an element to take.
+    /// An element to pop from one of its keys, which have this type.
     ToTake(Kind, Timeout),
-    /// Until the list at its first key has an element to move to the second.
+    /// An element to move from the list at its first key to the second.
     ToMove,
-    /// Until one of its streams has later entries, if it has the option BLOCK.
+    /// New entries in one of its streams, if BLOCK is given.
     ToRead,
 }
 
-/// Which argument says for how many seconds a command waits.
+/// Which argument holds the timeout in seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Timeout {
     /// The first.
@@ -115,36 +116,36 @@ pub enum Timeout {
 /// What a command does with the channels that it names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Channels {
-    /// It names none.
+    /// No argument is a channel.
     None,
-    /// It sends a message to the first argument.
+    /// Publishes to the first argument.
     Published,
-    /// It listens to all arguments.
+    /// Subscribes to all arguments.
     Subscribed,
-    /// The same; they are patterns.
+    /// Subscribes to all arguments as patterns.
     SubscribedPatterns,
-    /// It stops to listen.
+    /// Unsubscribes.
     Unsubscribed,
 }
 
 impl Spec {
-    /// A command that only reads.
+    /// Creates a read-only command.
     pub const fn read(name: &'static str, arity: i32, keys: Keys, run: Run) -> Self {
         Self::new(name, arity, flag::READONLY, keys, run)
     }
 
-    /// A command that changes data and takes no more memory for it.
+    /// Creates a write command that does not increase memory use.
     pub const fn write(name: &'static str, arity: i32, keys: Keys, run: Run) -> Self {
         Self::new(name, arity, flag::WRITE, keys, run)
     }
 
-    /// A command that may take more memory.
+    /// Creates a write command that may increase memory use.
     pub const fn grow(name: &'static str, arity: i32, keys: Keys, run: Run) -> Self {
         Self::new(name, arity, flag::WRITE | flag::DENYOOM, keys, run)
     }
 
-    /// A command whose first argument names one of `subs`, and whose second is the key of these. The
-    /// `flags` are of all of them together.
+    /// Creates a command whose first argument selects one of `subs` and whose second is the key.
+    /// `flags` is the union of their flags.
     pub(crate) const fn container(
         name: &'static str,
         flags: u32,
@@ -161,7 +162,8 @@ impl Spec {
 }
 
 impl<R> Spec<R> {
-    /// What reads uses its keys as [`KeyUse::READ`] says, and all others as [`KeyUse::CHANGE`].
+    /// Creates a command. Key use defaults to [`KeyUse::READ`] if it is read-only, and to
+    /// [`KeyUse::CHANGE`] otherwise.
     pub const fn new(name: &'static str, arity: i32, flags: u32, keys: Keys, run: R) -> Self {
         let reads = flags & flag::READONLY != 0;
         let key_use = if reads { KeyUse::READ } else { KeyUse::CHANGE };
@@ -188,117 +190,117 @@ impl<R> Spec<R> {
         .keys(keys)
     }
 
-    /// The subcommand HELP.
+    /// Creates the HELP subcommand.
     pub const fn help(run: R) -> Self {
         Self::new("help", 2, flag::LOADING | flag::STALE, Keys::None, run)
             .doc("", "Describes the subcommands.")
     }
 
-    /// Has subcommands, which its first argument names.
+    /// Sets the subcommands, which the first argument selects.
     pub const fn subs(mut self, subs: &'static [Self]) -> Self {
         self.subs = subs;
         self.with(flag::CONTAINER)
     }
 
-    /// Has further flags.
+    /// Adds flags.
     pub const fn with(mut self, flags: u32) -> Self {
         self.flags |= flags;
         self
     }
 
-    /// Takes constant or logarithmic time.
+    /// Marks the command as taking constant or logarithmic time.
     pub const fn fast(self) -> Self {
         self.with(flag::FAST)
     }
 
-    /// Has keys there.
+    /// Sets the key positions.
     pub const fn keys(mut self, keys: Keys) -> Self {
         self.keys = keys;
         if keys.are_movable() { self.with(flag::MOVABLE_KEYS) } else { self }
     }
 
-    /// May name another database.
+    /// Declares that an argument may name another database.
     pub const fn names_database(mut self) -> Self {
         self.names_database = true;
         self
     }
 
-    /// Does this with all of its keys.
+    /// Sets how all keys are used.
     pub const fn uses(self, key_use: KeyUse) -> Self {
         self.uses_two(key_use, key_use)
     }
 
-    /// Does one thing with its first key, and another with the others.
+    /// Sets how the first key is used, and how the others are.
     pub const fn uses_two(mut self, first: KeyUse, others: KeyUse) -> Self {
         self.uses = KeyUses::Fixed(first, others);
         self
     }
 
-    /// What it does with its keys depends on its options.
+    /// Derives the key use from the command's options.
     pub const fn uses_by_options(mut self, find: fn(&[&[u8]]) -> KeyUse) -> Self {
         self.uses = KeyUses::ByOptions(find);
         self
     }
 
-    /// Is divided among the shards of its keys.
+    /// Sets how the command is split across shards.
     pub const fn split(mut self, split: Split) -> Self {
         self.split = split;
         self
     }
 
-    /// Can be foreseen.
+    /// Sets the function that computes the effects without executing.
     pub(crate) const fn foreseen(mut self, foresee: Foresee) -> Self {
         self.foresee = Some(foresee);
         self
     }
 
-    /// Moves something from one key to another, and can be divided.
+    /// Sets the function that splits a move into single-key commands.
     pub(crate) const fn halved(mut self, halve: Halve) -> Self {
         self.halve = Some(halve);
         self
     }
 
-    /// Names channels.
+    /// Sets how channels are used.
     pub const fn channels(mut self, channels: Channels) -> Self {
         self.channels = channels;
         self
     }
 
-    /// May wait.
+    /// Marks the command as blocking.
     pub const fn waits(mut self, wait: Wait) -> Self {
         self.wait = Some(wait);
         self.with(flag::BLOCKING)
     }
 
-    /// Is in further ACL categories.
+    /// Sets additional ACL categories.
     pub const fn categories(mut self, categories: &'static [&'static str]) -> Self {
         self.categories = categories;
         self
     }
 
-    /// Executes on a full disk, because it makes room there.
+    /// Allows the command on a full disk, because it frees space.
     pub const fn makes_room(self) -> Self {
         self.with(flag::MAKES_ROOM)
     }
 
-    /// May reply something else each time.
+    /// Marks the reply as nondeterministic.
     pub const fn nondeterministic(self) -> Self {
         self.tips(&["nondeterministic_output"])
     }
 
-    /// Gives this advice to proxies.
+    /// Sets the command tips for proxies.
     pub const fn tips(mut self, tips: &'static [&'static str]) -> Self {
         self.tips = tips;
         self
     }
 
-    /// Has these arguments and does this.
+    /// Sets the argument syntax and the summary.
     pub const fn doc(mut self, syntax: &'static str, summary: &'static str) -> Self {
         (self.syntax, self.summary) = (syntax, summary);
         self
     }
 
-    /// True if `count` arguments, the name included, are as many as the command takes.
+    /// Returns whether `count` arguments, including the name, satisfy the arity.
     #[inline]
     pub fn accepts(&self, count: usize) -> bool {
         match usize::try_from(self.arity) {
@@ -318,8 +320,8 @@ impl<R> Spec<R> {
         self.keys.positions(args, out)
     }
 
-    /// What it does with its first key, and with all others. Of arguments that are missing it expects
-    /// nothing; with none at all it tells what it may do.
+    /// Returns the use of the first key and of the others. Tolerates missing arguments; empty
+    /// `args` give the broadest possible use.
     pub fn key_uses(&self, args: &[&[u8]]) -> (KeyUse, KeyUse) {
         match self.uses {
             KeyUses::Fixed(first, others) => (first, others),
@@ -328,23 +330,23 @@ impl<R> Spec<R> {
         }
     }
 
-    /// Whether it uses any key, once its arguments are right.
+    /// Returns whether the command takes key arguments.
     pub fn has_keys(&self) -> bool {
         let are_keys = self.key_uses(&[]).0 != KeyUse::NOT_KEY;
         are_keys && !matches!(self.keys, Keys::None) && !self.keys.are_all()
     }
 
-    /// Whether it deletes its keys whatever they have.
+    /// Returns whether the command deletes its keys regardless of their values.
     pub fn deletes_keys(&self) -> bool {
         self.key_uses(&[]).0 == KeyUse::REMOVE
     }
 
-    /// The subcommand of this name.
+    /// Looks up a subcommand by name.
     pub fn sub_named(&self, name: &[u8]) -> Option<&'static Self> {
         self.subs.iter().find(|sub| parse::is_word(name, sub.name))
     }
 
-    /// The subcommand that `args` name, or Redis' error.
+    /// Returns the subcommand that `args` name, or Redis' error.
     pub fn sub(&self, args: &[&[u8]]) -> Result<&'static Self, Error> {
         const SHOWN_BYTES_MAX: usize = 128;
         let Some(sub) = self.sub_named(args[1]) else {
@@ -361,19 +363,19 @@ impl<R> Spec<R> {
     }
 }
 
-/// Commands that are about the same.
+/// A group of related commands.
 #[derive(Clone, Copy, Debug)]
 pub struct Family<R: 'static = Run> {
     /// Its name as in `COMMAND DOCS`.
     pub group: &'static str,
-    /// The ACL category of all of them, or none.
+    /// The ACL category of all its commands; empty if there is none.
     pub category: &'static str,
     /// The commands.
     pub commands: &'static [Spec<R>],
 }
 
 impl<R> Family<R> {
-    /// These commands, with their group and category.
+    /// Creates a family.
     pub const fn new(
         group: &'static str,
         category: &'static str,
@@ -383,18 +385,19 @@ impl<R> Family<R> {
     }
 }
 
-/// A command that moves something from its first key to its second, as commands on one key each.
+/// A move from one key to another, expressed as single-key commands.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Halves<'a> {
-    /// Counts what a key has, or fails if that is of another type.
+    /// The command that counts a key's elements, and fails on the wrong type.
     pub count: &'static [u8],
-    /// Takes it from the first key.
+    /// The command that removes the element from the source.
     pub take: Vec<&'a [u8]>,
-    /// Adds it to the second; what was taken comes last, if the reply tells it.
+    /// The command that adds it to the destination. If `take` replies with the element, that
+    /// becomes the last argument.
     pub put: Vec<&'a [u8]>,
 }
 
-/// Divides such a command.
+/// Splits a move into [`Halves`].
 pub type Halve = for<'a> fn(&[&'a [u8]]) -> Option<Halves<'a>>;
 
 #[cfg(test)]
@@ -443,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_says_what_copies_do_with_it() {
+    fn every_write_declares_how_it_merges() {
         for spec in each().filter(|spec| spec.is(flag::WRITE)) {
             let merging = spec.usual_merging();
             assert!(merging.is_some_and(|merging| merging != Merging::Reads), "{}", spec.name);
@@ -457,7 +460,7 @@ mod tests {
             let fits = match spec.split {
                 Split::Never => !over_all,
                 Split::Join | Split::Any | Split::Walk => over_all,
-                // Each part is the name and some of the keys, with what belongs to them.
+                // Each part is the command name and a subset of the keys with their values.
                 Split::PerKey | Split::AllOrNone => {
                     matches!(spec.keys, Keys::Range { last: -1, .. })
                 }

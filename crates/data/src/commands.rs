@@ -47,7 +47,7 @@ pub const FAMILIES: &[Family] = &[
     Family::new("stream", "stream", stream::COMMANDS),
 ];
 
-/// What the node asks shards for on behalf of commands of its own; clients are not told of them.
+/// Shard commands with which the node implements its own commands. Clients cannot see them.
 pub const INTERNAL: &[Spec] = generic::INTERNAL;
 
 /// Every command of the data layer.

@@ -1,10 +1,10 @@
-//! RDB files: the format in which Redis, Valkey and KeyDB keep all their keys, and send them to replicas.
+//! RDB files: the snapshot format of Redis, Valkey and KeyDB, also used for replication.
 //!
 //! ```text
-//! "REDIS" or "VALKEY" │ version as digits, 9 bytes in all │ things … │ 255 │ CRC-64 of all before, or 0
+//! "REDIS" or "VALKEY" │ version as digits, 9 bytes in all │ records … │ 255 │ CRC-64 of all before, or 0
 //!
-//! thing: what it is u8, then
-//!   250 name, value                what the writer says of itself
+//! record: opcode or type u8, then
+//!   250 name, value                an auxiliary field
 //!   245 code                       a library of functions
 //!   254 number                     the database of the keys that follow
 //!   252 ms u64 │ 253 s u32         when the next key expires

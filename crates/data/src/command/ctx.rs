@@ -1,4 +1,4 @@
-//! What a command executes in, and how it waits.
+//! The execution context of a command, and blocking.
 
 use super::{KeyUse, Spec};
 use crate::db::Db;
@@ -7,7 +7,7 @@ use crate::settings::Settings;
 use quorate_base::{Millis, Prng};
 use quorate_resp::Reply;
 
-/// What a command executes in.
+/// The execution context of a command.
 pub struct Ctx<'a> {
     /// The data.
     pub db: &'a mut Db,
@@ -15,26 +15,26 @@ pub struct Ctx<'a> {
     pub prng: &'a mut Prng,
     /// Where the reply goes.
     pub reply: Reply<'a>,
-    /// Settings that commands look at.
+    /// The settings that affect commands.
     pub settings: &'a Settings,
     /// The time that everything in this step sees.
     pub now: Millis,
     /// Inside MULTI: nothing may block.
     pub in_transaction: bool,
-    /// This is a blocked command that is tried again because one of its keys changed.
+    /// Whether this is the retry of a blocked command after one of its keys changed.
     pub retried: bool,
     /// Set by [`Ctx::block`].
     pub blocked: Option<Block>,
 }
 
-/// How a command waits.
+/// A request to block the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Block {
-    /// When to give up, milliseconds from now; 0 waits for ever.
+    /// The timeout; 0 blocks indefinitely.
     pub timeout_ms: u64,
-    /// What to reply then.
+    /// The reply on timeout.
     pub on_timeout: OnTimeout,
-    /// The arguments to execute when a key changes, where they differ from those received.
+    /// The arguments for the retry, if they differ from the original ones.
     pub rewritten: Option<Vec<Vec<u8>>>,
     /// What it waits for.
     pub wanted: Wanted,
@@ -43,19 +43,19 @@ pub struct Block {
 /// What a blocked command waits for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Wanted {
-    /// An element of a list, which it takes.
+    /// A list element to pop.
     ListElement,
-    /// A member of a sorted set, which it takes.
+    /// A sorted set member to pop.
     SortedSetMember,
-    /// An entry of a stream that this group has not delivered, which it takes.
+    /// A stream entry not yet delivered to this group.
     GroupEntry(Vec<u8>),
     /// An entry of a stream, which stays there for other readers.
     StreamEntry,
-    /// Any change: another shard decides what it takes.
+    /// Any change; another shard decides what to consume.
     Change,
 }
 
-/// The reply of a command that waited in vain.
+/// The reply of a blocked command that times out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnTimeout {
     /// The null reply.
@@ -86,9 +86,9 @@ impl Ctx<'_> {
 }
 
 impl Db {
-    /// A command that only reads begins: what it misses is noted, until it ends.
+    /// Starts recording the key misses of a read-only command.
     pub fn begin_reading(&mut self, spec: &Spec, args: &[&[u8]]) {
-        // What only tells how a value is stored misses nothing.
+        // Subcommands that only inspect a value's storage cause no miss.
         let sub = args.get(1).and_then(|name| spec.sub_named(name));
         let misses = sub.is_none_or(|sub| sub.key_uses(args).0 != KeyUse::LOOK);
         self.set_reading(misses && self.wanted_events.has(Classes::MISS));

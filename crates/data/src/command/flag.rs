@@ -30,25 +30,25 @@ pub const MOVABLE_KEYS: u32 = 1 << 12;
 pub const MAY_REPLICATE: u32 = 1 << 13;
 /// A script or a function: the node executes it.
 pub const SCRIPT: u32 = 1 << 14;
-/// Its keys may be none.
+/// May be called without keys.
 pub const NO_MANDATORY_KEYS: u32 = 1 << 15;
-/// Shown to MONITOR by itself.
+/// Not reported to MONITOR automatically; the command does that itself.
 pub const SKIP_MONITOR: u32 = 1 << 16;
-/// Nodes and workers say it to each other; clients do not know it.
+/// Used only between nodes and workers, and hidden from clients.
 pub const INTERNAL: u32 = 1 << 17;
 /// Its first argument names a subcommand.
 pub const CONTAINER: u32 = 1 << 18;
-/// Executes on a full disk, because it makes room there.
+/// Allowed on a full disk, because it frees space.
 pub const MAKES_ROOM: u32 = 1 << 19;
-/// Redis sends it to replicas: pauses and read-only scripts take it for a write, so that no message
-/// is lost in a failover.
+/// Replicated by Redis, so client pauses and read-only scripts treat it as a write and a failover
+/// loses no message.
 pub const COUNTS_AS_WRITE: u32 = 1 << 20;
-/// Executes at once although a transaction is being queued.
+/// Executes immediately inside MULTI instead of being queued.
 pub const UNQUEUED: u32 = 1 << 21;
-/// Executes what was queued.
+/// Executes the queued transaction.
 pub const EXECUTES_QUEUED: u32 = 1 << 22;
-/// Not inside MULTI in a cluster: another node may execute that, which has no connection with the
-/// client.
+/// Not inside MULTI in a cluster, where a node without the client's connection may execute the
+/// transaction.
 pub const NO_MULTI_IN_CLUSTER: u32 = 1 << 23;
 /// Allowed for a RESP2 client that has subscriptions.
 pub const FOR_SUBSCRIBERS: u32 = 1 << 24;
@@ -62,9 +62,9 @@ pub const SKIP_SLOWLOG: u32 = 1 << 27;
 pub const BY_SHA: u32 = 1 << 28;
 /// A call of a function.
 pub const FUNCTION: u32 = 1 << 29;
-/// Never waits for the end of a pause: without it nobody could look into one, or end it.
+/// Exempt from client pauses, so that a pause can be inspected and ended.
 pub const IN_PAUSE: u32 = 1 << 30;
-/// Its arguments may be passwords, which nobody is shown.
+/// Its arguments may contain passwords and must be redacted.
 pub const HAS_SECRETS: u32 = 1 << 31;
-/// What may change data.
+/// The flags of commands that may change data.
 pub const WRITES: u32 = WRITE | MAY_REPLICATE;

@@ -1,4 +1,4 @@
-//! Where the keys of a command are, and what happens to them.
+//! The positions of a command's keys, and how it accesses them.
 
 use crate::parse;
 use smallvec::SmallVec;
@@ -27,7 +27,7 @@ pub enum Keys {
         /// The position of a destination key, or 0.
         fixed: usize,
     },
-    /// Options say where.
+    /// The positions depend on the options.
     Found {
         /// The position of a key that is always there, or 0.
         first: usize,
@@ -52,7 +52,7 @@ impl Keys {
     pub const PAIRS: Self = Self::Range { first: 1, last: -1, step: 2 };
     /// All arguments but the last, which is a timeout.
     pub const ALL_BUT_LAST: Self = Self::Range { first: 1, last: -2, step: 1 };
-    /// The argument behind the name of a subcommand.
+    /// The argument after the subcommand name.
     pub const SECOND: Self = Self::Range { first: 2, last: 2, step: 1 };
 
     /// The first argument; the second says how many more follow it.
@@ -68,17 +68,17 @@ impl Keys {
         Self::Found { first: 0, find }
     }
 
-    /// The same; the first argument is always one.
+    /// Like [`Keys::found`], but the first argument is always a key.
     pub const fn first_and(find: fn(&[&[u8]], &mut KeyPositions) -> bool) -> Self {
         Self::Found { first: 1, find }
     }
 
-    /// Whether they are not at fixed positions.
+    /// Returns whether the positions depend on the arguments.
     pub(super) const fn are_movable(&self) -> bool {
         matches!(self, Self::Counted { .. } | Self::Found { .. })
     }
 
-    /// Whether they are all that there are.
+    /// Returns whether the command needs a whole database, or all databases.
     pub const fn are_all(&self) -> bool {
         matches!(self, Self::All | Self::Everywhere)
     }
@@ -111,51 +111,51 @@ impl Keys {
     }
 }
 
-/// What happens to a key, in the words of Redis' `COMMAND INFO`. Users are checked against this.
+/// How a command accesses a key, as the key flags of Redis' `COMMAND INFO`. ACL checks use this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyUse(&'static [&'static str]);
 
 impl KeyUse {
-    /// It is looked at, and its value is not told.
+    /// Inspects the key without returning its value.
     pub const LOOK: Self = Self(&["RO"]);
-    /// Its value is read.
+    /// Reads the value.
     pub const READ: Self = Self(&["RO", "access"]);
-    /// Something is added to its value.
+    /// Adds to the value.
     pub const INSERT: Self = Self(&["RW", "insert"]);
-    /// Something in its value, or its expiry, is replaced.
+    /// Updates part of the value, or the TTL.
     pub const UPDATE: Self = Self(&["RW", "update"]);
-    /// Something is removed from its value.
+    /// Removes part of the value.
     pub const DELETE: Self = Self(&["RW", "delete"]);
-    /// Something is removed from its value, and told.
+    /// Removes and returns part of the value.
     pub const TAKE: Self = Self(&["RW", "access", "delete"]);
-    /// Its value is changed, and told.
+    /// Updates and returns the value.
     pub const CHANGE: Self = Self(&["RW", "access", "update"]);
-    /// Its value is read, and others are added to it.
+    /// Reads the value and merges others into it.
     pub const MERGE: Self = Self(&["RW", "access", "insert"]);
-    /// Its value is read, and a summary may be kept in it.
+    /// Reads the value and may cache a summary in it.
     pub const SUMMARIZE: Self = Self(&["RW", "access"]);
-    /// It gets a value if it has none.
+    /// Creates the key if it does not exist.
     pub const CREATE: Self = Self(&["OW", "insert"]);
-    /// It gets another value, whatever it had before.
+    /// Overwrites the key.
     pub const REPLACE: Self = Self(&["OW", "update"]);
-    /// It is deleted, whatever it had.
+    /// Deletes the key.
     pub const REMOVE: Self = Self(&["RM", "delete"]);
-    /// It depends on the options of the command.
+    /// Depends on the command's options.
     pub const VARIES: Self = Self(&["RW", "access", "update", "variable_flags"]);
-    /// It is no key: a channel has its place.
+    /// The argument is a channel, not a key.
     pub const NOT_KEY: Self = Self(&["not_key"]);
 
-    /// Redis' words.
+    /// Returns Redis' flag names.
     pub fn words(self) -> &'static [&'static str] {
         self.0
     }
 
-    /// Whether a user needs the permission to read such a key.
+    /// Returns whether the access needs read permission.
     pub fn reads(self) -> bool {
         self.0.contains(&"access")
     }
 
-    /// Whether a user needs the permission to write such a key.
+    /// Returns whether the access needs write permission.
     pub fn writes(self) -> bool {
         self.0.iter().any(|word| matches!(*word, "insert" | "update" | "delete"))
     }
@@ -164,8 +164,8 @@ impl KeyUse {
 /// What a command does with its keys.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum KeyUses {
-    /// With the first one, and with all others.
+    /// The use of the first key, and of the others.
     Fixed(KeyUse, KeyUse),
-    /// Its options say what.
+    /// Derived from the options.
     ByOptions(fn(&[&[u8]]) -> KeyUse),
 }

@@ -1,31 +1,30 @@
-//! What becomes of a command in an eventual space, where other copies change the same keys at the same
-//! time.
+//! How commands behave in an eventual space, where replicas change the same keys concurrently.
 
 use super::Spec;
 use crate::parse::is_word;
 
-/// How what a command changes is merged with what others change without knowing of it.
+/// How a command's changes merge with concurrent ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Merging {
-    /// It changes nothing.
+    /// The command is read-only.
     Reads,
-    /// Both count: elements are added, removed and replaced one by one, and sums add up.
+    /// Both changes take effect: elements merge individually, and increments add up.
     Merges,
-    /// It gives a key another value as a whole. Of two strings the later one wins; a collection has the
-    /// elements of both.
+    /// The whole value is replaced. Strings are last-writer-wins; collections keep the elements of
+    /// both writes.
     Whole,
-    /// Clients at two copies could each be told that only they had succeeded, or get the same element: it
-    /// is for copies that agree first.
+    /// Requires consensus: on two replicas, two clients could both win a conditional write or pop
+    /// the same element.
     NeedsAgreement,
-    /// It needs an order that copies do not have among them, or another space.
+    /// Rejected: the command needs a total order, or another space.
     Refused,
 }
 
-/// What is said of a command.
+/// A command's declared merge behaviour.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Merged {
     usually: Option<Merging>,
-    /// Whether these arguments need agreement, and whether they are refused.
+    /// Predicates for arguments that need consensus, and for those that are rejected.
     excludes: fn(&[&[u8]]) -> bool,
     refuses: fn(&[&[u8]]) -> bool,
 }
@@ -42,7 +41,7 @@ pub(crate) fn has_option(args: &[&[u8]], from: usize, option: &str) -> bool {
 }
 
 impl<R> Spec<R> {
-    /// What copies do with it; `None` if that is not said.
+    /// Returns the merge behaviour for these arguments; `None` if undeclared.
     pub fn merging(&self, args: &[&[u8]]) -> Option<Merging> {
         if (self.merged.refuses)(args) {
             return Some(Merging::Refused);
@@ -52,7 +51,7 @@ impl<R> Spec<R> {
         self.merged.usually
     }
 
-    /// The same whatever its options are.
+    /// Returns the default merge behaviour, ignoring options.
     pub fn usual_merging(&self) -> Option<Merging> {
         self.merged.usually
     }
@@ -72,7 +71,7 @@ impl<R> Spec<R> {
         self.merged(Merging::NeedsAgreement)
     }
 
-    /// The same, but only with these arguments.
+    /// Declares [`Merging::NeedsAgreement`] for arguments that match the predicate.
     pub const fn needs_agreement_if(mut self, excludes: fn(&[&[u8]]) -> bool) -> Self {
         self.merged.excludes = excludes;
         self
@@ -83,7 +82,7 @@ impl<R> Spec<R> {
         self.merged(Merging::Refused)
     }
 
-    /// The same, but only with these arguments.
+    /// Declares [`Merging::Refused`] for arguments that match the predicate.
     pub const fn cannot_merge_if(mut self, refuses: fn(&[&[u8]]) -> bool) -> Self {
         self.merged.refuses = refuses;
         self

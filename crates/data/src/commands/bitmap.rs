@@ -160,7 +160,7 @@ fn bitpos(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 fn first_bit(bytes: &[u8], from: u64, to: u64, set: bool) -> Option<u64> {
     let (first, last) = ((from / 8) as usize, (to / 8) as usize);
     let skipped = if set { 0 } else { 0xff };
-    // What is looked for shows as ones.
+    // XOR turns the wanted bits into ones.
     let head = (bytes[first] ^ skipped) & (0xff >> (from % 8));
     let found = if head != 0 {
         first
@@ -227,7 +227,7 @@ fn bitop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Combines `other` into `result`; the shorter of the two goes on with zeros.
+/// Combines `other` into `result`, padding the shorter with zeros.
 fn combine(result: &mut Vec<u8>, other: &[u8], operation: Operation) {
     if result.len() < other.len() {
         result.resize(other.len(), 0);

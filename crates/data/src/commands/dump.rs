@@ -1,16 +1,15 @@
-//! DUMP and RESTORE: a value as a string of bytes that Redis understands, and back.
+//! DUMP and RESTORE: serializes values in Redis' format.
 //!
 //! ```text
 //! type u8 │ value as in an RDB file │ RDB version u16 LE │ CRC-64 of all before, u64 LE
 //! ```
 //!
-//! RESTORE takes what DUMP of any Redis from 2.6 on, or of Valkey, gives for whatever Redis 7.2 has. So
-//! tools that move keys with DUMP and RESTORE, and Redis' own MIGRATE, move data here. What newer
-//! servers have besides is known by its type byte, whose meaning does not change from version to
-//! version. DUMP writes what Redis 7.0 and later read, so the way back is open as well: all that gets
-//! lost is when a stream's consumers were last active, which 7.0 does not know.
+//! RESTORE accepts payloads from Redis 2.6 or later and from Valkey, for all types of Redis 7.2, so
+//! migration tools and Redis' MIGRATE work. Newer types are recognized by their type byte, which is
+//! stable across versions. DUMP writes the format of Redis 7.0, which lacks only the active times
+//! of stream consumers.
 //!
-//! A payload may come from anybody. It is checked in full before anything changes.
+//! Payloads are untrusted, and fully validated before any change.
 
 use crate::command::{Ctx, KeyUse, Keys, Spec, has_option};
 use crate::error::Error;
@@ -59,8 +58,7 @@ pub(crate) mod kind {
     pub(crate) const STREAM_LISTPACKS_2: u8 = 19;
     pub(crate) const SET_LISTPACK: u8 = 20;
     pub(crate) const STREAM_LISTPACKS_3: u8 = 21;
-    // Of Redis, not of Valkey. Hashes with a time for each field; first those of Redis 7.4 before its
-    // release.
+    // Redis only, not Valkey. Hashes with field TTLs; the first two are from prereleases of 7.4.
     pub(crate) const HASH_TIMES_1: u8 = 22;
     pub(crate) const HASH_LISTPACK_TIMES_1: u8 = 23;
     pub(crate) const HASH_TIMES: u8 = 24;
@@ -70,18 +68,18 @@ pub(crate) mod kind {
     pub(crate) const KEYDB_CRON: u8 = 64;
 }
 
-/// Stands before the code of a library of functions.
+/// The opcode that precedes a function library.
 const LIBRARY: u8 = 0xf5;
 
 /// The RDB version of Redis 7.0.
 const VERSION: u16 = 10;
 pub(crate) const FOOTER_BYTES: usize = 10;
 
-/// Valkey has versions of its own from here on, and types of its own.
+/// From this version and type byte on, Valkey's numbering differs from Redis'.
 const VALKEY_VERSION_MIN: u16 = 80;
 const OWN_TYPE_MIN: u8 = 22;
 
-/// What a value with these bytes is, if it cannot be restored here.
+/// Describes the value if its type is unsupported.
 pub(crate) fn foreign(kind: u8, version: u16, bytes: &[u8]) -> Option<&'static str> {
     let is_known = match kind {
         kind::HASH_TIMES_1..=kind::HASH_LISTPACK_TIMES => {
@@ -94,7 +92,7 @@ pub(crate) fn foreign(kind: u8, version: u16, bytes: &[u8]) -> Option<&'static s
     (!is_known).then(|| name_of(kind, version))
 }
 
-/// What values are that there are not here.
+/// Describes an unsupported type.
 fn name_of(kind: u8, version: u16) -> &'static str {
     let is_valkey = version >= VALKEY_VERSION_MIN;
     match kind {
@@ -143,7 +141,7 @@ fn unseal(payload: &[u8]) -> Option<(&[u8], u16)> {
     (sealed == crc).then_some((body, u16::from_le_bytes(*version)))
 }
 
-/// What FUNCTION DUMP gives of libraries with this code.
+/// Encodes libraries as a FUNCTION DUMP payload.
 pub fn dump_libraries<'a>(codes: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut payload = Vec::new();
     for code in codes {
@@ -251,7 +249,7 @@ fn is_known(body: &[u8], version: u16) -> bool {
     version < VALKEY_VERSION_MIN || body.first().is_some_and(|kind| *kind < OWN_TYPE_MIN)
 }
 
-/// Why a payload is refused whose checksum is right.
+/// Returns the error for a payload that has a valid checksum but cannot be restored.
 fn refusal(body: &[u8], version: u16) -> Error {
     const MALFORMED: Error = Error::text("ERR Bad data format");
     match body.first() {

@@ -1,20 +1,17 @@
-//! HSCAN, SSCAN and ZSCAN: walking one collection with a 64-bit cursor while elements come and go.
-//! What they have in common with SCAN is here as well.
+//! HSCAN, SSCAN and ZSCAN: iterates over a changing collection with a 64-bit cursor. Also parses
+//! SCAN's arguments.
 //!
-//! The promise is Redis': an element that is there during the whole walk is returned at least
-//! once, and a walk ends. What Redis would keep in a compact encoding is returned whole, with
-//! cursor 0, whatever cursor came in.
+//! The guarantee is Redis': an element present throughout the scan is returned at least once, and
+//! the scan terminates. A collection that Redis would encode compactly is returned whole with
+//! cursor 0, regardless of the input cursor.
 //!
-//! A larger collection is walked in its own order, `COUNT` elements a call, so a cursor must name
-//! a place between two elements of any length. No function of one element to 64 bits keeps their
-//! order: its first eight bytes do not tell elements with a long common prefix apart, a rank
-//! moves when smaller elements come or go, and the order of a hash costs a pass over all elements
-//! for every call. So a cursor is the *hash of the first element not yet returned*, and
-//! `db/cursors.rs` remembers which element that was. The place is exact even if the element has been
-//! removed since. What was forgotten (the memory is bounded, and it stays behind when the shard
-//! moves) is found again by one pass over the collection; if the element is gone as well, the
-//! walk starts over, which repeats elements but leaves none out. The same place always has the
-//! same cursor, so a call can be repeated.
+//! A larger collection is scanned in its own order, `COUNT` elements per call. No 64-bit encoding
+//! of a position preserves that order: eight-byte prefixes collide, ranks shift on insertion and
+//! removal, and hash order costs a full pass per call. The cursor is therefore the *hash of the
+//! first element not yet returned*, and `db/cursors.rs` caches that element, so the position is
+//! exact even after its removal. On a cache miss (the cache is bounded and does not move with the
+//! shard), one pass finds the element. If it is gone too, the scan restarts, which repeats elements
+//! but skips none. Cursors are deterministic, so a call can be retried.
 
 use crate::command::Ctx;
 use crate::error::Error;
@@ -29,7 +26,7 @@ use std::ops::Bound;
 /// Elements a call looks at unless COUNT says otherwise.
 const COUNT_DEFAULT: usize = 10;
 
-/// What MATCH and COUNT said.
+/// The MATCH and COUNT options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Options<'a> {
     /// How many elements to look at.
@@ -38,9 +35,9 @@ pub(crate) struct Options<'a> {
     pub(crate) pattern: Option<&'a [u8]>,
 }
 
-/// What SCAN is asked for.
+/// The arguments of SCAN.
 pub struct KeyWalk<'a> {
-    /// Where the walk goes on; see [`crate::db::scan`].
+    /// Where the scan resumes; see [`crate::db::scan`].
     pub cursor: u64,
     /// The type that keys must have.
     pub(crate) kind: Option<&'a [u8]>,
@@ -77,7 +74,7 @@ impl<'a> KeyWalk<'a> {
 pub(crate) struct Walk {
     /// The type of the collection.
     pub(crate) kind: Kind,
-    /// What the names of the elements to return start with; it is taken off.
+    /// The name prefix of the elements to return, which is stripped.
     pub(crate) prefix: &'static [u8],
     /// Replies per element: 1 for names alone, 2 with a value.
     pub(crate) width: usize,
@@ -170,8 +167,8 @@ pub(crate) fn options<'a>(mut args: &[&'a [u8]]) -> Result<Options<'a>, Error> {
     }
 }
 
-/// The cursor that names the place before `sub`. Never 0 and, for clients that take cursors for 64-bit
-/// floats, as JavaScript does, below 2^53.
+/// Returns the cursor for the position before `sub`: nonzero, and below 2^53 for clients that parse
+/// it as a double, as JavaScript does.
 fn cursor_of(seed: u64, sub: &[u8]) -> u64 {
     (hash64(seed, sub) >> 11).max(1)
 }

@@ -1,4 +1,4 @@
-//! Expiry of keys: setting, asking and clearing it.
+//! Commands that set, read and clear a key's TTL.
 
 use crate::command::{Ctx, KeyUse, Keys, Spec};
 use crate::error::Error;
@@ -92,7 +92,7 @@ impl Conditions {
         Ok(it)
     }
 
-    /// A key that does not expire counts as one that expires at the end of time.
+    /// A key without a TTL counts as having an infinite one.
     fn allow(&self, current: Option<i64>, at: i64) -> bool {
         !(self.absent && current.is_some()
             || self.present && current.is_none()
@@ -157,7 +157,7 @@ fn pexpiretime(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     ask(ctx, args[1], |at| at)
 }
 
-/// Replies `answer` of the time at which `key` expires, -1 if it never does, -2 without key.
+/// Replies with `answer` applied to the expiry time; -1 without a TTL, -2 if the key is missing.
 fn ask(ctx: &mut Ctx<'_>, key: &[u8], answer: impl FnOnce(i64) -> i64) -> Result<(), Error> {
     let reply = match ctx.db.entry_untouched(key)? {
         None => -2,

@@ -1,4 +1,4 @@
-//! Keys whatever their type: deleting, renaming, copying, walking, and what they are.
+//! Commands on keys of any type: deleting, renaming, copying, scanning and inspecting.
 
 use crate::command::{Ctx, KeyUse, Keys, Spec, Split, flag, has_option};
 use crate::commands::element_scan::KeyWalk;
@@ -19,7 +19,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     FLUSHDB, FLUSHALL,
 ];
 
-/// What CLUSTER asks the shards of a slot for, and what MOVE becomes. They have no names of their own.
+/// The internal commands behind CLUSTER's slot queries and MOVE.
 pub(super) const INTERNAL: &[Spec] = &[COUNT_IN_SLOT, KEYS_IN_SLOT, MOVE_TO];
 
 const SAME_OBJECT: Error = Error::text("ERR source and destination objects are the same");
@@ -139,7 +139,7 @@ fn notify_renamed(ctx: &mut Ctx<'_>, args: &[&[u8]]) {
     ctx.db.notify(Classes::GENERIC, "rename_to", args[2]);
 }
 
-/// Refuses to copy too much, where a value does not move as it is.
+/// Rejects a rename that would have to copy and log too large a value.
 fn check_rename(ctx: &mut Ctx<'_>, from: &[u8], to: &[u8]) -> Result<(), Error> {
     if ctx.db.moves_whole(from, to) {
         return Ok(());
@@ -169,8 +169,8 @@ const COPY: Spec = Spec::grow("copy", -3, Keys::FIRST_TWO, copy)
     .names_database()
     .doc("source destination [DB db] [REPLACE]", "Copies a key.");
 
-/// Which database `COPY … DB db` or `MOVE key db` names, if it is valid; the command says what is
-/// wrong otherwise.
+/// Returns the database in `COPY … DB db` or `MOVE key db`. If it is invalid, the command reports
+/// that when it executes.
 pub(crate) fn named_database(spec: &Spec, args: &[&[u8]]) -> Option<u8> {
     if spec.name == MOVE.name {
         return database_number(args[2]).ok();
@@ -198,7 +198,7 @@ fn copy_options(mut options: &[&[u8]]) -> Result<(bool, Option<u8>), Error> {
 }
 
 fn copy(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    // The name of the second key tells its database.
+    // The destination's internal name already encodes its database.
     let (from, to, (replace, _)) = (args[1], args[2], copy_options(&args[3..])?);
     if from == to {
         return Err(SAME_OBJECT);
@@ -224,7 +224,7 @@ pub(crate) const MOVE: Spec = Spec::write("move", 3, Keys::FIRST, not_moved)
     .names_database()
     .doc("key db", "Moves a key to another database.");
 
-/// What names a database becomes [`MOVE_TO`] before it comes here.
+/// Handles only errors: a MOVE to a valid database is rewritten to [`MOVE_TO`].
 fn not_moved(_: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     database_number(args[2])?;
     Err(SAME_OBJECT)

@@ -1,4 +1,4 @@
-//! Places: sorted sets whose scores are geohashes. `geohash` has the arithmetic.
+//! Geospatial commands, on sorted sets whose scores are geohashes. `geohash` has the arithmetic.
 
 use super::zset;
 use crate::command::{Ctx, KeyUse, Keys, Spec};

@@ -67,8 +67,8 @@ fn pfadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Raises registers in an eventual space; true if any was lower. Those that were not are told as well:
-/// another copy may delete the key meanwhile.
+/// Raises registers in an eventual space, and returns whether any changed. Unchanged ones are
+/// replicated too, because another replica may delete the key concurrently.
 fn unite(ctx: &mut Ctx<'_>, key: &[u8], raised: Raised) -> Result<bool, Error> {
     let (before, empty) = (hyperloglog(ctx, key)?, crate::types::hyperloglog::registers::empty());
     let add = |raised: &Raised| {
@@ -149,7 +149,7 @@ fn count_one(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<(), Error> {
             let mut own = Registers::default();
             own.merge(value)?;
             let count = own.count();
-            // At other copies that would win over what is added.
+            // In an eventual space, writing the cached count would override concurrent additions.
             if ctx.settings.records_counts && !ctx.db.is_merged(key) {
                 ctx.db.patch_string(key, CACHE.start, &count.to_le_bytes())?;
             }

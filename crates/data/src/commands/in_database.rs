@@ -5,7 +5,7 @@ use crate::command::{KeyPositions, Spec, flag};
 use crate::place::database::{name, prefix};
 use smallvec::SmallVec;
 
-/// What executes a command, and its arguments.
+/// A command and its arguments.
 pub type Call<'a> = (&'static Spec, SmallVec<[&'a [u8]; 8]>);
 
 /// The database that `COPY … DB db` or `MOVE key db` names, if it is valid.
@@ -13,8 +13,8 @@ pub fn named(spec: &Spec, args: &[&[u8]]) -> Option<u8> {
     if spec.names_database { named_database(spec, args) } else { None }
 }
 
-/// A command of a client in `database`, as it is called inside, and what executes it. `inside` tells
-/// which database has a number that the command names; `names` is for the names of its keys.
+/// Rewrites the command of a client in `database` to its internal form. `inside` maps a database
+/// number in the arguments to the internal one; `names` is a buffer for the key names.
 pub fn within<'a>(
     spec: &'static Spec,
     args: &[&'a [u8]],
@@ -24,7 +24,7 @@ pub fn within<'a>(
 ) -> Call<'a> {
     let other = named(spec, args).map(inside);
     let mut positions = KeyPositions::new();
-    let tells = spec.key_positions(args, &mut positions) && !spec.is(flag::SCRIPT);
+    let keys_show_database = spec.key_positions(args, &mut positions) && !spec.is(flag::SCRIPT);
     names.clear();
     let mut put = |database: u8, name: &[u8]| {
         let start = names.len();
@@ -33,14 +33,14 @@ pub fn within<'a>(
         start..names.len()
     };
     let mut inside: SmallVec<[_; 8]> = SmallVec::new();
-    if !tells && database > 0 {
+    if !keys_show_database && database > 0 {
         inside.push((0, put(database, args[0])));
     }
     for at in positions.into_iter().filter(|at| *at < args.len()) {
         let of = if at == 2 { other.unwrap_or(database) } else { database };
         inside.push((at, put(of, args[at])));
     }
-    // The key stands in the place of the number.
+    // The destination key replaces MOVE's database number.
     let moves = other.filter(|_| spec.name == MOVE.name);
     if let Some(other) = moves {
         inside.push((2, put(other, args[1])));
@@ -57,7 +57,7 @@ pub fn within<'a>(
     (&MOVE_TO, args)
 }
 
-/// A command as its client knows it, by what it became inside.
+/// Rewrites an internal command back to the client's key names.
 pub fn without<'a>(spec: &'static Spec, args: &[&'a [u8]]) -> Call<'a> {
     let mut positions = KeyPositions::new();
     spec.key_positions(args, &mut positions);
@@ -71,7 +71,7 @@ pub fn without<'a>(spec: &'static Spec, args: &[&'a [u8]]) -> Call<'a> {
     (if spec.name == MOVE_TO.name { &MOVE } else { spec }, args)
 }
 
-/// `MOVE key db` by what it became inside, and its keys: the second is the same one in that database.
+/// If this is a rewritten `MOVE key db`, returns MOVE's spec and the source and destination keys.
 pub fn moved<'a>(spec: &Spec, args: &[&'a [u8]]) -> Option<(&'static Spec, [&'a [u8]; 2])> {
     (spec.name == MOVE_TO.name).then(|| (&MOVE, [args[1], args[2]]))
 }
@@ -82,7 +82,7 @@ mod tests {
     use crate::testing::Harness;
     use std::collections::BTreeSet;
 
-    /// Every command, and those that show names of keys in every way that they do.
+    /// Every command, including each form that replies with key names.
     const LINES: &str = "
         SET s 12; GET s; GETEX s; GETSET s 12; GETRANGE s 0 0; SUBSTR s 0 0; STRLEN s; APPEND s 3
         INCR s; INCRBY s 1; INCRBYFLOAT s 1; DECR s; DECRBY s 1; SETEX s2 9 v; PSETEX s2 9000 v
@@ -121,8 +121,7 @@ mod tests {
         XINFO STREAM t; XINFO CONSUMERS t q; XINFO STREAM q; XACK t g 1-1; XSETID t 9-9; XDEL t 1-1
         XTRIM t MAXLEN 0; DBSIZE; FLUSHDB; DBSIZE; SET only 1; RANDOMKEY; SCAN 0; KEYS *; FLUSHALL";
 
-    /// Replies with names of keys that a marker leaked into would differ, and so would those of a
-    /// command that looks elsewhere.
+    /// Detects database prefixes that leak into replies, and commands that read the wrong database.
     #[test]
     fn every_command_replies_in_any_database_as_in_database_0() {
         let [mut first, mut other] = [0, 9].map(Harness::in_database);
@@ -130,7 +129,7 @@ mod tests {
         for line in LINES.split([';', '\n']).map(str::trim).filter(|line| !line.is_empty()) {
             let name = line.split(' ').next().unwrap_or_default().to_lowercase();
             names.remove(name.as_str());
-            // Which database is another one differs, and the marker takes memory.
+            // MOVE depends on the current database, and the prefix takes memory.
             let is_of_0 = line.starts_with("MOVE s6") || line.starts_with("MEMORY USAGE");
             let (want, got) = (first.run(line), other.run(line));
             assert!(is_of_0 || want == got, "{line}: {got} instead of {want}");
@@ -140,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn databases_are_apart() {
+    fn databases_are_isolated() {
         let mut h = Harness::in_database(0);
         h.check("SET k zero", "+OK|");
         h.database = 3;

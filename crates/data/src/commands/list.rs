@@ -49,12 +49,12 @@ enum End {
 }
 
 impl End {
-    /// The event of adding elements there.
+    /// Returns the keyspace event for a push at this end.
     fn pushed(self) -> &'static str {
         if self == Self::Left { LPUSH.name } else { RPUSH.name }
     }
 
-    /// The event of taking elements from there.
+    /// Returns the keyspace event for a pop at this end.
     fn popped(self) -> &'static str {
         if self == Self::Left { LPOP.name } else { RPOP.name }
     }
@@ -341,7 +341,7 @@ fn ltrim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         }
         list.close(ctx.settings, Shrink::Half);
     }
-    // Redis says so of a list that stays as it is, too.
+    // Redis notifies even if the list is unchanged.
     ctx.db.notify_taken(Classes::LIST, "ltrim", args[1]);
     ctx.reply.ok();
     Ok(())
@@ -448,7 +448,7 @@ fn int_above_min(arg: &[u8]) -> Result<i64, Error> {
     }
 }
 
-/// What LPOS was asked for.
+/// The options of LPOS.
 struct Search {
     /// Which match is the first to reply, counted from 1.
     skip_to: u64,

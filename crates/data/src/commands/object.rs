@@ -6,14 +6,14 @@ use crate::keyspace::access_stats::Usage;
 use crate::parse;
 use crate::value::entry::{Entry, Kind};
 
-/// What Redis counts among the commands on keys.
+/// The commands in Redis' `generic` group.
 pub(crate) const COMMANDS: &[Spec] = &[OBJECT];
 
-/// What Redis counts among the commands of the server.
+/// The commands in Redis' `server` group.
 pub(crate) const SERVER_COMMANDS: &[Spec] = &[MEMORY];
 
-/// A subcommand that looks at a key.
-const fn look(name: &'static str, arity: i32, run: Run) -> Spec {
+/// Creates a subcommand that inspects a key.
+const fn inspect(name: &'static str, arity: i32, run: Run) -> Spec {
     Spec::read(name, arity, Keys::SECOND, run).uses(KeyUse::LOOK)
 }
 
@@ -28,7 +28,7 @@ const OBJECT: Spec = Spec::container(
 .doc("", "Tells how a value is stored.");
 
 const ENCODING: Spec =
-    look("encoding", 3, object_encoding).doc("key", "Tells how Redis would encode a value.");
+    inspect("encoding", 3, object_encoding).doc("key", "Tells how Redis would encode a value.");
 
 fn object_encoding(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     match ctx.db.entry_untouched(args[2])? {
@@ -38,7 +38,7 @@ fn object_encoding(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-const FREQ: Spec = look("freq", 3, object_freq)
+const FREQ: Spec = inspect("freq", 3, object_freq)
     .doc("key", "Tells how often a key is used, where a policy of eviction asks for that.");
 
 fn object_freq(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -56,7 +56,7 @@ fn object_freq(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-const IDLETIME: Spec = look("idletime", 3, object_idletime)
+const IDLETIME: Spec = inspect("idletime", 3, object_idletime)
     .doc("key", "Tells for how many seconds a key was not used.");
 
 fn object_idletime(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -75,7 +75,7 @@ fn object_idletime(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 const REFCOUNT: Spec =
-    look("refcount", 3, object_refcount).doc("key", "Counts the references to a value: always 1.");
+    inspect("refcount", 3, object_refcount).doc("key", "Counts the references to a value: always 1.");
 
 fn object_refcount(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     match ctx.db.entry_untouched(args[2])? {
@@ -129,7 +129,7 @@ const MEMORY: Spec = Spec::container(
 )
 .doc("", "Tells what takes memory.");
 
-const USAGE: Spec = look("usage", -3, memory_usage)
+const USAGE: Spec = inspect("usage", -3, memory_usage)
     .doc("key [SAMPLES count]", "Tells how many bytes a key and its value take.");
 
 fn memory_usage(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -182,7 +182,7 @@ mod tests {
     use crate::testing::Harness;
 
     #[test]
-    fn objects_tell_encoding_and_idle_time() {
+    fn object_reports_encoding_and_idle_time() {
         let mut h = Harness::new(2);
         h.check("SET a 12", "+OK|");
         h.check("OBJECT ENCODING a", "$3|int|");

@@ -24,8 +24,8 @@ pub(crate) fn distinct(prng: &mut Prng, len: usize, wanted: usize) -> Vec<usize>
     ranks.into_iter().collect()
 }
 
-/// Ranks below `len`, which is not 0, as a count argument asks for them: a positive one for
-/// different ranks, a negative one for as many with repetition.
+/// Samples ranks below a nonzero `len`: distinct for a positive `count`, with repetition for a
+/// negative one.
 pub(crate) fn ranks(prng: &mut Prng, len: usize, count: i64) -> Result<Vec<usize>, Error> {
     let wanted = count.unsigned_abs();
     if count >= 0 {
@@ -37,7 +37,7 @@ pub(crate) fn ranks(prng: &mut Prng, len: usize, count: i64) -> Result<Vec<usize
     Ok((0..wanted).map(|_| prng.below(len as u64) as usize).collect())
 }
 
-/// A count argument of the `RANDMEMBER` commands: any number but the least.
+/// Parses the count of the `RANDMEMBER` commands: any integer except `i64::MIN`.
 pub(crate) fn count(text: &[u8]) -> Result<i64, Error> {
     match parse::int(text)? {
         i64::MIN => Err(Error::owned(format!(

@@ -13,7 +13,7 @@ use std::cmp::Ordering;
 /// The family's commands.
 pub(crate) const COMMANDS: &[Spec] = &[SORT, SORT_RO];
 
-/// What stands in a zset's elements by score in front of the member.
+/// The prefix of a sorted set's score-ordered elements.
 const SCORE_PREFIX: &[u8] = b"s";
 const SCORE_PREFIX_BYTES: usize = 1 + 8;
 
@@ -68,7 +68,7 @@ impl<'a> Pattern<'a> {
     }
 }
 
-/// The arguments behind the key.
+/// The arguments after the key.
 #[derive(Default)]
 struct Options<'a> {
     /// `None` without BY.
@@ -107,7 +107,7 @@ impl<'a> Options<'a> {
                     rest
                 }
                 [word, pattern, rest @ ..] if parse::is_word(word, "by") => {
-                    // As in Redis: without a `*`, as in `#`, no other BY makes it sort again.
+                    // As in Redis, a BY without `*` disables sorting, even if another BY follows.
                     it.by = Some(match (it.by, Pattern::parse(database, pattern)) {
                         (Some(Pattern::Nothing), _) | (_, Pattern::Element) => Pattern::Nothing,
                         (_, pattern) => pattern,
@@ -183,7 +183,7 @@ fn sort_ro(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 fn run(ctx: &mut Ctx<'_>, key: &[u8], options: &Options<'_>) -> Result<(), Error> {
     let (mut elements, kind) = elements(ctx.db, key)?;
     match options.by {
-        // A stored set needs an order that does not depend on how it lies in memory.
+        // A stored set needs an order that is independent of its memory layout.
         Some(Pattern::Nothing) if kind == Kind::Set && options.store.is_some() => {
             elements.sort_unstable();
             if options.descending {
@@ -291,7 +291,7 @@ fn store(
     for element in elements {
         for get in &options.gets {
             let value = get.resolve(ctx.db, element)?.unwrap_or_default();
-            // Before so much is gathered: the same large value may be asked for many times.
+            // Check before copying: the patterns may fetch one large value many times.
             bytes += value.len();
             ctx.settings.check_logged(bytes)?;
             values.push(Sub::from_slice(value));

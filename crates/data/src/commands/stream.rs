@@ -1,5 +1,5 @@
-//! Streams: logs of entries with consumer groups. How they lie in a collection is drawn in
-//! `types/stream.rs`. A stream that has lost its entries stays, with its counters and groups.
+//! Streams: logs of entries with consumer groups. `types/stream.rs` shows the layout. An emptied
+//! stream keeps its key, counters and groups.
 
 use crate::command::{Ctx, KeyUse, Keys, Spec};
 use crate::error::Error;
@@ -104,7 +104,7 @@ fn subcommand_syntax(command: &str, subcommand: &[u8]) -> Error {
     ))
 }
 
-/// Replies the lines of a HELP subcommand between those that are the same everywhere.
+/// Replies to HELP with `lines` between the standard header and footer.
 fn help(ctx: &mut Ctx<'_>, command: &str, lines: &[&str]) -> Result<(), Error> {
     ctx.reply.array(lines.len() + 3);
     ctx.reply

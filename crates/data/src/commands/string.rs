@@ -104,7 +104,7 @@ fn set(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// With GET it tells the old value.
+/// SET reads the old value only with the GET option.
 fn set_use(args: &[&[u8]]) -> KeyUse {
     let gets = args.iter().skip(3).any(|option| is_word(option, "get"));
     if gets { KeyUse::CHANGE } else { KeyUse::REPLACE }
@@ -128,7 +128,7 @@ fn set_or_expire(ctx: &mut Ctx<'_>, key: &[u8], value: &[u8], expiry: Expiry) ->
     Ok(())
 }
 
-/// What SET's option words ask for.
+/// The options of SET.
 struct SetOptions<'a> {
     /// NX: `Some(false)`, XX: `Some(true)`.
     must_exist: Option<bool>,
@@ -440,8 +440,8 @@ fn add(ctx: &mut Ctx<'_>, key: &[u8], increment: i64) -> Result<(), Error> {
         .checked_add(increment)
         .ok_or(Error::text("ERR increment or decrement would overflow"))?;
     ctx.db.note_sum(key, || Amount::Integer(increment))?;
-    let mut room = [0; 20];
-    ctx.db.set_string(key, decimal(new, &mut room), Expiry::Keep, false)?;
+    let mut buffer = [0; 20];
+    ctx.db.set_string(key, decimal(new, &mut buffer), Expiry::Keep, false)?;
     ctx.db.notify(Classes::STRING, "incrby", key);
     ctx.reply.int(new);
     Ok(())
@@ -525,7 +525,7 @@ fn setrange(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Refuses a string of `offset` and `len` more bytes where that is too long.
+/// Rejects a write whose end would exceed `proto-max-bulk-len`.
 fn check_len(ctx: &Ctx<'_>, offset: u64, len: usize) -> Result<(), Error> {
     if offset.saturating_add(len as u64) > ctx.settings.proto_max_bulk_len as u64 {
         return Err(Error::TooLong);
@@ -559,7 +559,7 @@ pub(super) fn inclusive_range(start: i64, end: i64, len: u64) -> Option<(u64, u6
     clamped_range(start, end, len)
 }
 
-/// The same without the exception.
+/// Like [`inclusive_range`], but clamps both ends before comparing them.
 pub(super) fn clamped_range(start: i64, end: i64, len: u64) -> Option<(u64, u64)> {
     let resolve = |position: i64| {
         if position < 0 {

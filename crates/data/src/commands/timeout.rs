@@ -1,12 +1,11 @@
-//! Commands that wait (BLPOP and its like), for those who send one again: what is left of its timeout, and
-//! whether it would wait for something else.
+//! Support for resending blocking commands: the remaining timeout, and whether a resend is safe.
 
 use crate::command::{Spec, Timeout, Wait};
 use crate::commands::stream::{block_option, waits_from_end};
 use crate::parse;
 use quorate_base::Millis;
 
-/// Where a command that waits says how long, and in which unit.
+/// The position and unit of a timeout argument.
 enum Place {
     /// In seconds.
     Seconds(usize),
@@ -22,8 +21,8 @@ fn find(spec: &Spec, args: &[&[u8]]) -> Option<Place> {
     }
 }
 
-/// Where the timeout of a command is, and what is left of it when `waited` have passed; `None` if it
-/// waits for ever, or not at all. Something is always left, because 0 stands for ever.
+/// Returns the position of the timeout and its remainder after `waited`; `None` without a finite
+/// timeout. The remainder is at least 1 ms, because 0 blocks indefinitely.
 pub fn left(spec: &Spec, args: &[&[u8]], waited: Millis) -> Option<(usize, Vec<u8>)> {
     let left = |ms: Millis| (ms > 0).then(|| ms.saturating_sub(waited).max(1));
     match find(spec, args)? {
@@ -38,13 +37,13 @@ pub fn left(spec: &Spec, args: &[&[u8]], waited: Millis) -> Option<(usize, Vec<u
     }
 }
 
-/// Whether a command that need not wait is told to.
+/// Returns whether this is a stream read with the BLOCK option.
 pub fn has_block_option(spec: &Spec, args: &[&[u8]]) -> bool {
     spec.wait == Some(Wait::ToRead) && block_option(args).is_some()
 }
 
-/// Whether a command waits for what comes after the moment at which it began. Begun again, it would miss
-/// what has come meanwhile.
+/// Returns whether a command waits for entries added after it began. A resend would miss those
+/// added in between.
 pub fn is_from_now(spec: &Spec, args: &[&[u8]]) -> bool {
     spec.wait == Some(Wait::ToRead) && waits_from_end(args)
 }

@@ -1,4 +1,4 @@
-//! For tests of all: a database whose effects a second one replays.
+//! A test fixture: a database whose effects a second one replays.
 
 use crate::command::{Block, Ctx, Spec};
 use crate::commands::all;
@@ -20,7 +20,7 @@ pub(crate) struct Twins {
     follower: Db,
     pub(crate) settings: Settings,
     pub(crate) now: Millis,
-    /// Commands run as blocked ones that are tried again.
+    /// Whether commands run as retries of blocked commands.
     pub(crate) retried: bool,
     pub(crate) in_transaction: bool,
     /// What the last command wanted to wait for.

@@ -1,5 +1,5 @@
-//! Sorted sets: the commands on single members, and the table of the family. `element` says how a
-//! sorted set lies in its collection; ranges, pops and set operations have files of their own.
+//! Sorted sets: the command table and the commands on single members. `types/zset.rs` has the
+//! layout; ranges, pops and set operations are in submodules.
 
 use super::sample;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
@@ -62,7 +62,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
 
 // --- adding ----------------------------------------------------------------------------------
 
-/// When ZADD adds or changes a member, and what it replies.
+/// The options of ZADD.
 #[derive(Clone, Copy, Default)]
 pub(super) struct AddOptions {
     pub(super) nx: bool,
@@ -74,7 +74,7 @@ pub(super) struct AddOptions {
 }
 
 impl AddOptions {
-    /// Takes the option `word`; false if it is none.
+    /// Sets the option `word`; false if it is not an option.
     fn take(&mut self, word: &[u8]) -> bool {
         let option = match word.len() {
             2 if is_word(word, "nx") => &mut self.nx,
@@ -100,7 +100,7 @@ const ZADD: Spec = Spec::grow("zadd", -4, Keys::FIRST, zadd)
         "Adds members to a sorted set, or changes their scores.",
     );
 
-/// Whether the options say that a member which is there stays as it is.
+/// Returns whether the NX option is given.
 pub(super) fn adds_only_new(args: &[&[u8]]) -> bool {
     let mut options = AddOptions::default();
     args.iter().skip(2).take_while(|word| options.take(word)).count();
@@ -174,7 +174,7 @@ pub(super) fn add_pairs<'a>(
     Ok(())
 }
 
-/// What became of a member, with the score it has now.
+/// The outcome of adding a member, with its resulting score.
 enum Added {
     /// The options forbid it.
     No,
@@ -186,7 +186,7 @@ enum Added {
     New(f64),
 }
 
-/// Adds one member or changes its score; an error if the sum is no number.
+/// Adds one member or changes its score. Fails if the sum is NaN.
 #[inline]
 fn add_one(
     coll: &mut CollMut<'_>,

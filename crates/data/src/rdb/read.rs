@@ -1,8 +1,8 @@
-//! Reads an RDB file as it comes, in pieces of any size: keys with their values as `RESTORE` takes them.
+//! A streaming RDB parser. It accepts chunks of any size and yields keys with `RESTORE` payloads.
 //!
-//! Values are not looked into, only passed over, so reading is about as fast as adding up the checksum.
-//! Memory is taken for one value at a time, as its bytes come and never as a length in the file claims;
-//! longer ones than the reader wants are passed over without keeping them.
+//! Values are delimited but not decoded, so parsing is about as fast as checksumming. One value is
+//! buffered at a time, and allocation follows the actual data, never a claimed length. Values over
+//! the caller's limit are skipped.
 
 use super::shape::{self, Malformed, Walk, opcode};
 use crate::commands::dump::{self, CRC, Source, kind};
@@ -11,7 +11,7 @@ use quorate_base::Millis;
 use quorate_base::codec::Reader;
 use std::borrow::Cow;
 
-/// Both kinds of files begin with so many bytes, version included.
+/// The length of the magic string, including the version.
 const MAGIC_BYTES: usize = 9;
 
 /// The encoded id of a module has at most this many bytes.
@@ -20,17 +20,17 @@ const MODULE_ID_BYTES: usize = 9;
 /// The first version that has a checksum at the end.
 const CHECKSUM_VERSION_MIN: u16 = 5;
 
-/// The longest name of a key, and whatever else is kept that is no value.
-/// At the bound: the file counts as malformed.
+/// The length of a key name or any other non-value record.
+/// At the bound: the file is rejected as malformed.
 const NAME_BYTES_MAX: usize = 512 << 20;
 
-/// Room that is kept for the next pieces although they seem to need less.
-const ROOM_BYTES: usize = 4 << 20;
+/// The buffer shrinks only if its capacity exceeds this.
+const SPARE_BYTES: usize = 4 << 20;
 
-/// What a file has, in the order in which it has it.
+/// An item of an RDB file.
 #[derive(Debug)]
 pub enum Item<'a> {
-    /// What its writer says of itself, as `redis-ver`.
+    /// An auxiliary field, such as `redis-ver`.
     About(Cow<'a, [u8]>, Cow<'a, [u8]>),
     /// The code of a library of functions.
     Library(Cow<'a, [u8]>),
@@ -45,37 +45,37 @@ pub enum Item<'a> {
         name: &'a [u8],
         /// When it expires.
         expiry: Option<Millis>,
-        /// For how many seconds it had not been used.
+        /// Its idle time.
         idle_seconds: Option<u64>,
-        /// What it holds.
+        /// Its value.
         value: StoredValue<'a>,
     },
     /// The end; the checksum is right, if there is one.
     End,
 }
 
-/// A value as it lies in the file.
+/// A value in its RDB encoding.
 #[derive(Clone, Copy, Debug)]
 pub struct StoredValue<'a> {
     kind: u8,
     version: u16,
     bytes: &'a [u8],
-    /// How long it is: more than `bytes` if it was too long to keep.
+    /// The encoded length, which exceeds that of `bytes` if the value was skipped.
     len: u64,
 }
 
 impl StoredValue<'_> {
-    /// Its length in the file.
+    /// Returns the encoded length.
     pub fn bytes(&self) -> u64 {
         self.len
     }
 
-    /// Whether it was kept.
+    /// Returns false if the value was skipped as too long.
     pub fn is_whole(&self) -> bool {
         self.len == self.bytes.len() as u64
     }
 
-    /// What it is, if no server of this kind can hold it.
+    /// Describes the value if its type is unsupported.
     pub fn foreign(&self) -> Option<Cow<'static, str>> {
         if self.kind == kind::MODULE {
             let id = Source::new(self.bytes).len();
@@ -91,12 +91,12 @@ impl StoredValue<'_> {
         dump::check(&body, self.version).err().map(|error| error.to_string())
     }
 
-    /// The length of what `RESTORE` takes.
+    /// Returns the length of the `RESTORE` payload.
     pub fn payload_bytes(&self) -> usize {
         1 + self.bytes.len() + dump::FOOTER_BYTES
     }
 
-    /// Appends what `RESTORE` takes.
+    /// Appends the `RESTORE` payload.
     pub fn put_payload(&self, out: &mut Vec<u8>) {
         let from = out.len();
         out.push(self.kind);
@@ -111,28 +111,28 @@ fn module_name(id: u64) -> String {
     (0..9).map(|at| char::from(LETTERS[(id >> (58 - 6 * at) & 63) as usize])).collect()
 }
 
-/// Why a file cannot be read on.
+/// A fatal parse error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RdbError {
-    /// It begins like something else.
+    /// The magic string is wrong.
     NotRdb,
-    /// Something in it is not as it must be.
+    /// A record is malformed.
     Malformed {
-        /// Where that begins, in bytes from the start of the file.
+        /// The byte offset in the file.
         at: u64,
         /// The key it belongs to.
         key: Option<Vec<u8>>,
     },
-    /// It has something of an unknown type, so what follows cannot be found.
+    /// A record has an unknown type, so the next one cannot be located.
     Unknown {
-        /// Where, in bytes from the start of the file.
+        /// The byte offset in the file.
         at: u64,
         /// The number of the type.
         kind: u8,
         /// The key that has it.
         key: Option<Vec<u8>>,
     },
-    /// Some byte is not what it was.
+    /// The checksum does not match.
     Checksum,
 }
 
@@ -157,17 +157,17 @@ impl std::error::Error for RdbError {}
 
 /// Reads one file.
 pub struct RdbReader {
-    /// What is kept of the file, from byte `base` of it on.
+    /// The buffered part of the file, from offset `base`.
     ///
     /// ```text
-    /// given out │ the next thing: passed over │ not yet │
+    /// returned  │ current record: scanned     │ pending │
     ///           from                          at        kept.len()
     /// ```
     kept: Vec<u8>,
     base: u64,
     from: usize,
     at: usize,
-    /// Up to where the checksum was added up.
+    /// The end of the checksummed part of the buffer.
     summed: usize,
     sum: Digest<'static, u64, Table<16>>,
     /// Longer values are not kept.
@@ -181,9 +181,9 @@ pub struct RdbReader {
 #[derive(Debug)]
 enum State {
     Magic,
-    /// Between two things.
+    /// Between two records.
     Between,
-    /// In something that is no key.
+    /// In a record other than a key.
     Other {
         opcode: u8,
         walk: Walk,
@@ -193,7 +193,7 @@ enum State {
         kind: u8,
         walk: Walk,
     },
-    /// In a key's value, which begins at `from`. `len` is what was passed over and not kept.
+    /// In a key's value, which begins at `from`. `len` counts the bytes already discarded.
     Value {
         kind: u8,
         walk: Walk,
@@ -231,20 +231,20 @@ impl RdbReader {
         }
     }
 
-    /// Adds what follows in the file. All items before should have been taken.
+    /// Appends the next chunk of the file. Take all available items first.
     pub fn feed(&mut self, bytes: &[u8]) {
-        self.add_up();
+        self.update_checksum();
         self.kept.drain(..self.from);
         self.base += self.from as u64;
         (self.at, self.summed) = (self.at - self.from, self.summed - self.from);
         self.from = 0;
-        if self.kept.capacity() > ROOM_BYTES && self.kept.len() + bytes.len() < ROOM_BYTES / 4 {
-            self.kept.shrink_to(ROOM_BYTES / 4);
+        if self.kept.capacity() > SPARE_BYTES && self.kept.len() + bytes.len() < SPARE_BYTES / 4 {
+            self.kept.shrink_to(SPARE_BYTES / 4);
         }
         self.kept.extend_from_slice(bytes);
     }
 
-    /// How far it is, in bytes from the start of the file.
+    /// Returns the current byte offset in the file.
     pub fn position(&self) -> u64 {
         self.base + self.at as u64
     }
@@ -254,7 +254,7 @@ impl RdbReader {
         self.version
     }
 
-    /// The key in whose value it is.
+    /// Returns the key whose value is being parsed.
     pub fn key(&self) -> Option<&[u8]> {
         matches!(self.state, State::Value { .. }).then_some(&self.key.name)
     }
@@ -267,7 +267,7 @@ impl RdbReader {
     /// The next item; `None` if more bytes are needed. After an error, and after the end, every further
     /// call returns the same.
     pub fn next_item(&mut self) -> Result<Option<Item<'_>>, RdbError> {
-        match self.go_on() {
+        match self.advance() {
             Ok(found) => Ok(found.map(|found| self.item(found))),
             Err(error) => {
                 self.state = State::Failed(error.clone());
@@ -276,7 +276,7 @@ impl RdbReader {
         }
     }
 
-    fn go_on(&mut self) -> Result<Option<Found>, RdbError> {
+    fn advance(&mut self) -> Result<Option<Found>, RdbError> {
         loop {
             match &mut self.state {
                 State::Magic => {
@@ -362,7 +362,7 @@ impl RdbReader {
                         self.at += stored.len();
                         u64::from_le_bytes(*stored)
                     };
-                    // Without `rdbchecksum` there is none.
+                    // With `rdbchecksum no`, the checksum is 0.
                     if stored != 0 && stored != self.sum.clone().finalize() {
                         return Err(RdbError::Checksum);
                     }
@@ -375,11 +375,11 @@ impl RdbReader {
         }
     }
 
-    /// What begins with this byte.
+    /// Returns the state for a record that begins with this byte.
     fn begin(&mut self, first: u8) -> Result<State, RdbError> {
         if first == opcode::END {
             self.from = self.at;
-            self.add_up();
+            self.update_checksum();
             return Ok(State::Checksum);
         }
         if first < opcode::MIN {
@@ -389,7 +389,7 @@ impl RdbReader {
         Ok(State::Other { opcode: first, walk: Walk::new(parts) })
     }
 
-    /// Takes in what is no key, from `from` to `at`.
+    /// Handles the non-key record in `from..at`.
     fn note(&mut self, opcode: u8) -> Result<Option<Found>, RdbError> {
         let bytes = &self.kept[self.from + 1..self.at];
         let (mut number, mut reader) = (Source::new(bytes), Reader::new(bytes));
@@ -417,7 +417,7 @@ impl RdbReader {
 
     fn item(&mut self, found: Found) -> Item<'_> {
         const CHECKED: &str = "it was read before";
-        // What is given out is not needed any more when the next item is asked for.
+        // These bytes stay buffered until the next item is requested.
         let bytes = &self.kept[self.from..self.at];
         match found {
             Found::About => {
@@ -438,8 +438,8 @@ impl RdbReader {
         }
     }
 
-    /// Adds what was passed over to the checksum.
-    fn add_up(&mut self) {
+    /// Adds the scanned bytes to the checksum.
+    fn update_checksum(&mut self) {
         if !matches!(self.state, State::Checksum | State::End) {
             self.sum.update(&self.kept[self.summed..self.at]);
             self.summed = self.at;
@@ -460,7 +460,7 @@ impl RdbReader {
     }
 }
 
-/// What was passed over, from `from` to `at`.
+/// The kind of record in `from..at`.
 #[derive(Clone, Copy)]
 enum Found {
     About,
@@ -470,7 +470,7 @@ enum Found {
     End,
 }
 
-/// Goes on with `walk` from `at` on; true if its end was reached.
+/// Resumes `walk` at `at`, and returns whether it is complete.
 fn pass(
     walk: &mut Walk,
     kept: &[u8],
@@ -485,7 +485,7 @@ fn pass(
     Ok(is_whole)
 }
 
-/// Whether anything is taken from it: what modules keep may be long.
+/// Returns whether a record must be buffered. Module data is not, as it may be large.
 fn is_needed(opcode: u8) -> bool {
     !matches!(opcode, opcode::MODULE_AUX | opcode::SLOT_IMPORT_OR_KEY_META)
 }

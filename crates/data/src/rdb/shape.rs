@@ -1,11 +1,11 @@
-//! Where a thing of an RDB file ends. Nothing says so: its parts have to be passed over one by one,
-//! each of which tells its own length.
+//! Finds the end of an RDB record. Records have no length prefix, so their self-delimiting parts
+//! are skipped one by one.
 
 use crate::commands::dump::{Source, kind};
 
-/// What begins with a byte that no value has.
+/// The first bytes of records other than keys.
 pub(super) mod opcode {
-    /// Of Valkey: slots that are being moved. Of Redis: what modules keep with a key.
+    /// Slot imports in Valkey; per-key module metadata in Redis.
     pub(in crate::rdb) const SLOT_IMPORT_OR_KEY_META: u8 = 243;
     pub(in crate::rdb) const SLOT_INFO: u8 = 244;
     pub(in crate::rdb) const LIBRARY: u8 = 245;
@@ -18,28 +18,28 @@ pub(super) mod opcode {
     pub(in crate::rdb) const EXPIRY_SECONDS: u8 = 253;
     pub(in crate::rdb) const DATABASE: u8 = 254;
     pub(in crate::rdb) const END: u8 = 255;
-    /// The lowest that any server has.
+    /// The lowest opcode that any server uses.
     pub(in crate::rdb) const MIN: u8 = 220;
 }
 
-/// One part of a thing.
+/// One part of a record.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Part {
-    /// A length, or another number without a sign.
+    /// A length-encoded unsigned integer.
     Len,
-    /// A string however it is encoded.
+    /// A string in any encoding.
     Text,
-    /// So many bytes.
+    /// A fixed number of bytes.
     Bytes(u8),
     /// A score as text.
     Score,
-    /// A length, and these parts as many times.
+    /// A count, then that many repetitions of these parts.
     Many(&'static [Part]),
-    /// What a module saved: numbers and strings, a tag before each, up to the tag 0.
+    /// Module data: tagged numbers and strings, terminated by tag 0.
     Module,
-    /// A length that says how often [`Part::Counted`] comes.
+    /// The repeat count for a later [`Part::Counted`].
     Count,
-    /// These parts, as often as the last [`Part::Count`] said.
+    /// These parts, repeated according to the last [`Part::Count`].
     Counted(&'static [Part]),
     /// An element of an array: a tag, then a number or a string.
     Element,
@@ -97,7 +97,7 @@ const STREAM_5: &[Part] = &[
     Len,
 ];
 
-/// The parts of a value of this type, behind the key's name; `None` if it is unknown how long it is.
+/// Returns the layout of a value after the key name; `None` for an unknown type.
 pub(super) fn of_value(kind: u8, is_valkey: bool) -> Option<&'static [Part]> {
     Some(match kind {
         kind::STRING
@@ -121,14 +121,14 @@ pub(super) fn of_value(kind: u8, is_valkey: bool) -> Option<&'static [Part]> {
         // Valkey: fields, values, and when they expire.
         22 if is_valkey => &[Many(&[Text, Text, TIME])],
         _ if is_valkey => return None,
-        // Redis: when fields expire, and they and their values, one by one or as a listpack.
+        // Redis: hashes with field TTLs, plain or as a listpack.
         22 => &[Many(&[Len, Text, Text])],
         23 => &[Text],
         24 => &[TIME, Many(&[Len, Text, Text])],
         25 => &[TIME, Text],
         kind::STREAM_LISTPACKS_4 => STREAM_4,
         kind::STREAM_LISTPACKS_5 => STREAM_5,
-        // An array: whether it has a place to insert at, and which, then indexes and elements.
+        // An array: an optional insert position, then indexes and elements.
         28 => &[Count, Many(&[Len]), Counted(&[Len, Element])],
         // A timer of KeyDB: the script, when, how often, keys, arguments.
         kind::KEYDB_CRON => &[Text, TIME, TIME, Many(&[Text]), Many(&[Text])],
@@ -136,7 +136,7 @@ pub(super) fn of_value(kind: u8, is_valkey: bool) -> Option<&'static [Part]> {
     })
 }
 
-/// The parts of what is no value.
+/// Returns the layout of a non-key record.
 pub(super) fn of_opcode(opcode: u8, is_valkey: bool) -> Option<&'static [Part]> {
     Some(match opcode {
         opcode::SLOT_IMPORT_OR_KEY_META if is_valkey => &[Text, Many(&[Len, Len])],
@@ -154,18 +154,18 @@ pub(super) fn of_opcode(opcode: u8, is_valkey: bool) -> Option<&'static [Part]> 
     })
 }
 
-/// The bytes are not what has to be there.
+/// The bytes do not match the layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Malformed;
 
-/// A way through parts, which may stop anywhere and go on when there are more bytes.
+/// A resumable scan over the parts of a record.
 #[derive(Debug)]
 pub(super) struct Walk {
-    /// Parts within parts, the innermost last.
+    /// The stack of nested sequences, innermost last.
     around: Vec<Round>,
-    /// Bytes to pass over before the next part.
+    /// Bytes to skip before the next part.
     skip: u64,
-    /// What the last [`Part::Count`] said.
+    /// The value of the last [`Part::Count`].
     count: u64,
 }
 
@@ -173,20 +173,20 @@ pub(super) struct Walk {
 struct Round {
     parts: &'static [Part],
     next: usize,
-    /// How often they are still to be passed over, this time included.
+    /// The remaining repetitions, including the current one.
     times: u64,
 }
 
-/// The beginning of a part.
+/// The decoded header of a part.
 #[derive(Default)]
 struct Begun {
-    /// Bytes that say what follows.
+    /// The length of the header.
     head: usize,
     /// Bytes that follow.
     skip: u64,
     /// Parts that follow, and how often.
     inner: Option<(&'static [Part], u64)>,
-    /// The same part comes once more.
+    /// Whether this part repeats.
     again: bool,
 }
 
@@ -195,8 +195,7 @@ impl Walk {
         Self { around: vec![Round { parts, next: 0, times: 1 }], skip: 0, count: 0 }
     }
 
-    /// Passes over `bytes`, which go on where it was. Returns how many of them belong here, and whether
-    /// the end was reached.
+    /// Scans the next bytes. Returns how many were consumed, and whether the record is complete.
     pub(super) fn pass(&mut self, bytes: &[u8]) -> Result<(usize, bool), Malformed> {
         let mut at = 0;
         loop {
@@ -225,14 +224,14 @@ impl Walk {
     }
 }
 
-/// Reads what says how long a part is; `None` if not all of that is there.
+/// Decodes a part's header; `None` if more bytes are needed.
 fn begin(part: Part, bytes: &[u8], count: &mut u64) -> Result<Option<Begun>, Malformed> {
     let begun = |head, inner| Begun { head, inner, ..Begun::default() };
     Ok(match part {
         Bytes(len) => Some(Begun { skip: u64::from(len), ..Begun::default() }),
         Len => length(bytes)?.map(|(_, head)| begun(head, None)),
         Text => text(bytes)?.map(|(skip, head)| Begun { head, skip, ..Begun::default() }),
-        // The lengths from 253 on stand for numbers.
+        // Lengths from 253 on encode NaN and the infinities.
         Score => bytes.first().map(|&len| Begun {
             head: 1,
             skip: if len < 253 { u64::from(len) } else { 0 },
@@ -265,7 +264,7 @@ fn begin(part: Part, bytes: &[u8], count: &mut u64) -> Result<Option<Begun>, Mal
     })
 }
 
-/// The length that `bytes` begin with, and how many bytes it takes itself; `None` if it is cut off.
+/// Decodes a length and returns it with its encoded size; `None` if more bytes are needed.
 fn length(bytes: &[u8]) -> Result<Option<(u64, usize)>, Malformed> {
     let Some(first) = bytes.first() else { return Ok(None) };
     let own = match first {
@@ -279,7 +278,7 @@ fn length(bytes: &[u8]) -> Result<Option<(u64, usize)>, Malformed> {
     Ok(Some((Source::new(bytes).len().ok_or(Malformed)?, own)))
 }
 
-/// How many bytes a string has behind its head, and how many the head has.
+/// Returns the sizes of a string's body and header.
 fn text(bytes: &[u8]) -> Result<Option<(u64, usize)>, Malformed> {
     const COMPRESSED: u8 = 0xc3;
     Ok(match bytes.first() {

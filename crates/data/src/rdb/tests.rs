@@ -5,9 +5,9 @@ use proptest::prelude::*;
 
 const FOOTER_BYTES: usize = 10;
 
-/// A file of these things.
-fn file(magic: &str, things: &[&[u8]]) -> Vec<u8> {
-    let mut file = [magic.as_bytes(), &things.concat(), &[255]].concat();
+/// Builds a file from records.
+fn file(magic: &str, records: &[&[u8]]) -> Vec<u8> {
+    let mut file = [magic.as_bytes(), &records.concat(), &[255]].concat();
     file.extend_from_slice(&CRC.checksum(&file).to_le_bytes());
     file
 }
@@ -17,12 +17,12 @@ fn text(text: &[u8]) -> Vec<u8> {
     [&[text.len() as u8], text].concat()
 }
 
-/// A key whose value a payload of `DUMP` has.
+/// Builds a key record from a `DUMP` payload.
 fn key(name: &str, payload: &[u8]) -> Vec<u8> {
     [&payload[..1], &text(name.as_bytes()), &payload[1..payload.len() - FOOTER_BYTES]].concat()
 }
 
-/// What a file has, in words, if it comes in pieces of this size.
+/// Parses a file in chunks of `piece` bytes and describes its items.
 fn read_in(file: &[u8], piece: usize, value_bytes_max: usize) -> Result<Vec<String>, RdbError> {
     let mut reader = RdbReader::new(value_bytes_max);
     let (mut pieces, mut found) = (file.chunks(piece), Vec::new());
@@ -71,8 +71,8 @@ fn check(file: &[u8], want: &[&str]) {
 
 #[test]
 fn a_file_of_redis_7_is_read() {
-    // As Redis 7.2 writes it, but for some of what it says of itself.
-    let things: &[&[u8]] = &[
+    // As Redis 7.2 writes it, without some auxiliary fields.
+    let records: &[&[u8]] = &[
         b"\xfa\x09redis-ver\x057.2.4",
         b"\xfa\x0aredis-bits\xc0\x40",
         b"\xf5\x1b#!lua name=l\nlocal one = 1\n",
@@ -87,7 +87,7 @@ fn a_file_of_redis_7_is_read() {
         payload.iter().map(|byte| format!("{byte:02x}")).collect::<String>()
     };
     check(
-        &file("REDIS0011", things),
+        &file("REDIS0011", records),
         &[
             "redis-ver is 7.2.4",
             "redis-bits is 64",
@@ -132,7 +132,7 @@ fn what_cannot_be_restored_is_named_and_passed_over() {
     let module =
         [&*module, b"\x02\x05\x01\x81", &[255; 8], b"\x03abcd\x04abcdefgh\x05\x01s\x00"].concat();
     let cron = [b"\x40", &*name, b"\x01s", &[0; 16], b"\x01\x01k\x00"].concat();
-    for (magic, thing, what) in [
+    for (magic, record, what) in [
         (
             "REDIS0012",
             key(
@@ -160,9 +160,9 @@ fn what_cannot_be_restored_is_named_and_passed_over() {
         ("REDIS0009", module, "a value of the module HEUhgZpeB"),
         ("REDIS0009", cron, "a timer of KeyDB"),
     ] {
-        let things: &[&[u8]] =
-            &[b"\xf7\x01\x02\x02\x05\x01x\x00", &thing, b"\xf4\x01\x02\x03\x00\x01l\x01v"];
-        let mut found = read_in(&file(magic, things), 5, 1 << 20).unwrap();
+        let records: &[&[u8]] =
+            &[b"\xf7\x01\x02\x02\x05\x01x\x00", &record, b"\xf4\x01\x02\x03\x00\x01l\x01v"];
+        let mut found = read_in(&file(magic, records), 5, 1 << 20).unwrap();
         assert_eq!(found.remove(0), "module AAAAAAAAA");
         assert_eq!(found[0], format!("0:k is {what}"));
         assert!(found.len() == 3 && found[1].starts_with("0:l is 000176"), "{found:?}");
@@ -179,8 +179,8 @@ fn a_hash_whose_fields_expire_no_more_is_a_hash() {
     let packed = [&[0; 8][..], b"\x17", listpack].concat();
     let plain = [&[0; 8][..], b"\x02\x00\x01f\x01v\x00\x01g\x01w"].concat();
     for (kind, value) in [(25, &packed[..]), (24, &plain), (23, &packed[8..]), (22, &plain[8..])] {
-        let thing = [&[kind], &text(b"k")[..], value].concat();
-        let found = read_in(&file("REDIS0012", &[&thing]), 5, 1 << 20).unwrap();
+        let record = [&[kind], &text(b"k")[..], value].concat();
+        let found = read_in(&file("REDIS0012", &[&record]), 5, 1 << 20).unwrap();
         let payload = found[0].strip_prefix("0:k is ").unwrap();
         restored(payload, "HGETALL k", "*4|$1|f|$1|v|$1|g|$1|w|");
     }
@@ -199,7 +199,7 @@ fn long_values_are_not_kept() {
 }
 
 #[test]
-fn other_files_and_old_ones_are_told_apart() {
+fn other_files_and_old_ones_are_distinguished() {
     for other in ["*2\r\n$6\r\nSELECT\r\n", "REDIS00x1", "VALKEY000", "R\n"] {
         assert_eq!(read_in(other.as_bytes(), 64, 9), Err(RdbError::NotRdb), "{other}");
     }
@@ -238,9 +238,9 @@ proptest! {
         to in any::<u8>(),
         piece in 1_usize..200,
     ) {
-        let things: Vec<Vec<u8>> = keys.iter().map(|&n| key("k", &bytes(VECTORS[n]))).collect();
-        let things: Vec<&[u8]> = things.iter().map(Vec::as_slice).collect();
-        let whole = file("REDIS0011", &things);
+        let records: Vec<Vec<u8>> = keys.iter().map(|&n| key("k", &bytes(VECTORS[n]))).collect();
+        let records: Vec<&[u8]> = records.iter().map(Vec::as_slice).collect();
+        let whole = file("REDIS0011", &records);
         prop_assert_eq!(read_in(&whole, piece, 1 << 20).unwrap().len(), keys.len() + 1);
         let at = at.index(whole.len());
         let cut = read_in(&whole[..at], piece, 1 << 20).unwrap();

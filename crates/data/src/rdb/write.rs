@@ -9,19 +9,19 @@ use quorate_base::Millis;
 
 const MAGIC: &[u8] = b"REDIS0010";
 
-/// Bytes behind the value in what `DUMP` says.
+/// The length of a `DUMP` payload's footer.
 const DUMP_END: usize = 10;
 
-/// Puts the bytes of a file together; whoever has a place for them takes them from time to time.
+/// Encodes an RDB file into a buffer, which the caller drains periodically.
 pub struct RdbWriter {
     out: Vec<u8>,
     sum: Digest<'static, u64, Table<16>>,
-    /// The value being written, whose type stands before its name.
+    /// Scratch space for a value, whose type byte must precede the key name.
     value: Vec<u8>,
 }
 
 impl RdbWriter {
-    /// Begins a file with what its writer says of itself.
+    /// Begins a file with these auxiliary fields.
     pub fn new(about: &[(&str, &str)]) -> Self {
         let mut out = MAGIC.to_vec();
         for (name, value) in about {
@@ -38,7 +38,7 @@ impl RdbWriter {
         put_string(&mut self.out, code);
     }
 
-    /// Says in which database the keys are that follow, and about how many these are.
+    /// Selects the database of the following keys, with their approximate count.
     pub fn database(&mut self, number: u64, keys: u64) {
         self.out.push(opcode::DATABASE);
         put_len(&mut self.out, number);
@@ -47,7 +47,7 @@ impl RdbWriter {
         put_len(&mut self.out, 0);
     }
 
-    /// Adds a key of a shard of the database that is called `inside`.
+    /// Adds a key of the database with the internal number `inside`.
     pub fn key(&mut self, inside: u8, entry: &Entry) {
         self.expiry(entry.expiry());
         self.value.clear();
@@ -57,9 +57,9 @@ impl RdbWriter {
         self.out.extend_from_slice(&self.value[1..]);
     }
 
-    /// Adds a key from what `DUMP` said of it; false if that makes no sense.
+    /// Adds a key from its `DUMP` payload. Returns false if the payload is too short.
     pub fn dumped(&mut self, name: &[u8], expiry: Option<Millis>, payload: &[u8]) -> bool {
-        // Behind the value are a version and a checksum, which the file has for itself.
+        // Strip the payload's version and checksum; the file has its own.
         let value = payload.len().checked_sub(DUMP_END).and_then(|end| payload.get(..end));
         let Some((kind, value)) = value.and_then(<[u8]>::split_first) else { return false };
         self.expiry(expiry);
@@ -76,12 +76,12 @@ impl RdbWriter {
         }
     }
 
-    /// How many bytes wait to be taken.
+    /// Returns the number of buffered bytes.
     pub fn len(&self) -> usize {
         self.out.len()
     }
 
-    /// True if none does.
+    /// Returns whether the buffer is empty.
     pub fn is_empty(&self) -> bool {
         self.out.is_empty()
     }

@@ -7,7 +7,7 @@ use crate::keyspace::events::Classes;
 use crate::parse::{int, integer, is_word};
 use smallvec::SmallVec;
 
-/// An integer of at most 64 bits touches at most so many bytes.
+/// The most bytes that an unaligned 64-bit field can span.
 const WINDOW_BYTES: usize = 9;
 
 /// Where a field is and how it is read.
@@ -98,7 +98,7 @@ fn read_only(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// What the step replies; null where it failed.
+/// Executes a step and returns its reply; `None` on overflow in FAIL mode.
 fn execute(
     ctx: &mut Ctx<'_>,
     key: &[u8],
@@ -197,7 +197,7 @@ impl Field {
         Ok(Self { signed: kind[0] == b'i', bits, offset: bit_offset(ctx, offset, Some(bits))? })
     }
 
-    /// The value in `bytes`, which go on with zeros.
+    /// Reads the field from `bytes`, padded with zeros.
     fn read(self, bytes: &[u8]) -> i128 {
         let first = (self.offset / 8).min(bytes.len() as u64) as usize;
         let mut window = [0; 16];
@@ -223,9 +223,9 @@ impl Field {
         window.copy_from_slice(&wide[..window.len()]);
     }
 
-    /// `value` made to fit; `None` if it does not and the mode is FAIL. SAT takes the nearer end
-    /// always (Redis takes the far one for a SET to less than the field's maximum minus 2^63 - 1,
-    /// by an overflow of its own).
+    /// Applies the overflow mode to `value`; `None` if it overflows in FAIL mode. SAT always clamps
+    /// to the nearer limit. (Redis picks the far one for a SET below the field's maximum minus 2^63
+    /// - 1, because its own arithmetic overflows.)
     fn fit(self, value: i128, overflow: Overflow) -> Option<i128> {
         let (least, most) = if self.signed {
             (-(1i128 << (self.bits - 1)), (1i128 << (self.bits - 1)) - 1)

@@ -21,7 +21,7 @@ const HEADER: usize = 6;
 const END: u8 = 255;
 const COUNT_UNKNOWN: u16 = u16::MAX;
 
-/// The entries of a listpack; `None` if anything about it is not as it must be.
+/// Decodes a listpack; `None` if it is malformed.
 pub(super) fn elements(pack: &[u8]) -> Option<Vec<Element<'_>>> {
     let mut reader = Reader::new(pack);
     let bytes = reader.u32()? as usize;

@@ -8,8 +8,8 @@
 
 use quorate_base::codec::Reader;
 
-/// The `len` bytes that `compressed` holds; `None` if it holds anything else. Takes memory as the
-/// output grows, which is at most 88 times as long as the input.
+/// Decompresses to exactly `len` bytes, or returns `None`. Allocates as the output grows, to at
+/// most 88 times the input.
 pub(super) fn decompress(compressed: &[u8], len: usize) -> Option<Vec<u8>> {
     let mut input = Reader::new(compressed);
     let mut out = Vec::with_capacity(len.min(compressed.len() * 4));
@@ -24,7 +24,7 @@ pub(super) fn decompress(compressed: &[u8], len: usize) -> Option<Vec<u8>> {
             }
             let back = (head & 31) << 8 | usize::from(input.u8()?);
             let from = out.len().checked_sub(back + 1)?;
-            // The copy may reach into what it appends itself.
+            // A back reference may overlap its own output.
             for at in from..from + count + 2 {
                 out.push(out[at]);
             }

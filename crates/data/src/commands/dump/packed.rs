@@ -1,4 +1,4 @@
-//! What Redis' compact encodings have in common, and the simplest of them.
+//! Intsets, zipmaps, and the element type of listpacks and ziplists.
 
 use quorate_base::codec::Reader;
 use std::borrow::Cow;

@@ -1,6 +1,5 @@
-//! Reads a value in any encoding that servers write for what Redis 7.2 has, from whatever comes: what is not a
-//! value in every respect is refused, and memory is taken as the value turns out to be, never as
-//! a length in the input claims.
+//! Decodes the types of Redis 7.2 from any RDB encoding. The input is untrusted: malformed values
+//! are rejected, and allocation follows the actual data, never a claimed length.
 
 use super::packed::{self, Element, signed};
 use super::stream::{self, Layout};
@@ -16,7 +15,7 @@ use quorate_base::codec::Reader;
 use quorate_base::limits::VALUE_BYTES_MAX;
 use std::borrow::Cow;
 
-/// What a payload holds, its encoding forgotten.
+/// A decoded value, independent of its encoding.
 enum Content {
     String(Vec<u8>),
     List(Vec<Val>),
@@ -26,7 +25,7 @@ enum Content {
     Stream(PortableStream<'static>),
 }
 
-/// The value that `bytes` are, without any rest; `None` if they are malformed.
+/// Decodes a value; `None` if it is malformed or has trailing bytes.
 pub(super) fn read(bytes: &[u8], settings: &Settings) -> Option<Value> {
     let mut source = Source(Reader::new(bytes));
     let kind = source.0.u8()?;
@@ -37,7 +36,7 @@ pub(super) fn read(bytes: &[u8], settings: &Settings) -> Option<Value> {
     into_value(content, settings)
 }
 
-/// Whether the bytes behind this type byte are a value that there can be here.
+/// Returns whether `bytes` decode as a supported value of type `kind`.
 pub(super) fn is_readable(kind: u8, bytes: &[u8]) -> bool {
     let mut source = Source(Reader::new(bytes));
     read_content(&mut source, kind, bytes.len()).is_some()
@@ -105,8 +104,8 @@ fn read_content(source: &mut Source<'_>, kind: u8, payload_bytes: usize) -> Opti
     })
 }
 
-/// Nothing but a string and a stream may be empty, and nothing may be in a set, a sorted set or
-/// the fields of a hash twice.
+/// Validates and converts the content. Only strings and streams may be empty, and members and
+/// fields must be unique.
 fn into_value(content: Content, settings: &Settings) -> Option<Value> {
     match content {
         Content::String(string) => Some(Value::String(string, false)),
@@ -166,14 +165,14 @@ fn fields(elements: &[Element<'_>]) -> Option<Vec<(Sub, Val)>> {
     pairs.iter().map(|[field, value]| pair(&field.text(), &value.text())).collect()
 }
 
-/// A field and its value behind the time when it expires, if it does not.
+/// Reads an expiry time, a field and its value; `None` if the field has a TTL.
 fn lasting_field(source: &mut Source<'_>) -> Option<(Sub, Val)> {
     let never = source.len()? == 0;
     let field = pair(&source.string()?, &source.string()?);
     field.filter(|_| never)
 }
 
-/// The same of a listpack, where the time comes last.
+/// Reads a listpack of fields, values and expiry times; `None` if any field has a TTL.
 fn lasting_fields(listpack: &[u8]) -> Option<Vec<(Sub, Val)>> {
     let elements = listpack::elements(listpack)?;
     let (fields, []) = elements.as_chunks::<3>() else { return None };
@@ -200,7 +199,7 @@ fn decimal(number: i64) -> Sub {
     Sub::from_slice(&Element::Number(number).text())
 }
 
-/// The bytes of a payload from where reading is on.
+/// A cursor over a payload.
 pub(crate) struct Source<'a>(Reader<'a>);
 
 /// What the first byte of a string says.
@@ -225,7 +224,7 @@ impl<'a> Source<'a> {
         self.0.u64()
     }
 
-    /// A length or another number without a sign.
+    /// Reads a length-encoded unsigned integer.
     pub(crate) fn len(&mut self) -> Option<u64> {
         match self.head()? {
             Head::Len(len) => Some(len),
@@ -249,7 +248,7 @@ impl<'a> Source<'a> {
         })
     }
 
-    /// A string however it is encoded.
+    /// Reads a string in any encoding.
     pub(crate) fn string(&mut self) -> Option<Cow<'a, [u8]>> {
         match self.head()? {
             Head::Len(len) => Some(Cow::Borrowed(self.0.take(usize::try_from(len).ok()?)?)),
@@ -263,7 +262,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// As many items as the length before them says.
+    /// Reads a length-prefixed sequence.
     fn many<T>(&mut self, item: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
         let len = self.len()?;
         // Every item takes a byte at least.

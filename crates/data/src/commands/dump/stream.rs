@@ -31,7 +31,7 @@ use std::borrow::Cow;
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
 
-/// What one node holds at most, as by default in Redis.
+/// The limits of one stream node, as in Redis' defaults.
 const NODE_ENTRIES_MAX: usize = 100;
 const NODE_BYTES_MAX: usize = 4096;
 
@@ -48,7 +48,7 @@ pub(super) enum Layout {
     Counters,
     /// Redis 7.2, with the active times of consumers.
     ActiveTimes,
-    /// Redis 8.6, with producers whose entries are added once.
+    /// Redis 8.6, with idempotent producers.
     Producers,
     /// Redis 8.8, with entries that consumers gave back.
     GivenBack,
@@ -75,7 +75,7 @@ pub(super) fn write(out: &mut Vec<u8>, stream: &PortableStream<'_>) {
 
 type Entry<'a> = (u128, Cow<'a, [u8]>);
 
-/// The entries cut into nodes.
+/// Splits the entries into nodes.
 fn nodes<'s, 'a>(entries: &'s [Entry<'a>]) -> Vec<&'s [Entry<'a>]> {
     let mut nodes = Vec::new();
     let (mut from, mut bytes) = (0, 0);
@@ -148,7 +148,7 @@ fn put_id(out: &mut Vec<u8>, id: u128) {
 
 // --- reading ---------------------------------------------------------------------------------
 
-/// A stream of a payload of `payload_bytes`.
+/// Decodes a stream. `payload_bytes` bounds its decoded size.
 pub(super) fn read(
     source: &mut Source<'_>,
     layout: Layout,
@@ -179,7 +179,7 @@ pub(super) fn read(
     if layout >= Layout::Producers {
         let (_age, _number) = (source.len()?, source.len()?);
         if source.len()? > 0 {
-            // What they send again would be added again.
+            // Without the producers' state, their retries would add duplicates.
             return None;
         }
         let (_came, _again) = (source.len()?, source.len()?);
@@ -189,7 +189,7 @@ pub(super) fn read(
 
 struct Entries {
     entries: Vec<(u128, Cow<'static, [u8]>)>,
-    /// How many bytes more the entries may take.
+    /// The remaining byte budget for entries.
     budget: usize,
 }
 
@@ -258,7 +258,7 @@ fn read_group(source: &mut Source<'_>, layout: Layout) -> Option<PortableGroup<'
     for _ in 0..source.len()? {
         pending.push(PortablePending {
             id: wide_id(source)?,
-            // Until a consumer says that it has the entry.
+            // Set below, when a consumer lists the entry.
             owner: usize::MAX,
             delivered: source.u64()?,
             deliveries: source.len()?,
@@ -289,7 +289,7 @@ fn read_group(source: &mut Source<'_>, layout: Layout) -> Option<PortableGroup<'
     if layout >= Layout::GivenBack && source.len()? > 0 {
         return None;
     }
-    // The owner of one that no consumer has is refused later.
+    // Pending entries without an owner are rejected later.
     Some(PortableGroup { name, last, entries_read, consumers, pending })
 }
 

@@ -20,7 +20,7 @@ const END: u8 = 255;
 const LONG: u8 = 254;
 const COUNT_UNKNOWN: u16 = u16::MAX;
 
-/// The entries of a ziplist; `None` if anything about it is not as it must be.
+/// Decodes a ziplist; `None` if it is malformed.
 pub(super) fn elements(list: &[u8]) -> Option<Vec<Element<'_>>> {
     let mut reader = Reader::new(list);
     let (bytes, last) = (reader.u32()? as usize, reader.u32()? as usize);

@@ -196,7 +196,7 @@ impl Shape {
         match self.form {
             Form::Circle { radius } => {
                 let distance = self.center.distance(point);
-                // A distance that is no number is inside, as in Redis.
+                // A NaN distance counts as inside, as in Redis.
                 if distance > radius * self.unit_m { None } else { Some(distance) }
             }
             Form::Box { width, height } => {

@@ -23,7 +23,7 @@ enum Order {
     Descending,
 }
 
-/// Where the centre comes from; a member of a key that does not exist has no place.
+/// The centre of a search; `Nowhere` for a member of a missing key.
 #[derive(Clone, Copy)]
 enum Center {
     Point(Point),
@@ -225,7 +225,7 @@ impl<'a> Query<'a> {
         Ok(query)
     }
 
-    /// Takes an option that all forms have, or STORE; returns how many arguments it was.
+    /// Parses a common option or STORE, and returns the number of arguments consumed.
     fn take_common(&mut self, args: &[&'a [u8]], command: Command) -> Result<usize, Error> {
         let word = args[0];
         let may_store = matches!(
@@ -264,7 +264,8 @@ impl<'a> Query<'a> {
         Ok(1)
     }
 
-    /// Takes an option of GEOSEARCH or GEOSEARCHSTORE; returns how many arguments it was.
+    /// Parses an option of GEOSEARCH or GEOSEARCHSTORE, and returns the number of arguments
+    /// consumed.
     fn take_search(
         &mut self,
         args: &[&[u8]],
@@ -272,7 +273,7 @@ impl<'a> Query<'a> {
         members: Option<Members<'_>>,
     ) -> Result<usize, Error> {
         let word = args[0];
-        // A centre or form may be given again in the same way, not in the other.
+        // A centre or shape option may be repeated, but not mixed with its alternative.
         if is_word(word, "frommember") && args.len() > 1 && !self.from_point {
             self.center = Some(of_member(members, args[1])?);
             self.from_member = true;
@@ -303,7 +304,7 @@ impl<'a> Query<'a> {
         Ok(0)
     }
 
-    /// Checks what the options say together.
+    /// Validates the combination of options.
     fn check(&self, name: &[u8], command: Command) -> Result<(), Error> {
         if self.store.is_some() && (self.with_distance || self.with_hash || self.with_point) {
             let what = match command {

@@ -1,17 +1,17 @@
-//! Commands that need keys of several shards together execute on copies of these keys.
+//! Executes a multi-shard command on a read set: a temporary database with the values of its keys.
 //!
 //! ```text
-//! keys|copy   at each shard: its keys, with all that belongs to them
-//! Db::of_copies, a command, Db::into_effects     the effects are those that any leader records
-//! keys|adopt  at each shard: makes its effects true
-//! keys|try    at each shard: the same as `keys|copy` for a key that may be big, see `commands/internal/remote_key.rs`
-//! keys|await  at each shard: waits until a key is not what it was
+//! keys|copy   at each shard: returns its keys with their values and metadata
+//! Db::of_read_set, the command, Db::into_effects     yields the effects that a leader would record
+//! keys|adopt  at each shard: applies its effects
+//! keys|try    at each shard: like `keys|copy` for a key that may be big, see `commands/internal/remote_key.rs`
+//! keys|await  at each shard: blocks until a key changes
 //!
 //! copied      time u64, ms │ items, see `db/migration.rs`
 //! ```
 //!
-//! The effects fit a shard only while its keys are as they were copied. Whoever brings all this
-//! together sees to that (`node/src/distributed_txn/read_set.rs`).
+//! The effects are valid only while the keys are unchanged since they were read. The coordinator
+//! ensures that (`node/src/distributed_txn/read_set.rs`).
 
 use crate::command::{Ctx, Keys, OnTimeout, Spec, Wanted, flag};
 use crate::commands::generic::type_name;
@@ -31,13 +31,14 @@ use std::collections::BTreeMap;
 
 pub(crate) const MALFORMED: Error = Error::text("ERR invalid effects from another node");
 
-/// What nodes ask the shards of a command for. Scripts must not: these commands trust their caller.
+/// The commands that a coordinator sends to shards. They trust their caller, so scripts must not
+/// call them.
 pub const COMMANDS: &[Spec] =
     &[COPY, PROBE, ADOPT, AWAIT, crate::commands::internal::remote_key::TRY];
 
 pub(crate) const OF_NODES: u32 = flag::NOSCRIPT | flag::INTERNAL;
 
-/// `keys|type key`: as `TYPE`, but no client has looked for the key, so it is no miss.
+/// `keys|type key`: like `TYPE`, but never counts as a key miss.
 pub const PROBE: Spec = Spec::read("keys|type", 2, Keys::FIRST, type_name).with(OF_NODES);
 
 /// The shard to which the node has confined these commands.
@@ -62,7 +63,7 @@ fn copy(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// `keys|adopt effects`. Its keys are those that were seen to be unchanged before.
+/// `keys|adopt effects`. The affected keys must already be validated as unchanged.
 pub const ADOPT: Spec = Spec::write("keys|adopt", 2, Keys::None, adopt)
     .with(OF_NODES)
     .foreseen(Keyspace::foresee_adoption);
@@ -75,8 +76,8 @@ fn adopt(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// `keys|await list|zset|any (key exists token) …`: replies with a number as soon as one of the
-/// keys is not what it was, and is of this type.
+/// `keys|await list|zset|any (key exists token) …`: replies with a number once a key has changed
+/// and has this type.
 pub const AWAIT: Spec =
     Spec::read("keys|await", -5, Keys::Range { first: 2, last: -1, step: 3 }, wait)
         .with(OF_NODES | flag::BLOCKING);
@@ -102,19 +103,19 @@ fn wait(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
             return Ok(());
         }
     }
-    // Whoever asked ends it.
+    // The coordinator cancels the wait.
     ctx.block(0, OnTimeout::Null, Wanted::Change, None);
     Ok(())
 }
 
 impl Db {
-    /// The time that commands see on what shards have copied: none of these is ahead of it.
+    /// Returns the time at which to execute: the latest of `now` and the shards' read times.
     pub fn time_of_read_set(copied: &BTreeMap<ShardId, Vec<u8>>, now: Millis) -> Millis {
         let times = copied.values().filter_map(|copied| copied.first_chunk());
         times.map(|time| Millis::from_le_bytes(*time)).fold(now, Millis::max)
     }
 
-    /// A database of what shards have copied, where it is `now`. `None` if the copies make no sense.
+    /// Builds a database at time `now` from the shards' replies; `None` if one is malformed.
     pub fn of_read_set(
         map: &SpaceMap,
         copied: &BTreeMap<ShardId, Vec<u8>>,
@@ -124,8 +125,7 @@ impl Db {
         for (&shard, copied) in copied {
             let (_, items) = copied.split_first_chunk::<8>()?;
             let mut keyspace = Keyspace::new(shard, map.seed(), Box::new(NoTable));
-            // Before any time: what expires meanwhile does so when a command finds it, and that is
-            // an effect as well.
+            // Load at time 0, so that keys expire only on access, which records an effect.
             keyspace.begin_batch(1, 0);
             db.insert(Box::new(keyspace));
             db.take_in(shard, items).ok()??;
@@ -138,7 +138,7 @@ impl Db {
         Some(db)
     }
 
-    /// Has copies of keys of this shard as well: none yet.
+    /// Adds an empty shard to the read set unless it is present.
     pub fn add_read_set_shard(&mut self, shard: ShardId, now: Millis) {
         if self.get(shard).is_none() {
             let mut keyspace = Keyspace::new(shard, self.map().seed(), Box::new(NoTable));
@@ -147,7 +147,7 @@ impl Db {
         }
     }
 
-    /// What commands have changed in a database of copies, by shard.
+    /// Returns the effects recorded on a read set, by shard.
     pub fn into_effects(mut self) -> BTreeMap<ShardId, Vec<u8>> {
         let effects = |keyspace: &mut Keyspace| {
             let mut batch = keyspace.take_batch();
@@ -160,17 +160,18 @@ impl Db {
 }
 
 impl Keyspace {
-    /// What was changed on copies of its keys, which are as they were copied, is changed here.
+    /// Applies effects computed on a read set. The keys must be unchanged since they were read.
     fn adopt(&mut self, effects: Vec<u8>) -> Result<(), TableError> {
-        // A transaction that is settled in the entry that prepares it: replicas know how.
+        // Log it as a transaction that prepares and commits in one entry, which replicas can
+        // replay.
         let request = RequestId { session: 0, number: 0 };
         let id = TransactionId { coordinator: self.shard(), request };
         self.hold(id, Vec::new(), effects);
         self.settle_transaction(id, true).map(|_| ())
     }
 
-    /// As [`Keyspace::watch_token`], but no two shards have the same tokens: a watch of a key that
-    /// moves is broken.
+    /// Like [`Keyspace::watch_token`], but unique per shard, so that migrating a key invalidates
+    /// its watches.
     pub fn token(&mut self, key: &[u8]) -> Result<(bool, u64), TableError> {
         let (live, token) = self.watch_token(key)?;
         Ok((live, token ^ hash64(0, &self.shard().to_le_bytes())))
@@ -209,8 +210,8 @@ mod tests {
         reply
     }
 
-    /// Executes a command on copies of `keys`, and has their shards adopt what it changed.
-    fn run_apart(h: &mut Harness, keys: &[&str], line: &str) -> String {
+    /// Executes a command on a read set of `keys`, and applies the effects to their shards.
+    fn run_on_read_set(h: &mut Harness, keys: &[&str], line: &str) -> String {
         let mut by_shard: BTreeMap<ShardId, Vec<&[u8]>> = BTreeMap::new();
         for key in keys {
             let shard = h.db.map().place(key.as_bytes()).shard;
@@ -237,7 +238,7 @@ mod tests {
     }
 
     /// The commands, with their keys, on what [`fill`] makes.
-    const APART: &[(&[&str], &str)] = &[
+    const CASES: &[(&[&str], &str)] = &[
         (&["s", "to"], "RENAME s to"),
         (&["h", "to"], "RENAMENX h to"),
         (&["z", "to"], "COPY z to"),
@@ -281,12 +282,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_done_to_copies_is_done_to_the_keys_and_on_replicas() {
-        for (keys, line) in APART {
-            let (mut at_once, mut apart) = (Harness::new(SHARDS), Harness::with_replica(SHARDS));
+    fn read_set_effects_reach_the_keys_and_replicas() {
+        for (keys, line) in CASES {
+            let (mut at_once, mut split) = (Harness::new(SHARDS), Harness::with_replica(SHARDS));
             fill(&mut at_once);
-            fill(&mut apart);
-            assert_eq!(run_apart(&mut apart, keys, line), at_once.run(line), "{line}");
+            fill(&mut split);
+            assert_eq!(run_on_read_set(&mut split, keys, line), at_once.run(line), "{line}");
             for shard in 0..SHARDS {
                 let live = |h: &mut Harness| {
                     let now = h.now;
@@ -300,13 +301,13 @@ mod tests {
                     }
                     entries
                 };
-                assert_eq!(live(&mut apart), live(&mut at_once), "{line} in {shard}");
+                assert_eq!(live(&mut split), live(&mut at_once), "{line} in {shard}");
             }
-            apart.check_replica();
+            split.check_replica();
         }
     }
 
-    /// What a script does on copies is made true a moment later.
+    /// A script's effects are applied later than they were computed.
     #[test]
     fn an_expiry_that_passes_before_effects_count_takes_nothing_else_with_it() {
         for (lines, expected) in [
@@ -388,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn effects_that_make_no_sense_are_refused() {
+    fn malformed_effects_are_rejected() {
         let mut h = Harness::new(1);
         h.db.pin(Some(0));
         for effects in [&b"x"[..], &[1, 0, 1], &[5, 0, 0, 1, b'k', 6], &[10]] {

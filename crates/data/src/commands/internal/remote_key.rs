@@ -1,4 +1,5 @@
-//! Keys that are too big to copy: commands on them execute where they are, and are taken back.
+//! Remote keys are too big to fetch into a read set. Commands on them execute speculatively at
+//! their shard and are rolled back.
 //!
 //! ```text
 //! keys|try key max                        a key that has no more than `max` bytes, or a preview of it
@@ -7,15 +8,15 @@
 //!
 //! command  protocol u8 │ argument …
 //! reply    time u64 │ 0 whole u8 │ item
-//!          time u64 │ 1 apart u8 │ item │ effects │ reply …
+//!          time u64 │ 1 remote u8 │ item │ effects │ reply …
 //! ```
 //!
-//! Items are those of `db/migration.rs`, byte strings carry a varint length. A preview is a list with some
-//! elements of both ends, or nothing: whoever tries something on it has a fair guess.
+//! Items are encoded as in `db/migration.rs`; byte strings have a varint length. A preview holds
+//! both ends of a list, so that the coordinator can predict replies. Other types have none.
 //!
-//! The key is lent to a keyspace of its own, which nobody watches or logs. There the commands execute,
-//! what they change is noted (`keyspace/undo.rs`), and the very entry that was lent comes back. So neither the
-//! shard nor its replicas learn of it. The effects fit the key while it has the same version.
+//! The entry is lent to a temporary keyspace without watchers or a log. The commands execute there
+//! with an undo log (`keyspace/undo.rs`), and the restored entry is returned, so neither the shard
+//! nor its replicas see a change. The effects are valid while the key's version is unchanged.
 
 use crate::command::{Ctx, KeyPositions, Keys, Spec, flag};
 use crate::commands::all;
@@ -38,12 +39,12 @@ use quorate_resp::{Proto, Reply};
 /// Elements of each end of a list that a preview shows.
 const PREVIEW_ELEMENTS: usize = 32;
 
-/// Bytes that they may have, but for the first.
+/// Preview bytes per end. The first element is always included.
 const PREVIEW_BYTES: usize = 2 << 10;
 
 /// The item that follows is the whole value.
 pub const WHOLE: u8 = 0;
-/// It is a preview; effects and replies follow.
+/// The item is a preview; effects and replies follow.
 pub const APART: u8 = 1;
 
 /// `keys|try key max [time seed command …]`
@@ -90,14 +91,14 @@ fn number(text: &[u8]) -> Result<u64, Error> {
     std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).ok_or(MALFORMED)
 }
 
-/// What is asked of the shard: a command with the protocol of its reply.
+/// Encodes a command and its reply protocol for `keys|try`.
 pub fn encode(args: &[&[u8]], proto: Proto) -> Vec<u8> {
     let mut out = vec![if proto == Proto::Resp3 { 3 } else { 2 }];
     args.iter().for_each(|arg| put_bytes(&mut out, arg));
     out
 }
 
-/// Whether a command can be tried: it uses one key and nothing else.
+/// Returns whether a command uses exactly one key, and so can run on a remote key.
 pub fn is_on_one_key(spec: &Spec, args: &[&[u8]]) -> bool {
     let mut positions = KeyPositions::new();
     let shows_all = spec.key_positions(args, &mut positions);
@@ -106,7 +107,7 @@ pub fn is_on_one_key(spec: &Spec, args: &[&[u8]]) -> bool {
     shows_all && first.is_some() && keys.all(|key| key == first) && !spec.is(flag::NOSCRIPT)
 }
 
-/// The reply to a command on `key`, the only one that there is.
+/// Executes an encoded command, which may use only `key`, and returns its reply.
 fn execute(
     db: &mut Db,
     (now, prng, settings): (Millis, &mut Prng, &Settings),
@@ -143,8 +144,8 @@ fn execute(
 }
 
 impl Db {
-    /// Has `act` change `key`, the only one that it sees, and takes that back: the effects that it had,
-    /// and what it returns.
+    /// Runs `act` on a keyspace that holds only `key`, then rolls back. Returns the effects and the
+    /// result.
     fn on_its_own<T>(
         &mut self,
         key: &[u8],
@@ -153,7 +154,7 @@ impl Db {
     ) -> Result<(Vec<u8>, T), Error> {
         let shard = self.only().expect("nodes ask single shards");
         let place = place_hash(self.map().seed(), key);
-        // Loads it, and notes what was seen.
+        // Loads the key and records the read.
         let is_there = self.entry(key)?.is_some();
         let wanted_events = self.wanted_events();
         let keyspace = self.shard(shard);
@@ -183,7 +184,7 @@ impl Db {
         Ok((effects, result?))
     }
 
-    /// A list with some elements of both ends, or nothing.
+    /// Encodes both ends of a list, or no value for other types.
     fn preview(&mut self, key: &[u8]) -> Result<Vec<u8>, Error> {
         let mut item = Vec::new();
         let entry = self.entry(key)?;
@@ -214,7 +215,7 @@ fn ends_of(list: &Coll) -> crate::value::sorted::Sorted {
     some.map(|(_, (sub, val))| (sub.into(), val.into())).collect()
 }
 
-/// What is the same of an entry before and after it was lent.
+/// An entry's metadata from before it was lent.
 struct Facts {
     flags: u8,
     version: u64,
@@ -230,15 +231,15 @@ impl Facts {
 }
 
 impl Keyspace {
-    /// Takes an entry out that is in memory, and leaves a placeholder.
+    /// Takes a loaded entry out, leaving a placeholder.
     fn lend(&mut self, place: u64, key: &[u8]) -> Entry {
-        // Where it is, changes do not reach the cut under way.
+        // A flush in progress cannot see the entry while it is lent.
         self.settle_whole(place, key);
         let entry = self.index.get_mut(place, key).expect("the caller loaded the key");
         std::mem::replace(entry, Entry::placeholder())
     }
 
-    /// Has an entry of another keyspace, as its only one.
+    /// Inserts a lent entry as this keyspace's only key.
     pub(crate) fn insert_lent(&mut self, place: u64, entry: Entry) {
         self.keys = 1;
         self.entry_bytes += entry.bytes();
@@ -246,7 +247,7 @@ impl Keyspace {
         self.index.insert(place, entry);
     }
 
-    /// Puts it back. If it was changed and restored, its elements are marked as changed.
+    /// Puts a lent entry back. If it was changed and rolled back, it is marked dirty.
     fn take_back(&mut self, place: u64, mut entry: Entry, facts: &Facts, touched: bool) {
         let dirty = self.cycle.dirty();
         entry.set_flags(facts.flags | if touched { dirty } else { 0 });

@@ -23,9 +23,9 @@ pub(super) const LISTPACK: u8 = 0;
 /// The encoding number of a list that Redis would keep in a quicklist.
 pub(super) const QUICKLIST: u8 = 1;
 
-/// What a listpack takes beside its entries, bytes.
+/// The bytes of a listpack's header and terminator.
 const LISTPACK_FRAME: usize = 7;
-/// The most bytes of one listpack when its entries are what is limited.
+/// The size limit of a listpack when the setting limits the entry count.
 const SAFETY_BYTES_MAX: usize = 8192;
 
 /// Changes one list. [`ListMut::grow`] precedes additions, [`ListMut::close`] ends everything.
@@ -33,7 +33,7 @@ pub(super) struct ListMut<'a> {
     coll: CollMut<'a>,
     packed_bytes: usize,
     encoding: u8,
-    /// What was pushed last, if other copies of the list may push at the same time.
+    /// The last position pushed, if other replicas may push concurrently.
     pushed: Option<Sub>,
 }
 
@@ -63,7 +63,7 @@ impl<'a> ListMut<'a> {
         Ok(Self { coll, packed_bytes, encoding, pushed: None })
     }
 
-    /// Says that `count` elements of `bytes` in total are about to be added.
+    /// Updates the encoding before `count` elements of `bytes` in total are added.
     pub(super) fn grow(&mut self, settings: &Settings, count: usize, bytes: usize) {
         let size = LISTPACK_FRAME + self.packed_bytes + bytes;
         if self.encoding == LISTPACK && exceeds(settings, size, self.coll.len() + count) {
@@ -89,7 +89,7 @@ impl<'a> ListMut<'a> {
         self.put(&sub, element);
     }
 
-    /// A position between two others; one of its own if other copies may insert there, too.
+    /// Makes a position unique to this replica if others may insert concurrently.
     pub(super) fn own_position(&self, sub: Sub) -> Sub {
         match self.coll.copy() {
             Some(copy) => position::of_copy(sub, copy),

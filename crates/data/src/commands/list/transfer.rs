@@ -187,8 +187,7 @@ fn pop_first_list(
     Ok(false)
 }
 
-/// True if `key` holds a list. A blocked command passes over a key that has got another type
-/// while it waited.
+/// Returns whether `key` holds a list. A retried command skips a key whose type has changed.
 fn has_list(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, Error> {
     match ctx.db.coll(key, Kind::List) {
         Err(Error::WrongType) if ctx.retried => Ok(false),

@@ -20,7 +20,7 @@ const LIMIT_MAX: u64 = 1_000_000;
 /// What to trim a stream to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Keep {
-    /// At most so many entries.
+    /// At most this many entries.
     MaxLen(u64),
     /// No entry below an id.
     MinId(Id),
@@ -200,7 +200,7 @@ fn trim_count(stream: &Editor<'_>, trim: Trim, settings: &Settings) -> u64 {
     }
 }
 
-/// Refuses to remove so many entries if that is too much for one command.
+/// Rejects a trim whose effects would exceed one command's log limit.
 fn check_trim(count: u64, settings: &Settings) -> Result<(), Error> {
     settings.check_logged(count as usize * element_bytes(&[0; ENTRY_SUB_BYTES], b""))
 }
@@ -211,7 +211,7 @@ fn trim_front(stream: &mut Editor<'_>, count: u64) {
     }
 }
 
-/// How many entries fill the nodes of which nothing is to be kept, within the limit.
+/// Counts the entries in the nodes that can be removed entirely, within the limit.
 fn count_of_whole_nodes(stream: &Editor<'_>, trim: Trim, settings: &Settings) -> u64 {
     let node = match settings.stream_node_max_entries {
         0 => u64::MAX,

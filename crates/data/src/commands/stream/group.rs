@@ -11,7 +11,7 @@ use crate::place::database;
 use crate::types::stream::id::Id;
 use crate::types::stream::{Editor, PENDING_BYTES, View};
 
-/// The event of a new consumer, also of one that comes by itself.
+/// The keyspace event for a new consumer, even one created implicitly.
 pub(super) const CONSUMER_CREATED: &str = "xgroup-createconsumer";
 
 const HELP: &[&str] = &[

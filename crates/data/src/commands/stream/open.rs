@@ -19,16 +19,16 @@ impl<'a> Editor<'a> {
         Ok(Self::new(coll))
     }
 
-    /// The same for a change that WATCH does not see, as in Redis: of groups, or of what is kept
-    /// beside the entries. Creating the stream is seen.
+    /// Opens the stream for a change to groups or metadata, which WATCH ignores as in Redis.
+    /// Creating the stream still triggers WATCH.
     pub(super) fn open_quietly(db: &'a mut Db, key: &[u8]) -> Result<Self, Error> {
         let mut coll = db.open(key, Kind::Stream)?;
         coll.be_quiet();
         Ok(Self::new(coll))
     }
 
-    /// The same for a change that cannot serve a blocked command either: of consumers, deliveries and
-    /// acknowledgements.
+    /// Like [`Self::open_quietly`], but wakes no blocked command either. For changes to consumers,
+    /// deliveries and acknowledgements.
     pub(super) fn open_silently(db: &'a mut Db, key: &[u8]) -> Result<Self, Error> {
         let mut coll = db.open(key, Kind::Stream)?;
         coll.be_quiet();

@@ -11,7 +11,7 @@ use crate::types::stream::progress::Progress;
 use crate::types::stream::{Consumer, Editor, Group, PENDING_BYTES, View, reply_entry};
 use quorate_resp::{Proto, Reply};
 
-/// What was asked for.
+/// The parsed arguments.
 struct Request<'a> {
     block_ms: Option<u64>,
     /// The most entries of each stream.
@@ -31,7 +31,7 @@ enum Start {
     New,
 }
 
-/// Where the options of both commands begin, up to what is none; the last one is STREAMS.
+/// Returns the positions of the options, up to STREAMS or the first unknown word.
 fn options(args: &[&[u8]]) -> impl Iterator<Item = usize> {
     let next = |&at: &usize| match args.get(at)? {
         word if parse::is_word(word, "GROUP") => Some(at + 3),
@@ -53,13 +53,13 @@ pub(super) fn keys(args: &[&[u8]], out: &mut KeyPositions) -> bool {
     true
 }
 
-/// Where both commands say for how many milliseconds they wait.
+/// Returns the position of the BLOCK timeout.
 pub(crate) fn block_option(args: &[&[u8]]) -> Option<usize> {
     let blocks = options(args).filter(|at| parse::is_word(args[*at], "BLOCK"));
     blocks.last().map(|at| at + 1).filter(|at| *at < args.len())
 }
 
-/// Whether XREAD waits for what comes after the end that a stream has when it begins.
+/// Returns whether XREAD blocks with the id `$`.
 pub(crate) fn waits_from_end(args: &[&[u8]]) -> bool {
     let mut at = KeyPositions::new();
     keys(args, &mut at);
@@ -154,7 +154,7 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
             },
         });
     }
-    // Each is asked for the rest later, as with a smaller COUNT.
+    // Bound the logged effects. The client reads the rest later, as with a smaller COUNT.
     let count = (ctx.settings.records_max(PENDING_BYTES) / request.keys.len()).max(1);
     let count = request.count.min(count);
     let mut served = Served::new(ctx.reply.proto());
@@ -163,7 +163,7 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         let group = stream.view().group(group_name).expect("the group was seen above");
         let waits = start == Start::New && stream.view().last().is_none_or(|id| id <= group.last);
         if waits && ctx.retried {
-            // Its time was noted when it began to wait.
+            // The consumer's seen time was updated when it blocked.
             continue;
         }
         let delivers = !waits && start == Start::New && !request.no_ack;
@@ -274,7 +274,7 @@ fn parse_timeout(arg: &[u8]) -> Result<u64, Error> {
     u64::try_from(parse::integer(arg).ok_or(WRONG)?).map_err(|_| NEGATIVE)
 }
 
-/// The streams that had something, whose number is only known at the end.
+/// Buffers the reply, as the number of streams with entries is known only at the end.
 struct Served {
     proto: Proto,
     body: Vec<u8>,

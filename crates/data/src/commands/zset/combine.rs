@@ -212,7 +212,7 @@ fn combine<'d>(
     let sources = keys.iter().zip(&query.weights);
     let mut sources: Vec<Source<'_>> =
         sources.map(|(key, &weight)| Source { input: input(key), weight }).collect();
-    // The order in which scores are added shows in their last digits.
+    // The order of summation affects rounding.
     if operation != Operation::Diff {
         sources.sort_by_key(|source| source.input.len());
     }

@@ -53,9 +53,8 @@ impl<'a> Range<'a> {
         }
     }
 
-    /// The ranks of the range, from the first up to, not including, the last; equal if it is
-    /// empty. `reverse` matters for ranks, which then count from the end, and for a range of
-    /// names over members whose scores differ, whose result is then Redis' all the same.
+    /// Returns the half-open range of ranks. With `reverse`, ranks count from the end, and a
+    /// lexicographic range over unequal scores is searched from the end, as in Redis.
     fn ranks(&self, members: Members<'_>, reverse: bool) -> (usize, usize) {
         let (from, to) = match self {
             Self::Rank(first, last) => {
@@ -147,7 +146,7 @@ fn name_ranks(members: Members<'_>, min: Name<'_>, max: Name<'_>, reverse: bool)
             end(max, matches!(max, Name::Included(_))),
         );
     }
-    // The order by name does not hold. Redis walks from one end, and so does this.
+    // With unequal scores, members are not sorted by name. Scan from one end, as Redis does.
     if !min.above(last) || !max.below(first) {
         return (0, 0);
     }
@@ -176,7 +175,8 @@ struct Query<'a> {
 }
 
 impl<'a> Query<'a> {
-    /// Parses from the lower end on; `by` and `reverse` are what the command itself says.
+    /// Parses the range and the options. `by` and `reverse` are set if the command name implies
+    /// them.
     fn parse(
         args: &[&'a [u8]],
         mut by: Option<By>,

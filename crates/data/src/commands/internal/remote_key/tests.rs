@@ -1,4 +1,4 @@
-//! What is tried leaves no trace, and fits the key when it is made true.
+//! Speculative execution leaves no trace, and its effects can be applied later.
 
 use super::*;
 use crate::table::Flush;
@@ -61,7 +61,7 @@ fn slices(args: &[Vec<u8>]) -> Vec<&[u8]> {
     args.iter().map(Vec::as_slice).collect()
 }
 
-/// What a shard holds, but for numbers that depend on how it came there.
+/// Dumps the shard without history-dependent numbers.
 fn content(h: &mut Harness) -> Dump {
     let mut all = dump(h.db.shard(0));
     for entry in &mut all.entries {
