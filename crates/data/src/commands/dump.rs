@@ -178,7 +178,7 @@ const RESTORE: Spec = Spec::grow("restore", -4, Keys::FIRST, restore)
     .categories(&["dangerous"])
     .doc(
         "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
-        "Creates a key from what DUMP returned.",
+        "Creates a key from a DUMP payload.",
     );
 
 const RESTORE_ASKING: Spec = Spec::grow("restore-asking", -4, Keys::FIRST, restore)
@@ -189,7 +189,7 @@ const RESTORE_ASKING: Spec = Spec::grow("restore-asking", -4, Keys::FIRST, resto
     .categories(&["dangerous"])
     .doc(
         "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
-        "Does what RESTORE does, for MIGRATE of Redis Cluster.",
+        "Like RESTORE; sent by MIGRATE in Redis Cluster.",
     );
 
 fn restores_stream(args: &[&[u8]]) -> bool {

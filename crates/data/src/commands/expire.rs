@@ -18,7 +18,7 @@ const EXPIRE: Spec = Spec::write("expire", -3, Keys::FIRST, expire)
     .fast()
     .uses(KeyUse::UPDATE)
     .makes_room()
-    .doc("key seconds [NX|XX|GT|LT]", "Lets a key expire after so many seconds.");
+    .doc("key seconds [NX|XX|GT|LT]", "Sets the TTL of a key in seconds.");
 
 fn expire(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     set(ctx, args, EXPIRE.name, ctx.now as i64, SECONDS)
@@ -29,7 +29,7 @@ const PEXPIRE: Spec = Spec::write("pexpire", -3, Keys::FIRST, pexpire)
     .fast()
     .uses(KeyUse::UPDATE)
     .makes_room()
-    .doc("key milliseconds [NX|XX|GT|LT]", "Lets a key expire after so many milliseconds.");
+    .doc("key milliseconds [NX|XX|GT|LT]", "Sets the TTL of a key in milliseconds.");
 
 fn pexpire(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     set(ctx, args, PEXPIRE.name, ctx.now as i64, MILLIS)
@@ -40,7 +40,7 @@ const EXPIREAT: Spec = Spec::write("expireat", -3, Keys::FIRST, expireat)
     .fast()
     .uses(KeyUse::UPDATE)
     .makes_room()
-    .doc("key unix-seconds [NX|XX|GT|LT]", "Lets a key expire at a time in seconds.");
+    .doc("key unix-seconds [NX|XX|GT|LT]", "Sets the expiry of a key as a Unix time in seconds.");
 
 fn expireat(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     set(ctx, args, EXPIREAT.name, 0, SECONDS)
@@ -51,7 +51,10 @@ const PEXPIREAT: Spec = Spec::write("pexpireat", -3, Keys::FIRST, pexpireat)
     .fast()
     .uses(KeyUse::UPDATE)
     .makes_room()
-    .doc("key unix-milliseconds [NX|XX|GT|LT]", "Lets a key expire at a time in milliseconds.");
+    .doc(
+        "key unix-milliseconds [NX|XX|GT|LT]",
+        "Sets the expiry of a key as a Unix time in milliseconds.",
+    );
 
 fn pexpireat(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     set(ctx, args, PEXPIREAT.name, 0, MILLIS)
@@ -124,7 +127,7 @@ fn set(ctx: &mut Ctx<'_>, args: &[&[u8]], name: &str, base: i64, unit: i64) -> R
 const TTL: Spec = Spec::read("ttl", 2, Keys::FIRST, ttl)
     .fast()
     .nondeterministic()
-    .doc("key", "Tells how many seconds a key has left.");
+    .doc("key", "Returns the TTL of a key in seconds.");
 
 fn ttl(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let now = ctx.now as i64;
@@ -134,7 +137,7 @@ fn ttl(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const PTTL: Spec = Spec::read("pttl", 2, Keys::FIRST, pttl)
     .fast()
     .nondeterministic()
-    .doc("key", "Tells how many milliseconds a key has left.");
+    .doc("key", "Returns the TTL of a key in milliseconds.");
 
 fn pttl(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let now = ctx.now as i64;
@@ -143,7 +146,7 @@ fn pttl(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 const EXPIRETIME: Spec = Spec::read("expiretime", 2, Keys::FIRST, expiretime)
     .fast()
-    .doc("key", "Tells when a key expires, in seconds.");
+    .doc("key", "Returns the expiry of a key as a Unix time in seconds.");
 
 fn expiretime(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     ask(ctx, args[1], |at| at / SECONDS + i64::from(at % SECONDS >= SECONDS / 2))
@@ -151,7 +154,7 @@ fn expiretime(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 const PEXPIRETIME: Spec = Spec::read("pexpiretime", 2, Keys::FIRST, pexpiretime)
     .fast()
-    .doc("key", "Tells when a key expires, in milliseconds.");
+    .doc("key", "Returns the expiry of a key as a Unix time in milliseconds.");
 
 fn pexpiretime(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     ask(ctx, args[1], |at| at)
@@ -171,7 +174,7 @@ const PERSIST: Spec = Spec::write("persist", 2, Keys::FIRST, persist)
     .merges()
     .fast()
     .uses(KeyUse::UPDATE)
-    .doc("key", "Lets a key not expire any more.");
+    .doc("key", "Removes the TTL of a key.");
 
 fn persist(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let expires = ctx.db.entry(args[1])?.is_some_and(|entry| entry.expiry().is_some());

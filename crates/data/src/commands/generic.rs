@@ -87,7 +87,7 @@ fn touch(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const TYPE: Spec = Spec::read("type", 2, Keys::FIRST, type_name)
     .fast()
     .uses(KeyUse::LOOK)
-    .doc("key", "Tells the type of a key.");
+    .doc("key", "Returns the type of a key.");
 
 pub(crate) fn type_name(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let name = ctx.db.entry_untouched(args[1])?.map_or("none", |entry| entry.kind().name());
@@ -98,7 +98,7 @@ pub(crate) fn type_name(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> 
 const RENAME: Spec = Spec::write("rename", 3, Keys::FIRST_TWO, rename)
     .merges_whole()
     .uses_two(KeyUse::TAKE, KeyUse::REPLACE)
-    .doc("key newkey", "Renames a key, over any other.");
+    .doc("key newkey", "Renames a key, overwriting the destination.");
 
 fn rename(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     if !ctx.db.exists(args[1])? {
@@ -265,7 +265,7 @@ fn randomkey(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const KEYS: Spec = Spec::read("keys", 2, Keys::All, keys)
     .split(Split::Join)
     .categories(&["dangerous"])
-    .doc("pattern", "Returns all keys that match.");
+    .doc("pattern", "Returns all keys that match a pattern.");
 
 fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (mut names, mut count) = (Vec::new(), 0);
@@ -284,7 +284,7 @@ fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 const SCAN: Spec = Spec::read("scan", -2, Keys::All, scan)
     .split(Split::Walk)
-    .doc("cursor [MATCH pattern] [COUNT count] [TYPE type]", "Walks through all keys.");
+    .doc("cursor [MATCH pattern] [COUNT count] [TYPE type]", "Iterates over the keys.");
 
 fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let KeyWalk { cursor, kind, options } = KeyWalk::parse(args)?;

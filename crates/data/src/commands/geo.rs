@@ -30,7 +30,7 @@ const GEOADD: Spec = Spec::grow("geoadd", -5, Keys::FIRST, geoadd)
     .merges()
     .needs_agreement_if(zset::adds_only_new)
     .uses(KeyUse::UPDATE)
-    .doc("key [NX|XX] [CH] (longitude latitude member)...", "Adds members at places on earth.");
+    .doc("key [NX|XX] [CH] (longitude latitude member)...", "Adds members to a geospatial index.");
 
 fn geoadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let is_option = |word: &&&[u8]| ["nx", "xx", "ch"].iter().any(|option| is_word(word, option));

@@ -234,7 +234,7 @@ fn hstrlen(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const HEXISTS: Spec = Spec::read("hexists", 3, Keys::FIRST, hexists)
     .fast()
     .uses(KeyUse::LOOK)
-    .doc("key field", "Tells whether a hash has a field.");
+    .doc("key field", "Returns whether a field exists.");
 
 fn hexists(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let hash = ctx.db.coll(args[1], Kind::Hash)?;
@@ -246,7 +246,7 @@ fn hexists(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const HINCRBY: Spec = Spec::grow("hincrby", 4, Keys::FIRST, hincrby)
     .merges()
     .fast()
-    .doc("key field increment", "Adds to the integer in a field.");
+    .doc("key field increment", "Increments a field by an integer.");
 
 fn hincrby(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let by = parse::int(args[3])?;
@@ -270,7 +270,7 @@ fn hincrby(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const HINCRBYFLOAT: Spec = Spec::grow("hincrbyfloat", 4, Keys::FIRST, hincrbyfloat)
     .merges()
     .fast()
-    .doc("key field increment", "Adds to the number in a field.");
+    .doc("key field increment", "Increments a field by a floating-point number.");
 
 fn hincrbyfloat(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let by = LongDouble::parse(args[3]).ok_or(Error::NotFloat)?;
@@ -337,7 +337,7 @@ fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 const HSCAN: Spec = Spec::read("hscan", -3, Keys::FIRST, hscan)
-    .doc("key cursor [MATCH pattern] [COUNT count]", "Walks through a hash.");
+    .doc("key cursor [MATCH pattern] [COUNT count]", "Iterates over a hash.");
 
 fn hscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let walk = Walk {

@@ -122,7 +122,7 @@ fn add_dense(ctx: &mut Ctx<'_>, key: &[u8], elements: &[&[u8]]) -> Result<(), Er
 const PFCOUNT: Spec = Spec::read("pfcount", -2, Keys::EVERY, pfcount)
     .uses(KeyUse::SUMMARIZE)
     .with(flag::COUNTS_AS_WRITE)
-    .doc("key...", "Estimates how many different elements were added.");
+    .doc("key...", "Estimates the number of distinct elements.");
 
 fn pfcount(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     if let [_, key] = *args {

@@ -76,7 +76,7 @@ const LPUSH: Spec = Spec::grow("lpush", -3, Keys::FIRST, lpush)
     .merges()
     .fast()
     .uses(KeyUse::INSERT)
-    .doc("key element...", "Puts elements in front of a list.");
+    .doc("key element...", "Prepends elements to a list.");
 
 fn lpush(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     push(ctx, args[1], &args[2..], End::Left)
@@ -86,7 +86,7 @@ const RPUSH: Spec = Spec::grow("rpush", -3, Keys::FIRST, rpush)
     .merges()
     .fast()
     .uses(KeyUse::INSERT)
-    .doc("key element...", "Puts elements at the end of a list.");
+    .doc("key element...", "Appends elements to a list.");
 
 fn rpush(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     push(ctx, args[1], &args[2..], End::Right)
@@ -96,7 +96,7 @@ const LPUSHX: Spec = Spec::grow("lpushx", -3, Keys::FIRST, lpushx)
     .merges()
     .fast()
     .uses(KeyUse::INSERT)
-    .doc("key element...", "Puts elements in front of a list that exists.");
+    .doc("key element...", "Prepends elements to a list if it exists.");
 
 fn lpushx(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     push_existing(ctx, args, End::Left)
@@ -106,7 +106,7 @@ const RPUSHX: Spec = Spec::grow("rpushx", -3, Keys::FIRST, rpushx)
     .merges()
     .fast()
     .uses(KeyUse::INSERT)
-    .doc("key element...", "Puts elements at the end of a list that exists.");
+    .doc("key element...", "Appends elements to a list if it exists.");
 
 fn rpushx(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     push_existing(ctx, args, End::Right)
@@ -155,7 +155,7 @@ const LPOP: Spec = Spec::write("lpop", -2, Keys::FIRST, lpop)
     .fast()
     .uses(KeyUse::TAKE)
     .makes_room()
-    .doc("key [count]", "Takes the first elements of a list.");
+    .doc("key [count]", "Removes and returns the first elements of a list.");
 
 fn lpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     pop(ctx, args, End::Left)
@@ -166,7 +166,7 @@ const RPOP: Spec = Spec::write("rpop", -2, Keys::FIRST, rpop)
     .fast()
     .uses(KeyUse::TAKE)
     .makes_room()
-    .doc("key [count]", "Takes the last elements of a list.");
+    .doc("key [count]", "Removes and returns the last elements of a list.");
 
 fn rpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     pop(ctx, args, End::Right)
@@ -245,8 +245,8 @@ fn llen(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-const LRANGE: Spec =
-    Spec::read("lrange", 4, Keys::FIRST, lrange).doc("key start stop", "Returns a part of a list.");
+const LRANGE: Spec = Spec::read("lrange", 4, Keys::FIRST, lrange)
+    .doc("key start stop", "Returns a range of a list.");
 
 fn lrange(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (start, stop) = (parse::int(args[2])?, parse::int(args[3])?);
@@ -317,7 +317,7 @@ const LTRIM: Spec = Spec::write("ltrim", 4, Keys::FIRST, ltrim)
     .merges()
     .uses(KeyUse::DELETE)
     .makes_room()
-    .doc("key start stop", "Keeps only a part of a list.");
+    .doc("key start stop", "Trims a list to a range.");
 
 fn ltrim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (start, stop) = (parse::int(args[2])?, parse::int(args[3])?);
@@ -352,7 +352,7 @@ fn ltrim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const LINSERT: Spec = Spec::grow("linsert", 5, Keys::FIRST, linsert)
     .merges()
     .uses(KeyUse::INSERT)
-    .doc("key BEFORE|AFTER pivot element", "Inserts next to an element.");
+    .doc("key BEFORE|AFTER pivot element", "Inserts an element before or after another.");
 
 fn linsert(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let after = match args[2] {
@@ -405,7 +405,7 @@ const LREM: Spec = Spec::write("lrem", 4, Keys::FIRST, lrem)
     .merges()
     .uses(KeyUse::DELETE)
     .makes_room()
-    .doc("key count element", "Removes elements that are equal to one.");
+    .doc("key count element", "Removes occurrences of an element.");
 
 fn lrem(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let count = int_above_min(args[2])?;

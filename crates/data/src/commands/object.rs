@@ -25,10 +25,10 @@ const OBJECT: Spec = Spec::container(
     &[ENCODING, FREQ, Spec::help(|ctx, _| help(ctx, "OBJECT", OBJECT_HELP)), IDLETIME, REFCOUNT],
     |ctx, args| OBJECT.run_sub(ctx, args),
 )
-.doc("", "Tells how a value is stored.");
+.doc("", "Inspects how a value is stored.");
 
-const ENCODING: Spec =
-    inspect("encoding", 3, object_encoding).doc("key", "Tells how Redis would encode a value.");
+const ENCODING: Spec = inspect("encoding", 3, object_encoding)
+    .doc("key", "Returns the encoding that Redis would use for a value.");
 
 fn object_encoding(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     match ctx.db.entry_untouched(args[2])? {
@@ -39,7 +39,7 @@ fn object_encoding(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 const FREQ: Spec = inspect("freq", 3, object_freq)
-    .doc("key", "Tells how often a key is used, where a policy of eviction asks for that.");
+    .doc("key", "Returns the access frequency of a key under an LFU policy.");
 
 fn object_freq(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     match ctx.db.usage(args[2])? {
@@ -57,7 +57,7 @@ fn object_freq(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 const IDLETIME: Spec = inspect("idletime", 3, object_idletime)
-    .doc("key", "Tells for how many seconds a key was not used.");
+    .doc("key", "Returns the idle time of a key in seconds.");
 
 fn object_idletime(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     match ctx.db.usage(args[2])? {
@@ -74,8 +74,8 @@ fn object_idletime(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-const REFCOUNT: Spec =
-    inspect("refcount", 3, object_refcount).doc("key", "Counts the references to a value: always 1.");
+const REFCOUNT: Spec = inspect("refcount", 3, object_refcount)
+    .doc("key", "Counts the references to a value: always 1.");
 
 fn object_refcount(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     match ctx.db.entry_untouched(args[2])? {
@@ -127,10 +127,10 @@ const MEMORY: Spec = Spec::container(
     &[Spec::help(|ctx, _| help(ctx, "MEMORY", MEMORY_HELP)), USAGE],
     |ctx, args| MEMORY.run_sub(ctx, args),
 )
-.doc("", "Tells what takes memory.");
+.doc("", "Reports memory usage.");
 
 const USAGE: Spec = inspect("usage", -3, memory_usage)
-    .doc("key [SAMPLES count]", "Tells how many bytes a key and its value take.");
+    .doc("key [SAMPLES count]", "Estimates the memory usage of a key in bytes.");
 
 fn memory_usage(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let mut options = &args[3..];
@@ -156,15 +156,15 @@ fn memory_usage(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 /// All but HELP and USAGE are about the server: the node executes them.
 const MEMORY_HELP: &[&str] = &[
     "DOCTOR",
-    "    Judge the memory of this node.",
+    "    Report memory problems of this node.",
     "MALLOC-STATS",
-    "    Say that the allocator keeps no statistics.",
+    "    Report that the allocator keeps no statistics.",
     "PURGE",
-    "    Does nothing: free memory goes back to the system by itself.",
+    "    No effect: free memory is returned to the system automatically.",
     "STATS",
-    "    Tell what takes the memory of this node.",
+    "    Show the memory usage of this node.",
     "USAGE <key> [SAMPLES <count>]",
-    "    About how many bytes of memory <key> and its value take; nothing is sampled.",
+    "    Estimate the bytes used by <key> and its value. SAMPLES is ignored.",
 ];
 
 fn help(ctx: &mut Ctx<'_>, command: &str, lines: &[&str]) -> Result<(), Error> {

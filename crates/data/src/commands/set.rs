@@ -147,7 +147,7 @@ fn srem(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const SISMEMBER: Spec = Spec::read("sismember", 3, Keys::FIRST, sismember)
     .fast()
     .uses(KeyUse::LOOK)
-    .doc("key member", "Tells whether a set has a member.");
+    .doc("key member", "Returns whether a member is in a set.");
 
 fn sismember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let set = ctx.db.coll(args[1], Kind::Set)?;
@@ -157,7 +157,7 @@ fn sismember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 const SMISMEMBER: Spec = Spec::read("smismember", -3, Keys::FIRST, smismember)
     .fast()
-    .doc("key member...", "Tells which of the members a set has.");
+    .doc("key member...", "Returns whether each member is in a set.");
 
 fn smismember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let set = ctx.db.coll(args[1], Kind::Set)?;
@@ -198,7 +198,7 @@ const SPOP: Spec = Spec::write("spop", -2, Keys::FIRST, spop)
     .uses(KeyUse::TAKE)
     .makes_room()
     .nondeterministic()
-    .doc("key [count]", "Takes members chosen at random out of a set.");
+    .doc("key [count]", "Removes and returns random members of a set.");
 
 fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let count = match &args[2..] {
@@ -317,21 +317,21 @@ enum Operation {
 }
 
 const SINTER: Spec = Spec::read("sinter", -2, Keys::EVERY, sinter)
-    .doc("key...", "Returns the members that all sets have.");
+    .doc("key...", "Returns the intersection of sets.");
 
 fn sinter(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     answer(ctx, args, Operation::Inter)
 }
 
-const SUNION: Spec = Spec::read("sunion", -2, Keys::EVERY, sunion)
-    .doc("key...", "Returns the members that any set has.");
+const SUNION: Spec =
+    Spec::read("sunion", -2, Keys::EVERY, sunion).doc("key...", "Returns the union of sets.");
 
 fn sunion(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     answer(ctx, args, Operation::Union)
 }
 
-const SDIFF: Spec = Spec::read("sdiff", -2, Keys::EVERY, sdiff)
-    .doc("key...", "Returns the members of a set that others lack.");
+const SDIFF: Spec =
+    Spec::read("sdiff", -2, Keys::EVERY, sdiff).doc("key...", "Returns the difference of sets.");
 
 fn sdiff(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     answer(ctx, args, Operation::Diff)
@@ -340,7 +340,7 @@ fn sdiff(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const SINTERSTORE: Spec = Spec::grow("sinterstore", -3, Keys::EVERY, sinterstore)
     .merges_whole()
     .uses_two(KeyUse::UPDATE, KeyUse::READ)
-    .doc("destination key...", "Stores the members that all sets have.");
+    .doc("destination key...", "Stores the intersection of sets.");
 
 fn sinterstore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     store(ctx, args, Operation::Inter, SINTERSTORE.name)
@@ -349,7 +349,7 @@ fn sinterstore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const SUNIONSTORE: Spec = Spec::grow("sunionstore", -3, Keys::EVERY, sunionstore)
     .merges_whole()
     .uses_two(KeyUse::REPLACE, KeyUse::READ)
-    .doc("destination key...", "Stores the members that any set has.");
+    .doc("destination key...", "Stores the union of sets.");
 
 fn sunionstore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     store(ctx, args, Operation::Union, SUNIONSTORE.name)
@@ -358,7 +358,7 @@ fn sunionstore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const SDIFFSTORE: Spec = Spec::grow("sdiffstore", -3, Keys::EVERY, sdiffstore)
     .merges_whole()
     .uses_two(KeyUse::REPLACE, KeyUse::READ)
-    .doc("destination key...", "Stores the members of a set that others lack.");
+    .doc("destination key...", "Stores the difference of sets.");
 
 fn sdiffstore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     store(ctx, args, Operation::Diff, SDIFFSTORE.name)
@@ -407,7 +407,7 @@ fn store(
 }
 
 const SINTERCARD: Spec = Spec::read("sintercard", -3, Keys::counted(1), sintercard)
-    .doc("numkeys key... [LIMIT limit]", "Counts the members that all sets have.");
+    .doc("numkeys key... [LIMIT limit]", "Counts the members in the intersection of sets.");
 
 fn sintercard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let count = parse::integer(args[1])
@@ -479,7 +479,7 @@ fn compute<'a>(sets: &[Option<&'a Coll>], operation: Operation, limit: usize) ->
 }
 
 const SSCAN: Spec = Spec::read("sscan", -3, Keys::FIRST, sscan)
-    .doc("key cursor [MATCH pattern] [COUNT count]", "Walks through a set.");
+    .doc("key cursor [MATCH pattern] [COUNT count]", "Iterates over a set.");
 
 fn sscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let walk = Walk {

@@ -69,7 +69,7 @@ const SET: Spec = Spec::grow("set", -3, Keys::FIRST, set)
     .doc(
         "key value [NX|XX] [GET] [EX seconds|PX milliseconds|EXAT unix-seconds|PXAT \
          unix-milliseconds|KEEPTTL]",
-        "Sets a string, whatever the key held before.",
+        "Sets a string, overwriting a value of any type.",
     );
 
 fn set(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -237,7 +237,7 @@ fn setnx(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const SETEX: Spec = Spec::grow("setex", 4, Keys::FIRST, setex)
     .merges_whole()
     .uses(KeyUse::REPLACE)
-    .doc("key seconds value", "Sets a string that expires after so many seconds.");
+    .doc("key seconds value", "Sets a string with a TTL in seconds.");
 
 fn setex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     set_with_lifetime(ctx, args, TimeUnit::EX, SETEX.name)
@@ -246,7 +246,7 @@ fn setex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const PSETEX: Spec = Spec::grow("psetex", 4, Keys::FIRST, psetex)
     .merges_whole()
     .uses(KeyUse::REPLACE)
-    .doc("key milliseconds value", "Sets a string that expires after so many milliseconds.");
+    .doc("key milliseconds value", "Sets a string with a TTL in milliseconds.");
 
 fn psetex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     set_with_lifetime(ctx, args, TimeUnit::PX, PSETEX.name)
@@ -269,7 +269,7 @@ fn set_with_lifetime(
 const GETSET: Spec = Spec::grow("getset", 3, Keys::FIRST, getset)
     .merges_whole()
     .fast()
-    .doc("key value", "Sets a string and returns what it was.");
+    .doc("key value", "Sets a string and returns the previous value.");
 
 fn getset(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     reply_value(ctx, args[1])?;
@@ -414,7 +414,7 @@ fn decr(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const INCRBY: Spec = Spec::grow("incrby", 3, Keys::FIRST, incrby)
     .merges()
     .fast()
-    .doc("key increment", "Adds to an integer.");
+    .doc("key increment", "Increments a value by an integer.");
 
 fn incrby(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     add(ctx, args[1], int(args[2])?)
@@ -423,7 +423,7 @@ fn incrby(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const DECRBY: Spec = Spec::grow("decrby", 3, Keys::FIRST, decrby)
     .merges()
     .fast()
-    .doc("key decrement", "Subtracts from an integer.");
+    .doc("key decrement", "Decrements a value by an integer.");
 
 fn decrby(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let decrement = int(args[2])?;
@@ -450,7 +450,7 @@ fn add(ctx: &mut Ctx<'_>, key: &[u8], increment: i64) -> Result<(), Error> {
 const INCRBYFLOAT: Spec = Spec::grow("incrbyfloat", 3, Keys::FIRST, incrbyfloat)
     .merges()
     .fast()
-    .doc("key increment", "Adds to a number.");
+    .doc("key increment", "Increments a value by a floating-point number.");
 
 fn incrbyfloat(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let old = match ctx.db.string(args[1])? {
@@ -475,7 +475,7 @@ const APPEND: Spec = Spec::grow("append", 3, Keys::FIRST, append)
     .merges_whole()
     .fast()
     .uses(KeyUse::INSERT)
-    .doc("key value", "Appends to a string, which it creates if need be.");
+    .doc("key value", "Appends to a string, creating it if necessary.");
 
 fn append(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (key, suffix) = (args[1], args[2]);

@@ -114,7 +114,7 @@ fn zadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const ZINCRBY: Spec = Spec::grow("zincrby", 4, Keys::FIRST, zincrby)
     .merges()
     .fast()
-    .doc("key increment member", "Adds to the score of a member.");
+    .doc("key increment member", "Increments the score of a member.");
 
 fn zincrby(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     add(ctx, args, AddOptions { incr: true, ..AddOptions::default() })
@@ -304,11 +304,11 @@ fn zcard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 const ZRANK: Spec = Spec::read("zrank", -3, Keys::FIRST, |ctx, args| rank(ctx, args, false))
     .fast()
-    .doc("key member [WITHSCORE]", "Tells the rank of a member, lowest first.");
+    .doc("key member [WITHSCORE]", "Returns the rank of a member, lowest score first.");
 
 const ZREVRANK: Spec = Spec::read("zrevrank", -3, Keys::FIRST, |ctx, args| rank(ctx, args, true))
     .fast()
-    .doc("key member [WITHSCORE]", "Tells the rank of a member, highest first.");
+    .doc("key member [WITHSCORE]", "Returns the rank of a member, highest score first.");
 
 fn rank(ctx: &mut Ctx<'_>, args: &[&[u8]], reverse: bool) -> Result<(), Error> {
     let with_score = match args[3..] {
@@ -336,7 +336,7 @@ fn rank(ctx: &mut Ctx<'_>, args: &[&[u8]], reverse: bool) -> Result<(), Error> {
 }
 
 const ZSCAN: Spec = Spec::read("zscan", -3, Keys::FIRST, zscan)
-    .doc("key cursor [MATCH pattern] [COUNT count]", "Walks through a sorted set.");
+    .doc("key cursor [MATCH pattern] [COUNT count]", "Iterates over a sorted set.");
 
 fn zscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     const WALK: Walk = Walk {

@@ -146,9 +146,9 @@ impl std::fmt::Display for RdbError {
             Self::NotRdb => f.write_str("no RDB file"),
             Self::Malformed { at, key } => write!(f, "damaged at byte {at}{}", of(key)),
             Self::Unknown { at, kind, key } => {
-                write!(f, "something of the unknown type {kind} at byte {at}{}", of(key))
+                write!(f, "unknown type {kind} at byte {at}{}", of(key))
             }
-            Self::Checksum => f.write_str("the checksum is wrong: some of its bytes have changed"),
+            Self::Checksum => f.write_str("the checksum is wrong: the file is corrupt"),
         }
     }
 }

@@ -105,7 +105,7 @@ pub(super) const GEORADIUS: Spec =
         .uses_two(KeyUse::READ, KeyUse::REPLACE)
         .doc(
             "key longitude latitude radius M|KM|FT|MI [options]",
-            "Finds the members around a place, and may store them.",
+            "Finds the members within a radius of a point, and optionally stores them.",
         );
 
 fn georadius(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -113,7 +113,10 @@ fn georadius(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 pub(super) const GEORADIUS_RO: Spec = Spec::read("georadius_ro", -6, Keys::FIRST, georadius_ro)
-    .doc("key longitude latitude radius M|KM|FT|MI [options]", "Finds the members around a place.");
+    .doc(
+        "key longitude latitude radius M|KM|FT|MI [options]",
+        "Finds the members within a radius of a point.",
+    );
 
 fn georadius_ro(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     search(ctx, args, args[1], Command::Radius { may_store: false })
@@ -125,7 +128,7 @@ pub(super) const GEORADIUSBYMEMBER: Spec =
         .uses_two(KeyUse::READ, KeyUse::REPLACE)
         .doc(
             "key member radius M|KM|FT|MI [options]",
-            "Finds the members around another, and may store them.",
+            "Finds the members within a radius of a member, and optionally stores them.",
         );
 
 fn georadiusbymember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -133,8 +136,10 @@ fn georadiusbymember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 pub(super) const GEORADIUSBYMEMBER_RO: Spec =
-    Spec::read("georadiusbymember_ro", -5, Keys::FIRST, georadiusbymember_ro)
-        .doc("key member radius M|KM|FT|MI [options]", "Finds the members around another.");
+    Spec::read("georadiusbymember_ro", -5, Keys::FIRST, georadiusbymember_ro).doc(
+        "key member radius M|KM|FT|MI [options]",
+        "Finds the members within a radius of a member.",
+    );
 
 fn georadiusbymember_ro(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     search(ctx, args, args[1], Command::RadiusByMember { may_store: false })

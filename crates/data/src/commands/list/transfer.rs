@@ -44,7 +44,7 @@ pub(super) const BLMOVE: Spec = Spec::grow("blmove", 6, Keys::FIRST_TWO, blmove)
     .waits(Wait::ToMove)
     .doc(
         "source destination LEFT|RIGHT LEFT|RIGHT timeout",
-        "Moves an element between lists, and waits for one.",
+        "Moves an element between lists, or blocks until there is one.",
     );
 
 fn blmove(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -59,7 +59,7 @@ pub(super) const BRPOPLPUSH: Spec = Spec::grow("brpoplpush", 4, Keys::FIRST_TWO,
     .waits(Wait::ToMove)
     .doc(
         "source destination timeout",
-        "Moves the last element of a list to the front of another, and waits for one.",
+        "Moves the last element of a list to the front of another, or blocks.",
     );
 
 fn brpoplpush(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -71,10 +71,7 @@ pub(super) const LMPOP: Spec = Spec::write("lmpop", -4, Keys::counted(1), lmpop)
     .needs_agreement()
     .uses(KeyUse::TAKE)
     .makes_room()
-    .doc(
-        "numkeys key... LEFT|RIGHT [COUNT count]",
-        "Takes elements off the first list that has any.",
-    );
+    .doc("numkeys key... LEFT|RIGHT [COUNT count]", "Pops elements from the first non-empty list.");
 
 fn lmpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (keys, end, count) = parse_mpop(args, 1)?;
@@ -90,7 +87,7 @@ pub(super) const BLMPOP: Spec = Spec::write("blmpop", -5, Keys::counted(2), blmp
     .waits(Wait::ToTake(Kind::List, Timeout::First))
     .doc(
         "timeout numkeys key... LEFT|RIGHT [COUNT count]",
-        "Takes elements off the first list that has any, and waits for them.",
+        "Pops elements from the first non-empty list, or blocks.",
     );
 
 fn blmpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -106,10 +103,7 @@ pub(super) const BLPOP: Spec = Spec::write("blpop", -3, Keys::ALL_BUT_LAST, blpo
     .needs_agreement()
     .uses(KeyUse::TAKE)
     .waits(Wait::ToTake(Kind::List, Timeout::Last))
-    .doc(
-        "key... timeout",
-        "Takes the first element of the first list that has any, and waits for one.",
-    );
+    .doc("key... timeout", "Pops the first element of the first non-empty list, or blocks.");
 
 fn blpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     pop_or_block(ctx, args, End::Left)
@@ -119,10 +113,7 @@ pub(super) const BRPOP: Spec = Spec::write("brpop", -3, Keys::ALL_BUT_LAST, brpo
     .needs_agreement()
     .uses(KeyUse::TAKE)
     .waits(Wait::ToTake(Kind::List, Timeout::Last))
-    .doc(
-        "key... timeout",
-        "Takes the last element of the first list that has any, and waits for one.",
-    );
+    .doc("key... timeout", "Pops the last element of the first non-empty list, or blocks.");
 
 fn brpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     pop_or_block(ctx, args, End::Right)

@@ -45,12 +45,12 @@ pub(super) const XGROUP: Spec = Spec::container(
     |ctx, args| XGROUP.run_sub(ctx, args),
 )
 .cannot_merge()
-.doc("", "Consumer groups of streams.");
+.doc("", "Manages consumer groups.");
 
 const CREATE: Spec = Spec::grow("create", -5, Keys::SECOND, create)
     .cannot_merge()
     .uses(KeyUse::INSERT)
-    .doc("key group id|$ [MKSTREAM] [ENTRIESREAD entries-read]", "Creates a group of consumers.");
+    .doc("key group id|$ [MKSTREAM] [ENTRIESREAD entries-read]", "Creates a consumer group.");
 
 fn create(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     const BUSY: Error = Error::text("BUSYGROUP Consumer Group name already exists");
@@ -80,7 +80,7 @@ fn create(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const SETID: Spec = Spec::write("setid", -5, Keys::SECOND, set_id)
     .cannot_merge()
     .uses(KeyUse::UPDATE)
-    .doc("key group id|$ [ENTRIESREAD entries-read]", "Sets the last id that a group was given.");
+    .doc("key group id|$ [ENTRIESREAD entries-read]", "Sets the last delivered id of a group.");
 
 fn set_id(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let options = parse_options(args, false)?;
@@ -104,7 +104,7 @@ fn set_id(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const DESTROY: Spec = Spec::write("destroy", 4, Keys::SECOND, destroy)
     .cannot_merge()
     .uses(KeyUse::DELETE)
-    .doc("key group", "Removes a group of consumers.");
+    .doc("key group", "Removes a consumer group.");
 
 fn destroy(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     if View::open(ctx.db, args[2])?.is_none() {
@@ -221,7 +221,7 @@ pub(super) const XACK: Spec = Spec::write("xack", -4, Keys::FIRST, xack)
     .cannot_merge()
     .fast()
     .uses(KeyUse::UPDATE)
-    .doc("key group id...", "Marks messages as handled.");
+    .doc("key group id...", "Acknowledges messages.");
 
 fn xack(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let group = View::open(ctx.db, args[1])?.and_then(|stream| stream.group(args[2]));

@@ -27,7 +27,7 @@ pub(super) const XINFO: Spec = Spec::container(
     &[CONSUMERS, GROUPS, Spec::help(|ctx, _| help(ctx, "XINFO", HELP)), STREAM],
     |ctx, args| XINFO.run_sub(ctx, args),
 )
-.doc("", "Tells about streams, groups and consumers.");
+.doc("", "Inspects streams, groups and consumers.");
 
 /// How many entries `XINFO STREAM key FULL` shows of each kind.
 const FULL_COUNT: usize = 10;

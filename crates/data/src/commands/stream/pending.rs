@@ -36,7 +36,7 @@ struct Filter<'a> {
 pub(super) const XPENDING: Spec =
     Spec::read("xpending", -3, Keys::FIRST, xpending).nondeterministic().doc(
         "key group [[IDLE min-idle-time] start end count [consumer]]",
-        "Tells which messages are not handled yet.",
+        "Returns the unacknowledged messages of a group.",
     );
 
 fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -140,7 +140,7 @@ pub(super) const XCLAIM: Spec = Spec::write("xclaim", -6, Keys::FIRST, xclaim)
     .doc(
         "key group consumer min-idle-time id... [IDLE ms] [TIME unix-ms] [RETRYCOUNT \
          count] [FORCE] [JUSTID] [LASTID id]",
-        "Takes over given messages.",
+        "Transfers pending messages to a consumer.",
     );
 
 /// XCLAIM key group consumer min-idle-ms id … [IDLE ms] [TIME ms] [RETRYCOUNT n] [FORCE] [JUSTID]
@@ -253,7 +253,7 @@ pub(super) const XAUTOCLAIM: Spec = Spec::write("xautoclaim", -6, Keys::FIRST, x
     .nondeterministic()
     .doc(
         "key group consumer min-idle-time start [COUNT count] [JUSTID]",
-        "Takes over messages that were left unhandled.",
+        "Transfers idle pending messages to a consumer.",
     );
 
 fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

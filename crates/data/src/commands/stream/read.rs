@@ -69,7 +69,7 @@ pub(crate) fn waits_from_end(args: &[&[u8]]) -> bool {
 pub(super) const XREAD: Spec =
     Spec::read("xread", -4, Keys::found(keys), xread).waits(Wait::ToRead).doc(
         "[COUNT count] [BLOCK milliseconds] STREAMS key... id...",
-        "Returns later messages of streams, and may wait for them.",
+        "Returns messages after the given ids, optionally blocking.",
     );
 
 fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -126,7 +126,7 @@ pub(super) const XREADGROUP: Spec = Spec::write("xreadgroup", -7, Keys::found(ke
     .waits(Wait::ToRead)
     .doc(
         "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key... id...",
-        "Returns messages to one consumer of a group, and may wait for them.",
+        "Delivers messages to a consumer of a group, optionally blocking.",
     );
 
 fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

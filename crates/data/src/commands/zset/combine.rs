@@ -282,7 +282,7 @@ fn reply(ctx: &mut Ctx<'_>, args: &[&[u8]], operation: Operation) -> Result<(), 
 
 pub(super) const ZUNION: Spec = Spec::read("zunion", -3, Keys::counted(1), zunion).doc(
     "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
-    "Returns the members that any sorted set has.",
+    "Returns the union of sorted sets.",
 );
 
 fn zunion(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -291,7 +291,7 @@ fn zunion(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 pub(super) const ZINTER: Spec = Spec::read("zinter", -3, Keys::counted(1), zinter).doc(
     "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
-    "Returns the members that all sorted sets have.",
+    "Returns the intersection of sorted sets.",
 );
 
 fn zinter(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -299,14 +299,14 @@ fn zinter(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 pub(super) const ZDIFF: Spec = Spec::read("zdiff", -3, Keys::counted(1), zdiff)
-    .doc("numkeys key... [WITHSCORES]", "Returns the members of a sorted set that others lack.");
+    .doc("numkeys key... [WITHSCORES]", "Returns the difference of sorted sets.");
 
 fn zdiff(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     reply(ctx, args, Operation::Diff)
 }
 
 pub(super) const ZINTERCARD: Spec = Spec::read("zintercard", -3, Keys::counted(1), zintercard)
-    .doc("numkeys key... [LIMIT limit]", "Counts the members that all sorted sets have.");
+    .doc("numkeys key... [LIMIT limit]", "Counts the members in the intersection of sorted sets.");
 
 fn zintercard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (keys, query) = prepare(ctx.db, args[0], &args[1..], Operation::Inter, Form::Count)?;
@@ -335,7 +335,7 @@ pub(super) const ZUNIONSTORE: Spec =
         .uses_two(KeyUse::REPLACE, KeyUse::READ)
         .doc(
             "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX]",
-            "Stores the members that any sorted set has.",
+            "Stores the union of sorted sets.",
         );
 
 fn zunionstore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -348,7 +348,7 @@ pub(super) const ZINTERSTORE: Spec =
         .uses_two(KeyUse::REPLACE, KeyUse::READ)
         .doc(
             "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX]",
-            "Stores the members that all sorted sets have.",
+            "Stores the intersection of sorted sets.",
         );
 
 fn zinterstore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -359,7 +359,7 @@ pub(super) const ZDIFFSTORE: Spec =
     Spec::grow("zdiffstore", -4, Keys::FIRST_AND_COUNTED, zdiffstore)
         .merges_whole()
         .uses_two(KeyUse::REPLACE, KeyUse::READ)
-        .doc("destination numkeys key...", "Stores the members of a sorted set that others lack.");
+        .doc("destination numkeys key...", "Stores the difference of sorted sets.");
 
 fn zdiffstore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     store_result(ctx, args, Operation::Diff, ZDIFFSTORE.name)

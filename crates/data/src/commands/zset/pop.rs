@@ -34,7 +34,7 @@ pub(super) const ZPOPMIN: Spec = Spec::write("zpopmin", -2, Keys::FIRST, zpopmin
     .fast()
     .uses(KeyUse::TAKE)
     .makes_room()
-    .doc("key [count]", "Takes the lowest members.");
+    .doc("key [count]", "Removes and returns the lowest-scoring members.");
 
 fn zpopmin(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     pop_one(ctx, args, End::Min)
@@ -45,7 +45,7 @@ pub(super) const ZPOPMAX: Spec = Spec::write("zpopmax", -2, Keys::FIRST, zpopmax
     .fast()
     .uses(KeyUse::TAKE)
     .makes_room()
-    .doc("key [count]", "Takes the highest members.");
+    .doc("key [count]", "Removes and returns the highest-scoring members.");
 
 fn zpopmax(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     pop_one(ctx, args, End::Max)
@@ -69,7 +69,7 @@ pub(super) const BZPOPMIN: Spec = Spec::write("bzpopmin", -3, Keys::ALL_BUT_LAST
     .waits(Wait::ToTake(Kind::Zset, Timeout::Last))
     .doc(
         "key... timeout",
-        "Takes the lowest member of the first sorted set that has any, and waits for one.",
+        "Pops the lowest-scoring member of the first non-empty sorted set, or blocks.",
     );
 
 fn bzpopmin(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -83,7 +83,7 @@ pub(super) const BZPOPMAX: Spec = Spec::write("bzpopmax", -3, Keys::ALL_BUT_LAST
     .waits(Wait::ToTake(Kind::Zset, Timeout::Last))
     .doc(
         "key... timeout",
-        "Takes the highest member of the first sorted set that has any, and waits for one.",
+        "Pops the highest-scoring member of the first non-empty sorted set, or blocks.",
     );
 
 fn bzpopmax(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -106,7 +106,7 @@ pub(super) const ZMPOP: Spec = Spec::write("zmpop", -4, Keys::counted(1), zmpop)
     .makes_room()
     .doc(
         "numkeys key... MIN|MAX [COUNT count]",
-        "Takes members off the first sorted set that has any.",
+        "Pops members from the first non-empty sorted set.",
     );
 
 fn zmpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -124,7 +124,7 @@ pub(super) const BZMPOP: Spec = Spec::write("bzmpop", -5, Keys::counted(2), bzmp
     .waits(Wait::ToTake(Kind::Zset, Timeout::First))
     .doc(
         "timeout numkeys key... MIN|MAX [COUNT count]",
-        "Takes members off the first sorted set that has any, and waits for them.",
+        "Pops members from the first non-empty sorted set, or blocks.",
     );
 
 fn bzmpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -303,7 +303,7 @@ fn zrevrangebyscore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 pub(super) const ZRANGEBYLEX: Spec = Spec::read("zrangebylex", -4, Keys::FIRST, zrangebylex)
-    .doc("key min max [LIMIT offset count]", "Returns the members between two names.");
+    .doc("key min max [LIMIT offset count]", "Returns the members in a lexicographic range.");
 
 fn zrangebylex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     read(ctx, args, Some(By::Name), Some(false))
@@ -312,7 +312,7 @@ fn zrangebylex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 pub(super) const ZREVRANGEBYLEX: Spec =
     Spec::read("zrevrangebylex", -4, Keys::FIRST, zrevrangebylex).doc(
         "key max min [LIMIT offset count]",
-        "Returns the members between two names, last first.",
+        "Returns the members in a lexicographic range, in reverse.",
     );
 
 fn zrevrangebylex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -382,7 +382,7 @@ fn zcount(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 pub(super) const ZLEXCOUNT: Spec = Spec::read("zlexcount", 4, Keys::FIRST, zlexcount)
     .fast()
-    .doc("key min max", "Counts the members between two names.");
+    .doc("key min max", "Counts the members in a lexicographic range.");
 
 fn zlexcount(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     count(ctx, args, By::Name)
@@ -435,7 +435,7 @@ pub(super) const ZREMRANGEBYLEX: Spec =
         .merges()
         .uses(KeyUse::DELETE)
         .makes_room()
-        .doc("key min max", "Removes the members between two names.");
+        .doc("key min max", "Removes the members in a lexicographic range.");
 
 fn zremrangebylex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     remove(ctx, args, By::Name, ZREMRANGEBYLEX.name)
