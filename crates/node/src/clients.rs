@@ -5,13 +5,11 @@
 //! conn.rs         a connection              output.rs   its replies in order, held until committed
 //! acquire.rs      commands over several shards, and shards of other workers
 //! blocked.rs      commands that wait for a key
-//! transaction.rs  MULTI and WATCH           notify/pubsub.rs   channels; notify/subscribers.rs: of all nodes
-//! notify/events.rs       what happened to keys     notify/listeners.rs  who is told of it by every node
-//! notify/tracking.rs     clients that keep values
+//! transaction.rs  MULTI and WATCH
 //! databases.rs    SELECT                    wait.rs   WAIT
 //! fanout.rs       commands over the whole keyspace; scan.rs: SCAN
-//! long_input.rs   very long commands        unread.rs   replies that clients do not take
-//! key_names.rs    reserved names            memory.rs   what clients make a node remember
+//! long_input.rs   very long commands        unread.rs   output buffer limits
+//! key_names.rs    reserved names            memory.rs   the budget for client state
 //! swap.rs         SWAPDB in a cluster       waiters.rs  which blocked command is woken
 //! timed.rs        how long clients wait for their replies
 //! ```

@@ -1,19 +1,19 @@
 //! The one place where commands of the data layer execute.
 //!
-//! Whoever executes a command hands in all that it can depend on: the data, the time and the
-//! randomness. So the same call gives the same changes and the same reply wherever it is made:
+//! The caller supplies every input: data, time and randomness. The same call therefore produces the
+//! same effects and reply anywhere:
 //!
 //! | when | data | time, randomness |
 //! |---|---|---|
-//! | on arrival, at the leader | the shards at hand | of the turn |
-//! | on copies of keys of several shards | a scratch database | of the copies, of the turn |
+//! | on arrival, at the leader | the local shards | of the turn |
+//! | on a read set from several shards | a scratch database | of the read set, of the turn |
 //! | in a script | what its caller uses | when the script began, of the turn |
 //! | after its entry is committed, at every replica | the shard | those that the entry carries |
 //!
-//! The last one is for replicas that must not trust each other's effects. No kind of space has such
-//! replicas today: their logs say what a command changed.
+//! The last row is for replicas that cannot trust each other's effects. No kind of space uses it:
+//! all logs contain effects.
 //!
-//! It does not know who asked, when the reply may leave, or what a script is.
+//! This module knows nothing of clients, commit waits or scripts.
 
 use crate::protocol::request::Args;
 use quorate_base::{Index, Millis, Prng, ShardId};
@@ -23,24 +23,23 @@ use quorate_data::settings::Settings;
 use quorate_data::{Ctx, Db, Error, Spec};
 use quorate_resp::{Proto, Reply};
 
-/// A transaction that changed so many bytes executes no further writes: all of it must fit one
-/// frame of the journal, see `turn_bytes_bound`.
-/// At the bound: its further writes are answered with an error.
+/// Bytes of effects in one transaction, which must fit a journal frame.
+/// At the bound: its further writes get an error.
 pub(crate) const TRANSACTION_BYTES_MAX: usize = if cfg!(test) { 8 << 20 } else { 512 << 20 };
 
 pub(crate) const TRANSACTION_TOO_LARGE: &[u8] =
     b"ERR The transaction has changed too much already: split it into smaller ones";
 
-/// A command that executes now.
+/// One invocation of a command.
 #[derive(Clone, Copy)]
 pub(crate) struct Call<'a> {
     pub(crate) spec: &'a Spec,
-    /// With its name.
+    /// The arguments, starting with the command name.
     pub(crate) args: &'a [&'a [u8]],
     /// The shards of its keys.
     pub(crate) shards: &'a [ShardId],
     pub(crate) proto: Proto,
-    /// The time as it sees it.
+    /// The time that the command observes.
     pub(crate) now: Millis,
     pub(crate) mode: Mode,
 }
@@ -48,13 +47,13 @@ pub(crate) struct Call<'a> {
 /// How a command executes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Mode {
-    /// It is part of something greater, and cannot wait.
+    /// Inside a transaction or script, where commands cannot block.
     pub(crate) in_transaction: bool,
-    /// It has waited for a key to change.
+    /// The command has blocked before.
     pub(crate) retried: bool,
 }
 
-/// What executing something gave.
+/// The result of executing a request.
 pub(crate) struct Done {
     pub(crate) reply: Vec<u8>,
     pub(crate) changed: bool,
@@ -62,8 +61,8 @@ pub(crate) struct Done {
 }
 
 impl Call<'_> {
-    /// Executes it, and appends its reply to `out`; or the error to reply. It may want to wait for
-    /// its keys to change instead.
+    /// Executes the command and appends its reply to `out`, or returns a [`Block`] if it must wait
+    /// for a key. The caller writes the reply for an error.
     #[inline]
     pub(crate) fn run(
         &self,
@@ -123,8 +122,7 @@ mod tests {
     use quorate_data::place::{SpaceMap, SpaceShards};
     use quorate_data::table::NoTable;
 
-    /// What these commands reply and change, as an entry with this time and this seed has them
-    /// execute.
+    /// Returns the replies and effects of `commands` for a given time and seed.
     fn execute(commands: &[&[&[u8]]], now: Millis, seed: u64) -> (Vec<u8>, Vec<u8>) {
         let mut db = Db::new(SpaceMap::new(vec![SpaceShards::equal(0, "", 0, 1)], 7));
         db.insert(Box::new(Keyspace::new(0, 7, Box::new(NoTable))));

@@ -1,7 +1,7 @@
 //! A worker's view of the cluster: its own place in it, the newest cluster map, and the facts that
 //! follow from the map, such as the feature level, the kind of a shard and the distance to a node.
 //!
-//! Which nodes are reachable is the business of [`Links`].
+//! [`Links`] tracks which nodes are reachable.
 
 use crate::cluster::known::KnownMap;
 use crate::cluster::{Member, SpaceKind};

@@ -18,8 +18,8 @@ use crate::worker::dispatch::ShardList;
 use quorate_base::ShardId;
 use std::collections::BTreeMap;
 
-/// How often a job is set aside until its values are loaded. If the first are dropped from memory
-/// before the last have come, all others wait for once.
+/// How often a job may be set aside to load its values, which can be evicted meanwhile. After that
+/// it reads them synchronously, blocking the worker.
 const ASIDES_MAX: u32 = 10;
 
 impl Worker {
@@ -40,7 +40,7 @@ impl Worker {
         self.set_aside(job);
     }
 
-    /// Begins to get a job's shards.
+    /// Starts acquiring a job's shards.
     pub(crate) fn start(&mut self, mut job: Job) {
         let mut by_home = BTreeMap::<WorkerId, Vec<ShardId>>::new();
         for &shard in &job.shards {
@@ -52,7 +52,7 @@ impl Worker {
         self.jobs.by_id.insert(job.id, job);
     }
 
-    /// Goes on with a job: gets the next shards, or executes it.
+    /// Acquires a job's next shards, or executes the job if it has them all.
     pub(crate) fn advance(&mut self, id: JobId) {
         let Some(job) = self.jobs.by_id.get_mut(&id) else { return };
         if job.state != State::Acquiring {
@@ -167,7 +167,7 @@ impl Worker {
         self.end_job(job, taken);
     }
 
-    /// Replies with an error in place of what was to be done.
+    /// Replies with an error instead of doing `work`.
     fn refuse_work(&mut self, conn: &mut Conn, work: &Work, refusal: &[u8]) {
         self.metrics.count_error(refusal.strip_prefix(b"-").unwrap_or(refusal));
         if matches!(work, Work::Exec) {
@@ -177,7 +177,7 @@ impl Worker {
         conn.reply().raw(refusal);
     }
 
-    /// The same for a job that has its shards.
+    /// Ends a job that holds its shards with an error reply.
     fn refuse_job(&mut self, mut job: Job, refusal: &[u8]) {
         let mut taken = None;
         if let Origin::Local(conn) = job.origin {
@@ -191,7 +191,7 @@ impl Worker {
         self.end_job(job, taken);
     }
 
-    /// Lets go of what a job had. Its reply is written; `taken` is its client, if it is here.
+    /// Releases the resources of a job whose reply is written. `taken` is its client, if local.
     fn end_job(&mut self, mut job: Job, taken: Option<Box<Client>>) {
         self.unregister(&mut job);
         self.release_shards(&job);
@@ -247,7 +247,7 @@ impl Worker {
         self.jobs.by_id.insert(job.id, job);
     }
 
-    /// Has jobs go on that waited for values.
+    /// Restarts jobs that waited for values.
     pub(crate) fn start_again(&mut self, jobs: Vec<JobId>) {
         for id in jobs {
             if let Some(job) = self.jobs.by_id.remove(&id) {
@@ -260,7 +260,6 @@ impl Worker {
         self.release_shards_of(&job.shards, job.id);
     }
 
-    /// Lets go of a job's shards.
     pub(crate) fn release_shards_of(&mut self, shards: &[ShardId], id: JobId) {
         self.shards.release(shards, id);
         shards.iter().for_each(|&shard| self.pump(shard));
@@ -300,7 +299,7 @@ impl Worker {
         self.jobs.runnable.push_back(id);
     }
 
-    /// Sends home what was borrowed and is quiet.
+    /// Returns borrowed shards that are idle to their homes.
     pub(crate) fn return_shards(&mut self) {
         if self.shards.has_returned_all() {
             return;

@@ -1,8 +1,8 @@
-//! Commands that wait for a key to change: BLPOP and its like.
+//! Blocking commands such as BLPOP.
 //!
-//! A blocked job is registered with the shard of each of its keys, which travels with its
-//! waiters. A change of such a key wakes those that it may serve (`waiters.rs`); each executes its
-//! command again and goes on waiting if that still finds nothing.
+//! A blocked job is registered with the shard of each of its keys, and the registrations move with
+//! a lent shard. A write wakes the jobs that it may serve (`waiters.rs`). Each retries its command
+//! and blocks again if it finds nothing.
 
 use crate::clients::conn::Parked;
 use crate::clients::job::{Job, State, Work};
@@ -16,7 +16,7 @@ use quorate_base::{Millis, ShardId};
 use quorate_data::command::{Block, OnTimeout, flag};
 use quorate_resp::Reply;
 
-/// When a job is given up that could not be while its shard was being handed over.
+/// Delay before retrying a timeout that fell into a leadership transfer.
 const GIVE_UP_AGAIN_MS: Millis = 20;
 
 impl Worker {
@@ -66,7 +66,7 @@ impl Worker {
         }
     }
 
-    /// The same for one key.
+    /// Wakes the jobs that wait for `key`.
     pub(crate) fn wake_waiters_for(&mut self, shard: ShardId, key: &[u8]) {
         let slot = &mut self.shards[shard];
         if let Some(replica) = &mut slot.replica {
@@ -102,7 +102,8 @@ impl Worker {
         }
     }
 
-    /// Where a job waits for a key: in a cluster that does not change with the map.
+    /// Returns the shard in which a job waits for `key`. In a cluster, map changes do not affect
+    /// it.
     fn shard_of_waiter(&self, job: &Job, key: &[u8]) -> ShardId {
         match job.origin {
             Origin::PendingRequest(asked) => asked.shard,
@@ -136,7 +137,7 @@ impl Worker {
         }
     }
 
-    /// Gives up on the jobs whose time is over.
+    /// Times out the jobs whose deadline has passed.
     pub(crate) fn time_out_jobs(&mut self) {
         while let Some(&(at, id)) = self.jobs.deadlines.first()
             && at <= self.turn.now.mono
@@ -156,8 +157,8 @@ impl Worker {
         if let Origin::PendingRequest(asked) = job.origin
             && !self.shards.may_execute(asked.shard)
         {
-            // Another node is asked to lead, and the reply could not be committed. The job ends
-            // with this leadership, or a little later.
+            // The reply cannot commit during a leadership transfer. The job ends when this node
+            // steps down, or on the retry.
             return self.give_up_later(job);
         }
         self.unregister(&mut job);
@@ -223,8 +224,8 @@ fn wake_anywhere(worker: &mut Worker, (home, job): Waiter) {
     }
 }
 
-/// Whether a client waits with this job. One that waits for keys of several shards is counted where
-/// it is connected.
+/// Whether the job counts as a blocked client. A multi-shard wait is counted at the client's node
+/// instead.
 fn is_clients(job: &Job) -> bool {
     !matches!(&job.work, Work::Command { command, .. } if command.is(flag::INTERNAL))
 }

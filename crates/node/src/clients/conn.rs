@@ -17,22 +17,19 @@ use quorate_base::Millis;
 use quorate_resp::{Decoder, Proto, Reply};
 use std::collections::BTreeSet;
 
-/// What a client has sent but not yet had executed is kept up to this size; beyond it, reading
-/// pauses.
+/// Buffered input of a client that has not been executed.
 /// At the bound: its socket is not read.
 pub(crate) const BACKLOG_BYTES_MAX: usize = 1 << 20;
 
-/// Requests under way to other workers, and their replies, take as many bytes at most; beyond it,
-/// the next ones wait.
+/// Bytes of a client's in-flight requests and their expected replies.
 /// At the bound: its next command waits.
 pub(crate) const OWED_BYTES_MAX: usize = 4 << 20;
 
-/// A subscriber with more unsent output than this is closed, as with Redis'
-/// `client-output-buffer-limit pubsub`.
+/// Unsent output of a subscriber, like Redis' `client-output-buffer-limit pubsub`.
 /// At the bound: the subscriber is closed.
 pub(crate) const SUBSCRIBER_BYTES_MAX: usize = 32 << 20;
 
-/// A client: what decodes its requests, and its state.
+/// A client's request decoder and connection state.
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) decoder: Decoder,
@@ -47,60 +44,60 @@ pub(crate) struct Conn {
     pub(crate) local: String,
     pub(crate) proto: Proto,
     pub(crate) output: Output,
-    /// It is in the worker's list of connections that may have something to send.
+    /// Whether the connection is in `Clients::active`.
     pub(crate) active: bool,
     /// Why its next command may not execute yet.
     pub(crate) parked: Option<Parked>,
     /// Bytes received while parked.
     pub(crate) backlog: Vec<u8>,
-    /// Nothing more will come: it is closed once all of it is answered.
+    /// The input has ended: close after the last reply.
     pub(crate) ended: bool,
-    /// The outside was told not to read.
+    /// The runtime has been asked to stop reading the socket.
     pub(crate) paused: bool,
-    /// Bytes sent that the client has not taken, and when it last took some.
+    /// Bytes passed to the runtime but not yet to the socket, and when the client last read some.
     pub(crate) unsent: usize,
     pub(crate) took: Millis,
-    /// All that it has not taken, as last noted, and how much that may be: see `unread.rs`.
+    /// Total unread output as last recorded, and its current limit (`unread.rs`).
     pub(crate) unread: usize,
     pub(crate) unread_max: usize,
     pub(crate) selected: Selected,
-    /// What it selects if the transaction is executed whose answer it waits for.
+    /// The database to select if the pending transaction executes.
     pub(crate) selecting: Option<Selected>,
     pub(crate) multi: Option<Multi>,
-    /// What is to run here when the transaction that it waits for has been executed.
+    /// Commands to run locally once the pending transaction has executed.
     pub(crate) local_commands: Option<Box<LocalCommands>>,
     pub(crate) memory: Charges,
-    /// A queued transaction of it is being executed.
+    /// A queued transaction is executing.
     pub(crate) in_exec: bool,
     pub(crate) watched: Vec<Watched>,
-    /// Keys whose tokens are under way.
+    /// Keys whose WATCH tokens have been requested.
     pub(crate) watching: Vec<Vec<u8>>,
-    /// What WAIT is about.
+    /// The shards that WAIT covers.
     pub(crate) written: Written,
-    /// What its session is about.
+    /// The shards that the session token covers.
     pub(crate) used_shards: crate::eventual::tokens::UsedShards,
-    /// Workers that were sent commands of it.
+    /// Workers to which commands were forwarded.
     pub(crate) forwarded: Vec<WorkerId>,
-    /// What it executed last; most clients repeat themselves.
+    /// The last command, cached because clients tend to repeat commands.
     pub(crate) last: Option<Command>,
     /// The last command with subcommands and which one it was.
     pub(crate) last_sub: Option<(&'static str, &'static str)>,
-    /// It sent something before keys went elsewhere, which may not be answered yet.
+    /// The next command waits for all pending replies, for example because keys have migrated.
     pub(crate) unsettled: bool,
-    /// What it has sent last are scripts of this line (`distributed_txn/script_batches.rs`): more of them need
-    /// not wait for their answers.
+    /// The script queue of the latest commands (`distributed_txn/script_batches.rs`). Further
+    /// scripts for that queue need not wait for their replies.
     pub(crate) line: Option<quorate_base::ShardId>,
-    /// A transaction over several shards that waits for the commands before it, and its reply's slot.
+    /// The reply id and plan of a distributed transaction that waits for earlier commands.
     pub(crate) deferred: Option<(u64, Box<Division>)>,
     /// A command that waits for the end of `CLIENT PAUSE`.
     pub(crate) held: Option<Args>,
     /// The number of the last command that monitors were shown. A held one keeps its number.
     pub(crate) monitored: u64,
     pub(crate) subscriptions: [BTreeSet<Vec<u8>>; 3],
-    /// Who it is, and what that one may do.
+    /// The ACL user and its permissions.
     pub(crate) user: Vec<u8>,
     pub(crate) access: Access,
-    /// It has said who it is.
+    /// The client has authenticated.
     pub(crate) logged_in: bool,
     pub(crate) name: Vec<u8>,
     pub(crate) lib_name: Vec<u8>,
@@ -111,22 +108,22 @@ pub(crate) struct Conn {
     pub(crate) timed: Timed,
     pub(crate) reply_mode: ReplyMode,
     pub(crate) redirects: Redirects,
-    /// It wants `CROSSSLOT` where Redis Cluster would say so.
+    /// Reply `CROSSSLOT` wherever Redis Cluster would.
     pub(crate) one_slot: bool,
-    /// It is the outside itself.
+    /// An internal connection of the runtime.
     pub(crate) is_trusted: bool,
-    /// It is shown what others send.
+    /// The client has sent `MONITOR`.
     pub(crate) is_monitor: bool,
     pub(crate) no_evict: bool,
     pub(crate) no_touch: bool,
-    /// It keeps values, and is told when they change.
+    /// The state of `CLIENT TRACKING`.
     pub(crate) tracking: Option<Box<ClientTracking>>,
 }
 
-/// Whether a client of a cluster is told that another node leads a key, see `worker/redirects.rs`.
+/// Which commands get `MOVED` if another node leads their shard (`worker/redirects.rs`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Redirects {
-    /// Its commands are forwarded: it has not shown that it would understand.
+    /// All commands are forwarded: the client is not known to be cluster-aware.
     #[default]
     Never,
     /// For commands that may write; it chose this node for its reads (`READONLY`).
@@ -139,15 +136,15 @@ pub(crate) enum Redirects {
 pub(crate) enum Parked {
     /// Until this job is done.
     Job(JobId),
-    /// Until the reply of another worker has come.
+    /// Until the reply with this id arrives, which may take arbitrarily long.
     Slot(u64),
-    /// The same, and that will be soon.
+    /// Like `Slot`, for a command that does not block.
     Soon(u64),
     /// Until `CLIENT PAUSE` ends.
     Paused,
-    /// Until enough of its replies have come and left.
+    /// Until enough pending replies have been sent.
     Full,
-    /// For ever: it is being closed.
+    /// Permanently: the connection is closing.
     Closing,
 }
 
@@ -167,7 +164,7 @@ pub(crate) enum ReplyMode {
 #[derive(Debug, Default)]
 pub(crate) struct Multi {
     pub(crate) queued: Vec<(Command, Args)>,
-    /// What the queued commands take.
+    /// Memory used by the queued commands.
     pub(crate) bytes: usize,
     /// It became too long and was emptied; further commands get this error.
     pub(crate) overflow: Option<&'static str>,
@@ -175,7 +172,7 @@ pub(crate) struct Multi {
     pub(crate) aborted: bool,
     /// `SWAPDB` took effect after a command on keys was queued, so EXEC will refuse.
     pub(crate) swapped: bool,
-    /// Where the client was before.
+    /// The database selected at MULTI.
     pub(crate) began_in: Selected,
 }
 
@@ -189,12 +186,12 @@ pub(crate) struct Watched {
 }
 
 impl Conn {
-    /// The next command waits for the reply that comes last.
+    /// Makes the next command wait for the last pending reply.
     pub(crate) fn wait_for_last(&mut self) {
         self.parked = self.output.awaits().map(Parked::Soon);
     }
 
-    /// The next command waits until all before it are answered.
+    /// Makes the next command wait for all pending replies.
     pub(crate) fn wait_for_all(&mut self) {
         (self.unsettled, self.line) = (self.output.owed() > 0, None);
     }
@@ -255,7 +252,7 @@ impl Conn {
         }
     }
 
-    /// Where to write a reply that depends on nothing.
+    /// Returns a writer for a reply that waits for no commit.
     #[inline]
     pub(crate) fn reply(&mut self) -> Reply<'_> {
         Reply::new(self.output.buffer(), self.proto)
@@ -266,8 +263,8 @@ impl Conn {
         self.reply().error(text.as_bytes());
     }
 
-    /// Whether its next command must wait until replies have come and left. Once one waits, so many
-    /// must that it is worth going on.
+    /// Whether backpressure holds the next command. A parked client resumes at half of
+    /// `OWED_BYTES_MAX`, so that it resumes with a worthwhile batch.
     #[inline]
     pub(crate) fn is_full(&self) -> bool {
         let owed_max =
@@ -278,7 +275,7 @@ impl Conn {
             || self.output.owed_bytes() > owed_max
     }
 
-    /// What it makes the node remember now.
+    /// Updates and returns the memory charged to this client.
     #[inline]
     pub(crate) fn charges(&mut self) -> &mut Charges {
         // A parked `WATCH` has been charged and has not watched its keys yet.
@@ -296,7 +293,7 @@ impl Conn {
         }
     }
 
-    /// Whether it has so much unread that it is closed instead of being sent another message.
+    /// Whether a subscriber has exceeded its output limit and must be closed.
     pub(crate) fn is_subscriber_full(&self) -> bool {
         self.unsent + self.output.len() > SUBSCRIBER_BYTES_MAX
     }

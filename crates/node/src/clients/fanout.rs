@@ -1,4 +1,4 @@
-//! Commands over the whole keyspace: every shard does its part, each at its own moment.
+//! Commands over the whole keyspace. Each shard executes its part independently.
 
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::scan;
@@ -19,26 +19,26 @@ use quorate_data::{Spec, database};
 use quorate_resp::{Proto, Reply};
 use std::collections::BTreeMap;
 
-/// Answers that are being put together, by number.
+/// Fan-outs in progress, by id.
 #[derive(Debug, Default)]
 pub(crate) struct Gathers {
     running: BTreeMap<u64, Gather>,
     last: u64,
-    /// To be begun anew.
+    /// Fan-outs to restart.
     later: Vec<Whole>,
 }
 
-/// One command, whose shards all do their part.
+/// One round of requests and the replies received so far.
 #[derive(Debug)]
 struct Gather {
     whole: Whole,
     parts: BTreeMap<ShardId, Vec<u8>>,
     missing: usize,
-    /// Keys went from one shard to another meanwhile: all parts are asked for again.
+    /// Keys migrated meanwhile, so the round must be repeated.
     anew: bool,
 }
 
-/// What is gathered, and for whom.
+/// A fanned-out command and its client.
 #[derive(Clone, Debug)]
 struct Whole {
     conn: ConnId,
@@ -47,11 +47,11 @@ struct Whole {
     how: How,
     scope: Scope,
     command: Args,
-    /// When it is given up instead of begun anew.
+    /// The deadline for restarts.
     until: Millis,
-    /// What the meta group is asked for if this ends well, with no key counted.
+    /// The map change to propose if the command succeeds and counts no keys.
     then: Option<Box<Change>>,
-    /// Pages of a walk that had no keys, and were not worth an answer.
+    /// Empty SCAN pages skipped so far.
     empty_pages: usize,
     /// It deletes keys, and some shard has or may have done its part.
     has_deleted: bool,
@@ -72,7 +72,7 @@ enum Phase {
 }
 
 impl Whole {
-    /// The request for each of this many shards, by this version of the cluster map.
+    /// Builds the request for each of `shards` shards under version `map` of the cluster map.
     fn request(&self, map: u64, shards: usize) -> Body {
         match (self.phase, self.scope) {
             // No request has this id, and nodes of every release commit the question.
@@ -107,18 +107,18 @@ impl Whole {
     }
 }
 
-/// Whose parts are needed.
+/// Which shards take part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
-    /// All shards'.
+    /// All user shards.
     All,
     /// Those of a database.
     Database(u8),
     /// Those of a database that may have keys which match the pattern of `KEYS`.
     Matching(u8),
-    /// That of the shard to which a ranked walk has come.
+    /// The shard that a ranked cursor points to.
     Cursor(u64),
-    /// Those of the shards that have keys of a database where a walk has come to.
+    /// The shards of a database that cover this scan position.
     Place(u8, u64),
     /// Those that have keys of a slot.
     Slot(u16),
@@ -131,15 +131,15 @@ pub(crate) enum Scope {
 pub(crate) enum How {
     /// Integers are added.
     Sum,
-    /// The elements of arrays follow each other.
+    /// Arrays are concatenated.
     Join,
-    /// The same, up to so many.
+    /// Arrays are concatenated and truncated to this length.
     Some(usize),
     /// Any part that is not null.
     Any,
-    /// All say the same.
+    /// All replies are equal.
     Same,
-    /// The keys in front of the place up to which all shards have looked, and this one at most.
+    /// A SCAN page: the keys before the position that all shards have reached, at most `end`.
     Page { database: u8, end: u64, seed: u64 },
 }
 
@@ -168,8 +168,8 @@ impl Worker {
         self.begin_gather(conn, how, scope, Args::new(args), None);
     }
 
-    /// Asks all that have keys of a slot; `args` are an internal command's, whose replies, if they
-    /// are lists, are cut to `count` elements.
+    /// Sends the internal command `args` to all shards with keys of a hash slot. Array replies are
+    /// truncated to `count` elements.
     pub(crate) fn ask_slot(&mut self, conn: &mut Conn, slot: u16, args: &[&[u8]], count: usize) {
         if conn.in_exec {
             return conn
@@ -179,7 +179,7 @@ impl Worker {
         self.begin_gather(conn, how, Scope::Slot(slot), Args::new(args), None);
     }
 
-    /// Has the meta group change something if a space has no keys, or when they are deleted.
+    /// Proposes `change` if the space is empty or, with `deletes`, after deleting its keys.
     pub(crate) fn change_without_keys(
         &mut self,
         conn: &mut Conn,
@@ -270,7 +270,7 @@ impl Worker {
         }
     }
 
-    /// One shard has done its part.
+    /// Handles one shard's reply.
     pub(crate) fn on_part(&mut self, number: u64, shard: ShardId, reply: Vec<u8>) {
         if self.cluster.waits.has(number) {
             return self.on_copies(number, shard, &reply);
@@ -328,7 +328,7 @@ impl Worker {
         }
     }
 
-    /// From time to time: begins anew what met a handover.
+    /// Restarts the fan-outs that a migration interrupted. Runs periodically.
     pub(crate) fn gather_anew(&mut self) {
         for whole in std::mem::take(&mut self.cluster.gathers.later) {
             if self.turn.now.mono < whole.until {
@@ -342,7 +342,7 @@ impl Worker {
 }
 
 impl Gather {
-    /// `start`: where to begin to look for [`How::Any`].
+    /// Combines the replies. [`How::Any`] searches from part `start`.
     fn conclude(self, start: usize) -> Vec<u8> {
         let mut parts: Vec<Vec<u8>> = self.parts.into_values().collect();
         if let Some(error) = parts.iter().find(|part| part.first() == Some(&b'-')) {

@@ -100,7 +100,7 @@ pub(crate) enum Work {
     Cut,
     /// Answers an archiver.
     Archive(Args),
-    /// Puts the answers of all workers together.
+    /// Collects answers from all workers.
     Ask(Question),
 }
 
@@ -113,7 +113,7 @@ pub(crate) enum State {
     Blocked,
     /// Values that are being loaded.
     Loading,
-    /// The answers of so many other workers.
+    /// Answers from `missing` other workers.
     Asking { missing: usize, answers: Vec<Answer> },
     /// The commit of what it did, to send the reply to another worker.
     Replying,
@@ -128,9 +128,9 @@ pub(crate) struct Job {
     pub(crate) proto: Proto,
     /// All shards it needs, ascending.
     pub(crate) shards: Vec<ShardId>,
-    /// What it still has to get, by home, in ascending order of homes.
+    /// Shards still to acquire, in ascending order of homes.
     pub(crate) need: VecDeque<(WorkerId, Vec<ShardId>)>,
-    /// It stands in the queues of its shards at this worker.
+    /// The shards at the front of `need` have been requested.
     pub(crate) claimed: bool,
     /// It was blocked before.
     pub(crate) retried: bool,
@@ -140,7 +140,7 @@ pub(crate) struct Job {
     pub(crate) keys: Vec<Vec<u8>>,
     pub(crate) deadline: Option<Millis>,
     pub(crate) on_timeout: OnTimeout,
-    /// The deadline passed while it was not in a state to give up.
+    /// The deadline passed while the job was not blocked.
     pub(crate) late: bool,
     /// The client is gone.
     pub(crate) cancelled: bool,

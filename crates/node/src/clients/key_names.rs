@@ -24,8 +24,8 @@ pub(crate) fn may_be_special(args: &[&[u8]]) -> bool {
     })
 }
 
-/// Checks the keys of a command, given as they are called inside. `may_escape` is false while the
-/// cluster has nodes that do not know escaped names.
+/// Checks a command's internal key names. `may_escape` is false while some node does not support
+/// escaped names.
 pub(crate) fn check<R>(
     map: &SpaceMap,
     may_escape: bool,

@@ -1,9 +1,8 @@
-//! Clients that send very long commands to a node of a cluster: together they have a share of
-//! memory.
+//! A shared memory budget for very long commands in a cluster.
 //!
-//! Such a command is in memory several times over until it is answered. When those under way have
-//! [`BYTES_MAX`], only the first of these clients is read on, and the others' sockets wait; one
-//! that says nothing for [`SILENCE_MS`] gives way. Clients with shorter commands notice nothing.
+//! A long command exists several times in memory until it is answered. Once those in flight total
+//! [`BYTES_MAX`], only the first of their clients is read. A client that is idle for [`SILENCE_MS`]
+//! yields to the next. Shorter commands are unaffected.
 
 use crate::protocol::ids::ConnId;
 use quorate_base::Millis;
@@ -12,14 +11,13 @@ use std::collections::BTreeMap;
 /// Shorter commands do not count.
 const COMMAND_BYTES_MIN: usize = 8 << 20;
 
-/// Bytes of very long commands at one worker that are being read, or not answered yet.
-/// At the bound: one of their clients is read on, the others wait.
+/// Bytes of very long commands in flight at one worker.
+/// At the bound: only one of their clients is read.
 const BYTES_MAX: usize = 256 << 20;
 
 /// How long a client that sends nothing holds up others.
 const SILENCE_MS: Millis = 10_000;
 
-/// Whether so many bytes belong to a very long command.
 pub(crate) fn is_long(bytes: usize) -> bool {
     bytes > COMMAND_BYTES_MIN
 }
@@ -29,14 +27,14 @@ pub(crate) fn is_long(bytes: usize) -> bool {
 pub(crate) struct LongInput(BTreeMap<ConnId, (usize, Millis)>);
 
 impl LongInput {
-    /// A client has sent so much of a command that has not come to its end.
+    /// Records that a client has sent `bytes` of an incomplete command.
     pub(crate) fn on_input(&mut self, conn: ConnId, bytes: usize, now: Millis) {
         if is_long(bytes) {
             self.0.insert(conn, (bytes, now));
         }
     }
 
-    /// A client has all its answers, and has sent so much since; or it is gone.
+    /// Records that a client has disconnected, or has all its replies and has sent `bytes` since.
     pub(crate) fn on_answered(&mut self, conn: ConnId, bytes: usize) {
         if !is_long(bytes) {
             self.0.remove(&conn);

@@ -1,9 +1,8 @@
-//! What clients make a node remember: subscriptions, tracking prefixes, watched keys and queued
+//! The memory budget for client state: subscriptions, tracking prefixes, watched keys and queued
 //! transactions.
 //!
-//! All clients of a node share one budget, of which one client may take half. Each worker counts its own
-//! clients and tells the others when the sum has changed by much. Replies that are not read have a budget
-//! of their own (`unread.rs`).
+//! All clients of a node share the budget, and one client may use half. Each worker counts its own
+//! clients and broadcasts significant changes. Unread replies have a separate budget (`unread.rs`).
 
 use crate::config::Config;
 use crate::protocol::event::Effect;
@@ -14,14 +13,14 @@ use crate::turn::Turn;
 /// The budget is `maxmemory-clients`, but no more than the memory for data, unless that is below this.
 const SMALL_NODE_BYTES: usize = 256 << 20;
 
-/// The smallest budget for what clients make a node remember; see `docs/installing.md`.
-/// At the bound: `SUBSCRIBE`, `WATCH`, `CLIENT TRACKING` and commands in `MULTI` are refused (`OOM`).
+/// The smallest budget for client state.
+/// At the bound: `SUBSCRIBE`, `WATCH`, `CLIENT TRACKING` and commands in `MULTI` get `OOM`.
 const BUDGET_BYTES_MIN: usize = 32 << 20;
 
-/// What a remembered name takes besides its bytes.
+/// Overhead per stored name.
 const NAME_OVERHEAD_BYTES: usize = 96;
 
-/// Other workers hear of the sum again when it has changed by this part of the budget.
+/// Usage is broadcast when it changes by this fraction of a worker's share.
 const REPORTED_PART: usize = 64;
 
 const CLIENT_FULL: &str = "OOM This connection has too many subscriptions, watched keys, tracking \
@@ -34,9 +33,9 @@ const NODE_FULL: &str = "OOM The clients of this node together have too many sub
 pub(crate) struct ClientMemory {
     budget: usize,
     worker: WorkerId,
-    /// By worker; of the others as last heard.
+    /// Usage by worker, as last reported.
     used: Vec<usize>,
-    /// What the others last heard of this one.
+    /// This worker's last reported usage.
     reported: usize,
 }
 
@@ -51,7 +50,7 @@ pub(crate) struct Charges {
     noted: usize,
 }
 
-/// What a name takes that is kept in this many places.
+/// Returns the memory for a name stored in `places` places.
 pub(crate) fn cost(name: &[u8], places: usize) -> usize {
     (name.len() + NAME_OVERHEAD_BYTES) * places
 }
@@ -74,7 +73,7 @@ impl ClientMemory {
         self.budget / 2 / self.used.len()
     }
 
-    /// Whether a client may have `bytes` more remembered; the caller charges them.
+    /// Checks that a client may use `bytes` more. The caller charges them.
     pub(crate) fn admit(
         &mut self,
         charges: &mut Charges,
@@ -98,7 +97,7 @@ impl ClientMemory {
         *used = *used + bytes - std::mem::replace(&mut charges.noted, bytes);
     }
 
-    /// A client is gone.
+    /// Releases the charges of a disconnected client.
     pub(crate) fn forget(&mut self, charges: &Charges) {
         self.used[usize::from(self.worker)] -= charges.noted;
     }
@@ -107,7 +106,7 @@ impl ClientMemory {
         self.used[usize::from(worker)] = bytes;
     }
 
-    /// Tells the other workers this one's sum, if they should know.
+    /// Broadcasts this worker's usage if it has changed significantly.
     #[inline]
     pub(crate) fn report(&mut self, turn: &mut Turn) {
         let used = self.used[usize::from(self.worker)];

@@ -5,33 +5,31 @@ use crate::protocol::ids::{ConnId, Owner};
 use quorate_base::{Index, ShardId};
 use std::collections::VecDeque;
 
-/// What a request counts beyond its bytes while another worker owes its reply. So a client has
-/// about a thousand under way: more would not make it faster, and others would wait behind them.
+/// Fixed cost of an in-flight request. It limits a client to about a thousand: more would only
+/// delay other clients.
 const REQUEST_COST_BYTES: usize = 4 << 10;
 
-/// As long the replies of others are taken to be before the first has come.
+/// The assumed size of a remote reply until the first one arrives.
 const FIRST_REPLY_BYTES: usize = 64 << 10;
 
-/// Replies in order. What stands behind a barrier, or behind a reply that another worker still
-/// owes, stays.
+/// An ordered reply buffer. Bytes behind a commit barrier or a pending remote reply are held.
 #[derive(Debug)]
 pub(crate) struct Output {
     pub(crate) owner: Owner,
-    /// The client who gets them in the end.
+    /// The final recipient.
     pub(crate) client: Option<ConnId>,
-    /// What is written to.
+    /// The segment being written.
     tail: Segment,
-    /// What stands before the tail.
+    /// The chunks before the tail.
     queue: VecDeque<Chunk>,
-    /// The number of the first chunk in the queue; the others follow. A reserved place has that of
-    /// its chunk.
+    /// The sequence number of the first chunk. A reply id is the number of its chunk.
     first: u64,
     /// Bytes of replies in the queue.
     queued_bytes: usize,
     /// How many requests other workers have not answered, and their bytes.
     owed: usize,
     owed_bytes: usize,
-    /// How long their replies may be, by those that came last.
+    /// The estimated size of a pending reply, from recent replies.
     reply_bytes: usize,
     /// What is written now may be dropped.
     muted: bool,
@@ -42,13 +40,13 @@ pub(crate) struct Output {
 #[derive(Debug, Default)]
 struct Segment {
     bytes: Vec<u8>,
-    /// How many bytes stood before these and have left.
+    /// Bytes already released from the front.
     gone: usize,
     barriers: VecDeque<Barrier>,
 }
 
-/// Bytes from `start` on, those that have left included, wait until `index` of `shard` is
-/// committed.
+/// Holds the bytes from `start` until `index` of `shard` commits. `start` counts released bytes
+/// too.
 #[derive(Clone, Copy, Debug)]
 struct Barrier {
     start: usize,
@@ -61,12 +59,12 @@ enum Chunk {
     Local(Segment),
     Remote {
         request_bytes: usize,
-        /// Messages that are no replies: they leave before it, however long it takes.
+        /// Push messages, which are sent without waiting for this reply.
         before: Vec<u8>,
         reply: Option<Vec<u8>>,
         muted: bool,
     },
-    /// Everything before it has left once it is reached.
+    /// The position of [`Output::set_mark`].
     Checkpoint,
 }
 
@@ -99,8 +97,8 @@ impl Output {
         self.tail.bytes.len()
     }
 
-    /// Everything written since `start` waits for an entry. True if the barrier is a new one,
-    /// which the shard must know of.
+    /// Holds everything written since `start` until an entry commits. Returns true for a new
+    /// barrier, which the caller must register with the shard.
     #[inline]
     pub(crate) fn hold(&mut self, start: usize, shard: ShardId, index: Index) -> bool {
         if let Some(last) = self.tail.barriers.back()
@@ -153,8 +151,7 @@ impl Output {
         }
     }
 
-    /// Reserves the place of a reply that another worker will send to a request of so many bytes;
-    /// returns its number.
+    /// Reserves a position for a remote reply and returns its reply id.
     pub(crate) fn reserve(&mut self, request_bytes: usize) -> u64 {
         self.push_tail();
         let slot = self.first + self.queue.len() as u64;
@@ -165,37 +162,36 @@ impl Output {
         slot
     }
 
-    /// What other workers still owe may take so many bytes: requests, and replies as long as the
-    /// last ones.
+    /// Estimates the memory of in-flight requests and their replies.
     #[inline]
     pub(crate) fn owed_bytes(&self) -> usize {
         self.owed_bytes + self.owed * (REQUEST_COST_BYTES + self.reply_bytes)
     }
 
-    /// The last reserved place that is not filled.
+    /// Returns the id of the last pending reply.
     pub(crate) fn awaits(&self) -> Option<u64> {
         let is_owed = |chunk: &Chunk| matches!(chunk, Chunk::Remote { reply: None, .. });
         self.queue.iter().rposition(is_owed).map(|at| self.first + at as u64)
     }
 
-    /// The first reserved place that is not filled.
+    /// Returns the id of the first pending reply.
     pub(crate) fn first_owed(&self) -> Option<u64> {
         let is_owed = |chunk: &Chunk| matches!(chunk, Chunk::Remote { reply: None, .. });
         self.queue.iter().position(is_owed).map(|at| self.first + at as u64)
     }
 
-    /// How many reserved places are not filled.
+    /// Returns the number of pending replies.
     pub(crate) fn owed(&self) -> usize {
         self.owed
     }
 
-    /// The last reserved place that is filled, unless its reply has left.
+    /// Returns the id of the last remote reply that has arrived but not been sent.
     pub(crate) fn last_filled(&self) -> Option<u64> {
         let is_filled = |chunk: &Chunk| matches!(chunk, Chunk::Remote { reply: Some(_), .. });
         self.queue.iter().rposition(is_filled).map(|at| self.first + at as u64)
     }
 
-    /// Whether this place is still to be filled.
+    /// Whether this reply is pending.
     pub(crate) fn is_owed(&self, slot: u64) -> bool {
         let at = slot.checked_sub(self.first).and_then(|at| usize::try_from(at).ok());
         matches!(at.and_then(|at| self.queue.get(at)), Some(Chunk::Remote { reply: None, .. }))
@@ -205,7 +201,7 @@ impl Output {
         self.queue.get_mut(usize::try_from(slot.checked_sub(self.first)?).ok()?)
     }
 
-    /// Fills a reserved place.
+    /// Stores a pending reply.
     pub(crate) fn fill(&mut self, slot: u64, bytes: Vec<u8>) {
         let chunk = self.chunk(slot);
         let Some(Chunk::Remote { request_bytes, reply: reply @ None, muted, .. }) = chunk else {
@@ -221,8 +217,7 @@ impl Output {
         self.queued_bytes += reply_bytes;
     }
 
-    /// Writes a message that need not wait for the reply to `slot`, if that is not here: behind all
-    /// replies before it.
+    /// Writes a push message just before the given reply if that is pending, otherwise at the end.
     pub(crate) fn write_before(&mut self, slot: u64, write: impl FnOnce(&mut Vec<u8>)) {
         let written = match self.chunk(slot) {
             Some(Chunk::Remote { before, reply: None, .. }) => {
@@ -245,7 +240,7 @@ impl Output {
         self.queued_bytes + self.tail.bytes.len()
     }
 
-    /// Takes everything, if all of it may leave.
+    /// Takes the whole output, provided that none of it is held.
     pub(crate) fn take_all(&mut self, committed: impl Fn(ShardId) -> Index) -> Option<Vec<u8>> {
         let is_free = |segment: &Segment| {
             segment.barriers.iter().all(|barrier| committed(barrier.shard) >= barrier.index)
@@ -258,7 +253,7 @@ impl Output {
         (all && !self.muted && is_free(&self.tail)).then(|| self.take(committed))
     }
 
-    /// Takes what may leave now; `committed` knows each shard's commit index.
+    /// Takes the bytes that can be sent now. `committed` returns a shard's commit index.
     pub(crate) fn take(&mut self, committed: impl Fn(ShardId) -> Index) -> Vec<u8> {
         let mut out = Vec::new();
         let all = self.take_queued(&mut out, &committed);
@@ -271,7 +266,7 @@ impl Output {
 }
 
 impl Output {
-    /// Takes what may leave of the queue; true if that was all.
+    /// Moves sendable chunks to `out`. Returns true if none remain.
     fn take_queued(&mut self, out: &mut Vec<u8>, committed: &impl Fn(ShardId) -> Index) -> bool {
         while let Some(chunk) = self.queue.front_mut() {
             match chunk {
@@ -295,7 +290,7 @@ impl Output {
 }
 
 impl Segment {
-    /// Appends what may leave to `out`; true if that was all.
+    /// Moves sendable bytes to `out`. Returns true if none remain.
     fn release(&mut self, out: &mut Vec<u8>, committed: &impl Fn(ShardId) -> Index) -> bool {
         while let Some(barrier) = self.barriers.front() {
             if committed(barrier.shard) < barrier.index {
@@ -362,7 +357,7 @@ mod tests {
         assert_eq!(output.awaits(), Some(slots[99]));
         for (n, &slot) in slots.iter().enumerate() {
             output.fill(slot, vec![n as u8]);
-            // Nobody answers twice, but nothing comes of it either.
+            // A duplicate reply is ignored.
             output.fill(slot, b"again".to_vec());
             if n % 7 == 0 {
                 output.take(|_| 0);

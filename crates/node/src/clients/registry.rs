@@ -59,14 +59,14 @@ impl Clients {
         }
     }
 
-    /// Lets a client wait for the end of the pause before it executes this command.
+    /// Holds a client's command until the pause ends.
     pub(crate) fn hold(&mut self, conn: &mut Conn, args: &[&[u8]]) {
         conn.held = Some(Args::new(args));
         conn.parked = Some(Parked::Paused);
         self.held.push(conn.id);
     }
 
-    /// Lets the clients go on that waited for the end of the pause.
+    /// Ends the pause and resumes the held clients.
     pub(crate) fn end_pause(&mut self) {
         self.pause = None;
         // `resumed` is taken from its end.
@@ -80,7 +80,7 @@ impl Clients {
         }
     }
 
-    /// Lets held clients look again whether they may go on.
+    /// Makes held clients retry their commands, without ending the pause.
     pub(crate) fn release_held(&mut self) {
         if let Some(pause) = self.pause {
             self.end_pause();
@@ -99,7 +99,7 @@ impl Clients {
     }
 }
 
-/// Commands of clients wait until a time comes (`CLIENT PAUSE`).
+/// A `CLIENT PAUSE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Pause {
     /// By the wall clock.
@@ -110,7 +110,7 @@ pub(crate) struct Pause {
 }
 
 impl Pause {
-    /// The pause of a node that becomes part of a cluster, which it ends itself.
+    /// An indefinite pause, used while a standalone node becomes part of a cluster.
     pub(crate) fn own(since: Millis) -> Self {
         Self { since, until: Millis::MAX, all: true }
     }

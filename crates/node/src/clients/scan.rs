@@ -1,12 +1,10 @@
 //! SCAN over shards.
 //!
-//! A walk goes through the places of keys (`data/src/db/scan.rs`), and at each of them several shards
-//! may have keys: one of each space that the pattern can match. All of them are asked for their next
-//! keys. The client gets those in front of the place that the slowest has come to, and goes on
-//! from there.
+//! A scan iterates over key positions (`data/src/db/scan.rs`). Each position is covered by one
+//! shard of every space that the pattern can match. All of these shards are asked for their next
+//! keys. The page ends at the lowest position that any of them reached, which becomes the cursor.
 //!
-//! What goes from one shard to another meanwhile is returned by one of them: as for all commands
-//! over the whole keyspace, the parts of a page are asked for again if a handover ended in between.
+//! Migrating keys are not missed: a page is fetched again if a migration ended during it.
 
 use crate::clients::conn::Conn;
 use crate::clients::fanout::{How, Scope};
@@ -24,12 +22,11 @@ use quorate_resp::{Reply, Token};
 /// About how many keys a page has at most, whatever COUNT says.
 /// At the bound: the next page has the rest.
 const PAGE_KEYS_MAX: usize = 100_000;
-/// So many keys each shard may be asked for at any rate.
+/// The minimum of the per-shard limit on COUNT.
 const PART_KEYS_MIN: usize = 10;
 
-/// So many pages without a key are not worth an answer each: most shards of a small keyspace have
-/// none.
-/// At the bound: the client gets an empty page and goes on from there.
+/// Empty pages that one SCAN call skips.
+/// At the bound: the client gets an empty page.
 const EMPTY_PAGES_MAX: usize = 64;
 
 impl Worker {
@@ -43,20 +40,20 @@ impl Worker {
             let scope = Scope::Place(database::of_command(args), place.unwrap_or(0));
             return self.begin_gather(conn, How::Same, scope, Args::new(args), None);
         }
-        // Another node may know only ranked cursors. A walk with any other begins anew.
+        // Older nodes know only ranked cursors, so any other cursor restarts the scan.
         let cursor = if place.is_some() { 0 } else { cursor };
         let command = with_cursor(args, cursor, &[]);
         self.begin_gather(conn, How::Same, Scope::Cursor(cursor), command, None);
     }
 }
 
-/// What all keys that a SCAN can return begin with.
+/// Returns the prefix shared by all keys that a SCAN can return.
 pub(crate) fn prefix_of(command: &Args) -> Vec<u8> {
     let pattern = KeyWalk::parse(&command.slices()).ok().and_then(|walk| walk.pattern());
     literal_prefix(pattern.unwrap_or_default())
 }
 
-/// What all names that match a glob begin with.
+/// Returns the literal prefix of a glob.
 pub(crate) fn literal_prefix(pattern: &[u8]) -> Vec<u8> {
     let mut bytes = pattern.iter().copied();
     let next = || match bytes.next()? {
@@ -72,16 +69,16 @@ fn with_cursor(args: &[&[u8]], cursor: u64, options: &[&[u8]]) -> Args {
     Args::new(&[&[args[0], cursor.as_bytes()], &args[2..], options].concat())
 }
 
-/// What each of so many shards is asked for, to go on from `place`.
+/// Builds the command that continues from `place` in each of `shards` shards.
 pub(crate) fn part(command: &Args, place: u64, shards: usize) -> Args {
     let args = command.slices();
     let count = KeyWalk::parse(&args).map_or(PART_KEYS_MIN, |walk| walk.count());
     let count = count.min((PAGE_KEYS_MAX / shards).max(PART_KEYS_MIN)).to_string();
-    // Of several counts the last is taken.
+    // The last COUNT wins.
     with_cursor(&args, cursor_at(place), &[b"COUNT", count.as_bytes()])
 }
 
-/// Makes one page of what shards of a database have found from the same place on, up to `end`.
+/// Merges the shards' pages, which start at the same position, into one that stops by `end`.
 pub(crate) fn join(
     parts: &[Vec<u8>],
     (database, seed): (u8, u64),
@@ -103,8 +100,8 @@ pub(crate) fn join(
     names.into_iter().for_each(|name| reply.bulk(name));
 }
 
-/// Where to go on at once behind a page, the next one after so many empty ones, because it has no
-/// key either. Together they look at no more keys than a page may have.
+/// Returns the position to continue from if `page` is empty and can be skipped. Skipped pages
+/// together examine at most [`PAGE_KEYS_MAX`] keys.
 pub(crate) fn next_if_empty(page: &[u8], command: &Args, empty_pages: usize) -> Option<u64> {
     let (cursor, names) = page_of(page)?;
     let count = KeyWalk::parse(&command.slices()).map_or(PART_KEYS_MIN, |walk| walk.count());

@@ -63,7 +63,7 @@ pub(crate) struct Swapping {
     missed: u64,
     /// When this worker heard that the last swap began.
     since: Millis,
-    /// Clients with commands from before that, and the reply slot of the last one.
+    /// Clients with commands from before the swap, and the reply id of the last one.
     draining: Vec<(ConnId, u64)>,
     /// The last swap before which each worker of this node has no command left.
     drained: BTreeMap<WorkerId, u64>,
@@ -107,8 +107,8 @@ impl Swapping {
         self.is_pending() || self.known < self.swaps.last_id()
     }
 
-    /// What a request says for [`Swapping::fence`]. A pending swap counts: a node that knows of it
-    /// does not use the old numbers any more.
+    /// The swap count that requests carry for [`Swapping::fence`]. It includes a pending swap,
+    /// since this node has stopped using the old numbers.
     pub(crate) fn swaps_known(&self) -> u64 {
         self.known
     }
@@ -136,7 +136,7 @@ impl Swapping {
         }
     }
 
-    /// A client waits at this reply slot for the swap with this id.
+    /// Registers a client that waits for the outcome of swap `id`.
     pub(crate) fn wait(&mut self, conn: ConnId, slot: u64, id: u64, now: Millis) {
         self.callers.push(Caller { conn, slot, id, until: now + END_MS });
         self.check_at = now;
@@ -169,8 +169,8 @@ impl Swapping {
         self.callers.extract_if(.., has_ended).map(answer).collect()
     }
 
-    /// At the leader of the meta group, which is `own`: whether to commit or abort the pending swaps,
-    /// or none to wait. `paused` are their databases, as they are inside.
+    /// On the meta group's leader `own`: returns whether to commit the pending swaps, or `None` to
+    /// wait. `paused` has their internal database numbers.
     fn decide(
         &self,
         map: &KnownMap,

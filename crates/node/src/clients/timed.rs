@@ -1,28 +1,27 @@
-//! How long a client waits for its replies.
+//! Client-visible latency.
 //!
-//! A turn already knows its time, so nothing is read and nothing is kept for a single command: the
-//! time of the oldest command that is not answered is, and when its reply leaves, all commands that
-//! came with it have been answered as well. A client that sends on before it was answered is looked
-//! at batch by batch: one *mark* at a time says where the next batch ends.
+//! Commands are timed in batches with the turn's timestamp, so there is no clock read or state per
+//! command. Only the arrival of the oldest unanswered command is stored. If a client sends more
+//! before it has its replies, one *mark* at a time in the output delimits the batch.
 
 use crate::clients::output::Output;
 use crate::histogram::Histogram;
 use crate::worker::command::Command;
 use quorate_data::command::flag;
 
-/// What is known of the replies that a client waits for.
+/// The timing state of one client.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Timed {
     /// When the oldest command that is not answered came, in microseconds.
     since_us: Option<u64>,
-    /// Commands so far that are in the histogram, or do not belong there.
+    /// Commands already recorded or skipped.
     counted: u64,
-    /// While there is a mark: the commands before it, and when the first behind it came.
+    /// The command count at the mark, and the arrival time of the next command.
     mark: Option<(u64, u64)>,
 }
 
 impl Timed {
-    /// Something comes from a client that has sent so many commands.
+    /// Records new input from a client that has sent `commands` commands so far.
     #[inline]
     pub(crate) fn on_input(&mut self, output: &mut Output, commands: u64, now_us: u64) {
         if self.since_us.is_none() {
@@ -33,8 +32,7 @@ impl Timed {
         }
     }
 
-    /// Everything that came was looked at. A client that has nothing to wait for, or waits for a
-    /// key to change, is not timed.
+    /// Called after the input is processed. Stops timing a client that is idle or blocked on a key.
     #[inline]
     pub(crate) fn on_handled(
         &mut self,
@@ -49,7 +47,7 @@ impl Timed {
         }
     }
 
-    /// What may leave was taken from the output.
+    /// Records the latency of the replies just taken from `output`.
     #[inline]
     pub(crate) fn on_taken(
         &mut self,

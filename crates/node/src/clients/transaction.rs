@@ -139,15 +139,15 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     {
         Some(text)
     } else {
-        // In a cluster the leader of the shard sees to that.
+        // In a cluster the shard's leader checks this.
         let commands = multi.queued.iter().map(|(command, args)| (*command, args.memory_bytes()));
         let refused = if alone { worker.check_all_writable(commands).err() } else { None };
-        // The rules may be others since it was queued.
+        // ACL rules may have changed since the command was queued.
         let denied = |(command, args): &(Command, Args)| {
             if let Err(denied) = worker.check_access_inside(&conn.access, *command, args) {
                 return Some(crate::server_commands::acl::refusal(&conn.user, &denied));
             }
-            // A script says on whose behalf it executes, unless that one could do everything then.
+            // A queued script carries its user, unless that user was unrestricted at the time.
             let is_free = command.is(flag::SCRIPT) && !command.is(flag::INTERNAL);
             let is_bound = matches!(conn.access, Access::Bound(_));
             (is_free && is_bound).then(|| "NOPERM The rules of this user have changed".to_owned())
@@ -257,7 +257,7 @@ impl Worker {
     /// Forgets all watched keys of a client.
     pub(crate) fn unwatch(&mut self, conn: &mut Conn) {
         if self.topology.in_cluster() {
-            // What was watched is compared by its token; no shard knows of it.
+            // A cluster compares tokens at EXEC, so shards keep no watch state.
             return conn.watched.clear();
         }
         for w in std::mem::take(&mut conn.watched) {

@@ -1,21 +1,20 @@
-//! Replies that clients have not taken.
+//! Output buffer limits.
 //!
-//! Some clients send all of a long pipeline before they read its first reply, so replies are kept.
-//! One that reads along is slowed down instead: its next commands wait until it has taken more.
+//! Some clients send a whole pipeline before reading any reply, so replies must be buffered. A
+//! client that does read gets backpressure instead.
 //!
 //! ```text
-//! unread of a client                         it reads                it has taken nothing for GRACE_MS
-//! up to UNREAD_BYTES_MAX                     goes on                 goes on
-//! up to Config::unread_bytes_max             waits                   goes on
-//! more                                       waits                   waits; after PATIENCE_MS it is closed
+//! unread bytes                     client reads    client has read nothing for GRACE_MS
+//! up to UNREAD_BYTES_MAX           continues       continues
+//! up to Config::unread_bytes_max   waits           continues
+//! more                             waits           waits; closed after PATIENCE_MS
 //! ```
 //!
-//! All clients of the node together have a bound, too (`Config::unread_bytes_total`). Beyond it
-//! each may leave its equal share unread. Whoever has more waits, and of those who read nothing the
-//! one with the most is closed, until there is room again. At one and a half times that bound all
-//! commands on data wait.
+//! The node's total is bounded too (`Config::unread_bytes_total`). Above it, clients with more than
+//! an equal share wait, and stalled clients are closed, largest first, until the total fits. At 1.5
+//! times the bound all data commands wait.
 //!
-//! Each worker counts its own clients and tells the others when the sum has changed by much.
+//! Each worker counts its own clients and broadcasts significant changes.
 
 use crate::clients::conn::{BACKLOG_BYTES_MAX, Conn, Parked};
 use crate::config::Config;
@@ -28,37 +27,37 @@ use crate::worker::command::Command;
 use quorate_base::Millis;
 use std::collections::BTreeSet;
 
-/// A client that reads may leave so much unread.
+/// Unread replies of a client that is reading.
 /// At the bound: its next command waits.
 pub(crate) const UNREAD_BYTES_MAX: usize = 8 << 20;
 
-/// A client that has taken nothing for so long is taken to send everything before it reads.
+/// A client that reads nothing for this long is assumed to send its whole pipeline first.
 const GRACE_MS: Millis = 100;
 
-/// How long a client with too much unread may take nothing.
+/// How long a client over its limit may stall before it is closed.
 const PATIENCE_MS: Millis = 2_000;
 
-/// How often clients are looked at that have much unread.
+/// How often clients over their limit are checked.
 const INTERVAL_MS: Millis = 20;
 
-/// Other workers hear of the sum again when it has changed by such a part of what is allowed.
+/// The worker's total is broadcast when it changes by this fraction of the node's limit.
 const TOLD_PART: usize = 32;
 
-/// What the clients of a worker have not taken, and who has too much of it.
+/// A worker's accounting of unread replies.
 #[derive(Debug)]
 pub(crate) struct Unread {
     client_max: usize,
     total_max: usize,
     here: usize,
-    /// The same of the other workers, as last heard.
+    /// The totals of the other workers, as last reported.
     elsewhere: Vec<usize>,
     elsewhere_sum: usize,
-    /// What they last heard of this one.
+    /// This worker's last reported total.
     told: usize,
-    /// Clients that wait, or are not listened to, because they have much unread.
+    /// Clients over their limit.
     full: BTreeSet<ConnId>,
     looked: Millis,
-    /// Commands were told to wait until clients have taken more.
+    /// Some command is held by the node-wide limit.
     stopped: bool,
 }
 
@@ -81,14 +80,13 @@ impl Unread {
         self.here + self.elsewhere_sum
     }
 
-    /// Whether commands on data wait until clients have taken more.
+    /// Whether the node-wide limit holds all data commands.
     #[inline]
     pub(crate) fn stops_all(&self) -> bool {
         self.total() > self.total_max / 2 * 3
     }
 
-    /// Notes what a client leaves unread. Decides whether the outside should read more from it, and
-    /// lets it go on if it waited for that.
+    /// Updates a client's unread bytes, and applies or lifts backpressure.
     #[inline]
     pub(crate) fn note(&mut self, conn: &mut Conn, now: Millis, resumed: &mut Vec<ConnId>) {
         let bytes = conn.unsent + conn.output.len();
@@ -113,18 +111,18 @@ impl Unread {
         }
     }
 
-    /// A client is gone.
+    /// Removes a disconnected client.
     pub(crate) fn forget(&mut self, conn: &Conn) {
         self.here -= conn.unread;
         self.full.remove(&conn.id);
     }
 
-    /// When clients are to be looked at again.
+    /// When the next check is due.
     pub(crate) fn deadline(&self) -> Option<Millis> {
         (self.stopped || !self.full.is_empty()).then_some(self.looked + INTERVAL_MS)
     }
 
-    /// What another worker's clients have unread.
+    /// Records another worker's total.
     pub(crate) fn heard(&mut self, worker: WorkerId, bytes: usize) {
         let before = std::mem::replace(&mut self.elsewhere[usize::from(worker)], bytes);
         self.elsewhere_sum = self.elsewhere_sum + bytes - before;
@@ -132,7 +130,7 @@ impl Unread {
 }
 
 impl Worker {
-    /// Tells the other workers how much is unread here, if they should know.
+    /// Broadcasts this worker's unread bytes if they have changed significantly.
     pub(crate) fn tell_unread(&mut self) {
         let unread = &mut self.clients.unread;
         if unread.here.abs_diff(unread.told) <= unread.total_max / TOLD_PART {
@@ -147,8 +145,7 @@ impl Worker {
         }
     }
 
-    /// Lets clients go on that have read, or read nothing, and closes those that have too much
-    /// unread.
+    /// Re-evaluates clients over their limit, resuming or closing them.
     pub(crate) fn check_unread(&mut self) {
         let now = self.turn.now.mono;
         if self.clients.unread.deadline().is_none_or(|at| now < at) {
@@ -180,14 +177,14 @@ impl Worker {
         }
     }
 
-    /// True if this command waits until clients have taken more.
+    /// Whether the node-wide limit holds this command.
     pub(crate) fn waits_for_readers(&mut self, command: Command) -> bool {
         let waits = self.clients.unread.stops_all() && command.needs_shards();
         self.clients.unread.stopped |= waits;
         waits
     }
 
-    /// Closes a client that does not read, at once: what it was sent is dropped.
+    /// Closes a stalled client immediately, discarding its output.
     pub(crate) fn cut_off(&mut self, id: ConnId, why: &str) {
         let Some(client) = self.clients.connected.get(&id) else { return };
         let (peer, mib) =

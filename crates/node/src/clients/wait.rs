@@ -1,12 +1,12 @@
 //! WAIT and WAITAOF: how many other nodes have on disk what a client has written.
 //!
-//! The leader of each shard that the client wrote to knows how far its followers are. It is asked
-//! again until enough of them have what the shard held when the client began to wait, or until the
-//! client's time is over. The fewest of any of these shards count.
+//! The leader of each shard that the client wrote to is polled until enough followers have reached
+//! the index at which the wait began, or until the timeout. The result is the minimum over these
+//! shards.
 //!
-//! A leader is asked with a command that only nodes say: `wait|copies INDEX`, with 0 for all that the
-//! shard holds. It answers with that index, and with how many followers have it. One of an older
-//! release does not know the command, and counts as one without followers.
+//! The poll is the internal command `wait|copies INDEX`, where 0 means the latest index. The reply
+//! is the index and the number of followers that have it. A leader of an older release rejects the
+//! command and counts as having no followers.
 
 mod worker;
 
@@ -15,18 +15,17 @@ use quorate_base::{Index, Millis, ShardId};
 use quorate_resp::{Proto, Reply};
 use std::collections::BTreeMap;
 
-/// See the module.
+/// The internal command that polls a leader.
 pub(crate) const COPIES: &[u8] = b"wait|copies";
 
-/// How long after an answer a leader is asked again; twice as long each time, up to the second.
+/// The initial polling interval, which doubles up to `AGAIN_MS_MAX`.
 const AGAIN_MS: Millis = 5;
 const AGAIN_MS_MAX: Millis = 200;
 
-/// The numbers of waits begin here, so that they are not those of other commands over several
-/// shards.
+/// The first wait id. Lower ids belong to other fan-outs.
 const FIRST: u64 = 1 << 63;
 
-/// The shards that a client wrote to before it waited last, and since.
+/// The shards that a client has written to. The first write after a WAIT resets the set.
 #[derive(Debug, Default)]
 pub(crate) struct Written {
     /// Ascending.
@@ -48,12 +47,12 @@ impl Written {
     }
 }
 
-/// What the client gets.
+/// The form of the reply.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Answer {
-    /// The number.
+    /// The replica count.
     Wait,
-    /// This one for the node itself, and the number.
+    /// This local count, then the replica count.
     WaitAof(i64),
 }
 
@@ -71,11 +70,11 @@ struct CopyWait {
     proto: Proto,
     answer: Answer,
     wanted: u64,
-    /// For ever without one.
+    /// `None` waits indefinitely.
     until: Option<Millis>,
-    /// The index that counts, and how many nodes have it.
+    /// The awaited index, and how many nodes have it.
     shards: BTreeMap<ShardId, (Index, u64)>,
-    /// Answers that are under way.
+    /// Polls in flight.
     missing: usize,
     again: Millis,
     pause_ms: Millis,

@@ -1,5 +1,5 @@
-//! At the client's node: a transaction's way through its shards, as [`crate::distributed_txn`]
-//! tells it.
+//! The state machine that drives a transaction from the client's node. [`crate::distributed_txn`]
+//! describes the protocol.
 
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::registry::Clients;
@@ -35,39 +35,39 @@ use quorate_data::requests::RequestId;
 use quorate_resp::{Proto, Reply};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// After so many looks that found changes, keys are locked.
+/// Optimistic attempts of a distributed transaction.
 /// At the bound: the keys are locked.
 pub(crate) const LOOKS_MAX: u32 = 3;
 
 /// Whether keys exist, and their tokens.
 pub(crate) type Versions = BTreeMap<Vec<u8>, (bool, u64)>;
 
-/// The transactions that this worker sees through.
+/// The transactions that this worker drives.
 #[derive(Debug, Default)]
 pub(crate) struct Transactions {
     pub(crate) running: BTreeMap<u64, Transaction>,
     last: u64,
     /// Scripts on the same keys.
     pub(crate) lines: Lines,
-    /// To be divided anew.
+    /// Transactions to replan after a migration.
     pub(crate) moved: Vec<TransactionRequest>,
-    /// Those of clients who have another one running. A client sends the next when it has its reply,
-    /// but the scripts of a line may be in several lines after a split.
+    /// Transactions queued behind another of the same client. A client normally has only one, but a
+    /// split can spread its pipelined scripts over several queues.
     pub(crate) behind: Vec<TransactionRequest>,
     pub(crate) departed: Departed,
     pub(crate) parted: Parted,
-    /// Whose next one may begin.
+    /// Clients whose next transaction may begin.
     pub(crate) ended: Vec<Origin>,
-    /// Those that wait for keys, and not for ever.
+    /// Deadlines of blocked transactions.
     pub(crate) due: BTreeSet<(Millis, u64)>,
-    /// How often shards were asked to say when a key changes.
+    /// The number of the latest round of change notifications.
     pub(crate) rounds: u64,
-    /// While commands execute on copies: what they are beside.
+    /// Set while commands execute on a read set.
     pub(crate) beside: Option<Beside>,
 }
 
 impl Transactions {
-    /// One has ended, which others of its client may wait for.
+    /// Records that a transaction has ended, so that the client's next one can begin.
     pub(crate) fn note_end(&mut self, origin: Origin) {
         if !self.behind.is_empty() || !self.moved.is_empty() {
             self.ended.push(origin);
@@ -78,48 +78,47 @@ impl Transactions {
 #[derive(Debug)]
 pub(crate) struct Transaction {
     pub(crate) what: TransactionRequest,
-    /// The line of scripts that it is the first of.
+    /// The script queue that this transaction heads.
     pub(crate) line: Option<ShardId>,
     pub(crate) looks: u32,
     /// How often its scripts have shown that they need further keys.
     pub(crate) widened: u32,
-    /// Waits for locks. What needs copies locks its keys before they are copied.
+    /// Wait for locks instead of aborting. A read set is then locked before it is fetched.
     pub(crate) patient: bool,
-    /// It has met others though it had waited for its first shard. From then on it waits for each, one
-    /// after the other.
+    /// Lock strictly one shard at a time. Set after a conflict despite holding the first shard.
     orderly: bool,
-    /// What the keys were at the last look.
+    /// Key versions at the last read.
     pub(crate) versions: Versions,
-    /// What shards have said that need not be asked again in the next one.
+    /// Shard replies that the next read can reuse.
     pub(crate) still_seen: BTreeMap<ShardId, Vec<u8>>,
     pub(crate) stage: Stage,
-    /// What executing on copies gave.
+    /// The result of executing on the read set.
     pub(crate) outcome: Option<Outcome>,
 }
 
 #[derive(Debug)]
 pub(crate) enum Stage {
-    /// Shards read, and say which versions.
+    /// Reading values and versions.
     Looking {
         seen: BTreeMap<ShardId, Vec<u8>>,
         missing: usize,
     },
-    /// They are asked whether these are the latest ones.
+    /// Validating the versions.
     Checking {
         seen: BTreeMap<ShardId, Vec<u8>>,
         missing: usize,
         same: bool,
     },
-    /// Shards say when a key changes: the answers to this round count.
+    /// Blocked until a shard reports a key change for this round.
     Awaiting {
         round: u64,
         shards: Vec<ShardId>,
     },
-    /// A transaction takes an element for it.
+    /// A nested transaction is popping an element.
     Taking,
-    /// It is no transaction: some shard is an eventual one.
+    /// Executing without atomicity, because a shard is eventual.
     OneByOne(OneByOne),
-    /// The coordinator's gateway opens a session to name requests in.
+    /// Opening a session with the coordinator to obtain a request id.
     Naming,
     Preparing(Preparing),
     /// The coordinator decides.
@@ -132,10 +131,10 @@ pub(crate) enum Stage {
 #[derive(Debug)]
 pub(crate) struct Preparing {
     id: RequestId,
-    /// Those that were not asked yet.
+    /// Shards not yet asked.
     left: VecDeque<ShardId>,
     missing: usize,
-    /// Those that may hold something.
+    /// Shards that may hold locks.
     held: Vec<ShardId>,
     pub(crate) replies: Replies,
     reason: Option<AbortReason>,
@@ -144,22 +143,22 @@ pub(crate) struct Preparing {
 /// Why a transaction does not commit.
 #[derive(Debug)]
 pub(crate) enum AbortReason {
-    /// Others are in the way: it is tried again.
+    /// A conflict: retry.
     Busy,
-    /// Keys are going from one shard to another: it is divided anew.
+    /// Keys are migrating: replan.
     Moved,
-    /// It has to wait for its keys to change.
+    /// The command must block until its keys change.
     Nothing,
-    /// That is the client's reply.
+    /// Send this reply to the client.
     Answer(Vec<u8>),
 }
 
-/// What is to be done next.
+/// The driver's next step.
 pub(crate) enum Next {
     Wait,
     /// Wait for its keys to change.
     Await,
-    /// Execute on the copies that have come.
+    /// Execute on the fetched read set.
     Execute,
     Look,
     Check,
@@ -178,7 +177,7 @@ impl Division {
         chosen.unwrap_or_else(highest)
     }
 
-    /// The request that it is if all of it is in one shard.
+    /// Converts a single-shard division to a plain request.
     pub(crate) fn into_request(mut self) -> (ShardId, Body) {
         let (shard, Part { watched, mut commands }) =
             self.parts.pop_last().expect("some shard has it");
@@ -198,12 +197,12 @@ impl Division {
 }
 
 impl Transaction {
-    /// A shard has answered.
+    /// Handles a shard's reply and returns the next step.
     fn on_answer(&mut self, shard: ShardId, reply: Vec<u8>) -> Next {
         let division = &self.what.division;
         match &mut self.stage {
             Stage::Looking { .. } | Stage::Checking { .. } if reply == [MOVED] => Next::Anew,
-            // This was no request of the client's.
+            // This request only opens the session, so retrying is safe.
             Stage::Naming if reply.starts_with(b"-UNKNOWN") => Next::Name,
             Stage::Looking { .. } | Stage::Checking { .. } | Stage::Naming
                 if reply.starts_with(b"-") =>
@@ -282,12 +281,12 @@ impl Transaction {
             Stage::Deciding { .. } if is_refusal(&reply, division) => {
                 Next::Abort(AbortReason::Answer(reply))
             }
-            // If nobody knows, the coordinator will tell those that have prepared it.
+            // If the outcome is unknown, the participants learn it from the coordinator.
             Stage::Deciding { .. } => Next::Answer(reply),
         }
     }
 
-    /// What was read still counts.
+    /// Continues after successful validation.
     fn resume_seen(&mut self) -> Next {
         if let Some(outcome) = self.outcome.take() {
             let Some(again) = outcome.again else { return Next::Answer(outcome.reply) };
@@ -299,7 +298,7 @@ impl Transaction {
         Next::Answer(self.what.division.plan.compose(&replies.collect(), self.what.proto))
     }
 
-    /// What was read has changed meanwhile.
+    /// Retries after a conflict.
     fn look_again(&mut self) -> Next {
         self.looks += 1;
         self.orderly |= self.patient;
@@ -315,9 +314,9 @@ impl Transaction {
         Next::Name
     }
 
-    /// Whom to ask next, after a shard that it has waited for, and whether to wait there. Those who
-    /// want the same keys wait in the first shard, so the others are mostly free: to ask them all at once
-    /// saves a commit for each. Whoever meets somebody there nevertheless begins anew, in order.
+    /// Returns the shards to prepare next, and whether to wait for locks there. Competing
+    /// transactions queue at the first shard, so the others are usually free, and preparing them in
+    /// parallel saves a commit each. After a conflict the retry prepares them in order.
     fn next_to_prepare(&mut self, shard: ShardId) -> Vec<(ShardId, bool)> {
         let Stage::Preparing(preparing) = &mut self.stage else { return Vec::new() };
         if self.orderly || self.what.division.whole.is_none() {
@@ -326,12 +325,12 @@ impl Transaction {
         std::iter::once(shard).chain(preparing.left.drain(..)).map(|shard| (shard, false)).collect()
     }
 
-    /// Whose changes it makes, if it is one client's.
+    /// Returns the client, unless this is a batch from several clients.
     pub(crate) fn client(&self) -> Option<ConnId> {
         self.what.origin.client().filter(|_| !self.what.is_shared())
     }
 
-    /// What the shards are to commit.
+    /// Returns the parts to commit.
     fn deal(&self) -> &Division {
         self.outcome.as_ref().map_or(&self.what.division, |outcome| &outcome.division)
     }
@@ -345,15 +344,14 @@ impl Transaction {
 }
 
 impl Preparing {
-    /// Takes in the answer of a shard; why the transaction cannot commit, if so.
+    /// Records a shard's vote. Returns the reason to abort, if any.
     fn take(&mut self, shard: ShardId, reply: Vec<u8>, division: &Division) -> Option<AbortReason> {
         match reply.first() {
             Some(&HELD) => {
                 let replies = replies_of(&reply, false);
                 let refusal = replies.iter().find(|reply| is_refusal(reply, division)).cloned();
                 self.replies.insert(shard, replies);
-                // In a transaction of the client, a command that fails does not keep the others
-                // back.
+                // Inside MULTI, a failing command does not abort the others.
                 return refusal.filter(|_| !division.plan.exec).map(AbortReason::Answer);
             }
             Some(&(BUSY | MOVED | CHANGED)) => {
@@ -366,7 +364,7 @@ impl Preparing {
                     _ => {}
                 }
             }
-            // Whether it is prepared is not known; that it will not be committed is.
+            // The shard may have prepared, but this attempt will not commit.
             _ if reply.starts_with(b"-UNKNOWN") => {}
             _ => return Some(AbortReason::Answer(reply)),
         }
@@ -374,7 +372,7 @@ impl Preparing {
     }
 }
 
-/// Whether this reply of the coordinator, or of a part, says that nothing was, or is to be, done.
+/// Whether a coordinator's or participant's reply aborts the transaction.
 fn is_refusal(reply: &[u8], division: &Division) -> bool {
     match reply.first() {
         Some(b'-') => !reply.starts_with(b"-UNKNOWN"),
@@ -423,8 +421,8 @@ fn tokens_in_order(order: &[ShardId], seen: &BTreeMap<ShardId, Vec<u8>>) -> Vec<
 }
 
 impl Worker {
-    /// Sends a client's command or transaction on its way through several shards. The client waits,
-    /// so that what it sends next comes later; and it begins after what the client has sent before.
+    /// Starts a distributed transaction after the client's earlier commands, and parks the client
+    /// until it ends.
     pub(crate) fn transaction(&mut self, conn: &mut Conn, division: Division) {
         if !self.topology.has_level(DISTRIBUTED_TXN_LEVEL) {
             conn.watching.clear();
@@ -440,7 +438,7 @@ impl Worker {
         self.begin_after_earlier(conn, slot, division);
     }
 
-    /// The same for a request, as this worker calls its origin.
+    /// Starts a distributed transaction for a request. `origin` is relative to this worker.
     pub(crate) fn transaction_request(&mut self, origin: Origin, proto: Proto, division: Division) {
         let worker = home(division.coordinator(), self.config.workers);
         let origin = origin.seen_from(self.id, worker);
@@ -459,7 +457,7 @@ impl Worker {
         }
     }
 
-    /// Sees a transaction through whose coordinator is at home here.
+    /// Accepts a transaction whose coordinator's home is this worker.
     pub(crate) fn on_transaction(&mut self, what: TransactionRequest) {
         if what.division.coordinator() as usize >= self.shards.len() {
             return self.membership().keep_early(Message::Transaction(Box::new(what)));
@@ -502,7 +500,6 @@ impl Worker {
         self.continue_transaction(number, transaction, next);
     }
 
-    /// A shard has answered for a transaction of this worker.
     pub(crate) fn on_participant_answer(&mut self, number: u64, shard: ShardId, reply: Vec<u8>) {
         if let Some(mut transaction) = self.cluster.transactions.running.remove(&number) {
             let next = match transaction.stage {
@@ -535,7 +532,8 @@ impl Worker {
                     self.cluster.transactions.lines.free.extend(transaction.line);
                     let origin = transaction.what.origin;
                     self.turn.replies.push((origin, reply));
-                    // Not from here: a pipeline may be long, and all of it too late.
+                    // Starting the next one here could recurse through a long pipeline of expired
+                    // requests.
                     return self.cluster.transactions.note_end(origin);
                 }
                 Next::Anew => {
@@ -586,7 +584,7 @@ impl Worker {
         let (id, held) = (preparing.id, std::mem::take(&mut preparing.held));
         let mut replies = std::mem::take(&mut preparing.replies);
         if transaction.outcome.is_some() {
-            // The client's reply is known; only who has prepared it is not.
+            // The reply is already computed; the coordinator needs only the participants.
             replies = held.iter().map(|shard| (*shard, Vec::new())).collect();
         }
         let coordinator = transaction.what.division.coordinator();
@@ -604,7 +602,7 @@ impl Worker {
 
     // --- keys that move ----------------------------------------------------------------------
 
-    /// From time to time, and when there is a new map: divides anew what met a handover.
+    /// Replans transactions that a migration interrupted. Runs periodically and after a map change.
     pub(crate) fn transaction_anew(&mut self) {
         self.driver().resume_parted();
         for what in take_in_order(&mut self.cluster.transactions.behind) {
@@ -623,7 +621,7 @@ impl Worker {
                 continue;
             }
             let division = match what.division.whole.take() {
-                // Its time goes on, even if all of its keys are in one shard now.
+                // Keep the original deadline, even if all keys are now in one shard.
                 Some(whole) if what.in_vain.is_some() || !whole.more.is_empty() => {
                     self.driver().bring_together(Whole { coordinator: None, ..whole })
                 }
@@ -639,7 +637,7 @@ impl Worker {
         }
     }
 
-    /// Sends on what was divided anew. It leaves this worker only as the first of its client.
+    /// Dispatches a replanned transaction. Only a client's oldest may leave this worker.
     fn send_anew(&mut self, what: TransactionRequest) {
         let mut commands = what.division.whole.iter().flat_map(|whole| &whole.commands);
         let is_transaction = what.division.parts.len() > 1
@@ -672,7 +670,7 @@ impl Worker {
         }
     }
 
-    /// The answer to something that this worker has asked of a shard.
+    /// Handles the reply to an internal request.
     pub(crate) fn on_internal_request(&mut self, internal: InternalRequest, reply: Vec<u8>) {
         match internal {
             InternalRequest::Part { transaction, shard, .. } => {
@@ -728,7 +726,7 @@ impl Driver<'_> {
     fn check_all(&mut self, number: u64, transaction: &mut Transaction) -> Next {
         let Stage::Looking { seen, .. } = &mut transaction.stage else { return Next::Wait };
         let seen = std::mem::take(seen);
-        // Eventual shards have no moment in common with others.
+        // Eventual shards offer no cross-shard snapshot to validate.
         let parts = transaction.what.division.parts.iter();
         let asked = parts.filter(|(shard, _)| match self.topology.kind(**shard) {
             SpaceKind::Strong => true,
@@ -752,7 +750,7 @@ impl Driver<'_> {
         })
     }
 
-    /// Names a transaction and begins to prepare it.
+    /// Allocates a request id and starts the prepare phase.
     fn name_transaction(&mut self, number: u64, transaction: &mut Transaction) -> Next {
         let coordinator = transaction.what.division.coordinator();
         let now = self.turn.now.mono;
@@ -769,7 +767,7 @@ impl Driver<'_> {
             );
             return Next::Wait;
         };
-        // What locks its keys to copy them locks those of the coordinator as well.
+        // A pessimistic read set locks the coordinator's keys too.
         let copies = transaction.patient && transaction.what.division.whole.is_some();
         let others = transaction.what.division.parts.keys().copied();
         let others = others.filter(|shard| copies || *shard != coordinator);
@@ -818,8 +816,7 @@ impl Driver<'_> {
         self.internal_requests.push_back(Requested { shard, origin, proto, body });
     }
 
-    /// Has everybody drop what was prepared. The coordinator was never asked to decide, or has
-    /// refused.
+    /// Rolls back all participants. The coordinator was not asked to decide, or has refused.
     fn abort_transaction(&mut self, transaction: &mut Transaction, reason: AbortReason) -> Next {
         let coordinator = transaction.what.division.coordinator();
         let (request, held) = match &mut transaction.stage {
@@ -851,7 +848,6 @@ impl Driver<'_> {
         }
     }
 
-    // --- keys that move ----------------------------------------------------------------------
 
     fn ask_participant(&mut self, number: u64, shard: ShardId, proto: Proto, body: Body) {
         let client = None;
@@ -859,7 +855,7 @@ impl Driver<'_> {
         self.internal_requests.push_back(Requested { shard, origin, proto, body });
     }
 
-    /// Asks something of a shard that no client waits for.
+    /// Queues an internal request to a shard.
     pub(crate) fn ask_shard_for(&mut self, internal: InternalRequest, shard: ShardId, body: Body) {
         let origin = self.internal(internal);
         self.internal_requests.push_back(Requested { shard, origin, proto: Proto::Resp2, body });

@@ -1,22 +1,18 @@
-//! Who waits at a leader for keys that a transaction over several shards holds, or that are still
-//! to be loaded.
+//! A leader's wait queue for keys that are locked by a distributed transaction or still being
+//! loaded.
 //!
-//! Whoever comes later for a key that somebody waits for waits behind him, so that commands on one
-//! key execute in the order in which they came. A command on the whole shard, or a script, which
-//! may reach for any key of it, waits for every lock, and all others wait behind it. Nothing of
-//! this is durable: whoever leads next has the locks from the log, and is asked again by the
-//! gateways.
+//! Requests on one key execute in arrival order. A whole-shard command or a script, which may touch
+//! any key, waits for every lock, and all later requests queue behind it. The queue is not durable:
+//! the next leader recovers the locks from the log, and the gateways retry.
 //!
-//! A big value that only the table has is loaded little by little (`data/src/keyspace/loading.rs`). Until it
-//! is there its key counts as locked, and other commands go on: nobody waits for it who does not
-//! name it, but for those that change the whole shard, as FLUSHALL. Who would wait too long is told
-//! so by the error `LOADING`.
+//! A big value is loaded from the table incrementally (`data/src/keyspace/loading.rs`). Meanwhile
+//! only requests that name its key or change the whole shard, such as FLUSHALL, wait. A request
+//! that waits too long gets `LOADING`.
 //!
-//! Clients that wait for an element (BLPOP) get it in the order in which they came, those from
-//! several shards (`waiting.rs`) included. These are woken first and take it later, so it is
-//! *offered* to them: whoever waits behind them lets it lie until the key changes, or the offer
-//! ends. A client that was woken by another shard at the same moment takes from one of them, and
-//! the other one's offer ends, at the latest after [`OFFER_MS`].
+//! Blocked clients (BLPOP) are served in arrival order, including multi-shard waiters
+//! (`waiting.rs`). Those pop in a later transaction, so the element is *offered* to them: later
+//! waiters leave it until the key changes or the offer ends. A client woken by two shards pops from
+//! one, and the other offer ends within [`OFFER_MS`].
 
 mod worker;
 
@@ -29,25 +25,23 @@ use quorate_data::prepared::TransactionId;
 use quorate_resp::Proto;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Who has waited for so long for a value to be loaded is refused, before his gateway gives up.
+/// How long a request waits for a value to load. Shorter than the gateway's timeout.
 const LOADING_MS: Millis = 3_000;
 
-/// The error that Redis has for it.
 const LOADING: &str =
     "LOADING This value is big and is being read from disk: try again in a moment";
 
-/// Those that wait, in the order in which they came.
+/// Waiting requests in arrival order.
 #[derive(Debug, Default)]
 pub(crate) struct Waiting {
     requests: VecDeque<Waiter>,
-    /// Whether somebody who waits for a lock, or behind one who does, is among those that wait for
-    /// a key.
+    /// For each awaited key, whether one of its waiters has `is_locked` set.
     keys: BTreeMap<Vec<u8>, bool>,
-    /// How many of all are such.
+    /// The number of waiters with `is_locked` set.
     locked: u32,
-    /// How many of them all others wait for.
+    /// The number of waiters that block the whole shard.
     whole: u32,
-    /// Blocked commands that were woken and have to wait once more.
+    /// Blocked jobs that were woken while their key was locked.
     jobs: Vec<JobId>,
 }
 
@@ -58,16 +52,16 @@ struct Waiter {
     body: Body,
     reach: Reach,
     since: Millis,
-    /// It waits for a lock, or behind somebody who does; else for a value.
+    /// Waits for a lock, directly or behind another waiter, rather than for a load.
     is_locked: bool,
 }
 
-/// A key with something for a client that was woken.
+/// A key reserved for a woken client.
 #[derive(Debug)]
 pub(crate) struct Offer {
     pub(crate) until: Millis,
     pub(crate) key: Vec<u8>,
-    /// Who was woken; none if it is not known yet who will be.
+    /// The woken request, or `None` if not yet known.
     to: Option<ReplyTo>,
 }
 
@@ -75,27 +69,28 @@ pub(crate) struct Offer {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Reach {
     keys: Vec<Vec<u8>>,
-    /// It may touch others as well.
+    /// The request may touch any key.
     whole: bool,
-    /// It changes others as well.
+    /// The request changes the whole shard.
     changes_whole: bool,
-    /// It does not look at their values.
+    /// The request needs only metadata, not values.
     heads: bool,
-    /// The transaction that it is a part of, which may have locked some of them.
+    /// The request's transaction, which may already hold some of the locks.
     of: Option<TransactionId>,
 }
 
 impl Waiting {
-    /// Whether a request has to wait, and then whether for a lock.
+    /// Returns `Some(true)` if a request must wait for a lock, `Some(false)` if it must queue
+    /// behind a load.
     fn in_the_way(&self, keyspace: &Keyspace, reach: &Reach) -> Option<bool> {
         if let Some(id) = reach.of.filter(|id| keyspace.is_prepared(*id)) {
-            // Whoever waits may wait for it.
+            // Bypass the queue, whose waiters may be waiting for this transaction.
             let is_locked = |key: &Vec<u8>| keyspace.holder(key).is_some_and(|other| other != id);
             return reach.keys.iter().any(is_locked).then_some(true);
         }
         let is_locked =
             |key: &Vec<u8>| keyspace.is_locked(key) || self.keys.get(key) == Some(&true);
-        // Without keys it goes on with those that it has locked.
+        // A part without keys uses only the locks that it already holds.
         if reach.whole && (keyspace.has_locks() || self.locked > 0)
             || !reach.keys.is_empty() && self.whole > 0
             || reach.keys.iter().any(is_locked)
@@ -117,7 +112,7 @@ impl Waiting {
         self.requests.push_back(waiter);
     }
 
-    /// Takes out those that are meant.
+    /// Removes and returns the matching waiters.
     fn remove(&mut self, which: impl Fn(&Waiter) -> bool) -> Vec<Waiter> {
         if !self.requests.iter().any(&which) {
             return Vec::new();

@@ -1,20 +1,19 @@
-//! Commands that take from the first of their keys that has something (BLPOP and its like): at the
-//! client's node.
+//! Multi-shard commands that pop from the first non-empty key, such as BLPOP.
 //!
-//! On copies of their keys they would copy whole lists to take one element. So the shards are only
-//! asked of which type the keys are:
+//! A read set would fetch whole lists to pop one element, so the client's node fetches only the
+//! keys' types:
 //!
 //! ```text
 //!  gateway                                    shards
-//!     ├── look: tokens and types ────────────▶│ read
+//!     ├── read tokens and types ─────────────▶│ read
 //!     │◀──────────────────────────────────────┤
 //!     │ nothing there: wait (`waiting.rs`)
 //!     ├── a transaction: the command with the ▶│ of the key's shard, and of those before it, whose
-//!     │   first key that has something         │ tokens must be the same
+//!     │   first non-empty key                 │ tokens must be the same
 //! ```
 //!
-//! The transaction is like any of a client. If it finds that somebody else was there first, or that
-//! an earlier key has something now, the shards are asked again.
+//! The pop is an ordinary transaction. If another client took the element, or an earlier key has
+//! changed, the types are read again.
 
 use crate::distributed_txn::driver::{Driver, Next, Stage, Transaction, replies_of, tokens_of};
 use crate::distributed_txn::waiting::awaited;
@@ -32,11 +31,11 @@ use quorate_data::Spec;
 use quorate_data::command::{KeyPositions, Keys, Wait};
 use std::collections::BTreeMap;
 
-/// What a look has told of a key: its type, whether it exists, and its token.
+/// A key's type, existence and token.
 type Seen = (Vec<u8>, bool, u64);
 
 impl Transaction {
-    /// What the shards have said of each key; or an error that one of them has answered.
+    /// Returns the state of each key, or a shard's error.
     fn types(&self) -> Result<BTreeMap<Vec<u8>, Seen>, Vec<u8>> {
         let mut types = BTreeMap::new();
         let Stage::Looking { seen, .. } = &self.stage else { return Ok(types) };
@@ -55,7 +54,7 @@ impl Transaction {
     }
 }
 
-/// The same command with one of its keys only.
+/// Rewrites a command to use only the key at `chosen`.
 fn with_key(spec: &Spec, args: &[&[u8]], keys: &[usize], chosen: usize) -> Args {
     let count = match spec.keys {
         Keys::Counted { at, .. } => Some(at),
@@ -67,8 +66,8 @@ fn with_key(spec: &Spec, args: &[&[u8]], keys: &[usize], chosen: usize) -> Args 
 }
 
 impl Worker {
-    /// Takes from the first key that has something. `None` if none has: then the command is to be
-    /// executed as if there were no keys.
+    /// Pops from the first non-empty key. Returns `None` if all are empty; the caller then executes
+    /// the command on an empty read set.
     pub(crate) fn pick(&mut self, number: u64, transaction: &mut Transaction) -> Option<Next> {
         let types = match transaction.types() {
             Ok(types) => types,
@@ -80,7 +79,8 @@ impl Worker {
         let mut keys = KeyPositions::new();
         spec.key_positions(&args, &mut keys);
         let wanted = [b"+", awaited(spec).0.as_bytes(), b"\r\n"].concat();
-        // One that has waited passes over keys of other types; for any other they are an error.
+        // A command that has blocked skips keys of other types; on the first attempt they are an
+        // error.
         let waited = transaction.what.in_vain.is_some();
         let ends = |at: &usize| {
             let of = types.get(args[*at]).map(|(of, ..)| of);
@@ -117,10 +117,10 @@ impl Worker {
         Some(Next::Wait)
     }
 
-    /// The transaction that takes an element has ended.
+    /// Handles the result of the pop transaction.
     pub(crate) fn on_taken(&mut self, number: u64, reply: Vec<u8>) {
         let Some(transaction) = self.cluster.transactions.running.remove(&number) else { return };
-        // One that has waited passes over a key that has become something else.
+        // A command that has blocked skips a key whose type has changed.
         let waited = transaction.what.in_vain.is_some();
         let is_nothing = |taken: &[u8]| {
             taken.starts_with(b"*-1")
@@ -132,8 +132,7 @@ impl Worker {
             None if reply.starts_with(b"-") && !reply.starts_with(b"-TRYAGAIN") => {
                 Next::Answer(reply)
             }
-            // Somebody else has taken it, or an earlier key has something, or keys are elsewhere
-            // now.
+            // Another client took the element, an earlier key changed, or keys migrated.
             _ => Next::Look,
         };
         self.continue_transaction(number, transaction, next);
@@ -141,7 +140,7 @@ impl Worker {
 }
 
 impl Driver<'_> {
-    /// Whether this is such a command.
+    /// Whether this is a single command that pops from its first non-empty key.
     pub(crate) fn picks(&self, whole: &Whole) -> bool {
         let command = whole.commands.first().and_then(|args| self.commands.get(args.first()));
         let takes = |wait| matches!(wait, Some(Wait::ToTake(..)));

@@ -1,4 +1,4 @@
-//! The parts of a transaction over several shards, at the leaders of these shards.
+//! The participant and coordinator roles of two-phase commit, at the shards' leaders.
 
 use crate::distributed_txn::read_set::ADOPT;
 use crate::executor::Done;
@@ -20,12 +20,12 @@ use quorate_data::requests::RequestState;
 use quorate_data::table::TableError;
 use quorate_resp::{Proto, Reply};
 
-/// The answer where too much is prepared already.
+/// The reply when the shard's prepared transactions exceed their size limit.
 const FULL: &str = "TRYAGAIN too much waits in this shard for transactions over several shards; the \
                     command was not executed";
 
 impl Worker {
-    /// Reads, and says which versions.
+    /// Executes reads and returns their replies with the keys' versions.
     pub(crate) fn look(
         &mut self,
         shard: ShardId,
@@ -41,14 +41,14 @@ impl Worker {
         let mut reply = vec![LOOKED];
         put_bytes(&mut reply, &done.reply[1..]);
         replies.iter().for_each(|answer| put_bytes(&mut reply, answer));
-        // Counting may leave what it has counted with the key.
+        // PFCOUNT may cache its result in the key.
         let changed = done.changed || read.changed;
         let observed = done.observed.max(read.observed);
         let observed = if NodeGuard::ReadAwaitsCommit.is_on() { observed } else { 0 };
         Done { reply, changed, observed }
     }
 
-    /// Executes a part, takes it back, and keeps it until the transaction is decided.
+    /// Executes a part and rolls it back, keeping its effects and locks until the decision.
     pub(crate) fn prepare(
         &mut self,
         shard: ShardId,
@@ -113,7 +113,7 @@ impl Worker {
         Ok(replies)
     }
 
-    /// Why a part cannot be executed now, whatever it holds.
+    /// Checks that the disk and the prepare budget can take a part.
     fn check_part(&self, shard: ShardId, part: &Part) -> Result<(), String> {
         self.check_commands(&part.commands)?;
         let bytes = part.commands.iter().map(Args::len_bytes).sum();
@@ -121,8 +121,7 @@ impl Worker {
         if fits { Ok(()) } else { Err(FULL.into()) }
     }
 
-    /// Executes the coordinator's part and commits the transaction; or says why not, if it never
-    /// will.
+    /// Executes the coordinator's part and commits the transaction, or returns why it aborts.
     pub(crate) fn decide(
         &mut self,
         asked: PendingRequest,
@@ -136,10 +135,10 @@ impl Worker {
         let (id, _) = asked.name.expect("a decision has the name of its transaction");
         let is_void = self.shards.db.shard(shard).fate(id) != RequestState::New;
         if is_void && NodeGuard::RefuseVoidDecision.is_on() {
-            // While it waited for a lock, a shard that has prepared it was told that it is void.
+            // Recovery voided the transaction while this request waited for a lock.
             return Err(vec![BUSY]);
         }
-        // Replies that were given may look like any refusal.
+        // A precomputed reply can look like any error, so rejections need a tag.
         let given = plan.is_given();
         let refused = |reply: Vec<u8>| match given {
             true => Err([&[REFUSED], &reply[..]].concat()),
@@ -179,7 +178,7 @@ impl Worker {
         Ok(Done { reply: plan.compose(&replies, proto), changed: true, observed: done.observed })
     }
 
-    /// Makes true what was prepared, or drops it, and lets go of the keys.
+    /// Applies or discards a prepared transaction and releases its locks.
     pub(crate) fn settle(&mut self, asked: PendingRequest, id: TransactionId, committed: bool) {
         let shard = asked.shard;
         self.shards.touch(&mut self.turn, shard);
@@ -188,7 +187,7 @@ impl Worker {
         let before = self.shards.db.change_for(author);
         let settled = self.shards.db.shard(shard).settle_transaction(id, committed);
         self.shards.db.change_for(before);
-        // If it cannot be made true, another copy of the shard is to do that.
+        // If applying fails, another replica takes over.
         let Ok(settled) = settled else { return };
         let done = Done { reply: b"+OK\r\n".to_vec(), changed: true, observed: 0 };
         self.finish(asked, done);
@@ -207,13 +206,13 @@ pub(crate) struct Participant<'a> {
 }
 
 impl Participant<'_> {
-    /// What was executed on copies found no keys that had expired.
+    /// Deletes expired keys, which the read set treated as absent.
     fn drop_expired(&mut self, shard: ShardId, part: &Part) -> Result<(), TableError> {
         let keyspace = self.shards.db.shard(shard);
         part.watched.iter().try_for_each(|(key, ..)| keyspace.drop_expired(key))
     }
 
-    /// A part without keys says what is to become of those that the transaction has locked here.
+    /// Sets the effects of a transaction that has already locked its keys here.
     fn amend(&mut self, shard: ShardId, id: TransactionId, part: &Part) -> Vec<u8> {
         let foresight = part.commands.first().map(|args| self.foresee(shard, args));
         let keyspace = self.shards.db.shard(shard);
@@ -222,12 +221,12 @@ impl Participant<'_> {
                 keyspace.amend(id, effects);
                 vec![HELD]
             }
-            // It was given up.
+            // The transaction was aborted.
             _ => vec![BUSY],
         }
     }
 
-    /// What a command of a part would change, if that can be told without its execution.
+    /// Predicts a command's effects without executing it, if its `Spec` supports that.
     fn foresee(&mut self, shard: ShardId, args: &Args) -> Foresight {
         let Some(Command::Data(spec)) = self.commands.get(args.first()) else { return Ok(None) };
         spec.foresee

@@ -1,30 +1,30 @@
-//! Commands that need keys of several shards together: they execute on copies of these keys, at the
-//! client's node.
+//! Indivisible commands over several shards. The client's node fetches their keys, the *read set*,
+//! and executes them locally.
 //!
 //! ```text
 //!  gateway                                  shards
-//!     ├── look: tokens and copies of keys ────▶│ read
+//!     ├── fetch tokens and values ────────────▶│ read
 //!     │◀───────────────────────────────────────┤
-//!     │ execute on the copies
+//!     │ execute on the read set
 //!     │
-//!     ├── nothing changed: the tokens again ──▶│ the same: all of it was true in between
+//!     ├── read-only: fetch the tokens again ──▶│ unchanged: the read set was consistent
 //!     └── else: prepare, decide ──────────────▶│ each adopts its effects, if its tokens are the same
 //! ```
 //!
-//! - *One order of events*: a shard adopts effects only where all keys are what they were when they
-//!   were copied, those that were only read included. That is checked when the keys are locked, and
-//!   at the coordinator when it decides. So the command might as well have executed at that moment.
-//! - *Nobody starves*: after [`LOOKS_MAX`](crate::distributed_txn::driver::LOOKS_MAX) changes by
-//!   others the keys are locked first, those of the coordinator too, and copied then. Whoever does
-//!   so waits for the first shard, and asks the others at once without waiting; if that fails, it
-//!   waits for one after the other. What they become is told to each shard before the coordinator decides.
-//! - *Scripts may need further keys*: they execute again, on copies of these as well. Until then they
-//!   take them for absent, which shows most of them at once. Keys that are locked stay so meanwhile.
-//! - *Once*: a command may execute on copies several times, and only what the coordinator commits
-//!   is seen by anybody. What it tells others (PUBLISH) is put off until then.
+//! - *Serializable*: a shard adopts effects only if none of its keys in the read set has changed.
+//!   Participants validate when they lock, the coordinator when it decides, so the command could
+//!   have executed at the decision.
+//! - *No starvation*: after [`LOOKS_MAX`](crate::distributed_txn::driver::LOOKS_MAX) conflicts all
+//!   keys, including the coordinator's, are locked before they are fetched. The driver waits at the
+//!   first shard and tries the others in parallel; if that fails, it waits at each in order. Each
+//!   shard receives its effects before the decision.
+//! - *Scripts may need further keys*: they are retried with a larger read set, keeping any locks.
+//!   Until then they see those keys as absent, which reveals most of them in one run.
+//! - *At most once*: a command may run several times, but only the committed run is visible.
+//!   PUBLISH is deferred until the commit.
 //!
-//! The client's reply is known before the coordinator decides, and recorded with the decision. A
-//! command that finds nothing and waits has no reply yet: `waiting.rs`.
+//! The client's reply is computed before the decision and recorded with it. For commands that block
+//! instead, see `waiting.rs`.
 
 pub(crate) mod answered;
 
@@ -59,50 +59,49 @@ use quorate_data::{Db, Spec};
 use quorate_resp::Proto;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Has a shard make effects true.
+/// The internal command that applies effects to a shard.
 pub(crate) const ADOPT: &[u8] = quorate_data::read_set::ADOPT.name.as_bytes();
 
-/// The reply to a script that is never content.
+/// The reply when a script exceeds [`WIDENED_MAX`].
 const TOO_MANY_STEPS: &str = "ERR Too many keys of this script show only one after the other which is \
                               the next, and they lie in several shards; nothing was changed. Keys \
                               with a common {tag} lie in one shard, where that does not matter";
 
 pub(crate) const INVALID: &str = "ERR invalid answer from another node";
 
-/// Asks a shard for copies.
+/// The internal command that fetches keys.
 pub(crate) const COPY: &[u8] = quorate_data::read_set::COPY.name.as_bytes();
 
-/// How often the scripts of one command or transaction may show that they need further keys. They execute
-/// anew each time, with all of them.
-/// At the bound: an error that says so, and names `{tags}`.
+/// Retries of a script that keeps discovering keys in other shards.
+/// At the bound: an error that suggests `{tags}`.
 const WIDENED_MAX: u32 = if cfg!(test) { 600 } else { 2_000 };
 
-/// Commands that a script may execute after one whose keys were not copied: what they say is a guess.
-/// At the bound: the script is begun anew, with these keys.
+/// Commands that a script executes speculatively after using a key outside its read set.
+/// At the bound: it restarts with the keys found so far.
 const GUESSES_MAX: usize = 20_000;
 
-/// What a worker keeps while commands execute on copies.
+/// A worker's state while commands execute on a read set.
 pub(crate) struct Beside {
-    /// Its own data.
+    /// The worker's own data, swapped out.
     db: Db,
-    /// Which keys were copied.
+    /// The keys in the read set.
     keys: BTreeSet<Vec<u8>>,
-    /// Those that commands have asked for beside them: scripts, and SORT with its patterns.
+    /// Further keys that scripts or SORT patterns have used.
     wanted: BTreeSet<Vec<u8>>,
-    /// Commands that were executed since.
+    /// Commands executed speculatively.
     guesses: usize,
-    /// Keys that are too big to copy, and those of them that are needed all the same.
+    /// The remote keys, and those among them that must be fetched despite their size.
     pub(crate) apart: BTreeMap<Vec<u8>, Apart>,
     pub(crate) bulky: BTreeSet<Vec<u8>>,
     /// The time as commands see it.
     now: Millis,
-    /// What others are to be told.
+    /// Commands deferred until the commit, such as PUBLISH.
     later: Vec<Args>,
-    /// How much of that was before the script at hand.
+    /// The length of `later` when the current script began.
     later_before_script: usize,
-    /// The script that ran last was ended, and would be again.
+    /// The last script was aborted, and would be again on a retry.
     has_ended_script: bool,
-    /// The command has found nothing, and waits.
+    /// Set if the command blocks.
     again: Option<Again>,
 }
 
@@ -112,8 +111,7 @@ impl std::fmt::Debug for Beside {
     }
 }
 
-/// What the shards are to do after commands have executed on copies, and the client's reply if they
-/// have nothing to do.
+/// The parts to commit after execution on a read set, or the reply if there are none.
 #[derive(Debug)]
 pub(crate) struct Outcome {
     pub(crate) reply: Vec<u8>,
@@ -122,43 +120,43 @@ pub(crate) struct Outcome {
     pub(crate) again: Option<Again>,
 }
 
-/// What commands have done on copies.
+/// The result of one execution on a read set.
 struct Executed {
-    /// Their replies; or which of `later` answers.
+    /// Each command's reply, or the index of its deferred command in `later`.
     replies: Vec<Result<Vec<u8>, usize>>,
     effects: BTreeMap<ShardId, Vec<u8>>,
     later: Vec<Args>,
-    /// Nothing of it counts: they need this, too.
+    /// If set, the execution was speculative and must be repeated.
     lacks: Option<Lacks>,
     again: Option<Again>,
 }
 
-/// What commands have shown that they need.
+/// The inputs that a speculative execution lacked.
 struct Lacks {
     /// Further keys.
     wanted: BTreeSet<Vec<u8>>,
-    /// That the shards of big keys try these commands.
+    /// For each remote key, the commands that its shard must try.
     apart: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
-    /// That these of them are copied.
+    /// Remote keys that must be fetched after all.
     bulky: BTreeSet<Vec<u8>>,
 }
 
 impl Beside {
-    /// Whether something was executed without all that it needs.
+    /// Whether execution has become speculative.
     fn is_guess(&self) -> bool {
         !self.wanted.is_empty()
             || !self.bulky.is_empty()
             || self.apart.values().any(|apart| apart.is_guess)
     }
 
-    /// Remembers what a script that begins may have to take back.
+    /// Sets the rollback point for a script.
     fn begin_script(&mut self) {
         self.later_before_script = self.later.len();
         self.apart.values_mut().for_each(|apart| apart.before_script = apart.done.len());
     }
 
-    /// Takes back what a script did to others than the copies. If something was a guess it executes
-    /// again, and may come to its end then: what it did shows what it needs.
+    /// Rolls back a script's deferred commands and remote-key commands. A speculative run keeps
+    /// them: they show what the retry needs, and the retry may complete.
     fn take_script_back(&mut self) {
         if self.is_guess() {
             return;
@@ -168,7 +166,7 @@ impl Beside {
         self.has_ended_script = true;
     }
 
-    /// What it took.
+    /// Takes the missing inputs, or returns `None` if the execution is valid.
     fn lacks(&mut self) -> Option<Lacks> {
         if !self.is_guess() && self.apart.values().all(Apart::is_settled) {
             return None;
@@ -181,7 +179,7 @@ impl Beside {
 }
 
 impl Whole {
-    /// The request that it is if all of its keys are in one shard.
+    /// Converts to a plain request, for keys that all lie in one shard.
     pub(crate) fn into_request(mut self) -> Body {
         if self.exec {
             Body::Exec { watched: self.watched, commands: self.commands }
@@ -192,7 +190,8 @@ impl Whole {
 }
 
 impl Executed {
-    /// Who has to do what now. `parts` say which keys have to be what they were.
+    /// Distributes the effects over `parts`, which hold the versions to validate. Also returns the
+    /// deferred commands.
     fn deal_out(
         self,
         exec: bool,
@@ -215,7 +214,7 @@ impl Executed {
 }
 
 impl Worker {
-    /// Executes commands on the copies that have come, and says what comes next.
+    /// Executes the commands on the fetched read set and returns the next step.
     pub(crate) fn execute_together(&mut self, number: u64, transaction: &mut Transaction) -> Next {
         let locked = matches!(transaction.stage, Stage::Preparing(_));
         let or_abort = |next, reason| if locked { Next::Abort(reason) } else { next };
@@ -231,7 +230,7 @@ impl Worker {
         if !parts
             .all(|(at, part)| self.commands.keys_of_part(part).iter().all(|key| is_at(*at, key)))
         {
-            // There is a new map.
+            // The cluster map has changed.
             return or_abort(Next::Anew, AbortReason::Moved);
         }
         let command = whole.commands.first().and_then(|args| self.commands.get(args.first()));
@@ -262,7 +261,7 @@ impl Worker {
             let has_changed = self.driver().note_versions(transaction);
             transaction.looks += u32::from(has_changed);
             if transaction.what.in_vain.is_none() {
-                // It comes along.
+                // Progress extends the deadline.
                 transaction.what.until = self.turn.now.mono + REQUEST_MS;
             }
             let is_tried = whole.apart.values().any(|commands| !commands.is_empty());
@@ -287,11 +286,12 @@ impl Worker {
         if executed.again.is_some() && transaction.what.in_vain.is_some() {
             self.turn.mark(RarePath::SpuriousWakeup);
             if is_read {
-                // These are `keymiss` events. Committing them would lead to another look, for ever.
+                // These are `keymiss` events. Committing them would trigger another read,
+                // endlessly.
                 executed.effects.clear();
             }
         }
-        // What XREAD takes for the end of each stream must have been so at one moment.
+        // The stream ends that XREAD resolves `$` to must be validated as one snapshot.
         let at_once = |(_, block): &mut Again| locked || block.rewritten.is_none();
         if executed.effects.is_empty()
             && let Some(again) = executed.again.take_if(at_once)
@@ -305,8 +305,8 @@ impl Worker {
         self.driver().commit_or_check(transaction, executed)
     }
 
-    /// Executes commands as if the worker had nothing but these copies. `None` if they make no
-    /// sense.
+    /// Executes the commands with the read set in place of the worker's data. Returns `None` if it
+    /// is malformed.
     fn execute_on_read_set(
         &mut self,
         what: &mut TransactionRequest,
@@ -385,7 +385,7 @@ impl Worker {
         Some(Executed { replies, effects, later: beside.later, lacks, again: beside.again })
     }
 
-    /// Executes a command on the copies at hand, or puts it off if it is not about keys.
+    /// Executes a data command on the read set. Defers a server command and returns its index.
     fn execute_copied(
         &mut self,
         args: &Args,
@@ -422,12 +422,12 @@ impl Worker {
 
     // --- scripts -----------------------------------------------------------------------------
 
-    /// Whether commands execute on copies of keys.
+    /// Whether commands are executing on a read set.
     pub(crate) fn has_read_set(&self) -> bool {
         self.cluster.transactions.beside.is_some()
     }
 
-    /// Does something with the worker's own data, though copies may be at hand.
+    /// Runs `act` on the worker's own data, swapping out any read set.
     pub(crate) fn with_own_data(&mut self, act: impl FnOnce(&mut Self)) {
         let Some(mut beside) = self.cluster.transactions.beside.take() else { return act(self) };
         std::mem::swap(&mut self.shards.db, &mut beside.db);
@@ -438,7 +438,7 @@ impl Worker {
 }
 
 impl Driver<'_> {
-    /// Asks the shards for copies of all keys, or only for their types.
+    /// Plans the requests that fetch the read set, or only the keys' types for a multi-key pop.
     pub(crate) fn bring_together(&mut self, whole: Whole) -> Result<Division, String> {
         if !self.topology.has_level(TOGETHER_LEVEL) {
             return Err(format!("{CROSS_SLOT}: not before all nodes are upgraded"));
@@ -478,7 +478,7 @@ impl Driver<'_> {
         Ok(division)
     }
 
-    /// Where the first key of a script is. Its scripts meet there.
+    /// Returns the shard of a script's first key, which selects its script queue.
     fn first_shard_of(&self, whole: &Whole) -> Option<ShardId> {
         let args = whole.commands.first()?;
         let Command::Data(spec) = self.commands.get(args.first())? else { return None };
@@ -497,8 +497,8 @@ impl Driver<'_> {
         keys
     }
 
-    /// Notes what the keys were that nobody has locked. True if others have changed some since the last
-    /// look: then scripts may need other keys each time, and never have all.
+    /// Records the versions of an optimistic read and returns whether any has changed since the
+    /// last. Under concurrent writes a script could need different keys on every attempt.
     fn note_versions(&self, transaction: &mut Transaction) -> bool {
         let Stage::Looking { seen, .. } = &transaction.stage else { return false };
         let mut versions = Versions::new();
@@ -516,7 +516,7 @@ impl Driver<'_> {
         changed
     }
 
-    /// Has further keys copied. If those at hand are locked, these are as well.
+    /// Fetches further keys, locking them if the read set is locked.
     fn widen(&mut self, number: u64, transaction: &mut Transaction, more: Division) -> Next {
         let old = std::mem::replace(&mut transaction.what.division, more);
         let parts = transaction.what.division.parts.iter();
@@ -527,19 +527,19 @@ impl Driver<'_> {
             if transaction.patient {
                 return Next::Name;
             }
-            // Whether what the others have said still holds is checked in the end.
+            // Reuse the other shards' replies; they are validated at the end.
             if !grown.is_empty() {
                 transaction.still_seen = std::mem::take(seen);
                 transaction.still_seen.retain(|shard, _| !grown.contains(shard));
             }
             return Next::Look;
         }
-        // Without waiting: whoever holds these may wait for those at hand.
+        // Waiting for these locks out of order could deadlock.
         grown.iter().for_each(|shard| self.ask_to_prepare(number, transaction, *shard, false));
         Next::Wait
     }
 
-    /// What was executed on copies of keys that nobody has locked holds if they are still the same.
+    /// After an optimistic execution, plans the commit, or only validation if nothing changed.
     fn commit_or_check(&self, transaction: &mut Transaction, mut executed: Executed) -> Next {
         let again = executed.again.take();
         let old = &transaction.what.division;
@@ -565,7 +565,7 @@ impl Driver<'_> {
         Next::Check
     }
 
-    /// Tells the shards what is to become of the keys that they have locked.
+    /// Sends the effects to the shards that have already locked the keys.
     fn amend_all(
         &mut self,
         number: u64,
@@ -597,15 +597,15 @@ impl Driver<'_> {
 
     // --- scripts -----------------------------------------------------------------------------
 
-    /// Keys that values have referred to (SORT with its patterns) are needed as well.
+    /// Adds the keys that SORT patterns referred to to the wanted set.
     fn note_referred(&mut self) {
         let referred = self.shards.db.take_referred();
         let beside = self.transactions.beside.as_mut().expect("copies are at hand");
         beside.wanted.extend(referred.into_iter().filter(|key| !beside.keys.contains(key)));
     }
 
-    /// Whether a script may go on with this command. Keys that were not copied are noted, to be
-    /// copied as well, and absent until then: what the script does counts only when it has all.
+    /// Records a script command's keys that the read set lacks; they appear absent until the retry.
+    /// Returns false once the script exceeds [`GUESSES_MAX`].
     pub(crate) fn extend_read_set(&mut self, spec: &Spec, args: &[&[u8]]) -> bool {
         self.note_referred();
         let beside = self.transactions.beside.as_mut().expect("copies are at hand");
@@ -620,21 +620,21 @@ impl Driver<'_> {
         beside.guesses <= GUESSES_MAX
     }
 
-    /// A script begins, perhaps on copies.
+    /// Sets a script's rollback point if a read set is active.
     pub(crate) fn begin_script_on_read_set(&mut self) {
         if let Some(beside) = &mut self.transactions.beside {
             beside.begin_script();
         }
     }
 
-    /// A script was ended that executed on copies, if there are any: nothing that it did is kept.
+    /// Rolls back an aborted script if a read set is active.
     pub(crate) fn roll_back_script_on_read_set(&mut self) {
         if let Some(beside) = &mut self.transactions.beside {
             beside.take_script_back();
         }
     }
 
-    /// Puts a message off that a script publishes, if it executes on copies.
+    /// Defers a script's PUBLISH and returns true if a read set is active.
     pub(crate) fn publish_later(&mut self, args: &[&[u8]]) -> bool {
         let Some(beside) = self.transactions.beside.as_mut() else { return false };
         beside.later.push(Args::new(args));

@@ -1,10 +1,9 @@
-//! Nothing stays prepared, or decided, for ever.
+//! Resolves in-doubt transactions and discards finished decisions.
 //!
-//! The coordinator's leader tells each decision to the shards that prepared the transaction, once
-//! it is committed, until all have settled it; then the decision is forgotten, with the next entry
-//! or after a while. The leader of a shard that has had a transaction prepared for [`PATIENCE_MS`]
-//! asks the coordinator what became of it: its gateway may be gone. Whoever begins to lead takes
-//! both up from the shard's state.
+//! The coordinator's leader sends each committed decision to the participants until all have
+//! settled it, then drops it with the next entry or after a delay. A participant that stays
+//! prepared for [`PATIENCE_MS`] queries the coordinator, since the gateway may have failed. A new
+//! leader resumes both duties from the shard's state.
 
 mod worker;
 
@@ -14,38 +13,38 @@ use quorate_data::requests::RequestId;
 use quorate_data::watchers::Author;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// How long a transaction may stay prepared before its coordinator is asked.
-/// At the bound: committed, or given up for ever.
+/// How long a transaction stays prepared before its coordinator is queried.
+/// At the bound: it is committed or aborted.
 pub(crate) const PATIENCE_MS: Millis = 1_000;
 
-/// How long a shard that could not be told a decision is left alone.
+/// Delay before resending a decision.
 const AGAIN_MS: Millis = 500;
 
-/// How long a decision that all have settled is kept for want of another entry.
+/// How long a settled decision waits for another entry to carry its removal.
 const FORGET_MS: Millis = 1_000;
 
-/// What a leader sees to.
+/// A leader's pending recovery work.
 #[derive(Debug, Default)]
 pub(crate) struct Duties {
-    /// What the shard's state says was taken up since this replica leads.
+    /// The duties have been loaded from the shard's state in this leadership.
     taken_up: bool,
     /// Decisions that may not be committed, in the order of their entries.
     fresh: VecDeque<(Index, RequestId)>,
     /// The shards that have not settled a decision.
     missing: BTreeMap<RequestId, BTreeSet<ShardId>>,
-    /// Whom to tell again, and when.
+    /// Decisions to resend: when, which and to which shard.
     again: VecDeque<(Millis, RequestId, ShardId)>,
     /// Decisions that all have settled.
     settled: Vec<RequestId>,
     forget_at: Option<Millis>,
-    /// When to ask what became of a prepared transaction.
+    /// When to query the coordinator of each prepared transaction.
     ask: VecDeque<(Millis, TransactionId)>,
-    /// Whose prepared changes these are, where he is not to be told of them.
+    /// The `NOLOOP` clients that made prepared changes.
     pub(crate) authors: BTreeMap<TransactionId, Author>,
 }
 
 impl Duties {
-    /// When there is something to do again.
+    /// Returns when the next duty is due.
     pub(crate) fn deadline(&self) -> Option<Millis> {
         let again = self.again.front().map(|(at, ..)| *at);
         let ask = self.ask.front().map(|(at, _)| *at);

@@ -1,26 +1,26 @@
-//! Keys that are too big to copy, at the client's node: their shards execute the commands on them.
+//! Remote keys are too big to fetch into a read set, so their shards execute the commands on them.
 //!
 //! ```text
 //!  gateway                                          the shard of a big key
-//!     ├── look ─────────────────────────────────────▶│ a preview: it is too big
+//!     ├── read ─────────────────────────────────────▶│ a preview: it is too big
 //!     │ commands on it are executed on the preview,  │
-//!     │ and what they say is a guess                 │
-//!     ├── look, with all of these commands ─────────▶│ executes them, and takes that back
+//!     │ so their replies are speculative             │
+//!     ├── read, with all of these commands ─────────▶│ executes them and rolls back
 //!     │◀── their replies and effects ────────────────┤ (`data/src/commands/internal/remote_key.rs`)
 //!     │ executes everything again, with these replies
 //!     │ the same commands: done. Others: once more
 //! ```
 //!
-//! - *It ends*: with each look at least one more command has its true reply, as long as nobody changes
-//!   the keys. If others do, the keys are locked, as for any command on copies.
-//! - *It is right*: in the end nothing was guessed. The effects are committed like those on copies, if
-//!   the key has the version that they fit.
+//! - *Termination*: without concurrent writes, each round gives at least one more command its real
+//!   reply. After repeated conflicts the keys are locked, as for any read set.
+//! - *Correctness*: the final run uses no speculative reply. Its effects commit only if the key's
+//!   version is unchanged.
 //!
-//! A script that is ended keeps nothing: its commands are struck from those that the shard is to
-//! execute, and the next time its reply is given without executing it.
+//! An aborted script has no effects: its commands are removed from the shard's list, and later
+//! rounds reuse its reply without running it.
 //!
-//! A command that needs a big key together with others is divided into commands on one key each, if its
-//! `Spec` says how. Else the big key is copied after all, up to the limit for copies.
+//! A multi-key command on a remote key is decomposed into single-key commands if its `Spec` allows.
+//! Otherwise the key is fetched after all, up to the size limit of a read set.
 
 use crate::executor::{self, Call, keys_of};
 use crate::protocol::parts::{bulks, members_of, number_of};
@@ -35,26 +35,26 @@ use quorate_data::db::COPIED_BYTES_MAX;
 use quorate_data::remote_key::{TRY, encode, is_on_one_key};
 use quorate_resp::Reply;
 
-/// Keys with more bytes than this are not copied, unless they must be.
+/// Larger keys stay remote unless they must be fetched.
 const SMALL_BYTES_MAX: usize = if cfg!(test) { 2 << 10 } else { 32 << 10 };
 
-/// A key that is too big to copy.
+/// A key that is too big to fetch.
 #[derive(Debug, Default)]
 pub(crate) struct Apart {
-    /// What its shard has tried, and what came of it.
+    /// The commands that the shard has tried, with their replies and effects.
     pub(crate) asked: Vec<Vec<u8>>,
     pub(crate) replies: Vec<Vec<u8>>,
     pub(crate) effects: Vec<u8>,
-    /// What was executed on it since.
+    /// The commands of the current run.
     pub(crate) done: Vec<Vec<u8>>,
-    /// How much of that was before the script at hand.
+    /// The length of `done` when the current script began.
     pub(crate) before_script: usize,
-    /// Not all of that was asked for.
+    /// `done` has diverged from `asked`.
     pub(crate) is_guess: bool,
 }
 
 impl Apart {
-    /// The reply to the next command, if the shard was asked for it.
+    /// Records the next command, and returns its reply if the shard has tried it.
     fn reply_to(&mut self, command: Vec<u8>) -> Option<&[u8]> {
         let at = self.done.len();
         self.is_guess |= self.asked.get(at) != Some(&command);
@@ -69,7 +69,7 @@ impl Apart {
 }
 
 impl Whole {
-    /// Asks the shard of `key` for a copy, or to try commands on it.
+    /// Builds the command that fetches `key` or tries commands on it.
     pub(crate) fn ask_for(&self, key: &[u8]) -> Args {
         let is_bulky = self.bulky.contains(key);
         let max = if is_bulky { COPIED_BYTES_MAX } else { SMALL_BYTES_MAX }.to_string();
@@ -85,7 +85,7 @@ impl Whole {
 }
 
 impl Worker {
-    /// Executes a command on copies, or learns from its shard what it does to a big key.
+    /// Executes a command on the read set, using the shard's replies for remote keys.
     pub(crate) fn run_copied(
         &mut self,
         call: &Call<'_>,
@@ -117,7 +117,7 @@ impl Worker {
         Ok(None)
     }
 
-    /// The reply to a command that another one consists of.
+    /// Executes one piece of a decomposed command and returns its reply.
     fn run_piece(&mut self, call: &Call<'_>, args: &[&[u8]]) -> Vec<u8> {
         let Some(Command::Data(spec)) = self.commands.get(args[0]) else {
             unreachable!("commands consist of others that there are")
@@ -129,12 +129,12 @@ impl Worker {
         reply
     }
 
-    /// Moves something from the first key to the second.
+    /// Moves an element from the first key to the second.
     fn run_halves(&mut self, call: &Call<'_>, halves: &Halves<'_>) -> Vec<u8> {
         let [from, to] = [call.args[1], call.args[2]];
         let wrong = self.run_piece(call, &[halves.count, to]);
         if wrong.starts_with(b"-") {
-            // Without anything to move that does not matter.
+            // The destination's type does not matter if the source is empty.
             let count = self.run_piece(call, &[halves.count, from]);
             if count != b":0\r\n" {
                 return if count.starts_with(b"-") { count } else { wrong };

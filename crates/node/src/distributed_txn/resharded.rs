@@ -1,13 +1,14 @@
-//! A command whose keys a handover parts keeps its place in its pipeline: at the client's worker.
+//! Preserves pipeline order for a command whose keys a migration separates. Runs at the client's
+//! worker.
 //!
 //! It was sent to one shard and has to become a transaction over several. Meanwhile that shard would
 //! execute later commands of the pipeline whose keys it still has.
 //!
-//! - *Usually* the node knows of the handover, which seals no keys in its first moments, and the
-//!   client's next command waits for the reply.
-//! - *If it did not*, the shard gives the command back. It is kept until all that its client has sent is
-//!   answered or given back as well; then these go on, one at a time. One that a later command has
-//!   overtaken is not executed, and answered `TRYAGAIN`.
+//! - Usually the node learns of the migration before any key is sealed, and the client's next
+//!   command waits for the reply.
+//! - Otherwise the shard returns the command. It is held until all of the client's other commands
+//!   are answered or returned, and the returned ones then resume one at a time. One that a later
+//!   command has overtaken gets `TRYAGAIN` and is not executed.
 
 mod handler;
 
@@ -15,6 +16,5 @@ use crate::protocol::ids::ConnId;
 use crate::protocol::message::TransactionRequest;
 use std::collections::BTreeMap;
 
-/// What shards have given back, by client and by the slot of its reply. No more is kept of a client than
-/// it may have unanswered.
+/// Returned requests by client and reply id, bounded by each client's in-flight limit.
 pub(crate) type Parted = BTreeMap<ConnId, BTreeMap<u64, TransactionRequest>>;

@@ -1,14 +1,13 @@
-//! Scripts on the same keys, called at once: at the client's node.
+//! Batches concurrent multi-shard scripts at the client's node.
 //!
-//! The scripts of a queue, or of a rate limiter, use the same few keys each time. If each was a
-//! transaction of its own they would be in each other's way. So those that name a key of the same
-//! shard first stand in one *line*: while one is under way the others wait, and then all of them
-//! execute one after the other on the same copies and are committed together, as if they were one
-//! transaction, if the same user called them. Each client gets its own reply.
+//! The scripts of a job queue or rate limiter reuse a few keys and would conflict as separate
+//! transactions. Scripts whose first keys share a shard therefore join one *script queue* (`line`
+//! in the code). While one transaction runs, the others wait. Consecutive scripts of the same user
+//! then execute on one read set and commit together, and each client gets its own reply.
 //!
-//! A client may send more of them without waiting for answers, as those who pipeline do: they execute in
-//! this order. If nothing can be committed, each goes on alone: what one of them needs must not fail the
-//! others. Lines of other nodes are met like any transaction.
+//! Pipelined scripts execute in order. If a batch cannot commit, its scripts are retried
+//! individually, so that one cannot fail the others. Batches of different nodes conflict like any
+//! transactions.
 
 use crate::clients::conn::{Conn, Parked};
 use crate::distributed_txn::driver::{Driver, Transaction};
@@ -28,27 +27,27 @@ use quorate_data::command::flag;
 use quorate_resp::{Proto, take_value};
 use std::collections::{BTreeMap, VecDeque};
 
-/// So many scripts are committed together.
-/// At the bound: the others are, after them.
+/// Scripts in one batch.
+/// At the bound: the rest go into the next batch.
 const TOGETHER_MAX: usize = 64;
 
-/// How many these are at first, until it is known how long they take.
+/// The initial batch size.
 const TOGETHER_FIRST: usize = 8;
 
-/// How long they should take to execute, in milliseconds: fewer are taken together if it is more.
+/// The target execution time of a batch. Above it, the batch size is halved.
 const TOGETHER_MS: u64 = 50;
 
-/// How long they may take: their worker does nothing else meanwhile.
-/// At the bound: each goes on alone.
+/// Execution time of a script batch, which blocks its worker.
+/// At the bound: the scripts are retried individually.
 const TOGETHER_MS_MAX: u64 = 200;
 
-/// Those that wait, by the shard of their first key. A line that is there has one under way.
+/// The script queues, by shard of the first key. A queue exists while one of its transactions runs.
 #[derive(Debug)]
 pub(crate) struct Lines {
-    /// How many are taken together.
+    /// The current batch size.
     count: usize,
     waiting: BTreeMap<ShardId, VecDeque<TransactionRequest>>,
-    /// Lines whose next ones may begin.
+    /// Queues whose next batch may begin.
     pub(crate) free: Vec<ShardId>,
 }
 
@@ -58,7 +57,7 @@ impl Default for Lines {
     }
 }
 
-/// Measures how long scripts take together, where a clock is handed in.
+/// Times a batch, if the runtime provides a clock.
 pub(crate) struct Stopwatch {
     watch: Option<fn() -> u64>,
     begun: u64,
@@ -73,14 +72,14 @@ impl Stopwatch {
         self.watch.map_or(0, |now| now().saturating_sub(self.begun))
     }
 
-    /// Whether no further one may begin.
+    /// Whether the batch has used up its time.
     pub(crate) fn is_over(&self) -> bool {
         self.ms() > TOGETHER_MS_MAX
     }
 }
 
 impl Lines {
-    /// Learns from how long some have taken.
+    /// Adapts the batch size to the last batch's duration.
     pub(crate) fn learn(&mut self, taken: &Stopwatch) {
         match taken.ms() {
             0..TOGETHER_MS => self.count = (2 * self.count).min(TOGETHER_MAX),
@@ -94,7 +93,7 @@ impl Lines {
 }
 
 impl TransactionRequest {
-    /// Whether it consists of scripts that several clients have called.
+    /// Whether this is a batch of scripts.
     pub(crate) fn is_shared(&self) -> bool {
         self.division.whole.as_ref().is_some_and(|whole| !whole.riders.is_empty())
     }
@@ -106,7 +105,7 @@ fn user_of(what: &TransactionRequest) -> Option<Vec<u8>> {
 }
 
 impl Worker {
-    /// Begins a transaction, unless it has to wait in its line.
+    /// Begins a transaction, or appends it to its script queue if that is busy.
     pub(crate) fn enter_line(&mut self, what: TransactionRequest) {
         if let Some(line) = self.driver().line_of(&what) {
             let lines = &mut self.cluster.transactions.lines.waiting;
@@ -118,7 +117,7 @@ impl Worker {
         self.begin_transaction(what);
     }
 
-    /// The one that was under way has ended.
+    /// Begins the next batch of a script queue.
     pub(crate) fn begin_next_in(&mut self, line: ShardId) {
         let Lines { count: most, waiting: lines, .. } = &mut self.cluster.transactions.lines;
         let (most, Some(waiting)) = (*most, lines.get_mut(&line)) else { return };
@@ -131,7 +130,7 @@ impl Worker {
         let count = waiting.iter().take(most).take_while(may_join).count();
         let mut next: Vec<TransactionRequest> =
             waiting.drain(..count.max(1).min(waiting.len())).collect();
-        // Who stands in a line is not late as long as that moves.
+        // Extend the deadlines while the queue progresses.
         let until = self.turn.now.mono + REQUEST_MS;
         next.iter_mut().for_each(|what| what.until = what.until.max(until));
         match next.len() {
@@ -172,7 +171,7 @@ impl Worker {
 
     // --- at the client's worker --------------------------------------------------------------
 
-    /// Sends a script on its way. The next one of its line need not wait for the answer.
+    /// Starts a script. The client may pipeline further scripts for the same queue.
     pub(crate) fn transaction_in_line(&mut self, conn: &mut Conn, division: Division) {
         let line = division.coordinator();
         self.transaction(conn, division);
@@ -190,14 +189,14 @@ impl Driver<'_> {
         !whole.exec && matches!(&whole.commands[..], [args] if is_script(args.first()))
     }
 
-    /// The line in which it stands.
+    /// Returns the request's script queue, if any.
     pub(crate) fn line_of(&self, what: &TransactionRequest) -> Option<ShardId> {
         let whole = what.division.whole.as_ref()?;
         let stands = what.is_shared() || self.is_lone_script(whole);
         stands.then(|| what.division.coordinator())
     }
 
-    /// Gives each client its reply, or has its script go on alone.
+    /// Distributes a batch's replies, or requeues its scripts individually.
     pub(crate) fn answer_riders(&mut self, transaction: Transaction, reply: &[u8]) {
         let mut alone = self.part_riders(transaction.what);
         let all = members_of(reply);
@@ -209,7 +208,7 @@ impl Driver<'_> {
             let own = take_value(&mut rest).ok().flatten().unwrap_or(reply);
             self.turn.replies.push((what.origin, own.to_vec()));
         }
-        // Before those of the same clients that have come since.
+        // At the front, to preserve pipeline order.
         if let Some(waiting) = transaction.line.and_then(|line| self.line(line)) {
             alone.into_iter().rev().for_each(|what| waiting.push_front(what));
         }
@@ -219,8 +218,7 @@ impl Driver<'_> {
         self.transactions.lines.waiting.get_mut(&line)
     }
 
-    /// Keys of the one that was under way are elsewhere now: it is divided anew, and those that wait
-    /// for it are as well.
+    /// Replans a transaction whose keys have migrated, and everything queued behind it.
     pub(crate) fn move_line(&mut self, line: ShardId, what: TransactionRequest) {
         let first = if what.is_shared() { self.part_riders(what) } else { vec![what] };
         let waiting = self.transactions.lines.waiting.remove(&line);
@@ -230,7 +228,7 @@ impl Driver<'_> {
 
     // --- at the client's worker --------------------------------------------------------------
 
-    /// Whether this is a script of the same line as those that the client waits for.
+    /// Whether this is a script for the same queue as the client's pending ones.
     pub(crate) fn follows_in_line(&self, conn: &Conn, command: Command, args: &[&[u8]]) -> bool {
         let (Some(line), Command::Data(spec)) = (conn.line, command) else { return false };
         if !command.is(flag::SCRIPT) || conn.multi.is_some() {
@@ -242,7 +240,7 @@ impl Driver<'_> {
         shards.next() == Some(line) && shards.any(|shard| shard != line)
     }
 
-    /// The scripts of a transaction, each by itself.
+    /// Splits a batch into one transaction per script.
     pub(crate) fn part_riders(&mut self, what: TransactionRequest) -> Vec<TransactionRequest> {
         let whole = what.division.whole.expect("scripts have copies");
         let mut alone = Vec::new();

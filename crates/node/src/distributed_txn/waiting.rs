@@ -1,22 +1,20 @@
-//! Commands that wait for keys of several shards (BLPOP and its like): at the client's node.
+//! Blocking commands such as BLPOP over several shards, at the client's node.
 //!
 //! ```text
 //!  gateway                                  each shard
-//!     │ the command has executed on copies, and found nothing
-//!     ├── keys|await: keys, as they were ─────▶│ waits as any blocked command does
+//!     │ the command has executed on a read set, and found nothing
+//!     ├── keys|await: keys and versions ──────▶│ waits as any blocked command does
 //!     │                                        │ …
-//!     │◀── one of them is not what it was ─────┤
-//!     ├── never mind ─────────────────────────▶│ the other shards
-//!     │ it executes again, on new copies
+//!     │◀── one of them has changed ────────────┤
+//!     ├── cancel ─────────────────────────────▶│ the other shards
+//!     │ it executes again, on a new read set
 //! ```
 //!
-//! - *No change is missed*: a shard answers at once if a key is not what it was when it was copied.
-//! - *An element goes to one client*: whoever was woken takes it by a transaction like any other,
-//!   which commits only where the keys are as they were copied. The others find nothing, and wait
-//!   again.
-//! - *Nobody waits for somebody who is gone*: what waits at a shard is a request of this gateway.
-//!   It ends with the link, goes to the next leader, and comes back if its keys go to another
-//!   shard.
+//! - *No lost wake-up*: a shard replies immediately if a key has changed since it was read.
+//! - *An element goes to one client*: a woken client pops it in an ordinary validated transaction.
+//!   The losers find nothing and block again.
+//! - *No orphaned waiters*: the wait is an ordinary gateway request. It ends with the link, follows
+//!   a leader change, and returns if its keys migrate.
 
 use crate::clients::conn::Parked;
 use crate::distributed_txn::driver::{Next, Stage, Transaction, tokens_of};
@@ -36,14 +34,14 @@ use quorate_data::command::{Block, OnTimeout, Wait};
 use quorate_data::value::entry::Kind;
 use quorate_resp::{Proto, Reply};
 
-/// Has a shard wait.
+/// The internal command that waits for a key to change.
 const AWAIT: &[u8] = quorate_data::read_set::AWAIT.name.as_bytes();
 
 /// A command that has found nothing: the arguments to try again, and how it waits.
 pub(crate) type Again = (Args, Block);
 
 impl Transaction {
-    /// The command has found nothing, which was so at one moment: from now on it waits.
+    /// Switches to blocking after a consistent read has found nothing.
     pub(crate) fn begin_to_wait(&mut self, (args, block): Again) {
         (self.looks, self.patient, self.outcome) = (0, false, None);
         if let Some(whole) = &mut self.what.division.whole {
@@ -64,7 +62,7 @@ impl Transaction {
     }
 }
 
-/// Of which type a key must be to end the wait of a command, and whether only its first key can.
+/// Returns the key type that unblocks a command, and whether only its first key counts.
 pub(crate) fn awaited(spec: &Spec) -> (&'static str, bool) {
     match spec.wait {
         Some(Wait::ToTake(kind, _)) => (kind.name(), false),
@@ -73,13 +71,13 @@ pub(crate) fn awaited(spec: &Spec) -> (&'static str, bool) {
     }
 }
 
-/// Whether this is asked for a command that takes an element, which others wait for as well.
+/// Whether this is an await request for a command that consumes an element.
 pub(crate) fn awaits_element(args: &[&[u8]]) -> bool {
     args[0] == AWAIT && args[1] != b"any"
 }
 
 impl Worker {
-    /// Asks the shards of a command to say when one of its keys changes.
+    /// Asks the command's shards to reply when one of its keys changes.
     pub(crate) fn await_change(&mut self, number: u64, transaction: &mut Transaction) -> Next {
         let (Stage::Looking { seen, .. } | Stage::Checking { seen, .. }) = &transaction.stage
         else {
@@ -124,18 +122,18 @@ impl Worker {
             let internal = InternalRequest::Awaited { transaction: number, round, shard };
             let origin = Origin::InternalRequest { worker: self.id, internal };
             let (proto, body) = (Proto::Resp2, Body::Command(args));
-            // At once: the request that ends it must not overtake it.
+            // Send immediately, so that a cancellation cannot overtake it.
             self.run_internal_request(Requested { shard, origin, proto, body });
         }
         Next::Wait
     }
 
-    /// A shard says that a key has changed, or why it cannot say.
+    /// Handles a shard's change notification or error.
     pub(crate) fn on_awaited(&mut self, number: u64, round: u64, shard: ShardId, reply: Vec<u8>) {
         let running = &mut self.cluster.transactions.running;
         let is_awaited = |transaction: &mut Transaction| matches!(transaction.stage, Stage::Awaiting { round: of, .. } if of == round);
         if !running.get_mut(&number).is_some_and(is_awaited) {
-            // Another shard was faster. What is offered in this one is for others.
+            // Another shard was faster, so release this shard's offer.
             return self
                 .never_mind(shard, InternalRequest::Awaited { transaction: number, round, shard });
         }
@@ -145,7 +143,7 @@ impl Worker {
         self.continue_transaction(number, transaction, next);
     }
 
-    /// No shard needs to say any more that a key has changed; `answered` has done so.
+    /// Cancels the await requests at all shards but `answered`.
     fn end_awaiting(&mut self, number: u64, transaction: &Transaction, answered: Option<ShardId>) {
         let Stage::Awaiting { round, shards } = &transaction.stage else { return };
         self.metrics.stats.blocked -= 1;
@@ -158,7 +156,7 @@ impl Worker {
         }
     }
 
-    /// What was asked of a shard is not needed any more, answered or not.
+    /// Cancels an internal request, or its offer if it was answered.
     fn never_mind(&mut self, shard: ShardId, internal: InternalRequest) {
         let (worker, unneeded) = (home(shard, self.config.workers), Unneeded { shard, internal });
         if worker == self.id {
@@ -168,15 +166,15 @@ impl Worker {
         }
     }
 
-    /// A worker does not need the answer any more to what it has asked of a shard.
+    /// Drops a worker's internal request from the shard's gateway.
     pub(crate) fn forget_internal_request(&mut self, worker: WorkerId, unneeded: &Unneeded) {
         let &Unneeded { shard, internal } = unneeded;
         let origin = Origin::InternalRequest { worker, internal };
         self.forget_requests_at(shard, |of| *of == origin);
     }
 
-    /// Ends commands that wait for keys of several shards, with this reply or that of a timeout;
-    /// true if there was one. One that was just woken may still find something, or else ends then.
+    /// Ends the matching transactions with `reply` or their timeout reply, and returns whether any
+    /// matched. One that was just woken may still complete.
     pub(crate) fn end_transactions(
         &mut self,
         which: impl Fn(&TransactionRequest) -> bool,
@@ -212,7 +210,7 @@ impl Worker {
         found || !numbers.is_empty()
     }
 
-    /// Ends those whose time is over.
+    /// Times out blocked transactions.
     pub(crate) fn time_out_transactions(&mut self) {
         while let Some(&(at, number)) = self.cluster.transactions.due.first()
             && at <= self.turn.now.mono
@@ -226,7 +224,7 @@ impl Worker {
         }
     }
 
-    /// Tells the worker of a client that its command may wait for long.
+    /// Notifies the client's worker that the command has blocked.
     pub(crate) fn tell_that_it_waits(&mut self, origin: Origin) {
         match origin {
             Origin::Slot { conn, slot } => self.on_waits(self.id, conn, slot),
@@ -237,7 +235,7 @@ impl Worker {
         }
     }
 
-    /// A command of a client of this worker waits at another one, or here.
+    /// Marks a local client as blocked in a transaction that worker `from` drives.
     pub(crate) fn on_waits(&mut self, from: WorkerId, id: ConnId, slot: u64) {
         match self.clients.connected.get_mut(&id) {
             Some(client) if client.conn.parked == Some(Parked::Soon(slot)) => {
@@ -245,7 +243,7 @@ impl Worker {
                 self.close_if_ended(id);
             }
             Some(_) => {}
-            // It left while its command was on its way there.
+            // The client disconnected while its command was in transit.
             None if from == self.id => self.forget_client(from, id),
             None => self.turn.send(from, Message::Gone { conn: id }),
         }
@@ -253,7 +251,7 @@ impl Worker {
 }
 
 impl TransactionRequest {
-    /// The reply when its time is over.
+    /// Returns the timeout reply of a blocked command, or else the error `why`.
     pub(crate) fn in_vain(&self, why: &str) -> Vec<u8> {
         self.in_vain.clone().unwrap_or_else(|| replies::error(why))
     }

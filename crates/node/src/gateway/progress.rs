@@ -1,22 +1,21 @@
-//! Whether the requests of a shard are being answered.
+//! Tracks the progress of a shard's request queue.
 //!
-//! A request behind thousands of others is not late as long as these are answered: its time begins when
-//! the last of those before it was. One that alone gets no answer is late all the same, whatever
-//! happens behind it.
+//! A request's timeout restarts whenever an earlier request is answered, so a long queue does not
+//! time out while it moves. Replies to later requests do not extend it.
 
 use quorate_base::Millis;
 use std::collections::VecDeque;
 
-/// Answers within so many ms count as one.
+/// Replies within this interval are coalesced.
 const GRAIN_MS: Millis = 100;
 
-/// The answers of late, as pairs of a ticket and a time. Both ascend: what came before an answer to an
-/// earlier ticket says nothing that this does not say.
+/// Recent replies as (ticket, time). Both ascend, because a reply supersedes older replies to later
+/// tickets.
 #[derive(Debug, Default)]
 pub(super) struct Progress(VecDeque<(u64, Millis)>);
 
 impl Progress {
-    /// A request was answered; what was so more than `lasts` ago does not matter any more.
+    /// Records a reply, and drops those older than `lasts`.
     pub(super) fn note(&mut self, ticket: u64, now: Millis, lasts: Millis) {
         while self.0.pop_back_if(|(later, _)| *later >= ticket).is_some() {}
         if self.0.back().is_none_or(|(_, at)| at + GRAIN_MS <= now) {
@@ -25,7 +24,7 @@ impl Progress {
         while self.0.pop_front_if(|(_, at)| *at + lasts < now).is_some() {}
     }
 
-    /// When a request before this one was answered last.
+    /// Returns the time of the latest reply to an earlier ticket.
     pub(super) fn before(&self, ticket: u64) -> Option<Millis> {
         let count = self.0.partition_point(|(answered, _)| *answered < ticket);
         self.0.get(count.checked_sub(1)?).map(|(_, at)| *at)

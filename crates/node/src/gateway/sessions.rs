@@ -1,17 +1,17 @@
-//! The sessions in which a node names its writes to a shard.
+//! The sessions from which a gateway allocates request ids.
 //!
-//! Commands that wait for keys have one of their own. A shard remembers of a session what was executed
-//! since its first request that is not answered, within bounds, and drops those that nobody uses: such
-//! a command may be unanswered for days, and must be known when another leader is asked.
+//! A shard keeps a bounded number of outcomes per session, starting at the oldest unanswered
+//! request, and expires idle sessions. A blocking command can stay unanswered for days and must
+//! still be recognized after a failover, so blocking commands have their own session.
 
 use quorate_base::Millis;
 use quorate_data::requests::{IDLE_MS, REMEMBERED_MAX, RequestId};
 use std::collections::BTreeSet;
 
-/// A command that waits while so many others of its session are named gets no further ones into it.
+/// The session is replaced once this many ids follow its oldest blocked command.
 const PINNED_MAX: u64 = REMEMBERED_MAX as u64 / 2;
 
-/// While a command waits its session is used at least so often.
+/// The keepalive interval while a command is blocked.
 const REFRESH_MS: Millis = IDLE_MS / 4;
 
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ impl Sessions {
         self.all().into_iter().flatten().find(|session| session.id == id)
     }
 
-    /// A name for a request; `None` until a session is open.
+    /// Allocates a request id. Returns `None` until a session is open.
     pub(super) fn name(&mut self, waits: bool, now: Millis) -> Option<RequestId> {
         let slot = if waits { &mut self.waiting } else { &mut self.plain };
         let is_pinned = |session: &mut Session| {
@@ -56,8 +56,8 @@ impl Sessions {
         Some(RequestId { session: session.id, number: session.last_number })
     }
 
-    /// Begins a session, as `fresh` unless there is one, with the request that has this `ticket`. None if
-    /// that is on its way.
+    /// Starts opening a session with request `ticket`; a new one gets the id `fresh`. Returns
+    /// `None` if it is already being opened.
     pub(super) fn begin(
         &mut self,
         waits: bool,
@@ -89,36 +89,36 @@ impl Sessions {
         true
     }
 
-    /// No request of this name will come, or come again.
+    /// Releases a request id that will not be sent again.
     pub(super) fn conclude(&mut self, id: RequestId) {
         if let Some(session) = self.find(id.session) {
             session.pending.remove(&id.number);
         }
     }
 
-    /// Up to where all requests of this session were answered.
+    /// Returns the number up to which all requests of the session are answered.
     pub(super) fn floor(&mut self, id: RequestId) -> u64 {
         let first = self.find(id.session).and_then(|session| session.pending.first());
         first.map_or(0, |first| first - 1)
     }
 
-    /// What comes goes into another session.
+    /// Abandons a session, so that later requests open a new one.
     pub(super) fn leave(&mut self, id: u64) {
         self.all().into_iter().for_each(|slot| drop(slot.take_if(|session| session.id == id)));
     }
 
-    /// Whether sessions that were being opened are is not known: others are as good.
+    /// Abandons the sessions whose opening is unconfirmed.
     pub(super) fn leave_unopened(&mut self) {
         self.all().into_iter().for_each(|slot| drop(slot.take_if(|s| s.opening.is_some())));
     }
 
-    /// When the session of commands that wait is to be used.
+    /// Returns when the next keepalive is due.
     pub(super) fn refresh_at(&self) -> Option<Millis> {
         let waits = |session: &&Session| session.open && !session.pending.is_empty();
         self.waiting.as_ref().filter(waits).map(|session| session.used + REFRESH_MS)
     }
 
-    /// That session, if it is time; what opens it again uses it.
+    /// Returns the blocking session if its keepalive, a repeated open request, is due.
     pub(super) fn refresh(&mut self, now: Millis) -> Option<u64> {
         self.refresh_at().filter(|at| *at <= now)?;
         let session = self.waiting.as_mut()?;

@@ -1,8 +1,7 @@
-//! Keyspace events on their way to subscribers, and changes on their way to clients that keep values:
-//! held until what they tell of is committed.
+//! Holds keyspace events and cache invalidations until their changes commit.
 //!
-//! The data layer notes them with each change (`data/src/keyspace/events.rs`). The worker that commits the
-//! change tells its own node, and the other nodes of a cluster; followers tell nothing.
+//! The data layer records them with each change (`data/src/keyspace/events.rs`). The worker that
+//! commits the change publishes them to all nodes; followers publish nothing.
 
 mod worker;
 
@@ -10,20 +9,20 @@ use quorate_base::{Index, ShardId};
 use quorate_data::events::{Classes, Event, in_order};
 use quorate_data::watchers::Changes;
 
-/// So many events wait for the commit of their changes.
-/// At the bound: further ones are dropped, as messages for subscribers in a failover are.
+/// Keyspace events that wait for a commit.
+/// At the bound: further events are dropped.
 const HELD_EVENTS_MAX: usize = 1 << 20;
 
-/// The events that are not told yet.
+/// Events not yet published.
 #[derive(Debug, Default)]
 pub(crate) struct Events {
-    /// Which ones are told, and where.
+    /// The value of `notify-keyspace-events`.
     pub(crate) classes: Classes,
     held: Vec<Batch>,
     count: usize,
 }
 
-/// What happened before one proposal. It is told together, so that it stays in order.
+/// The notifications of one proposal, published together to keep their order.
 #[derive(Debug)]
 struct Batch {
     /// The entries that have the changes.
@@ -31,11 +30,11 @@ struct Batch {
     told: Told,
 }
 
-/// What happened to keys.
+/// Keyspace events and invalidations.
 #[derive(Debug, Default)]
 pub(crate) struct Told {
     pub(crate) events: Vec<Event>,
-    /// What clients must forget that keep values.
+    /// Invalidations for tracking clients.
     pub(crate) changes: Changes,
 }
 
@@ -51,7 +50,7 @@ impl Told {
 }
 
 impl Events {
-    /// Keeps what happened in shards until their entries of these indexes are committed.
+    /// Holds notifications until the given entries commit.
     fn hold(&mut self, shards: impl Iterator<Item = (ShardId, Index, Told)>) {
         let (mut entries, mut all) = (Vec::new(), Told::default());
         for (shard, index, told) in shards.filter(|(.., told)| !told.is_empty()) {

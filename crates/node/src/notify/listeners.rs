@@ -1,14 +1,15 @@
-//! Who listens to keyspace events at every node.
+//! Deduplicates keyspace events for clients that subscribe at every node.
 //!
-//! A node of Redis Cluster tells only of its own keys, so clients that know clusters subscribe at
-//! each. Here every node tells of all keys, and such a client would get each event several times.
-//! That is the default, because an address does not prove that connections belong to one client. With
-//! `notify-dedupe-by-address`, a subscriber gets from each node only the events of that node's keys if
+//! A Redis Cluster node publishes events only for its own keys, so cluster-aware clients subscribe
+//! at each node. Here every node publishes all events, and such a client gets duplicates. That is
+//! the default, because an address does not prove that connections belong to one client. With
+//! `notify-dedupe-by-address`, a subscriber gets from each node only the events of that node's keys
+//! if
 //!
 //! - connections from its address have asked for the cluster's map, and
-//! - as many of them are subscribed to the same at every node that leads shards.
+//! - its address has the same number of such subscriptions at every node that leads shards.
 //!
-//! All workers tell each other what they know of that. Whoever does not fit is told everything.
+//! All workers exchange this information. Any other subscriber gets all events.
 
 mod handler;
 
@@ -17,14 +18,14 @@ use crate::protocol::message::Listening;
 use quorate_base::ids::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What the names of channels of keyspace events begin with.
+/// The prefix of keyspace event channels.
 const EVENT_CHANNELS: &[u8] = b"__key";
 
-/// A worker tells others of the subscriptions of so many addresses.
-/// At the bound: clients at further ones get every event from every node.
+/// Client addresses per worker for event deduplication.
+/// At the bound: further ones get every event from every node.
 const ADDRESSES_MAX: usize = 1_000;
 
-/// What this worker and others know.
+/// The event subscriptions of all workers in the cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Listeners {
     /// The setting that turns the rule on.

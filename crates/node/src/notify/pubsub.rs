@@ -1,9 +1,9 @@
 //! Publish and subscribe.
 //!
-//! Every worker knows how many subscribers each other worker has for each channel and pattern, so
-//! publishing counts its receivers without asking. A worker announces a subscription before it
-//! confirms it to the client, and is given its messages before what its clients say, so what is
-//! published after a confirmation was read reaches that subscriber.
+//! Every worker knows the other workers' subscriber counts, so PUBLISH counts receivers locally. A
+//! subscription is announced before it is confirmed, and workers handle each other's messages
+//! before client input. A message published after the confirmation therefore reaches the
+//! subscriber.
 
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::memory;
@@ -21,11 +21,11 @@ use quorate_data::parse::{glob, is_word};
 use quorate_resp::Reply;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Who is subscribed to what.
+/// The subscriptions of this node.
 #[derive(Debug, Default)]
 pub(crate) struct PubSub {
     names: [BTreeMap<Vec<u8>, Subscribers>; 3],
-    /// For clients that are executing something: they get them after its reply.
+    /// Messages for a client that is executing a command, delivered after its reply.
     held: Vec<(ConnId, Published)>,
 }
 
@@ -33,7 +33,7 @@ pub(crate) struct PubSub {
 #[derive(Debug)]
 struct Published {
     sharded: bool,
-    /// What the subscriber asked for, unless it was the channel.
+    /// The matching pattern, for a pattern subscription.
     pattern: Option<Vec<u8>>,
     channel: Vec<u8>,
     payload: Vec<u8>,
@@ -52,7 +52,7 @@ impl Subscribers {
 }
 
 impl PubSub {
-    /// Notes what another worker says of its subscribers.
+    /// Records another worker's subscriber count.
     pub(crate) fn register(&mut self, worker: WorkerId, registration: Registration) {
         let Registration { kind, name, subscribers } = registration;
         let names = &mut self.names[kind as usize];
@@ -232,8 +232,8 @@ impl Worker {
         }
     }
 
-    /// Sends another node's message to the subscribers of this one. It is `foreign` if it tells of a
-    /// key of that node, which some hear there.
+    /// Publishes to the subscribers of this node only. `foreign` marks another node's keyspace
+    /// event, which may be deduplicated.
     pub(crate) fn publish_here(
         &mut self,
         sharded: bool,
@@ -328,7 +328,7 @@ impl Notifier<'_> {
         }
     }
 
-    /// Ends all subscriptions of a client without telling it.
+    /// Ends all subscriptions of a client without sending confirmations.
     pub(crate) fn unsubscribe_all(&mut self, conn: &mut Conn) {
         conn.memory.subscriptions = 0;
         for kind in [Kind::Channel, Kind::Pattern, Kind::Sharded] {
@@ -358,7 +358,7 @@ impl Notifier<'_> {
         }
     }
 
-    /// Gives a client what was published for it while it executed something, which is answered now.
+    /// Delivers the messages that were held while the client executed a command.
     #[inline]
     pub(crate) fn hand_held(&mut self, conn: &mut Conn) {
         if !self.notifications.pubsub.held.is_empty() {
@@ -390,7 +390,7 @@ fn push_message(conn: &mut Conn, message: &Published) {
     write_message_to(conn, |out| write_message(Reply::new(out, proto), message));
 }
 
-/// Messages pass a command that waits, as in Redis.
+/// Writes a push message ahead of a blocked command's reply, as Redis does.
 pub(crate) fn write_message_to(conn: &mut Conn, write: impl FnOnce(&mut Vec<u8>)) {
     match conn.parked {
         Some(Parked::Slot(slot) | Parked::Soon(slot)) => conn.output.write_before(slot, write),

@@ -1,4 +1,4 @@
-//! Who listens to what in the whole cluster: every node is asked for its own subscribers.
+//! Cluster-wide PUBSUB queries, which ask every node for its subscribers.
 //!
 //! A node that does not answer in time counts as one without subscribers, and so does one of an
 //! older release.
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// At the bound: the reply counts the subscribers of those that did.
 const ANSWER_MS: Millis = 1_000;
 
-/// What the client wants to know of them.
+/// The form of the reply.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Shape {
     /// The names that have subscribers.

@@ -1,4 +1,4 @@
-//! Client-side caching: clients keep values, and are told when these change.
+//! Client-side caching: tracks the keys that clients read, and sends invalidations.
 //!
 //! ```text
 //!  client      its worker                               workers that lead shards
@@ -8,18 +8,18 @@
 //!    │◀ forget k ┤◀─── the keys that changed ─────────────┤
 //! ```
 //!
-//! A worker with such clients is a *listener*: every worker of every node tells it which keys have
-//! changed. `CLIENT TRACKING ON` is answered once all of them know.
+//! A worker with tracking clients is a *listener*: every worker in the cluster reports changed keys
+//! to it. `CLIENT TRACKING ON` is answered once all have confirmed.
 //!
-//! - *No value stays that is too old.* What a client is to forget is written behind all replies that
-//!   it is still owed, so it comes after any value that was read before the change. While no place
-//!   is reserved for such a reply, the key stays remembered.
-//! - *Own changes can be spared* (`NOLOOP`): the change of a key then names its author, who goes on
-//!   keeping the key and hears of the next change by somebody else.
+//! - *No stale value survives.* An invalidation is queued behind all pending replies, so it follows
+//!   any value read before the change. The key stays tracked while such a reply has no reserved
+//!   position yet.
+//! - *`NOLOOP` skips a client's own changes.* The change carries its author, for whom the key stays
+//!   tracked.
 //! - *Scripts read keys that they do not name.* The worker that runs one reports these keys to the
 //!   listeners, which track them for all their clients that have called a script and may read them.
-//! - *What may have been missed is forgotten.* Whoever begins to lead a shard tells the listeners
-//!   that all may have changed; so does a link that was lost, once the node behind it tells again.
+//! - *Possible gaps invalidate everything.* This happens on a leader change, when a link is lost,
+//!   and when its node resumes reporting.
 
 pub(crate) mod worker;
 
@@ -31,27 +31,27 @@ use quorate_base::ids::NodeId;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A node that has not confirmed that it tells what changes is asked again after so long.
+/// Retry interval for an unconfirmed tracking request.
 const ASK_AGAIN_MS: Millis = 500;
 
-/// How long `CLIENT TRACKING ON` waits for the other nodes.
-/// At the bound: it is answered; what the client has read is forgotten when the last one knows.
+/// How long `CLIENT TRACKING ON` waits for other nodes.
+/// At the bound: it is answered, and the client's cache is invalidated when they confirm.
 const CONFIRM_MS: Millis = 1_000;
 
-/// How a connection is told what to forget.
+/// A connection's tracking state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClientTracking {
     pub(crate) options: TrackingOptions,
-    /// The worker of the connection that is told instead.
+    /// The worker of the `REDIRECT` target.
     redirect_worker: WorkerId,
-    /// That one is gone.
+    /// The `REDIRECT` target has disconnected.
     pub(crate) is_broken: bool,
     /// `CLIENT CACHING` was sent for the next command.
     pub(crate) is_marked: bool,
 }
 
 impl ClientTracking {
-    /// Whether the keys of the next command are remembered.
+    /// Whether the next command's keys are tracked.
     fn remembers(&self) -> bool {
         match self.options.mode {
             TrackingMode::All => true,
@@ -62,31 +62,31 @@ impl ClientTracking {
     }
 }
 
-/// What one worker knows of clients that keep values.
+/// A worker's tracking state.
 #[derive(Debug, Default)]
 pub(crate) struct Tracking {
-    /// Its own clients that do.
+    /// Local clients with tracking enabled.
     trackers: BTreeSet<ConnId>,
-    /// Which of them have read which key.
+    /// The readers of each tracked key.
     keys: BTreeMap<Vec<u8>, SmallVec<[ConnId; 2]>>,
-    /// What the names in `keys` take.
+    /// Memory used by the names in `keys`.
     key_bytes: usize,
     /// Keys were added in this turn.
     has_grown: bool,
     /// The trackers that have called a script, and as which user.
     script_callers: BTreeMap<ConnId, Vec<u8>>,
-    /// Workers of this node that are told of changes.
+    /// Listeners on this node.
     here: BTreeSet<WorkerId>,
-    /// Workers of other nodes, with the link at which they asked.
+    /// Listeners on other nodes, with the link on which they registered.
     elsewhere: BTreeMap<(NodeId, WorkerId), u64>,
-    /// Clients of this node, at any worker, that are not told of their own changes.
+    /// This node's `NOLOOP` clients.
     spared: BTreeSet<ConnId>,
-    /// Nodes that have not confirmed that they tell this worker.
+    /// Nodes that have not yet confirmed this worker as a listener.
     asked: BTreeMap<NodeId, Asked>,
     last_ticket: u64,
-    /// Clients that wait for them, the places of their replies, and until when.
+    /// Clients that wait for these confirmations, with reply id and deadline.
     waiting: Vec<(ConnId, u64, Millis)>,
-    /// For clients that are executing something.
+    /// Invalidations deferred to the end of the turn.
     late: Vec<(ConnId, Forget)>,
 }
 
@@ -99,17 +99,17 @@ struct Asked {
 }
 
 impl Tracking {
-    /// How many of this worker's clients keep values.
+    /// Counts this worker's tracking clients.
     pub(crate) fn clients(&self) -> usize {
         self.trackers.len()
     }
 
-    /// How many keys are remembered.
+    /// Counts the tracked keys.
     pub(crate) fn keys(&self) -> usize {
         self.keys.len()
     }
 
-    /// Whether a client of this node is not told of its own changes.
+    /// Whether a client of this node uses `NOLOOP`.
     #[inline]
     pub(crate) fn is_spared(&self, client: ConnId) -> bool {
         !self.spared.is_empty() && self.spared.contains(&client)
@@ -120,7 +120,6 @@ impl Tracking {
         again.chain(self.waiting.iter().map(|(.., until)| *until)).min()
     }
 
-    /// Whether anybody is told of changes at this worker's shards.
     pub(crate) fn has_listeners(&self) -> bool {
         !self.here.is_empty() || !self.elsewhere.is_empty()
     }

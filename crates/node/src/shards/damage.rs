@@ -1,14 +1,13 @@
-//! A copy of a shard whose stored bytes are of no use: the log does not fit the table, or one of
-//! them makes no sense or cannot be read.
+//! Damaged replicas: the log does not match the table, or either is corrupt or unreadable.
 //!
-//! Where other nodes have the shard, this copy is given up and comes anew from them
-//! (`replication/snapshot.rs`). Where nobody has, a copy that replayed goes on with what can be read of
-//! it. One that did not is *unserved*: commands for its keys get an error that says what to do,
-//! nothing of it is changed, and the other shards of the node are served.
+//! If other nodes have the shard, the replica is discarded and restored from a snapshot
+//! (`replication/snapshot.rs`). Otherwise, a replica whose replay succeeded serves what it can
+//! read. One whose replay failed is *unserved*: its data is left untouched and commands on it get
+//! an error, while the node's other shards keep working.
 //!
-//! Reading fails in many places. None of them has to see to this: the keyspace remembers it
-//! ([`Keyspace::take_damage`](quorate_data::Keyspace::take_damage)), and the
-//! worker asks whenever a shard was used.
+//! Individual reads need not handle this. The keyspace records the failure
+//! ([`Keyspace::take_damage`](quorate_data::Keyspace::take_damage)), and the worker checks after
+//! each use of the shard.
 
 use crate::protocol::event::Effect;
 use quorate_base::ShardId;
@@ -17,14 +16,14 @@ use quorate_data::keyspace::effects::ReplayError;
 /// What is known of a shard's damage.
 #[derive(Debug, Default)]
 pub(crate) struct Damage {
-    /// The node's log has it.
+    /// The damage has been logged.
     pub(crate) told: bool,
     /// Why its keys are not served.
     pub(crate) unserved: Option<String>,
 }
 
 impl Damage {
-    /// Of a shard that is not served for this reason, which the node's log has.
+    /// Marks a shard as unserved, for a reason that has been logged.
     pub(crate) fn unserved(why: String) -> Self {
         Self { told: true, unserved: Some(why) }
     }
@@ -35,7 +34,7 @@ impl Damage {
     }
 }
 
-/// What the log of a node says of a shard that it cannot replay when it starts.
+/// Builds the log message for a shard that fails to replay at startup.
 pub(crate) fn at_start(shard: ShardId, error: &ReplayError, has_peers: bool) -> Effect {
     let then = if has_peers {
         "This node lost its part in that shard and gets it back from the other nodes"

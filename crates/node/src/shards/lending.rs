@@ -1,10 +1,8 @@
-//! Shards are values: the worker at its home owns one, and lends it to the worker whose job needs it
-//! together with others.
+//! A shard's home worker lends it to another worker whose job needs several shards at once.
 //!
-//! At its home each shard has a queue of claims. The first claim holds the shard, and as long as
-//! there is one, plain commands queue up behind it as jobs of their own. A shard travels only while
-//! nothing of it is on its way to the journal or to its table. What is to be done to a shard that is
-//! away waits until it is back.
+//! Each shard has a queue of claims at its home. The first claim holds the shard, and while any
+//! claim exists, ordinary commands queue as jobs. A shard moves only when it is *quiet*: no journal
+//! write or flush is pending. Operations on a lent shard wait for its return.
 
 use crate::protocol::ids::{JobId, WorkerId, home};
 use crate::protocol::message::Travelling;
@@ -13,7 +11,7 @@ use crate::shards::shard::Shard;
 use quorate_base::ShardId;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Who has or waits for a shard.
+/// A job that holds or waits for a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Claim {
     /// A job of this worker.
@@ -34,11 +32,11 @@ pub(crate) struct Release {
 
 #[derive(Debug, Default)]
 pub(super) struct Lending {
-    /// Who waits for which shard of this home; the first holds it.
+    /// The claim queue of each home shard.
     claims: Vec<VecDeque<Claim>>,
     /// Foreign shards to be returned as soon as they are quiet.
     returning: Vec<ShardId>,
-    /// To be done once their shard is here again.
+    /// Releases deferred until their shard returns.
     releases: Vec<Release>,
 }
 
@@ -57,26 +55,25 @@ impl Shards {
             && self.is_home(shard)
     }
 
-    /// Whether a shard is here and nothing of it is on its way to journal or table, so that it may
-    /// travel.
+    /// Whether a shard is local and has no pending change, journal write or flush.
     fn is_quiet(&self, shard: ShardId) -> bool {
         let rests = |slot: &Shard| slot.persists == 0 && slot.flush.is_none();
         self.get(shard).is_some_and(rests) && !self.has_changes(shard)
     }
 
-    /// Queues up for shards of this home.
+    /// Queues a claim on home shards.
     pub(crate) fn claim(&mut self, shards: &[ShardId], claim: &Claim) {
         for &shard in shards {
             self.lending.claims[shard as usize].push_back(claim.clone());
         }
     }
 
-    /// Who has a shard of this home, or gets it next.
+    /// Returns the claim that holds a home shard or gets it next.
     pub(crate) fn first_claim(&self, shard: ShardId) -> Option<&Claim> {
         self.lending.claims[shard as usize].front()
     }
 
-    /// Whether it is this job's turn, with all shards that it needs of this home.
+    /// Whether `job` holds all of these home shards.
     pub(crate) fn are_held_by(&self, job: JobId, shards: &[ShardId]) -> bool {
         let is_held = |shard| {
             self.first_claim(shard) == Some(&Claim::Local(job)) && self.get(shard).is_some()
@@ -84,8 +81,7 @@ impl Shards {
         shards.iter().all(|&shard| is_held(shard))
     }
 
-    /// Takes shards out that another worker's job has asked for, if its claim is the first on each
-    /// and all are here and quiet.
+    /// Removes shards for a remote job, if its claim is first on each and all are quiet.
     pub(crate) fn lend(
         &mut self,
         to: WorkerId,
@@ -100,13 +96,12 @@ impl Shards {
         Some(shards.iter().map(|&shard| self.take_out(shard)).collect())
     }
 
-    /// Takes in what another worker lends.
+    /// Inserts borrowed shards.
     pub(crate) fn borrow(&mut self, shards: Vec<Travelling>) {
         shards.into_iter().for_each(|travelling| self.take_in(travelling));
     }
 
-    /// A job is done with shards: its claims at home end, and what was lent goes home when it is
-    /// quiet.
+    /// Ends a job's claims on home shards, and schedules borrowed ones for return.
     pub(crate) fn release(&mut self, shards: &[ShardId], job: JobId) {
         for &shard in shards {
             if !self.is_home(shard) {
@@ -122,7 +117,7 @@ impl Shards {
         }
     }
 
-    /// Takes out what was borrowed, is not needed any more and is quiet, by home.
+    /// Removes the borrowed shards that can return now, grouped by home.
     pub(crate) fn give_back(&mut self) -> BTreeMap<WorkerId, Vec<Travelling>> {
         let mut quiet = BTreeMap::<WorkerId, Vec<Travelling>>::new();
         for shard in std::mem::take(&mut self.lending.returning) {
@@ -136,7 +131,7 @@ impl Shards {
         quiet
     }
 
-    /// Takes in shards that come home. Returns what was to be done to them meanwhile.
+    /// Inserts returned shards, and returns the deferred releases.
     pub(crate) fn take_back(&mut self, shards: Vec<Travelling>) -> Vec<Release> {
         for travelling in shards {
             let shard = travelling.shard.id;
@@ -146,17 +141,17 @@ impl Shards {
         std::mem::take(&mut self.lending.releases)
     }
 
-    /// Does something to a shard of this home once it is back.
+    /// Defers a release until its shard returns.
     pub(crate) fn release_later(&mut self, release: Release) {
         self.lending.releases.push(release);
     }
 
-    /// Whether nothing foreign is left to be returned.
+    /// Whether no borrowed shard awaits its return.
     pub(crate) fn has_returned_all(&self) -> bool {
         self.lending.returning.is_empty()
     }
 
-    /// Whether nobody has, or waits for, a shard of another worker.
+    /// Whether no claim, return or release is pending.
     pub(crate) fn is_nothing_lent(&self) -> bool {
         let Lending { claims, returning, releases } = &self.lending;
         returning.is_empty() && releases.is_empty() && claims.iter().all(VecDeque::is_empty)

@@ -1,4 +1,4 @@
-//! A shard beside its data: its log, and who waits for what.
+//! A shard's state other than its data.
 
 use crate::Durability;
 use crate::archive::Archived;
@@ -19,7 +19,7 @@ pub(crate) struct Shard {
     pub(crate) id: ShardId,
     pub(crate) log: Box<dyn Log>,
     pub(crate) durability: Durability,
-    /// The turn in which its batch was begun; 0: another one is to begin.
+    /// The turn of the open batch; 0 forces a new batch.
     pub(crate) turn: u64,
     /// Journal writes under way.
     pub(crate) persists: usize,
@@ -27,17 +27,17 @@ pub(crate) struct Shard {
     pub(crate) waiting: VecDeque<(Index, Owner)>,
     /// Jobs blocked on keys.
     pub(crate) blocked: HashMap<Vec<u8>, Waiters>,
-    /// A flush that was cut and waits until its index is committed.
+    /// A prepared flush that waits until its index is committed.
     pub(crate) flush: Option<Flush>,
     /// Drop what is in memory once it is flushed.
     pub(crate) unload: bool,
-    /// Its table is handed out once it is flushed.
+    /// Export the table for an RDB file after the flush.
     pub(crate) is_cut: bool,
     /// In a cluster: this node's replica of it.
     pub(crate) replica: Option<Box<Replica>>,
     pub(crate) damage: Damage,
     pub(crate) archived: Archived,
-    /// How many commands used it since the memory budget last looked.
+    /// Commands since the last check of the memory budget.
     pub(crate) uses: u64,
     /// How many commands executed here since the node started.
     pub(crate) commands: u64,

@@ -1,4 +1,4 @@
-//! Every command by its name, and what its [`Spec`] says, whoever executes it.
+//! The command table, and uniform access to the [`Spec`] of data and server commands.
 
 use crate::executor::keys_of;
 use crate::protocol::peer::message::Body;
@@ -10,7 +10,7 @@ use quorate_data::{Spec, database};
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
-/// A command or a subcommand: of the data layer, or one about the connection or the server.
+/// A data command or a server command, or a subcommand of either.
 #[derive(Clone, Copy)]
 pub(crate) enum Command {
     Data(&'static Spec),
@@ -23,7 +23,7 @@ impl std::fmt::Debug for Command {
     }
 }
 
-/// What a command's `Spec` says, of whichever kind that is.
+/// Evaluates an expression on the `Spec` of either kind of command.
 macro_rules! ask {
     ($command:expr, $spec:ident => $answer:expr) => {
         match $command {
@@ -69,12 +69,12 @@ impl Command {
         self.flags() & flag::WRITES != 0
     }
 
-    /// Whether pauses and read-only scripts take it for a write.
+    /// Whether `CLIENT PAUSE` and read-only scripts treat the command as a write.
     pub(crate) fn may_replicate(self) -> bool {
         self.flags() & (flag::WRITES | flag::COUNTS_AS_WRITE) != 0
     }
 
-    /// Whether it executes only where shards are at hand.
+    /// Whether the command needs access to shards.
     pub(crate) fn needs_shards(self) -> bool {
         match self {
             Self::Data(_) => true,
@@ -86,17 +86,18 @@ impl Command {
         ask!(self, spec => spec.keys)
     }
 
-    /// Whether it uses any key, once its arguments are right.
+    /// Whether a well-formed call uses any key.
     pub(crate) fn has_keys(self) -> bool {
         ask!(self, spec => spec.has_keys())
     }
 
-    /// What it does with its first key, and with all others.
+    /// Returns how the command uses its first key, and how it uses the others.
     pub(crate) fn key_uses(self, args: &[&[u8]]) -> (KeyUse, KeyUse) {
         ask!(self, spec => spec.key_uses(args))
     }
 
-    /// Appends the positions of its keys among `args`; false if its execution may show others.
+    /// Appends the positions of the keys in `args`. Returns false if execution may use further
+    /// keys.
     pub(crate) fn key_positions(self, args: &[&[u8]], out: &mut KeyPositions) -> bool {
         let shows_all = ask!(self, spec => spec.key_positions(args, out));
         out.retain(|at| *at < args.len());
@@ -111,26 +112,26 @@ impl Command {
         ask!(self, spec => spec.split)
     }
 
-    /// What proxies are advised besides.
+    /// Returns the command tips for proxies.
     pub(crate) fn tips(self) -> &'static [&'static str] {
         ask!(self, spec => spec.tips)
     }
 
-    /// The ACL categories that only its `Spec` tells.
+    /// Returns the ACL categories that the `Spec` lists explicitly.
     pub(crate) fn categories(self) -> &'static [&'static str] {
         ask!(self, spec => spec.categories)
     }
 
-    /// Its arguments and what it does.
+    /// Returns the syntax and the summary.
     pub(crate) fn doc(self) -> (&'static str, &'static str) {
         ask!(self, spec => (spec.syntax, spec.summary))
     }
 
-    /// The first of `args` that nobody but this server may see.
+    /// Returns the position from which `args` must be redacted.
     pub(crate) fn secret_from(self, args: &[&[u8]]) -> Option<usize> {
         let it = self.with_args(args);
         let is_sub = it.name() != self.name();
-        // What may stand alone says something else first.
+        // If the arguments are optional, as in HELLO, the first is not a secret.
         let first = if is_sub || self.accepts(1) { 2 } else { 1 };
         (it.is(flag::HAS_SECRETS) && args.len() > first).then_some(first)
     }
@@ -163,7 +164,7 @@ impl Command {
         args.get(1).and_then(|name| self.sub_named(name)).unwrap_or(self)
     }
 
-    /// What executes the subcommand that `args` name, or Redis' error.
+    /// Resolves and validates the subcommand in `args`, or returns Redis' error.
     pub(crate) fn for_sub(self, args: &[&[u8]]) -> Result<Self, String> {
         let half = match self {
             Self::Data(spec) => other_half(spec).filter(|half| half.sub_named(args[1]).is_some()),
@@ -180,7 +181,7 @@ pub(crate) struct Commands {
     by_name: HashMap<&'static [u8], Entry, BuildHasherDefault<NameHasher>>,
 }
 
-/// A command and its family, see [`Family`]. What only nodes say has none.
+/// A command and its [`Family`]. Internal commands have none.
 #[derive(Clone, Copy)]
 pub(crate) struct Entry {
     pub(crate) command: Command,
@@ -220,14 +221,14 @@ impl Commands {
         }
     }
 
-    /// The command that a client calls so.
+    /// Looks up a command that clients may call.
     #[inline]
     pub(crate) fn of_client(&self, name: &[u8]) -> Option<Command> {
         let is_plain = name.first() != Some(&0);
         self.get(name).filter(|command| is_plain && !command.is(flag::INTERNAL))
     }
 
-    /// The command that is called so inside: the name may say in which database.
+    /// Looks up any command by its internal name, which may have a database prefix.
     #[inline]
     pub(crate) fn get(&self, name: &[u8]) -> Option<Command> {
         let name = database::name(name);
@@ -258,7 +259,7 @@ impl Commands {
         keys
     }
 
-    /// Whether a request may change what users have.
+    /// Whether a request may change user data.
     pub(crate) fn changes_data(&self, body: &Body) -> bool {
         let commands = match body {
             Body::Command(args) | Body::Part { args, .. } => std::slice::from_ref(args),
@@ -273,7 +274,7 @@ impl Commands {
         commands.iter().any(changes)
     }
 
-    /// Shows the keys that a request names.
+    /// Visits each key that a request names.
     pub(crate) fn for_each_key(&self, body: &Body, mut look: impl FnMut(&[u8])) {
         let mut visit = |args: &Args| {
             let args = args.slices();

@@ -1,4 +1,4 @@
-//! From the words of a request to the command it names, and where that executes.
+//! Looks up a request's command, checks that it may run, and decides where it executes.
 
 use crate::clients::conn::{Conn, Multi, Parked, ReplyMode};
 use crate::clients::job::Work;
@@ -19,24 +19,24 @@ use quorate_resp::Proto;
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
 
-/// The reply to a command that a transaction cannot take any more.
+/// The reply when MULTI has queued too many bytes.
 const TRANSACTION_TOO_LONG: &str = "ERR The transaction is too long: split it into smaller ones";
 
 /// The reply to writes while the node follows another server.
 pub(crate) const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
 
-/// The reply to commands that come too late.
+/// The reply during shutdown.
 pub(crate) const STOPPING: &str = "ERR The node is shutting down: connect again in a moment";
 
-/// What a command may record, or have as arguments, that makes room on a full disk.
-/// At the bound: refused; all of them once half of the reserve is used.
+/// Arguments or effects of a command that frees space on a full disk.
+/// At the bound: rejected, as are all writes once half of the reserve is used.
 pub(crate) const RESERVE_COMMAND_BYTES_MAX: usize = 1 << 20;
 
-/// With less room than this a disk is full: the store needs it, and answering at all.
-/// At the bound: writes are refused (`MISCONF`), reads go on.
+/// Free disk space reserved for the store.
+/// At the bound: writes get `MISCONF`, reads continue.
 pub const DISK_RESERVE_BYTES: u64 = 64 << 20;
 
-/// What must be free for a write with so many bytes: the journal has them, and then a table.
+/// Returns the free space that a write needs: it is stored in the journal and then in a table.
 fn room_for(bytes: usize) -> u64 {
     2 * bytes as u64 + DISK_RESERVE_BYTES
 }
@@ -51,7 +51,7 @@ fn is_http(word: &[u8]) -> bool {
 pub(crate) type ShardList = SmallVec<[ShardId; 4]>;
 
 impl Worker {
-    /// One request of a client. Breaks when the next one must wait.
+    /// Handles one client request. Returns `Break` if the next one must wait.
     #[inline]
     pub(crate) fn on_request(&mut self, conn: &mut Conn, args: &[&[u8]]) -> ControlFlow<()> {
         if conn.reply_mode == ReplyMode::On {
@@ -59,7 +59,7 @@ impl Worker {
         }
         conn.output.mute();
         let flow = self.handle(conn, args);
-        // The reply of a command that waits is dropped when it goes on.
+        // A parked command's reply is dropped when the client resumes.
         if matches!(conn.parked, None | Some(Parked::Closing)) {
             self.silence(conn);
         }
@@ -106,7 +106,7 @@ impl Worker {
         self.proceed(conn, command, args)
     }
 
-    /// The same for a client that may not do everything.
+    /// Applies authentication and ACL checks for a restricted client.
     #[cold]
     fn handle_as_user(
         &mut self,
@@ -130,18 +130,18 @@ impl Worker {
         }
         let logs_in = matches!(conn.access, Access::LoggedOut);
         let flow = self.proceed(conn, command, args);
-        // From then on it may send more.
+        // Break so that the decoder's limits are raised after authentication.
         let is_in = logs_in && !matches!(conn.access, Access::LoggedOut);
         if is_in { ControlFlow::Break(()) } else { flow }
     }
 
-    /// A request that the client may make.
+    /// Admits an authorized request, unless the state of the node or connection rejects or holds
+    /// it.
     #[inline]
     fn proceed(&mut self, conn: &mut Conn, command: Command, args: &[&[u8]]) -> ControlFlow<()> {
         if !self.skips_checks(conn) {
             if self.stopping && self.topology.in_cluster() && command.needs_shards() {
-                // Clients take an error for the answer, and look for another node when they lose
-                // this one.
+                // Clients fail over on a closed connection, but not on an error reply.
                 conn.parked = Some(Parked::Closing);
                 return ControlFlow::Break(());
             }
@@ -197,7 +197,7 @@ impl Worker {
         self.execute_here(conn, command, args)
     }
 
-    /// The same for a command that names its keys as they are called inside.
+    /// Executes or queues a command whose keys have their internal names.
     #[inline]
     pub(crate) fn execute_here(
         &mut self,
@@ -250,16 +250,17 @@ impl Worker {
         if conn.parked.is_none() {
             self.notifier().hand_held(conn);
         }
-        // Whom this command woke goes first. Their next commands wait for the end of this
-        // pipeline: clients that wake each other in turn would nest without a bound.
+        // Run the jobs that this command unblocked before the next request. Their clients resume
+        // only after this pipeline: clients that wake each other would otherwise recurse without
+        // bound.
         while let Some(job) = self.jobs.runnable.pop_front() {
             self.advance(job);
         }
         if conn.parked.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
-    /// Replies with an error to a command that did not execute; it spoils a transaction, or ends
-    /// it if it was to execute it.
+    /// Rejects a command. An open transaction is marked as failed, or discarded if the command is
+    /// EXEC.
     pub(crate) fn refuse(&mut self, conn: &mut Conn, text: &[u8]) {
         self.metrics.count_error(text);
         if let Some(command) = conn.last {
@@ -325,15 +326,15 @@ impl Worker {
         Ok(())
     }
 
-    /// Whether the answer to a command cannot be part of that to EXEC.
+    /// Whether the command's reply cannot be embedded in the reply to EXEC.
     fn is_answered_apart(&self, command: Command, args: &[&[u8]]) -> bool {
         let flags = command.flags() | command.with_args(args).flags();
         command.with_args(args).is(flag::NO_MULTI)
             || self.topology.in_cluster() && flags & flag::NO_MULTI_IN_CLUSTER != 0
     }
 
-    /// Refuses writes that could not be made durable. On a full disk, commands whose arguments have
-    /// no more bytes than a part of the reserve may make room.
+    /// Rejects writes that could not be made durable. On a full disk, small commands that free
+    /// space may use the reserve.
     pub(crate) fn check_writable(&self, command: Command, bytes: usize) -> Result<(), String> {
         let frees = command.is(flag::MAKES_ROOM) && bytes <= RESERVE_COMMAND_BYTES_MAX;
         if self.disk.is_full && (!frees || self.disk.reserve_used || self.journal.is_behind()) {
@@ -347,7 +348,7 @@ impl Worker {
         if self.stopping { Err(STOPPING.into()) } else { Ok(()) }
     }
 
-    /// The same for commands that become one write, with their bytes.
+    /// Like [`Self::check_writable`], for commands that commit together.
     pub(crate) fn check_all_writable(
         &self,
         commands: impl Iterator<Item = (Command, usize)>,
@@ -373,7 +374,7 @@ impl Worker {
         ))
     }
 
-    /// Whether the disk would be full behind a write with so many bytes, as far as is known.
+    /// Whether a write of `bytes` would fill the disk, by the last known free space.
     fn lacks_room(&self, bytes: usize) -> bool {
         self.disk.free_bytes.is_some_and(|free| free < room_for(bytes))
     }
@@ -387,7 +388,7 @@ impl Worker {
                 || command.is(flag::EXECUTES_QUEUED) && queued.any(|(c, _)| c.may_write()))
     }
 
-    /// Executes a data command, here and now if its shards are at hand.
+    /// Executes a data command immediately if its shards are free; otherwise forwards or parks it.
     #[inline]
     fn route(&mut self, conn: &mut Conn, spec: &'static Spec, args: &[&[u8]]) {
         if spec.flags & flag::SCRIPT != 0 && self.lacks_script(spec, args) {
@@ -458,7 +459,6 @@ impl Worker {
         self.turn.send(worker, Message::Forward(forwarded));
     }
 
-    /// Begins a transaction.
     pub(crate) fn begin_multi(&mut self, conn: &mut Conn) {
         if conn.multi.is_some() {
             conn.error("ERR MULTI calls can not be nested");
@@ -469,7 +469,7 @@ impl Worker {
     }
 }
 
-/// Whether a command writes, or may, with what was queued before it.
+/// Whether a command may write, including the queued commands for EXEC.
 fn writes(conn: &Conn, command: Command) -> bool {
     let writes = |command: Command| {
         command.is(flag::WRITE) || command.is(flag::SCRIPT) && !command.is(flag::READONLY)
@@ -479,7 +479,7 @@ fn writes(conn: &Conn, command: Command) -> bool {
         || command.is(flag::EXECUTES_QUEUED) && { queued }.any(|(command, _)| writes(*command))
 }
 
-/// Redis' error for a name that is no command, with the beginning of the arguments.
+/// Builds Redis' unknown-command error, which quotes the first arguments.
 fn unknown_command(args: &[&[u8]]) -> Vec<u8> {
     const SHOWN_BYTES_MAX: usize = 128;
     let shown = |text: &[u8], max: usize| text[..text.len().min(max)].to_vec();

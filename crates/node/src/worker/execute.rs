@@ -1,5 +1,5 @@
-//! Commands execute on the shards at hand (`executor.rs`), and their replies are held back until what
-//! they depend on is committed.
+//! Executes commands on local shards (`executor.rs`) and holds each reply until the entries that it
+//! depends on commit.
 
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::job::Work;
@@ -51,8 +51,7 @@ impl Worker {
         }
     }
 
-    /// Executes a data command whose shards are all here and writes its reply to `output`, unless
-    /// it wants to wait.
+    /// Executes a data command on local shards and writes its reply to `output`, unless it blocks.
     pub(crate) fn execute(
         &mut self,
         output: &mut Output,
@@ -164,8 +163,8 @@ impl Worker {
         (Done { reply, changed, observed }, blocked)
     }
 
-    /// Executes a command on the data at hand, whosever that is, and appends its reply to `out`; or
-    /// the error to reply. A script reaches more of the worker than any other command.
+    /// Executes a command or script on the current data, which may be a read set, and appends the
+    /// reply to `out`. The caller writes the reply for an error.
     #[inline]
     pub(crate) fn run_call(
         &mut self,
@@ -178,7 +177,7 @@ impl Worker {
         self.run_data_call(call, out)
     }
 
-    /// The same for a command that is no script.
+    /// Like [`Self::run_call`], for commands other than scripts.
     #[inline]
     pub(crate) fn run_data_call(
         &mut self,
@@ -191,7 +190,7 @@ impl Worker {
                 .map_err(|text| Error::Text(text.into()))?;
         }
         let before = if reads { self.shards.look_ups(call.shards) } else { LookUps::default() };
-        // Where a node looks for keys to copy them, nobody has missed one.
+        // Fetching a read set does not count as a key miss.
         let tells_misses = reads
             && self.shards.db.wanted_events().has(Classes::MISS)
             && !call.spec.is(flag::INTERNAL);
@@ -210,7 +209,7 @@ impl Worker {
         done
     }
 
-    /// Counts a command of the data layer that has executed, with its reply.
+    /// Records an executed data command in the statistics.
     #[inline]
     pub(crate) fn note_call(
         &mut self,
@@ -220,7 +219,7 @@ impl Worker {
         caller: Option<Caller>,
     ) {
         if let Some((spec, [key, moved])) = in_database::moved(spec, args) {
-            // Clients know it with the number of the database.
+            // Report MOVE in the form that the client sent.
             let number =
                 self.databases.database_inside(database::split(moved).0).number.to_string();
             let args = [b"MOVE", database::name(key), number.as_bytes()];
@@ -246,8 +245,8 @@ impl Worker {
         if spec.flags & flag::INTERNAL == 0 {
             return self.metrics.calls.called(&called);
         }
-        // A script as nodes call it for each other: clients know it without what is between its name
-        // and its text. Other such commands are not theirs.
+        // Report a forwarded script under its public name, without the internal argument. Other
+        // internal commands are not reported.
         if let Some(name) = spec.name.strip_suffix(SINCE) {
             called.name = name;
             let args: SmallVec<[&[u8]; 8]> =
@@ -256,7 +255,7 @@ impl Worker {
         }
     }
 
-    /// Executes a command about the connection or the server.
+    /// Executes a server command and records it in the statistics.
     pub(crate) fn run_server_command(
         &mut self,
         conn: &mut Conn,

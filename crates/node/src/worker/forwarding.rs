@@ -1,5 +1,5 @@
-//! The worker's side of the gateways (`gateway.rs`): who leads, how requests get there, and who
-//! gets the replies.
+//! Drives the gateways (`gateway.rs`): chooses each shard's target, sends requests to it, and
+//! delivers the replies.
 
 use crate::cluster::{AUTHORS_LEVEL, SpaceKind};
 use crate::gateway::{New, REQUEST_MS, Target, Unwanted};
@@ -19,12 +19,12 @@ use quorate_data::command::flag;
 use quorate_data::requests::RequestId;
 use quorate_resp::Proto;
 
-/// A log that is awake ticks within this time, and no request is due so early.
+/// An active log ticks within this time, well before a new request can time out.
 const TICK_SOON_MS: Millis = 500;
 const _: () = assert!(TICK_SOON_MS < REQUEST_MS);
 
 impl Worker {
-    /// Takes in a request for a shard at home here.
+    /// Accepts a request for a shard whose home is this worker.
     pub(crate) fn on_client_request(
         &mut self,
         shard: ShardId,
@@ -39,7 +39,7 @@ impl Worker {
         self.membership().keep_early(Message::Request(Box::new(requested)));
     }
 
-    /// The same for one that may have a name already.
+    /// Queues a request at its shard's gateway. `id` is a preallocated request id, if any.
     pub(crate) fn on_named_request(
         &mut self,
         shard: ShardId,
@@ -79,7 +79,8 @@ impl Worker {
         }
     }
 
-    /// [`flag::WRITES`] and [`flag::BLOCKING`] of what is requested, and the command if it is one.
+    /// Returns a request's [`flag::WRITES`] and [`flag::BLOCKING`] flags, and its `Spec` if it is a
+    /// single data command.
     fn facts_of(&self, body: &Body) -> (u32, Option<&'static Spec>) {
         let of = |args: &Args| self.commands.get(args.first()).map_or(0, Command::flags);
         match body {
@@ -119,7 +120,7 @@ impl Worker {
         }
     }
 
-    /// Sends what can be sent.
+    /// Sends the gateway's unsent requests, if it has a target.
     pub(crate) fn pump_requests(&mut self, shard: ShardId) {
         let leader = self.choose_target(shard);
         let is_switching = match self.shards.kind(shard) {
@@ -127,15 +128,14 @@ impl Worker {
             SpaceKind::Eventual => self.shards.eventual_ref(shard).nearest.is_switching(),
         };
         if leader.is_some() && is_switching {
-            // What is under way is answered there; the rest goes to another copy. A pause after a
-            // refusal would stay due for ever, as nothing is sent when it ends.
+            // In-flight requests finish at the old replica, and the rest wait for the new one.
+            // Clear the backoff: nothing is sent when it expires, so its timer would keep firing.
             return self.shards.gateway(shard).forgive();
         }
         let Some(target) = self.shards.gateway(shard).aim(&mut self.turn, leader) else {
             return self.refuse_without_quorum(shard);
         };
-        // Executing one here may bring answers, refusals and further requests: the gateway is asked
-        // anew each time.
+        // Local execution can re-enter the gateway, so take one request at a time.
         while let Some(request) = self.shards.gateway(shard).next(&mut self.turn, target) {
             let opens = matches!(request.body, Body::Open(_));
             self.send_request(shard, target, request);
@@ -176,8 +176,8 @@ impl Worker {
         }
     }
 
-    /// Without a majority in reach nothing can be executed: says so at once, unless links are about
-    /// to come.
+    /// Fails requests immediately if no majority is reachable, unless links are still being
+    /// established.
     pub(crate) fn refuse_without_quorum(&mut self, shard: ShardId) {
         let has_replica = self.shards.get(shard).is_some_and(|slot| slot.replica.is_some());
         let may_come =
@@ -191,7 +191,7 @@ impl Worker {
         }
     }
 
-    /// A request was executed and answered.
+    /// Handles a leader's reply to a request.
     pub(crate) fn answered(&mut self, shard: ShardId, ticket: u64, reply: Vec<u8>) {
         if self.shards.gateway(shard).on_opened(ticket) {
             return self.pump_requests(shard);
@@ -199,7 +199,7 @@ impl Worker {
         if reply.first() == Some(&ELSEWHERE) {
             self.resend(shard, ticket, &reply);
         } else if reply == [MOVED] && self.driver().divide_request(shard, ticket) {
-            // It goes on over several shards.
+            // It continues as a distributed transaction.
         } else if reply.first() == Some(&MORE_KEYS) {
             self.widen_request(shard, ticket, &reply);
         } else {
@@ -209,8 +209,8 @@ impl Worker {
         self.shards.mark_ready(shard);
     }
 
-    /// A request came or went. For a replica of a strong space that changes only its deadline, by
-    /// seconds, so one that is about to tick anyway need not be looked at now.
+    /// Schedules a drain after a request was added or removed. For a strong replica only a deadline
+    /// seconds away changes, so one that ticks soon can skip it.
     fn keep_timing_requests(&mut self, shard: ShardId) {
         let soon = self.turn.now.mono + TICK_SOON_MS;
         let replica = self.shards.replica(shard);
@@ -224,7 +224,7 @@ impl Worker {
         }
     }
 
-    /// A request was refused by another node, or by this one, and not executed this time.
+    /// Handles the rejection of an attempt by node `from`, or by this node.
     pub(crate) fn refused(
         &mut self,
         shard: ShardId,
@@ -240,7 +240,7 @@ impl Worker {
         }
     }
 
-    /// Gives up the requests whose time is over.
+    /// Refreshes the session if due, and fails expired requests.
     pub(crate) fn time_out_requests(&mut self, shard: ShardId) {
         if let Some((target, request)) = self.shards.gateway(shard).refresh(self.turn.now.mono) {
             self.send_request(shard, target, request);
@@ -249,7 +249,7 @@ impl Worker {
         late.into_iter().for_each(|one| self.tell_unwanted(shard, one, Cancel::Gone));
     }
 
-    /// A client will say nothing more: it gets no answer from shards that have no leader.
+    /// Fails a half-closed client's unsent requests to shards without a reachable leader.
     pub(crate) fn refuse_ended(&mut self, from: WorkerId, ended: ConnId) {
         let is_its = self.asked_for(from, ended);
         for shard in self.shards.ids() {
@@ -260,7 +260,7 @@ impl Worker {
         }
     }
 
-    /// Whether this client of a worker asked for something.
+    /// Returns a predicate for the requests of `client` at worker `from`.
     pub(crate) fn asked_for(
         &self,
         from: WorkerId,
@@ -274,12 +274,12 @@ impl Worker {
         }
     }
 
-    /// Clients are gone: nothing of theirs goes out (again).
+    /// Drops the requests of disconnected clients from all gateways.
     pub(crate) fn forget_requests_of(&mut self, gone: impl Fn(&Origin) -> bool) {
         self.shards.ids().for_each(|shard| self.forget_requests_at(shard, &gone));
     }
 
-    /// The same of one shard.
+    /// Drops the matching requests from one shard's gateway.
     pub(crate) fn forget_requests_at(&mut self, shard: ShardId, gone: impl Fn(&Origin) -> bool) {
         let slot = self.shards.get_mut(shard);
         let Some(replica) = slot.and_then(|slot| slot.replica.as_mut()) else { return };
@@ -305,7 +305,7 @@ impl Worker {
         self.shards.mark_ready(shard);
     }
 
-    /// The blocked requests of clients of this node that are here.
+    /// Returns the shard and ticket of each matching blocked request.
     pub(crate) fn blocked_requests(&self, of: impl Fn(&Origin) -> bool) -> Vec<(ShardId, u64)> {
         let replicas =
             self.shards.iter().filter_map(|slot| Some((slot.id, slot.replica.as_ref()?)));
@@ -315,7 +315,7 @@ impl Worker {
         blocked.collect()
     }
 
-    /// Hands the replies to those who wait for them.
+    /// Delivers the turn's replies to their origins.
     pub(crate) fn deliver_answers(&mut self) {
         for (origin, reply) in std::mem::take(&mut self.turn.replies) {
             match origin {

@@ -1,8 +1,7 @@
-//! At the leader: requests execute at once, and are answered when what they did is committed.
+//! At the leader: requests execute immediately, and their replies wait for the commit.
 //!
-//! A request that changed something waits for the commit of its entry. One that changed nothing
-//! waits until this replica is known to still lead (a lease, or a round of messages), and for the
-//! commit of what it has read.
+//! A write waits until its entry commits. A read waits until leadership is confirmed, by a lease or
+//! a round of messages, and until the entries that it observed commit.
 
 use crate::archive::ARCHIVE;
 use crate::clients::conn::Conn;
@@ -34,11 +33,11 @@ use quorate_data::requests::{Outcome, RequestId, RequestState};
 use quorate_resp::{Proto, Reply};
 use std::collections::BTreeSet;
 
-/// What an answer to another node's gateway needs beside the reply, at most.
+/// The maximum framing overhead of a reply to a remote gateway.
 const ANSWER_BYTES: usize = 64;
 
 impl Worker {
-    /// Another node's gateway asks for something.
+    /// Handles a request from another node's gateway.
     pub(crate) fn on_request_of(&mut self, node: NodeId, shard: ShardId, request: Request) {
         let Some(link) = self.links.session(node) else { return };
         let Request { ticket, round, name, author, authority, swaps_known, proto, body } = request;
@@ -49,7 +48,7 @@ impl Worker {
         }
         if round < entry.1 && NodeGuard::DropRefusedRound.is_on() {
             self.turn.mark(RarePath::RoundDropped);
-            // If it was refused before it began, the gateway did not take that for this round.
+            // Repeat the rejection: the gateway ignores one that arrives before its round begins.
             let message = PeerMessage::Refused { round, ticket, why: Refusal::NotLeader };
             return self.links.post_in_order(node, Address::Shard(shard), message);
         }
@@ -63,8 +62,8 @@ impl Worker {
         self.links.post_in_order(node, Address::Shard(shard), message);
     }
 
-    /// Serves what a gateway has just sent. If that was sent before, all that followed it comes again
-    /// as well: copies of these that still wait here would overtake it.
+    /// Serves a request from a gateway. A retry is followed by retries of all later requests, so
+    /// their queued duplicates are dropped lest they overtake it.
     pub(crate) fn serve_sent(
         &mut self,
         asked: PendingRequest,
@@ -98,7 +97,7 @@ impl Worker {
         }
         self.bound_turn();
         if let Some((id, _)) = asked.name {
-            // It may wait here since it came the first time; it must not execute twice.
+            // An earlier attempt may still be waiting here, and must not execute too.
             self.forget_waiting(shard, id);
             if self.answer_repeated(asked, id, &body)? {
                 return Ok(());
@@ -108,7 +107,7 @@ impl Worker {
             && self.commands.changes_data(&body)
         {
             if asked.authority > self.redis_sync.authority().number {
-                // This node will hear of it.
+                // This node is behind the gateway and will catch up.
                 return Err(Refusal::NotLeader);
             }
             self.hold_answer(asked, 0, 0, replies::error(READ_ONLY));
@@ -153,12 +152,12 @@ impl Worker {
         Ok(())
     }
 
-    /// Executes a request that nothing is in the way of.
+    /// Executes a request that has passed the locks.
     pub(crate) fn carry_out_request(&mut self, asked: PendingRequest, proto: Proto, body: Body) {
         let shard = asked.shard;
         match self.is_ours(asked, proto, &body) {
             Ok(true) => {}
-            // While it waited for a lock its keys went elsewhere.
+            // Its keys migrated while it waited for a lock.
             Ok(false) => return,
             Err(_) => return self.send_on(asked, shard),
         }
@@ -166,10 +165,10 @@ impl Worker {
         self.serve_body(asked, proto, body);
         self.shards.db.change_for(before);
         if self.check_damage(shard) {
-            // Somebody else leads next, and executes it there.
+            // The next leader will execute the request.
             return;
         }
-        // Whom this woke goes first.
+        // Run the jobs that this request unblocked before the next request.
         while let Some(job) = self.jobs.runnable.pop_front() {
             self.advance(job);
         }
@@ -242,14 +241,14 @@ impl Worker {
         }
     }
 
-    /// Ends what waits here under this name.
+    /// Drops blocked jobs and lock waiters with this request id.
     fn forget_waiting(&mut self, shard: ShardId, id: RequestId) {
         let same = |asked: &PendingRequest| asked.name.is_some_and(|(name, _)| name == id);
         self.jobs.jobs_asked(shard, same).into_iter().for_each(|job| self.cancel(job));
         self.participant().drop_waiters(shard, same);
     }
 
-    /// Answers a request that was executed before, or can be no more. False if it is a new one.
+    /// Answers a request that was already executed or voided. Returns false for a new request.
     fn answer_repeated(
         &mut self,
         asked: PendingRequest,
@@ -264,17 +263,16 @@ impl Worker {
             RequestState::Executed(index, Outcome::NotKept) => {
                 (index, lost_reply(&self.turn, asked.shard, id))
             }
-            // Under another name it may be tried again.
+            // The transaction can retry with a new id.
             RequestState::Executed(index, Outcome::Void) if transactions => (index, vec![BUSY]),
             RequestState::Executed(_, Outcome::Void) => {
-                // Either nobody waits for it any more, or it needs another name.
+                // The request was either abandoned or needs a new id.
                 self.turn.mark(RarePath::RequestVoid);
                 let reply = self.migrator().elsewhere(asked.shard, body);
                 self.hold_behind_all(asked, reply);
                 return Ok(true);
             }
-            // So much was executed since it was named; its gateway knows whether it went out
-            // before.
+            // The preallocated id has aged out. Only the gateway knows whether it was sent before.
             RequestState::Forgotten if matches!(body, Body::Decide { .. }) => {
                 return Err(Refusal::NoSession);
             }
@@ -327,7 +325,7 @@ impl Worker {
         }
         let Some(block) = block else { return self.finish(asked, done) };
         if done.changed {
-            // Whoever waits for the same key saw it before this command does.
+            // Earlier waiters on the key see the change first.
             self.wake_waiters(asked.shard);
         }
         let keys = keys_of(spec, &args);
@@ -336,7 +334,7 @@ impl Worker {
         self.block(job, keys, &block);
     }
 
-    /// The client who asked, if it is one of this node.
+    /// Returns the requesting client if it is connected to this node.
     fn caller_of(&mut self, asked: &PendingRequest) -> Option<Caller> {
         let ReplyTo::Here(ticket) = asked.reply_to else { return None };
         match self.shards.gateway(asked.shard).origin(ticket)? {
@@ -346,7 +344,7 @@ impl Worker {
         }
     }
 
-    /// Tries a command again that waited for a key.
+    /// Retries a blocked request.
     pub(crate) fn run_asked(&mut self, job: Job, asked: PendingRequest) {
         let Some(mut job) = self.put_off(asked.shard, job) else { return };
         let Work::Command { command: Command::Data(spec), args } = &job.work else {
@@ -416,11 +414,11 @@ impl Worker {
         let (replies, done) = self.run_commands(shard, proto, commands);
         let messages = self.scripts.deferred_messages.take().unwrap_or_default();
         if self.scripts.is_taken_back() {
-            // If that fails, another copy of the shard is to go on.
+            // If the rollback fails, another replica takes over.
             let keyspace = self.shards.db.shard(shard);
             let is_undone = keyspace.undo().unwrap_or(false);
             if is_undone && done.changed && !versions.is_empty() {
-                // Some clients watch these keys, and the transaction executes again.
+                // The transaction will be retried, so the rollback must not break WATCH.
                 keyspace.restore_versions(&versions);
             }
         } else if may_be_taken_back {
@@ -444,7 +442,7 @@ impl Worker {
         })
     }
 
-    /// Executes the commands of a transaction; their replies, and what they did together.
+    /// Executes a transaction's commands. Returns their replies and the combined result.
     pub(crate) fn run_commands(
         &mut self,
         shard: ShardId,
@@ -508,7 +506,8 @@ impl Worker {
         Done { reply, changed: false, observed: self.shards.db.shard(shard).observed() }
     }
 
-    /// Tells what became of a request. One that was not executed never will be from now on.
+    /// Reports a request's outcome. An unexecuted request is voided so that it cannot execute
+    /// later.
     fn tell_outcome(&mut self, shard: ShardId, id: RequestId) -> Done {
         self.forget_waiting(shard, id);
         self.shards.touch(&mut self.turn, shard);
@@ -539,13 +538,13 @@ impl Worker {
         done
     }
 
-    /// Notes what was executed, and holds its answer as long as it must.
+    /// Records a request as executed, and holds its reply until it is safe to send.
     pub(crate) fn finish(&mut self, asked: PendingRequest, done: Done) {
         let shard = asked.shard;
         let Done { reply, mut changed, observed } = done;
         if let Some((id, floor)) = asked.name {
-            // One that changed nothing is recorded as well: executed again, behind later commands
-            // of its connection, it might.
+            // Record no-op writes too: a retry after later commands of the connection could have an
+            // effect.
             self.shards.db.shard(shard).request_executed(id, floor, &reply);
             changed = true;
         }
@@ -560,15 +559,15 @@ impl Worker {
         self.wake_waiters(shard);
     }
 
-    /// Holds an answer until the entry that is being made is committed. If nothing has changed
-    /// after all, there is none, and the answer is as good as what was read for it.
+    /// Holds a reply until the current batch commits. If the batch is empty, the reply waits like a
+    /// read.
     pub(crate) fn hold_changed(&mut self, asked: PendingRequest, reply: Vec<u8>) {
         let shard = asked.shard;
         let read = if self.shards.has_changes(shard) { 0 } else { self.shards.read_barrier(shard) };
         self.hold_answer(asked, self.shards.latest_index(shard), read, reply);
     }
 
-    /// Answers at once if nothing is to be waited for.
+    /// Sends a reply once `index` is committed and the read barrier `read` has passed.
     pub(crate) fn hold_answer(
         &mut self,
         asked: PendingRequest,
@@ -583,7 +582,7 @@ impl Worker {
         }
     }
 
-    /// Lets go of the answers that need not wait any more.
+    /// Sends the held replies that are ready.
     pub(crate) fn release_answers(&mut self, shard: ShardId) {
         let commit = self.shards.commits[shard as usize];
         for (to, reply) in self.shards.replica(shard).held.release(commit) {
@@ -614,26 +613,26 @@ impl Worker {
         }
     }
 
-    /// Gives an answer behind all that wait for an entry.
+    /// Holds a reply until the shard's latest entry commits.
     pub(crate) fn hold_behind_all(&mut self, asked: PendingRequest, reply: Vec<u8>) {
         self.hold_answer(asked, self.shards.latest_index(asked.shard), 0, reply);
     }
 
-    /// Answers a request that waited in vain. That is committed as any reply is: its gateway may
-    /// have asked another leader by now, who must not take an element for it.
+    /// Answers a waiting request that timed out or was cancelled. The reply is committed, so that a
+    /// retry at another leader cannot pop an element for it.
     pub(crate) fn answer_in_vain(&mut self, asked: PendingRequest, reply: Vec<u8>) {
         self.shards.touch(&mut self.turn, asked.shard);
         self.finish(asked, Done { reply, changed: false, observed: 0 });
     }
 
-    /// Drops what waits for a node that cannot be answered.
+    /// Drops the waiting requests of a disconnected node.
     pub(crate) fn stop_asked_by(&mut self, shard: ShardId, gone: NodeId) {
         let by = |asked: &PendingRequest| matches!(asked.reply_to, ReplyTo::Peer { node, .. } if node == gone);
         self.jobs.jobs_asked(shard, by).into_iter().for_each(|job| self.cancel(job));
         self.participant().drop_waiters(shard, by);
     }
 
-    /// A gateway wants a request ended that waits here.
+    /// Cancels a waiting request on behalf of its gateway.
     pub(crate) fn cancel_asked(&mut self, shard: ShardId, from: NodeId, of: u64, how: Cancel) {
         let here = from == self.links.node;
         let by = |reply_to: &ReplyTo| match *reply_to {
@@ -651,7 +650,7 @@ impl Worker {
         }
     }
 
-    /// Hands on what the turn has changed so far, so that its frame does not grow too long.
+    /// Proposes the turn's changes so far, to bound the size of a frame.
     pub(crate) fn divide_turn(&mut self) {
         let begun = std::mem::take(&mut self.turn.touched);
         for &shard in &begun {

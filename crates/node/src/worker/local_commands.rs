@@ -1,4 +1,4 @@
-//! Commands about the connection or the node inside a transaction of a cluster.
+//! Server commands inside a transaction in a cluster.
 //!
 //! The transaction executes at the leaders of its keys, which know neither the caller's connection nor
 //! its node. So `CLIENT`, `HELLO`, `CONFIG` and the like stay behind, and a `PING` takes the place of
@@ -16,7 +16,7 @@ use quorate_base::mutation::{self, Mutation};
 use quorate_data::command::Channels;
 use quorate_resp::{Reply, take_value};
 
-/// The commands of a transaction that is under way, if some of them stay behind.
+/// The original commands of an in-flight transaction that has local commands.
 #[derive(Debug)]
 pub(crate) struct LocalCommands {
     queued: Vec<(Command, Args)>,
@@ -107,7 +107,8 @@ fn run(worker: &mut Worker, conn: &mut Conn, local: &LocalCommands, replies: &[&
     out
 }
 
-/// Messages are published when the transaction commits, and `SELECT` has named the keys already.
+/// Whether a command runs at the client's worker. PUBLISH runs at commit, and SELECT was applied
+/// while queueing.
 fn is_local(command: Command) -> bool {
     matches!(command, Command::Server(spec)
         if spec.channels != Channels::Published && ![PING.name, SELECT.name].contains(&spec.name))

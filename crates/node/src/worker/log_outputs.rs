@@ -1,4 +1,5 @@
-//! The replicas of a cluster's shards: what their logs want done is carried out, before a turn ends.
+//! Processes the outputs of the replicated logs at the end of a turn: persist, send, apply, change
+//! roles.
 
 use crate::clients::wait::CopyWaits;
 use crate::cluster::SpaceKind;
@@ -24,7 +25,7 @@ use quorate_data::Keyspace;
 use quorate_log::Outputs;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// What a worker has besides while its node is part of a cluster.
+/// Worker state that only a cluster uses.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterParts {
     deadlines: BTreeSet<(Millis, ShardId)>,
@@ -36,13 +37,13 @@ pub(crate) struct ClusterParts {
     pub(crate) tokens: crate::eventual::tokens::TokenWaits,
     pub(crate) early_questions: EarlyQuestions,
     pub(crate) transactions: Transactions,
-    /// What this worker is about to ask of shards.
+    /// Internal requests waiting to be routed.
     pub(crate) internal_requests: VecDeque<Requested>,
     pub(crate) slowness: crate::scheduler::slow_node::Slowness,
     pub(crate) balance: crate::scheduler::leader_balance::Balance,
-    /// Where each shard is led, whichever worker it is at home with.
+    /// The route of every shard, including those of other workers.
     pub(crate) routes: BTreeMap<ShardId, crate::protocol::message::Route>,
-    /// In a cluster whose nodes come and go.
+    /// `None` in a static cluster.
     pub(crate) dynamic: Option<Box<crate::membership::members::Dynamic>>,
 }
 
@@ -55,14 +56,14 @@ impl ClusterParts {
 }
 
 impl Worker {
-    /// The rare paths that this worker and the logs of its shards came by.
+    /// Returns the rare paths that this worker and its logs have reached.
     pub fn reached(&self) -> Reached {
         let mut all = self.turn.reached().clone();
         self.shards.iter().for_each(|slot| all.add(slot.log.reached()));
         all
     }
 
-    /// How this worker's replicas stand; empty for a node that stands alone.
+    /// Returns the state of this worker's replicas; empty on a standalone node.
     pub fn replicas(&self) -> Vec<ReplicaView> {
         let view = |slot: &crate::shards::shard::Shard| {
             let replica = slot.replica.as_ref().filter(|replica| replica.is_here())?;
@@ -83,7 +84,7 @@ impl Worker {
         self.shards.iter().filter_map(view).collect()
     }
 
-    /// A flush has ended for which a rebuild, or the beginning of a snapshot, waits.
+    /// Resumes a rebuild, snapshot installation or removal that waited for a flush.
     pub(crate) fn resume_after_flush(&mut self, shard: ShardId) {
         match self.shards.replica(shard).phase {
             Phase::Rebuilding => self.rebuild(shard),
@@ -160,7 +161,7 @@ impl Worker {
 
     // --- the log's outputs -------------------------------------------------------------------
 
-    /// Does what the logs want until none wants anything: the last part of a turn.
+    /// Proposes changes and drains logs until no work remains, then submits the frame.
     pub(crate) fn settle_replicas(&mut self) {
         loop {
             for shard in std::mem::take(&mut self.turn.touched) {
@@ -190,7 +191,8 @@ impl Worker {
         self.links.flush(&mut self.turn);
     }
 
-    /// A frame of the journal is durable.
+    /// Notifies the logs that a journal frame is durable, and sends the messages that waited for
+    /// it.
     pub(crate) fn replicas_persisted(&mut self, waiting: journal::Waiting) {
         for (shard, seq) in waiting.logs {
             self.proposer().propose_one(shard);
@@ -233,7 +235,7 @@ impl Worker {
         self.shards.replica(shard).deadline = wanted;
     }
 
-    /// Takes what the log of `shard` has put out, and carries it out.
+    /// Processes all pending outputs of the shard's log.
     pub(crate) fn drain(&mut self, shard: ShardId) {
         if !self.shards.hosts(shard) {
             self.resume_switching(shard);
@@ -268,12 +270,12 @@ impl Worker {
         self.check_functions(shard);
         self.check_leader(shard);
         self.tick_damage(shard);
-        // Also of a replica that only follows.
+        // Followers flush too.
         self.maintainer().flush_if_due(shard);
         self.set_deadline(shard);
     }
 
-    /// True if the log must be looked at once more.
+    /// Processes one set of outputs. Returns true if the log must be polled again.
     fn carry_out(&mut self, shard: ShardId, out: &mut Outputs) -> bool {
         let mut again = self.persist(shard, out);
         for (to, bytes) in out.send_now.drain(..) {
@@ -316,13 +318,13 @@ impl Worker {
         if !matches!(replica.phase, Phase::Serving) {
             return again;
         }
-        // The only voter of a shard led it before this replica knew of leaderships.
+        // A sole voter can lead from startup, without reporting `gained_leadership`.
         let has_all = match replica.opening {
             Some(opening) => replica.memory + 1 >= opening,
             None => slot.log.accepts(),
         };
         if has_all && !has_changes {
-            // What it has not proposed itself is the log's own, and changes nothing.
+            // Entries that this replica did not propose are internal to the log and change no data.
             replica.memory = slot.log.last_index();
         }
         let told = replica.memory.min(commit);
@@ -349,8 +351,8 @@ impl Worker {
             return false;
         }
         let slot = &mut self.shards[shard];
-        // Whatever the space promises: a replica that forgot in a crash what it acknowledged would
-        // vote as if it had not.
+        // Sync even in a relaxed space: a replica that lost acknowledged entries in a crash would
+        // vote incorrectly.
         self.journal.write(&mut out.persist);
         if mutation::active(Mutation::AckBeforeSync) && slot.persists == 0 {
             slot.log.persisted(out.seq);
@@ -363,14 +365,14 @@ impl Worker {
 
     fn replay(&mut self, shard: ShardId, index: Index, payload: &[u8]) {
         if !matches!(self.shards.replica(shard).phase, Phase::Serving) {
-            // It comes once more when the replica is rebuilt.
+            // The entry is delivered again after the rebuild.
             return;
         }
         let memory = self.shards.replica(shard).memory;
         assert!(index == memory + 1, "shard {shard}: entry {index} comes after {memory}");
         match self.shards.db.shard(shard).replay(index, payload) {
             Ok(()) => self.shards.replica(shard).memory = index,
-            // Whoever executed it has the state that it fits.
+            // Recover from a replica whose state matches the entry.
             Err(error) => self.abandon_table(shard, &format!("entry {index}: {error}")),
         }
     }
@@ -389,8 +391,8 @@ impl Worker {
         }
     }
 
-    /// This replica does not lead any more. What it proposed up to the commit index was committed;
-    /// the fate of the rest is unknown.
+    /// Steps down. Entries beyond the commit index may be overwritten, so memory that includes them
+    /// is rebuilt.
     fn lose_leadership(&mut self, shard: ShardId) {
         self.turn.mark(RarePath::LeadershipLost);
         self.turn.tell(shard, ShardEventKind::LeadershipLost, None);
@@ -400,7 +402,7 @@ impl Worker {
         self.stop_serving(shard);
         let is_cutting = self.shards.db.shard(shard).is_cutting();
         let slot = &mut self.shards[shard];
-        // A flush may say that it has the opening entry. Another one may be committed in its place.
+        // A pending flush may cover the term's opening entry, which can still be overwritten.
         let is_cut = slot.flush.as_ref().is_some_and(|flush| flush.mark.applied > commit);
         let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
         replica.held.forget();
@@ -421,7 +423,7 @@ impl Worker {
         self.scheduler().balance_after(crate::scheduler::leader_balance::WARY_MS);
     }
 
-    /// Ends everything that gateways asked of this replica: they ask again, elsewhere.
+    /// Drops all pending requests. Their gateways retry at the next leader.
     pub(crate) fn stop_serving(&mut self, shard: ShardId) {
         self.migrator().stop_giving(shard);
         self.shards.db.shard(shard).forget_wanted();
@@ -469,8 +471,8 @@ impl Worker {
         self.shards.mark_ready(shard);
     }
 
-    /// Asks the log once for all reads of this turn, with the time at its end: a lease that holds
-    /// then held while they executed, however long that took.
+    /// Requests one read barrier for all reads of the turn. It uses the time at the end of the
+    /// turn: a lease valid then was valid while they executed.
     fn ask_for_reads(&mut self, shard: ShardId) {
         let slot = &mut self.shards[shard];
         let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");

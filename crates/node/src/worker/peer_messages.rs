@@ -1,5 +1,4 @@
-//! What other nodes say, handed to the parts that it is for; and what it means for them that a link
-//! comes or goes.
+//! Dispatches messages from other nodes, and handles links going up and down.
 
 use crate::cluster::LEVEL;
 use crate::cluster::rollout::worker as rollout;
@@ -18,7 +17,7 @@ use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_data::watchers::Changes;
 
-/// How often gateways hear that a long entry comes along.
+/// How often gateways are notified of a long entry's progress.
 const GOES_ON_MS: Millis = 500;
 
 impl Worker {
@@ -39,7 +38,7 @@ impl Worker {
         for shard in self.shards.ids() {
             let Some(slot) = self.shards.get_mut(shard) else { continue };
             slot.log.link_reset(node);
-            // One of the nodes takes the lead at once where there never was a leader.
+            // One designated node campaigns immediately if no leader is known.
             let is_first = || {
                 crate::scheduler::leader_balance::heir(shard, &self.links.nodes, |_| true)
                     == Some(own)
@@ -92,7 +91,7 @@ impl Worker {
         }
         let mut reader = quorate_base::codec::Reader::new(bytes);
         while let Some((address, body)) = peer::next(&mut reader) {
-            // What makes no sense was not sent by a node of ours; the link vouches for the rest.
+            // Skip malformed messages. The link authenticates the sender of the others.
             let Some(message) = PeerMessage::decode(body) else { continue };
             if !self.links.permits(from, address, &message) {
                 continue;
@@ -104,7 +103,7 @@ impl Worker {
         }
     }
 
-    /// Tells a node that is linked what it may want to know of this one.
+    /// Sends this node's client address, version, free space and feature level to a peer.
     fn introduce(&mut self, node: NodeId) {
         let about = &self.config.about;
         let disk_free_bytes = self.disk.free_bytes;
@@ -119,7 +118,7 @@ impl Worker {
         }
     }
 
-    /// The disk has so much room, which whoever places replicas must know.
+    /// Records the free disk space and announces it for placement.
     pub(crate) fn on_disk_free(&mut self, bytes: u64) {
         self.disk.free_bytes = Some(bytes);
         let linked: Vec<NodeId> = self.links.in_reach().collect();
@@ -260,7 +259,7 @@ impl Worker {
         }
     }
 
-    /// A piece of a long message has come. Returns the whole message if it was the last one.
+    /// Handles a piece of a long message. Returns the message once it is complete.
     fn on_piece(
         &mut self,
         from: NodeId,
@@ -277,7 +276,7 @@ impl Worker {
         PeerMessage::decode_long(message).filter(|whole| self.links.permits(from, address, whole))
     }
 
-    /// Something long of this shard comes along, between this node and another one.
+    /// Records progress of a long transfer with a peer, which extends the shard's timeouts.
     fn note_going_on(&mut self, with: NodeId, shard: Option<ShardId>) {
         let now = self.turn.now.mono;
         let slot = shard.and_then(|shard| self.shards.get_mut(shard));
@@ -287,14 +286,14 @@ impl Worker {
         }
     }
 
-    /// Tells those who wait for a shard when its long entry has come further.
+    /// Reports the progress of a long entry to the shard's gateways.
     pub(crate) fn tell_long_entry(&mut self, shard: ShardId) {
         let log = &self.shards[shard].log;
         let Some(index) = log.long_entry() else { return };
         let (now, leads) = (self.turn.now.mono, log.is_leader());
         let told = &mut self.shards.replica(shard).long_entry;
         if index == told.index {
-            // It stands still, as behind a disk that hangs: no reason to be patient with this node.
+            // No progress, perhaps because of a hung disk: let the timeouts run.
             return;
         }
         let is_due = now >= told.at + GOES_ON_MS;
@@ -312,7 +311,7 @@ impl Worker {
         }
     }
 
-    /// Something with so many bytes is coming in.
+    /// Warns peers if processing `bytes` of input may stall this worker.
     pub(crate) fn warn_of_long_work(&mut self, bytes: usize) {
         let led = self.shards.iter().filter(|slot| slot.log.is_leader());
         let led = led.map(|slot| Address::Shard(slot.id));

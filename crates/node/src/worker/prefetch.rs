@@ -1,5 +1,5 @@
-//! Looks ahead in what clients have sent, and has the keys of several commands fetched side by side
-//! (`quorate_data::db::prefetch`). It changes nothing but how long they take.
+//! Prefetches the keys of upcoming commands so that their cache misses overlap
+//! (`quorate_data::db::prefetch`). This affects only speed.
 
 use crate::protocol::ids::ConnId;
 use crate::worker::Worker;
@@ -9,12 +9,12 @@ use quorate_data::db::prefetch::LookUps;
 use quorate_data::value::WARM_MAX;
 use quorate_resp::look_ahead;
 
-/// A command with fewer arguments has too few keys to be worth looking up where they are.
+/// The minimum argument count for which key positions are looked up.
 const MANY_ARGS: usize = 5;
 
 impl Worker {
-    /// Fetches what the first command of each input is going to look up. For inputs that are about to
-    /// be handed to [`Worker::step`].
+    /// Prefetches for the first command of each input. Call this before passing the inputs to
+    /// [`Worker::step`].
     pub fn expect_inputs<'a>(&self, inputs: impl Iterator<Item = (ConnId, &'a [u8])>) {
         let mut wanted = LookUps::default();
         for (conn, bytes) in inputs {
@@ -27,8 +27,8 @@ impl Worker {
         self.shards.db.warm(&wanted);
     }
 
-    /// Fetches what the first commands of a pipeline are going to look up. Returns how many bytes
-    /// these commands take, if they have more than one key.
+    /// Prefetches for the first commands of a pipeline. Returns their length in bytes, or `None` if
+    /// they have fewer than two keys.
     pub(super) fn warm(&self, database: u8, bytes: &[u8]) -> Option<usize> {
         let map = self.shards.db.map();
         let (mut wanted, mut commands) = (LookUps::default(), 0);
@@ -52,7 +52,7 @@ impl Worker {
         Some(len)
     }
 
-    /// How far apart the keys are of a command that has many, as `MGET` or `MSET` may.
+    /// Returns the stride between the keys of a long command such as `MGET` or `MSET`.
     fn step_between_keys(&self, args: &[&[u8]]) -> Option<usize> {
         if args.len() < MANY_ARGS {
             return None;

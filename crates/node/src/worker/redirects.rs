@@ -1,21 +1,19 @@
-//! Who leads each shard, as every worker of a node knows it, and when a client is told.
+//! The routing table that all workers of a node share, and `MOVED` redirects.
 //!
-//! Any node serves any key: what it does not lead it forwards. So a redirect never makes a command
-//! possible; it teaches a better way, to a client that has shown that it knows what to do with one
-//! (it asked for the map, or said READONLY, READWRITE or ASKING). Everybody else never sees
-//! `MOVED`. `ASK` has no use: a shard that moves has one leader at any moment, and whoever asks
-//! another node is forwarded to that one.
+//! Any node serves any key by forwarding, so a redirect is only an optimization. It goes only to
+//! cluster-aware clients: those that fetched the slot map or sent READONLY, READWRITE or ASKING.
+//! `ASK` is never needed, because a moving shard has one leader at any time.
 //!
-//! A client's map has one leader for each slot, and a slot of another space may be led elsewhere.
-//! So the map shows the default space, and only its keys are redirected: a redirect for another
-//! space would spoil the client's route for this one, and be spoiled in turn.
+//! A client's map has one leader per hash slot, but each space can have a different one. The map
+//! therefore shows the default space, and only its keys are redirected; otherwise the spaces would
+//! overwrite each other's routes.
 //!
 //! # No loops
 //!
-//! A node redirects only to another one that said itself that it leads, in some term. Whoever led
-//! in a term and redirects in its turn knows of a later one. So the terms along a chain of
-//! redirects ascend, and it ends where the newest leader is; and where no leader is known, or its
-//! link is down, or clients cannot reach it, commands are forwarded.
+//! A node redirects only to a node that announced itself as leader of some term. A former leader
+//! that redirects knows a later term. Terms thus increase along a chain of redirects, which ends at
+//! the newest leader. If the leader is unknown, disconnected or unreachable for clients, the
+//! command is forwarded.
 
 use crate::clients::conn::{Conn, Redirects};
 use crate::protocol::message::{Message, Route};
@@ -30,7 +28,7 @@ use quorate_data::command::{KeyPositions, flag};
 use quorate_data::database::unescape;
 
 impl Worker {
-    /// Tells all workers where the replicas of a shard at home here are, if that is news.
+    /// Broadcasts a home shard's route to the other workers if it has changed.
     pub(crate) fn note_route(&mut self, shard: ShardId) {
         let leader = self.shards.leader_of(shard);
         let replica = self.shards.replica(shard);
@@ -44,7 +42,7 @@ impl Worker {
         self.cluster.routes.insert(shard, route);
     }
 
-    /// A node told what it is; every worker may need to send clients there.
+    /// Shares a peer's details with all workers, since any of them may redirect to it.
     pub(crate) fn on_about(&mut self, from: NodeId, about: PeerAbout) {
         self.turn
             .broadcast(&self.topology, &|| Message::About { node: from, about: about.clone() });
@@ -55,14 +53,14 @@ impl Worker {
         self.links.on_about(node, about);
     }
 
-    /// Who leads a shard, if it can be reached.
+    /// Returns the shard's leader, if reachable.
     pub(crate) fn route_to(&self, shard: ShardId) -> Option<NodeId> {
         let leader = self.cluster.routes.get(&shard)?.leader?;
         let here = leader == self.links.node || self.links.is_up(leader);
         here.then_some(leader)
     }
 
-    /// Host and port where clients reach a node; `conn` is one of this node's.
+    /// Returns the host and port at which the client `conn` can reach `node`.
     pub(crate) fn client_address(&self, node: NodeId, conn: &Conn) -> Option<(String, u16)> {
         if node == self.links.node {
             let own = &self.config.about.client_address;
@@ -78,8 +76,8 @@ impl Worker {
         (!leads_astray(&address, own.as_ref(), is_local(&conn.peer))).then_some(address)
     }
 
-    /// The redirect for a command with all its keys in `shard`, if its client had better send it
-    /// elsewhere and knows how.
+    /// Returns a `MOVED` error for a single-shard command if the client is cluster-aware and
+    /// another node leads.
     pub(crate) fn redirect(
         &self,
         conn: &Conn,
@@ -108,8 +106,8 @@ impl Worker {
     }
 }
 
-/// Whether a client that follows the address of another node gets to its own machine instead, as
-/// where each node was left to listen on 127.0.0.1. `own` is this node's.
+/// Whether a peer's loopback address would send the client to the wrong place, as when every node
+/// advertises 127.0.0.1. `own` is this node's address.
 fn leads_astray(
     address: &(String, u16),
     own: Option<&(String, u16)>,
@@ -119,7 +117,7 @@ fn leads_astray(
     is_loopback && (!client_is_here || own == Some(address))
 }
 
-/// The parts of `HOST:PORT`; `None` for what nobody can connect to.
+/// Parses `HOST:PORT`. Returns `None` if clients could not connect to it.
 fn parse_address(text: &str) -> Option<(String, u16)> {
     let (host, port) = text.rsplit_once(':')?;
     let host = host.trim_start_matches('[').trim_end_matches(']');

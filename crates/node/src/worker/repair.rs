@@ -1,4 +1,4 @@
-//! What a worker does about a shard whose data cannot be read (`shards/damage.rs`).
+//! Handles shards whose data cannot be read (`shards/damage.rs`).
 
 use crate::cluster::SpaceKind;
 use crate::protocol::event::Effect;
@@ -8,8 +8,8 @@ use quorate_base::ShardId;
 use quorate_data::Keyspace;
 
 impl Worker {
-    /// To be called when a shard was used: if its stored bytes turned out to be of no use, another
-    /// copy is to be had, or the operator has to know. True if this one was given up.
+    /// Checks for corruption after a shard was used. Abandons the replica and returns true if a
+    /// peer can restore it; otherwise alerts the operator.
     pub(crate) fn check_damage(&mut self, shard: ShardId) -> bool {
         let Some(error) = self.shards.db.get(shard).and_then(Keyspace::take_damage) else {
             return false;
@@ -33,8 +33,8 @@ impl Worker {
         false
     }
 
-    /// Whether another node may have what this one should have of a shard. What can be read of the
-    /// only copy is better than nothing.
+    /// Whether another node may be able to restore the shard. A partly readable last replica is
+    /// better than none.
     pub(crate) fn has_peer(&self, shard: ShardId) -> bool {
         match self.shards.kind(shard) {
             SpaceKind::Strong => {
@@ -45,8 +45,7 @@ impl Worker {
         }
     }
 
-    /// The reply to a command for these shards, if one of them cannot be served and never will be
-    /// without an operator.
+    /// Returns an error reply if one of the shards is damaged beyond automatic repair.
     pub(crate) fn refuse_unserved(&self, shards: &[ShardId]) -> Option<Vec<u8>> {
         let unserved = |&shard: &ShardId| {
             let why = self.shards.get(shard)?.damage.unserved.as_ref()?;

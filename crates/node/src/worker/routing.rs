@@ -1,7 +1,7 @@
-//! From a client's command to the home of its shard at this node.
+//! Routes a client's command to the home workers of its shards in a cluster.
 //!
-//! A command, or a transaction, with all of its keys in one shard executes there. Another one is
-//! divided among its shards, or executes on copies of its keys if it needs them together.
+//! A command or transaction whose keys share a shard executes there. Any other is divided among its
+//! shards or, if indivisible, executes on a read set.
 
 use crate::clients::conn::{Conn, Parked, Watched};
 use crate::cluster::SpaceKind;
@@ -22,14 +22,14 @@ use quorate_base::codec::Reader;
 use quorate_data::command::{KeyPositions, Keys, Split, flag};
 use quorate_data::{Error, Spec};
 
-/// Redis Cluster's error for keys that do not lie together.
+/// Redis Cluster's error for keys in different hash slots.
 pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
 /// Why a command is not divided among shards.
 enum Undivided {
-    /// It needs its keys together.
+    /// The command needs a read set.
     Together,
-    /// This is the client's reply.
+    /// The command is invalid; this is the error reply.
     Wrong(String),
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn has_key_patterns(commands: &Commands, args: &Args) -> bool {
 }
 
 impl Worker {
-    /// Sends a command on its way.
+    /// Routes a data command in a cluster.
     pub(crate) fn route_replicated(
         &mut self,
         conn: &mut Conn,
@@ -173,8 +173,8 @@ impl Worker {
         })
     }
 
-    /// Asks for something whose answer takes the next place among the client's replies. The client
-    /// waits for it if it is `parked`.
+    /// Sends a client's request to a shard and reserves its reply. With `parked`, the client's next
+    /// command waits for that reply.
     pub(crate) fn ask_shard(&mut self, conn: &mut Conn, shard: ShardId, body: Body, parked: bool) {
         let bytes = match &body {
             Body::Command(args) | Body::Part { args, .. } | Body::Watch(args) => {
@@ -203,7 +203,7 @@ impl Worker {
         }
     }
 
-    /// WATCH: the answer says what to remember, and the client waits for it.
+    /// Executes WATCH by fetching the keys' version tokens while the client waits.
     pub(crate) fn watch_replicated(&mut self, conn: &mut Conn, keys: &[&[u8]]) {
         let mut shards: ShardList =
             keys.iter().map(|key| self.shards.db.map().place(key).shard).collect();
@@ -230,7 +230,7 @@ impl Worker {
         self.transaction(conn, division);
     }
 
-    /// The answer to [`Worker::watch_replicated`]: notes the tokens; what the client gets instead.
+    /// Stores the tokens requested by [`Worker::watch_replicated`], and returns the client's reply.
     pub(crate) fn take_tokens(conn: &mut Conn, answer: &[u8]) -> Vec<u8> {
         let keys = std::mem::take(&mut conn.watching);
         let mut reader = Reader::new(&answer[1..]);
@@ -243,7 +243,7 @@ impl Worker {
         b"+OK\r\n".to_vec()
     }
 
-    /// EXEC of what the client queued; `shards` are all that it needs.
+    /// Executes EXEC in a cluster. `shards` are all shards of the transaction.
     pub(crate) fn exec_replicated(&mut self, conn: &mut Conn, shards: &[ShardId]) {
         let is_script = |(command, _): &(Command, Args)| command.is(flag::SCRIPT);
         let has_scripts = conn.multi.iter().flat_map(|multi| &multi.queued).any(is_script);
@@ -279,7 +279,7 @@ impl Worker {
         self.ask_shard(conn, shard, Body::Exec { watched, commands }, false);
     }
 
-    /// EXEC of what the client queued, in several shards.
+    /// Executes EXEC as a distributed transaction.
     fn exec_distributed(&mut self, conn: &mut Conn, shards: &[ShardId]) {
         let multi = conn.end_multi().expect("EXEC was seen to follow MULTI");
         let watched = std::mem::take(&mut conn.watched);
@@ -317,7 +317,7 @@ impl Worker {
                     Err(Undivided::Wrong(text)) => return Err(text),
                 },
                 Command::Server(_) => {
-                    // It may tell others something, and does so once.
+                    // Side effects such as PUBLISH must happen only once.
                     division.writes = true;
                     Step::Whole(division.add(coordinator, args.clone()))
                 }
@@ -327,7 +327,7 @@ impl Worker {
         Ok(division)
     }
 
-    /// Divides anew what an older cluster map has divided.
+    /// Replans a division with the current cluster map.
     pub(crate) fn divide_anew(&mut self, old: &Division) -> Result<Division, String> {
         let watched: Vec<_> = old.watched();
         let of = |worker: &Self, key: &[u8]| worker.shards.db.map().place(key).shard;
@@ -363,7 +363,7 @@ impl Worker {
         }
     }
 
-    /// True if all commands of a transaction can execute in one shard.
+    /// Whether the transaction is free of commands over the whole keyspace.
     pub(crate) fn exec_is_whole(&mut self, conn: &Conn) -> bool {
         let Some(multi) = &conn.multi else { return true };
         multi.queued.iter().all(|(command, args)| match command {
@@ -392,7 +392,7 @@ impl Worker {
         }
     }
 
-    /// A client is gone, here or at another worker.
+    /// Drops the requests and transactions of a disconnected client of any worker.
     pub(crate) fn forget_client(&mut self, from: crate::protocol::ids::WorkerId, gone: ConnId) {
         let is_its = self.asked_for(from, gone);
         self.forget_requests_of(&is_its);

@@ -1,4 +1,4 @@
-//! What a worker tells of itself (`status.rs`).
+//! A worker's part of the status report (`status.rs`).
 
 use crate::cluster::SpaceKind;
 use crate::protocol::ids::Time;
@@ -12,7 +12,7 @@ use quorate_log::Follower;
 use std::sync::Arc;
 
 impl Worker {
-    /// What this worker tells of itself now; it changes nothing.
+    /// Returns this worker's current status.
     pub fn status(&self, now: Time) -> WorkerStatus {
         WorkerStatus {
             started: self.metrics.started,
@@ -39,14 +39,15 @@ impl Worker {
         }
     }
 
-    /// Known by the worker that is home to the meta group's shard.
+    /// Counts the meta group's voters; 0 except at the meta shard's home.
     fn map_voters(&self) -> usize {
         let meta = self.shards.db.map().meta().and_then(|meta| self.shards.get(meta));
         let replica = meta.and_then(|slot| slot.replica.as_ref());
         replica.map_or(0, |replica| replica.locations.members.voters.len())
     }
 
-    /// The pause that clients asked for; none is told while a node becomes part of a cluster.
+    /// Returns the active `CLIENT PAUSE`, ignoring the internal pause during conversion to a
+    /// cluster.
     fn pause_status(&self, now: Time) -> Option<PauseStatus> {
         let pause = self.clients.pause.filter(|pause| !pause.is_own() && now.mono < pause.until)?;
         let left_ms = pause.until - now.mono;

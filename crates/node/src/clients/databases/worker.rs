@@ -1,4 +1,4 @@
-//! What a worker does about databases.
+//! The worker's entry points for databases.
 
 use super::{Selected, Waiting};
 use crate::clients::conn::{Conn, Multi, Parked, Redirects};
@@ -22,12 +22,12 @@ use quorate_data::database::{self, DATABASES};
 use quorate_data::parse::integer;
 use std::ops::ControlFlow;
 
-/// What clients are told that follow redirects: they know the slots of database 0 alone.
+/// The error for cluster-aware clients, which know only the slots of database 0.
 const ONLY_0: &str = "is not allowed in cluster mode";
 
 const OUT_OF_RANGE: &str = "ERR DB index is out of range";
 
-/// How long a client waits until a database can be used that nobody has used before.
+/// How long a client waits for the shards of a new database.
 /// At the bound: `TRYAGAIN`.
 const PATIENCE_MS: Millis = 10_000;
 
@@ -35,7 +35,7 @@ const PATIENCE_MS: Millis = 10_000;
 const NO_SHARDS: &str =
     "TRYAGAIN This database is used for the first time, and its shards are not ready yet";
 
-/// What scripts are told, which cannot wait.
+/// The error for scripts, which cannot wait.
 const UNUSED: &str =
     "ERR This database is used for the first time: SELECT it once outside of scripts";
 
@@ -43,7 +43,7 @@ const FIXED: &str = "ERR There are no databases but 0 in a cluster of fixed node
                      that nodes can join";
 
 impl Worker {
-    /// `SELECT number`, or why not.
+    /// Validates the argument of `SELECT`.
     pub(crate) fn selectable(&self, conn: &Conn, number: &[u8]) -> Result<Selected, String> {
         let number = integer(number).ok_or("ERR value is not an integer or out of range")?;
         if i32::try_from(number).is_err() {
@@ -58,7 +58,7 @@ impl Worker {
         Ok(self.databases.database(number))
     }
 
-    /// Whether keys can be stored there.
+    /// Whether the database has shards.
     fn is_ready(&self, inside: u8) -> bool {
         match self.topology.cluster_map() {
             Some(map) => map.has_database(inside),
@@ -66,7 +66,7 @@ impl Worker {
         }
     }
 
-    /// The databases that a command is for and that are not ready yet.
+    /// Returns the first database that the command uses and that has no shards yet.
     fn unready(&self, conn: &Conn, command: Command, args: &[&[u8]]) -> Option<u8> {
         let named = match command {
             Command::Data(spec) => {
@@ -83,8 +83,8 @@ impl Worker {
         inside.find(|inside| !self.is_ready(*inside))
     }
 
-    /// Has a command wait if it is for a database that has no shards yet: true if it does; or why it will
-    /// have none.
+    /// Parks the client and returns true if the command's database has no shards yet. Fails if this
+    /// cluster cannot create them.
     pub(crate) fn await_database(
         &mut self,
         conn: &mut Conn,
@@ -106,8 +106,7 @@ impl Worker {
         Ok(true)
     }
 
-    /// From time to time, and when the cluster map has changed: commands go on whose databases have
-    /// shards now.
+    /// Resumes clients whose databases are ready. Runs periodically and after a map change.
     pub(crate) fn tick_databases(&mut self) {
         for waiting in std::mem::take(&mut self.databases.waiting) {
             let Waiting { conn: id, database, until } = waiting;
@@ -115,7 +114,7 @@ impl Worker {
             let Some(client) = self.clients.connected.get_mut(&id) else { continue };
             if !is_ready && !is_late {
                 self.databases.waiting.push(waiting);
-                // The first time may have been in vain.
+                // The earlier proposal may have been lost.
                 self.tell_meta(Change::UseDatabase(database));
                 continue;
             }
@@ -129,8 +128,8 @@ impl Worker {
         }
     }
 
-    /// From time to time: says that a database can be used, once most replicas have the shard that it
-    /// begins with, which this node leads: as many as must have a write before its reply.
+    /// On the leader of a new database's first shard: declares the database ready once a majority
+    /// of the wanted replicas exists.
     pub(crate) fn tick_database(&mut self, shard: ShardId) {
         let Some(map) = self.topology.cluster_map() else { return };
         let Some(space) = map.space_of(shard).filter(|space| space.preparing) else { return };
@@ -144,12 +143,12 @@ impl Worker {
     /// A `SELECT` that is queued in a transaction applies to the commands queued after it.
     pub(crate) fn note_queued(&self, conn: &mut Conn, command: Command, args: &[&[u8]]) {
         if command.name() == SELECT.name {
-            // What is wrong with it is said when it is executed.
+            // Errors are reported at execution.
             conn.selected = self.selectable(conn, args[1]).unwrap_or(conn.selected);
         }
     }
 
-    /// A command of a client that is not in database 0, or that names another one or a special key.
+    /// Executes a command that uses a database other than 0, or a special key name.
     #[cold]
     pub(crate) fn execute_within(
         &mut self,
@@ -203,7 +202,7 @@ impl Worker {
         Ok((spec, args))
     }
 
-    /// The same for a command of a script, whose connection this is.
+    /// Like [`Worker::within`], for a command that a script calls.
     pub(crate) fn within_script<'a>(
         &mut self,
         conn: &Conn,
@@ -218,7 +217,7 @@ impl Worker {
         Ok(self.within(spec, args, conn.selected.inside, names)?)
     }
 
-    /// [`Worker::check_access`] for a command as it is called inside.
+    /// [`Worker::check_access`] for a command with internal key names.
     pub(crate) fn check_access_inside(
         &self,
         access: &Access,
@@ -235,7 +234,7 @@ impl Worker {
         }
     }
 
-    /// The shards that a script is to have at hand when it executes again.
+    /// Returns the shards to acquire before a script is retried.
     pub(crate) fn shards_wanted(&mut self, args: &[&[u8]]) -> Vec<ShardId> {
         let map = self.shards.db.map();
         if std::mem::take(&mut self.scripts.wants_databases) {
@@ -290,15 +289,15 @@ impl Worker {
         self.change_definitions(conn, &change);
     }
 
-    /// Goes on with other numbers. What a client watches under one that was swapped counts as changed,
-    /// and what it has queued would go to the wrong database.
+    /// Applies a new numbering. Watched keys in a swapped database count as changed, and queued
+    /// transactions abort because they would use the wrong database.
     pub(crate) fn follow_numbers(&mut self, numbers: Numbers) {
         let before = std::mem::replace(&mut self.databases.numbers, numbers);
         if before != numbers {
             for client in self.clients.connected.values_mut() {
                 client.conn.follow_numbers(before, numbers);
             }
-            // What clients keep is by the names of keys.
+            // Client-side caches are keyed by name only.
             self.forget_all();
         }
     }

@@ -59,7 +59,7 @@ impl Worker {
             end_if_decided(self);
         }
         if self.swapping.holds_commands() && now >= self.swapping.since + END_MS {
-            // They are refused now.
+            // Held commands now get an error.
             self.clients.release_held();
         }
     }
@@ -80,7 +80,8 @@ pub(crate) fn admit(swapping: &Swapping, conn: &Conn, command: Command, now: Mil
     }
 }
 
-/// Worker `from` has no command left from before swap `own`, and knows that of all for swap `all`.
+/// Handles a report that worker `from` has drained through swap `own`, and all workers through
+/// `all`.
 pub(crate) fn on_drained(worker: &mut Worker, from: WorkerId, own: u64, all: u64) {
     let swapping = &mut worker.swapping;
     swapping.drained.insert(from, own);

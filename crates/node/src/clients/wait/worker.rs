@@ -1,4 +1,4 @@
-//! The worker's side: leaders are asked, and answer.
+//! Both sides of the polling behind WAIT.
 
 use super::{AGAIN_MS, AGAIN_MS_MAX, Answer, COPIES, CopyWait, FIRST, write};
 use crate::clients::conn::{Conn, Parked};
@@ -11,8 +11,8 @@ use quorate_data::parse::integer;
 use quorate_resp::{Proto, Reply};
 
 impl Worker {
-    /// Replies once so many other nodes have what the client has written, or after `timeout_ms`,
-    /// which is for ever if it is 0. Everything before it is answered.
+    /// Replies once `wanted` other nodes have the client's writes, or after `timeout_ms` (0:
+    /// never). All earlier commands have been answered.
     pub(crate) fn wait_for_copies(
         &mut self,
         conn: &mut Conn,
@@ -22,7 +22,7 @@ impl Worker {
     ) {
         conn.written.waited = true;
         if !self.topology.in_cluster() || conn.in_exec || conn.written.shards.is_empty() {
-            // What was not written is with all of them.
+            // Without writes, every reachable node is up to date.
             let others = if conn.in_exec { 0 } else { self.links.in_reach().count() };
             return write(conn.reply(), answer, others as u64);
         }
@@ -64,7 +64,7 @@ impl Worker {
         self.settle_wait(number);
     }
 
-    /// A leader has answered.
+    /// Handles a leader's reply to a poll.
     pub(crate) fn on_copies(&mut self, number: u64, shard: ShardId, reply: &[u8]) {
         let now = self.turn.now.mono;
         let Some(wait) = self.cluster.waits.running.get_mut(&number) else { return };
@@ -116,7 +116,7 @@ impl Worker {
         }
     }
 
-    /// Tells how many followers of this shard, or other copies of it, have what it holds here.
+    /// Replies with the number of other replicas that have reached the requested index.
     pub(crate) fn tell_copies(&mut self, asked: PendingRequest, args: &[&[u8]]) {
         let index = args.get(1).and_then(|index| integer(index)).unwrap_or(0) as Index;
         let (index, nodes) =

@@ -23,7 +23,8 @@ use quorate_data::requests::RequestState;
 use quorate_resp::{Proto, Reply};
 
 impl Worker {
-    /// Hands a request back that may execute now. Any other waits, or is refused if it must not.
+    /// Returns the request if it may execute now. Otherwise queues it, or rejects it if it must not
+    /// wait.
     pub(crate) fn pass_locks(
         &mut self,
         asked: PendingRequest,
@@ -33,7 +34,7 @@ impl Worker {
         self.pass_since(asked, proto, body, self.turn.now.mono)
     }
 
-    /// The same for one that has waited since then.
+    /// Like [`Self::pass_locks`], for a request that has waited since `since`.
     fn pass_since(
         &mut self,
         asked: PendingRequest,
@@ -73,8 +74,8 @@ impl Worker {
         None
     }
 
-    /// Refuses those that have waited too long for values to be loaded. Others go on waiting: their
-    /// gateways know what to make of that.
+    /// Rejects client requests that have waited too long for a load. Other requests are left to
+    /// their gateways' timeouts.
     pub(crate) fn refuse_late(&mut self, shard: ShardId) {
         let Some(due) = self.turn.now.mono.checked_sub(LOADING_MS) else { return };
         let keyspace = self.shards.db.get(shard).expect("log and data stay together");
@@ -96,9 +97,8 @@ impl Worker {
         self.admit_waiters(shard);
     }
 
-    /// Puts a blocked command off that was woken, if one of its keys is locked, or offered to
-    /// another, or while another node is asked to lead: nothing may change then. If this one goes
-    /// on leading, the command is woken again.
+    /// Defers a woken job if a key is locked or offered to another client, or during a leadership
+    /// transfer; otherwise returns it. If the transfer fails, the job is woken again.
     pub(crate) fn put_off(&mut self, shard: ShardId, mut job: Job) -> Option<Job> {
         let keyspace = self.shards.db.get(shard).expect("log and data stay together");
         let is_locked = job.keys.iter().any(|key| keyspace.is_locked(key));
@@ -123,7 +123,7 @@ impl Worker {
         None
     }
 
-    /// A client was woken by another shard as well, and does not come for what is offered here.
+    /// Withdraws the offers to a client that another shard has served.
     pub(crate) fn withdraw_offers(&mut self, shard: ShardId, to: impl Fn(&ReplyTo) -> bool) {
         let offers = self.shards.replica(shard).offers.iter();
         let theirs = offers.filter(|offer| offer.to.as_ref().is_some_and(&to));
@@ -134,7 +134,7 @@ impl Worker {
         }
     }
 
-    /// Whoever has not taken in time what was offered is passed over.
+    /// Expires offers and wakes the next waiters.
     pub(crate) fn end_offers(&mut self, shard: ShardId) {
         let now = self.turn.now.mono;
         let has_ended = |offer: &mut Offer| offer.until <= now;
@@ -144,7 +144,7 @@ impl Worker {
         }
     }
 
-    /// Locks were lifted: whoever waited goes on, in order.
+    /// Retries all waiters in order after locks were released.
     pub(crate) fn admit_waiters(&mut self, shard: ShardId) {
         let waiting = std::mem::take(&mut self.shards.replica(shard).waiting);
         for job in waiting.jobs {
@@ -153,7 +153,7 @@ impl Worker {
         for Waiter { asked, proto, body, since, .. } in waiting.requests {
             self.bound_turn();
             if !self.shards.may_execute(shard) {
-                // One of them could not read the table. All are asked for again, elsewhere.
+                // A waiter hit a table error. The gateways retry at the next leader.
                 return;
             }
             if let Some(body) = self.pass_since(asked, proto, body, since) {
@@ -162,7 +162,7 @@ impl Worker {
         }
     }
 
-    /// A gateway wants requests ended that wait here for a lock, or for a handover.
+    /// Cancels requests that wait for a lock or a migration.
     pub(crate) fn cancel_waiters(
         &mut self,
         shard: ShardId,
@@ -170,7 +170,7 @@ impl Worker {
         how: Cancel,
     ) {
         if !matches!(how, Cancel::Gone) && !self.shards.may_execute(shard) {
-            // Whoever leads next is asked for them, or they are served here after all.
+            // They are retried at the next leader, or served here if the transfer fails.
             return;
         }
         let replica = self.shards.replica(shard);
@@ -189,7 +189,7 @@ impl Worker {
         }
     }
 
-    /// Refuses a part of a transaction. Its name is never used again, so it must not execute later.
+    /// Rejects a part of a transaction and voids its id, so that it cannot execute later.
     pub(crate) fn refuse_part(&mut self, asked: PendingRequest, why: Vec<u8>) {
         self.shards.touch(&mut self.turn, asked.shard);
         if let Some((id, _)) = asked.name
@@ -202,7 +202,7 @@ impl Worker {
 }
 
 impl Participant<'_> {
-    /// Which keys must be free for this; `None` if it touches no data.
+    /// Returns the keys that a request needs, or `None` if it touches no data.
     fn reach_of(&self, body: &Body) -> Option<Reach> {
         let mut keys = Vec::new();
         let commands = match body {
@@ -256,8 +256,7 @@ impl Participant<'_> {
         Some(Reach { keys, whole, heads, changes_whole: false, of })
     }
 
-    /// A blocked command has ended. If it only says that there is an element, this is offered to
-    /// the client that asked.
+    /// If the finished job only reported an available element, offers that element to its client.
     pub(crate) fn offer(&mut self, shard: ShardId, job: &Job) {
         let Work::Command { args, .. } = &job.work else { return };
         if !awaits_element(&args.slices()) {
@@ -276,12 +275,12 @@ impl Participant<'_> {
         self.shards.mark_ready(shard);
     }
 
-    /// Drops whoever waits and is meant: he was asked for again, or nobody wants an answer.
+    /// Drops the matching waiters without a reply: they were resent or abandoned.
     pub(crate) fn drop_waiters(&mut self, shard: ShardId, which: impl Fn(&PendingRequest) -> bool) {
         self.shards.replica(shard).waiting.remove(|waiter| which(&waiter.asked));
     }
 
-    /// A transaction is aborted that still waits to be prepared here.
+    /// Drops the queued prepare request of an aborted transaction.
     pub(crate) fn drop_waiting_part(&mut self, shard: ShardId, id: TransactionId) {
         let is_part =
             |waiter: &Waiter| matches!(waiter.body, Body::Prepare { id: of, .. } if of == id);

@@ -21,7 +21,7 @@ const SEPARATED: &str =
     "TRYAGAIN keys of this command are migrating to another shard; it was not executed";
 
 impl Driver<'_> {
-    /// Has each shard execute its part independently, if the command and its spaces allow that.
+    /// Starts executing the parts independently, if the command and its spaces allow that.
     pub(crate) fn begin_one_by_one(&mut self, number: u64, transaction: &mut Transaction) -> Next {
         let division = &transaction.what.division;
         if !division.writes && transaction.looks > 0 {

@@ -11,11 +11,11 @@ use crate::protocol::request::Origin;
 use crate::worker::Worker;
 
 impl Worker {
-    /// Begins what waited for a transaction of the same client to end, unless another is before it.
+    /// Begins the client's next queued transaction, unless an earlier one remains.
     pub(crate) fn begin_next_of(&mut self, origin: Origin) {
         let Transactions { moved, behind, .. } = &mut self.cluster.transactions;
         let is_its = |what: &TransactionRequest| is_same_client(what.origin, origin);
-        // Nobody is late as long as those before it come along.
+        // Extend the deadlines while the pipeline progresses.
         let now = self.turn.now.mono;
         for what in moved.iter_mut().chain(&mut *behind) {
             if is_its(what) && what.until > now {
@@ -44,7 +44,7 @@ impl Worker {
         }
     }
 
-    /// A client has got a reply, which its transaction may have waited for.
+    /// Begins a client's deferred transaction once all earlier replies have arrived.
     pub(crate) fn begin_deferred(&mut self, client: ConnId) {
         let Some(conn) = self.clients.connected.get_mut(&client).map(|client| &mut client.conn)
         else {
@@ -58,7 +58,7 @@ impl Worker {
 }
 
 impl Driver<'_> {
-    /// Whether its client has an earlier one, and no line keeps their order.
+    /// Whether the client has an earlier transaction that no script queue orders before this one.
     pub(crate) fn is_second(&self, what: &TransactionRequest) -> bool {
         let line = self.line_of(what);
         let is_apart = |other| line.is_none() || self.line_of(other) != line;
@@ -67,12 +67,12 @@ impl Driver<'_> {
             || self.begun().any(|other| other.precedes(what.origin) && is_apart(other))
     }
 
-    /// Whether its client has an earlier one here.
+    /// Whether the client has an earlier transaction at this worker.
     pub(crate) fn has_earlier(&self, origin: Origin) -> bool {
         self.not_begun().chain(self.begun()).any(|other| other.precedes(origin))
     }
 
-    /// One that was divided anew is about to go on elsewhere: later ones wait here for its reply.
+    /// Records that a replanned transaction is leaving, so that later ones wait for its reply.
     pub(crate) fn note_departure(&mut self, origin: Origin) {
         match origin {
             Origin::Slot { conn, slot } => {
@@ -88,7 +88,7 @@ impl Driver<'_> {
         self.transactions.departed.unanswered.push(origin);
     }
 
-    /// One that has left is answered, or its client is gone.
+    /// Records that a departed transaction was answered, or that its client disconnected.
     pub(crate) fn on_replied(&mut self, worker: WorkerId, conn: ConnId, slot: u64) {
         let origin = Origin::Slot { conn, slot }.seen_from(worker, self.id);
         let transactions = &mut *self.transactions;
@@ -96,7 +96,7 @@ impl Driver<'_> {
         transactions.note_end(origin);
     }
 
-    /// Those that run, or stand in a line.
+    /// Iterates over the transactions that are running or in a script queue.
     fn begun(&self) -> impl Iterator<Item = &TransactionRequest> {
         let transactions = &*self.transactions;
         let running = transactions.running.values().map(|transaction| &transaction.what);
@@ -110,7 +110,7 @@ impl Driver<'_> {
 
     // --- at the client's worker --------------------------------------------------------------
 
-    /// Another worker wants to know when a reply has come.
+    /// Subscribes another worker to the arrival of a reply.
     pub(crate) fn on_awaits_reply(&mut self, from: WorkerId, conn: ConnId, slot: u64) {
         if !self.await_reply(from, conn, slot) {
             self.turn.send(from, Message::Replied { conn, slot });
@@ -130,7 +130,7 @@ impl Driver<'_> {
         is_owed
     }
 
-    /// Tells the workers that wait for a reply of this client; for any, if it is gone.
+    /// Notifies the workers that wait for a reply of `client`; `None` means all its replies.
     #[inline]
     pub(crate) fn tell_replied(&mut self, client: ConnId, place: Option<u64>) {
         let awaited = &mut self.transactions.departed.awaited;

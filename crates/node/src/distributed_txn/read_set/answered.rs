@@ -1,4 +1,4 @@
-//! What the shards answer when they are asked for copies of keys: at the client's node.
+//! Decodes the shards' replies into a read set.
 
 use crate::distributed_txn::driver::{Stage, Transaction, replies_of};
 use crate::distributed_txn::read_set::{COPY, INVALID};
@@ -11,17 +11,17 @@ use quorate_data::db::{COPIED_BYTES_MAX, TOO_MUCH};
 use quorate_data::remote_key::{APART, WHOLE};
 use std::collections::BTreeMap;
 
-/// What shards have copied.
+/// A fetched read set.
 #[derive(Debug, Default)]
 pub(crate) struct Copied {
-    /// By shard: a time, and items.
+    /// For each shard, its time followed by the encoded items.
     pub(crate) items: BTreeMap<ShardId, Vec<u8>>,
-    /// Keys that were too big.
+    /// Keys too big to fetch.
     pub(crate) apart: BTreeMap<Vec<u8>, Apart>,
 }
 
 impl Copied {
-    /// Adds items of a shard where it was `time`.
+    /// Adds items that a shard read at `time`.
     fn add(&mut self, shard: ShardId, time: [u8; 8], items: &[u8]) {
         let all = self.items.entry(shard).or_insert_with(|| time.to_vec());
         if let Some(latest) = all.first_chunk_mut() {
@@ -32,7 +32,7 @@ impl Copied {
 }
 
 impl Transaction {
-    /// What the shards have copied, or an error that one of them has answered.
+    /// Returns the read set, or an error reply.
     pub(crate) fn copied(&self) -> Result<Copied, Vec<u8>> {
         let division = &self.what.division;
         let (mut copied, mut bytes) = (Copied::default(), 0);
@@ -68,7 +68,7 @@ impl Transaction {
 }
 
 impl Copied {
-    /// Takes in what a shard has said to [`Whole::ask_for`]; `None` if it makes no sense.
+    /// Decodes a reply to [`Whole::ask_for`]. Returns `None` if it is malformed.
     fn take(&mut self, shard: ShardId, args: &[&[u8]], answer: &[u8]) -> Option<()> {
         let (time, mut reader) = (answer.first_chunk::<8>()?, Reader::new(answer.get(8..)?));
         match reader.u8()? {
@@ -86,14 +86,14 @@ impl Copied {
         Some(())
     }
 
-    /// Whether a key is too big that had to be copied.
+    /// Whether a key that must be fetched is too big.
     fn lacks_bulky(&self, whole: &Whole) -> bool {
         whole.bulky.iter().any(|key| self.apart.contains_key(key))
     }
 }
 
 impl Division {
-    /// What shards would copy that have none of the keys.
+    /// Returns a read set in which no key exists.
     pub(crate) fn no_copies(&self) -> Copied {
         let none = |shard: &ShardId| (*shard, Millis::MIN.to_le_bytes().to_vec());
         Copied { items: self.parts.keys().map(none).collect(), ..Copied::default() }

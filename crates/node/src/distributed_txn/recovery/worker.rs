@@ -16,7 +16,7 @@ use quorate_data::requests::{RequestId, RequestState};
 use std::collections::{BTreeSet, VecDeque};
 
 impl Worker {
-    /// Does what is due.
+    /// Performs the shard's recovery work that is due.
     pub(crate) fn tick_transactions(&mut self, shard: ShardId) {
         if !self.shards.is_primary(shard) || self.stopping {
             let duties = &mut self.shards.replica(shard).duties;
@@ -69,7 +69,7 @@ impl Worker {
         }
     }
 
-    /// Tells the shards that have prepared a transaction to make it true.
+    /// Sends a commit decision to all participants.
     pub(crate) fn tell_decision(&mut self, shard: ShardId, id: RequestId) {
         let Some(decided) = self.shards.db.get(shard).and_then(|keyspace| keyspace.decision(id))
         else {
@@ -89,12 +89,12 @@ impl Worker {
         self.driver().ask_shard_for(internal, to, Body::Settle { id, committed: true });
     }
 
-    /// The coordinator has said what became of a transaction that `shard` has prepared.
+    /// Settles a transaction that `shard` has prepared, according to the coordinator's reply.
     pub(crate) fn on_fate(&mut self, shard: ShardId, id: TransactionId, reply: &[u8]) {
         let committed = match reply {
             b":1\r\n" => true,
             b":0\r\n" => false,
-            // It is asked again.
+            // The query will be repeated.
             _ => return,
         };
         self.driver().ask_shard_for(
@@ -106,7 +106,7 @@ impl Worker {
 }
 
 impl Participant<'_> {
-    /// A transaction was prepared.
+    /// Schedules a query to the coordinator of a prepared transaction.
     pub(crate) fn expect_settling(&mut self, shard: ShardId, id: TransactionId) {
         let at = self.turn.now.mono + PATIENCE_MS;
         let author = self.shards.db.author();
@@ -115,14 +115,14 @@ impl Participant<'_> {
         duties.authors.extend(author.map(|author| (id, author)));
     }
 
-    /// A transaction was committed by the entry that is being made.
+    /// Schedules a decision to be sent once the current batch commits.
     pub(crate) fn expect_settled(&mut self, shard: ShardId, id: RequestId) {
         let slot = &self.shards[shard];
         let index = slot.log.next_index();
         self.shards.replica(shard).duties.fresh.push_back((index, id));
     }
 
-    /// Takes up what earlier leaders left.
+    /// Resumes the transactions that earlier leaders left.
     fn take_up_transactions(&mut self, shard: ShardId) {
         let at = self.turn.now.mono + PATIENCE_MS;
         let keyspace = self.shards.db.get(shard).expect("log and data stay together");
@@ -140,7 +140,7 @@ impl Participant<'_> {
         self.shards.replica(shard).duties = duties;
     }
 
-    /// A shard was told a decision.
+    /// Handles a participant's reply to a decision.
     pub(crate) fn on_settled(
         &mut self,
         coordinator: ShardId,
@@ -165,7 +165,7 @@ impl Participant<'_> {
         self.shards.mark_ready(coordinator);
     }
 
-    /// All shards know this decision.
+    /// Schedules the removal of a decision that all participants have settled.
     fn note_settled(&mut self, coordinator: ShardId, id: RequestId) {
         let forget_at = self.turn.now.mono + FORGET_MS;
         let duties = &mut self.shards.replica(coordinator).duties;
@@ -173,8 +173,8 @@ impl Participant<'_> {
         duties.forget_at.get_or_insert(forget_at);
     }
 
-    /// What became of a transaction of this coordinator. If it was not committed, it never will be
-    /// from now on. (One that all have settled is not asked for.)
+    /// Reports whether a transaction committed, and voids it if not. A fully settled transaction is
+    /// never queried.
     pub(crate) fn tell_fate(&mut self, shard: ShardId, id: RequestId) -> Done {
         self.shards.touch(self.turn, shard);
         let keyspace = self.shards.db.shard(shard);
@@ -191,7 +191,7 @@ impl Participant<'_> {
 }
 
 impl Proposer<'_> {
-    /// Adds to the entry that is being made which decisions nobody needs any more.
+    /// Adds the removal of settled decisions to the current batch.
     pub(crate) fn forget_settled(&mut self, shard: ShardId) {
         let duties = &mut self.shards.replica(shard).duties;
         if duties.settled.is_empty() {

@@ -14,7 +14,7 @@ const OVERTAKEN: &str = "TRYAGAIN keys of this command went to another shard, an
                          pipeline did not wait for it; it was not executed";
 
 impl Driver<'_> {
-    /// Whether a handover that this node knows of is about to part the keys of a request.
+    /// Whether a known migration is about to separate a request's keys.
     #[inline]
     pub(crate) fn will_be_parted(&self, body: &Body) -> bool {
         let map = self.shards.db.map();
@@ -29,7 +29,8 @@ impl Driver<'_> {
         is_parted
     }
 
-    /// A request of one shard, whose keys are in several now; false if it is no client's.
+    /// Converts a request whose keys now span shards to a distributed transaction. Returns false
+    /// for internal requests.
     pub(crate) fn divide_request(&mut self, shard: ShardId, ticket: u64) -> bool {
         let gateway = self.shards.gateway(shard);
         if !gateway.is_clients(ticket) {
@@ -76,14 +77,15 @@ impl Driver<'_> {
         true
     }
 
-    /// It goes on with the next map or look: by this map it might go back to the same shard.
+    /// Holds a request until the next map or tick, since the current map might route it to the same
+    /// shard.
     pub(crate) fn keep_parted(&mut self, what: TransactionRequest) {
         if let Origin::Slot { conn, slot } = what.origin {
             self.transactions.parted.entry(conn).or_default().insert(slot, what);
         }
     }
 
-    /// A client has got a reply: what is kept of it may go on, and is not late.
+    /// Extends the deadlines of a client's held requests after a reply, and tries to resume them.
     pub(crate) fn resume_parted_after(&mut self, client: ConnId, slot: u64) {
         let Some(kept) = self.transactions.parted.get_mut(&client) else { return };
         let now = self.turn.now.mono;
@@ -94,14 +96,14 @@ impl Driver<'_> {
         self.transactions.note_end(Origin::Slot { conn: client, slot });
     }
 
-    /// From time to time, and when there is a new map.
+    /// Tries to resume all held requests. Runs periodically and after a map change.
     pub(crate) fn resume_parted(&mut self) {
         let clients: Vec<ConnId> = self.transactions.parted.keys().copied().collect();
         clients.into_iter().for_each(|client| self.resume_parted_of(client));
     }
 
-    /// Refuses what was overtaken or is late. The first of the rest is to be divided anew, once nothing
-    /// else of its client is under way.
+    /// Fails overtaken and expired requests. Replans the first of the rest once the client has
+    /// nothing else in flight.
     fn resume_parted_of(&mut self, client: ConnId) {
         let transactions = &mut *self.transactions;
         let Some(mut kept) = transactions.parted.remove(&client) else { return };

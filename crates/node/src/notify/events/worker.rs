@@ -1,4 +1,4 @@
-//! The worker's side: events are taken from the shards that change, and told when that is committed.
+//! Collects events from changed shards and publishes them after the commit.
 
 use super::{Told, channel};
 use crate::notify::Notifier;
@@ -12,7 +12,7 @@ use quorate_data::events::Classes;
 use quorate_data::watchers::Changes;
 
 impl Worker {
-    /// Tells what happened and is committed.
+    /// Publishes the events and invalidations whose changes have committed.
     #[inline]
     pub(crate) fn tell_events(&mut self) {
         if !self.notifications.events.is_empty() {
@@ -24,7 +24,7 @@ impl Worker {
     fn tell_committed_events(&mut self) {
         let shards = &self.shards;
         let Told { events, changes } = self.notifications.events.release(|shard, index| {
-            // What a damaged shard of a lone node has committed is not looked at any more.
+            // The commit index of an unserved shard no longer advances.
             let is_lost = shards.get(shard).is_some_and(|slot| slot.damage.is_unserved());
             index <= shards.commits[shard as usize] || is_lost
         });
@@ -44,7 +44,7 @@ impl Worker {
         self.show_events(&events, false);
     }
 
-    /// Sends events to the subscribers of this node; `foreign` ones are of keys that another leads.
+    /// Publishes events to this node's subscribers. `foreign` events come from another node.
     pub(crate) fn show_events(&mut self, events: &[(Vec<u8>, Vec<u8>)], foreign: bool) {
         let classes = self.notifications.events.classes;
         if !self.notifications.pubsub.has_listeners() {
@@ -64,7 +64,7 @@ impl Worker {
 }
 
 impl Notifier<'_> {
-    /// Goes on with another value of `notify-keyspace-events`.
+    /// Applies a new value of `notify-keyspace-events`.
     pub(crate) fn set_events(&mut self, classes: Classes) {
         self.notifications.events.classes = classes;
         self.shards.db.want_events(classes.noted());
@@ -72,7 +72,7 @@ impl Notifier<'_> {
 }
 
 impl Proposer<'_> {
-    /// Takes what happened in these shards, before that is proposed.
+    /// Collects the shards' events before their changes are proposed.
     #[inline]
     pub(crate) fn hold_events(&mut self, shards: &[ShardId]) {
         let db = &self.shards.db;
@@ -94,7 +94,7 @@ impl Proposer<'_> {
         }));
     }
 
-    /// Drops what happened in a shard and may never be committed.
+    /// Drops the events of a shard's uncommitted changes.
     pub(crate) fn drop_events(&mut self, shard: ShardId) {
         let keyspace = self.shards.db.shard(shard);
         keyspace.take_events();
@@ -102,8 +102,8 @@ impl Proposer<'_> {
         self.events.forget(shard, self.shards.commits[shard as usize]);
     }
 
-    /// This node begins to lead a shard at this entry: whoever led it before may have committed
-    /// changes and not told them.
+    /// Invalidates all client caches once a new leader's first entry commits: its predecessor may
+    /// have committed changes without reporting them.
     pub(crate) fn tell_all_changed(&mut self, shard: ShardId, start: Index) {
         if self.shards.db.follows_changes() {
             let told = Told { events: Vec::new(), changes: Changes::everything() };

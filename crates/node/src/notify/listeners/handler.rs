@@ -11,7 +11,7 @@ use quorate_base::ids::NodeId;
 use std::collections::BTreeSet;
 
 impl Notifier<'_> {
-    /// A client has begun, or stopped, to listen to something.
+    /// Records a subscription or its end, if it concerns keyspace events.
     pub(crate) fn note_listener(&mut self, peer: &str, kind: Kind, name: &[u8], on: bool) {
         if !self.topology.in_cluster() || !name.starts_with(EVENT_CHANNELS) {
             return;
@@ -31,7 +31,7 @@ impl Notifier<'_> {
         self.tell_listeners();
     }
 
-    /// A client asks for the cluster's map.
+    /// Records that a client has fetched the slot map.
     pub(crate) fn note_map_reader(&mut self, peer: &str) {
         let readers = &mut self.notifications.listeners.own.readers;
         if readers.len() < ADDRESSES_MAX && readers.insert(address_of(peer).to_vec()) {
@@ -52,7 +52,7 @@ impl Notifier<'_> {
         }
     }
 
-    /// Tells another node, which may have forgotten it, or never have known it.
+    /// Sends this worker's complete subscription state to `node`.
     pub(crate) fn tell_listeners_to(&mut self, node: NodeId) {
         if self.topology.has_level(EVENTS_LEVEL) {
             let (worker, listening) = (self.id, self.notifications.listeners.own.clone());
@@ -61,7 +61,7 @@ impl Notifier<'_> {
         }
     }
 
-    /// A worker has told who listens there.
+    /// Stores another worker's subscription state.
     pub(crate) fn on_listening(&mut self, from: NodeId, worker: WorkerId, listening: Listening) {
         if self.id == 0 && from != self.links.node {
             self.turn.broadcast(self.topology, &|| Message::Listening {
@@ -73,7 +73,7 @@ impl Notifier<'_> {
         self.notifications.listeners.others.insert((from, worker), listening);
     }
 
-    /// What a node has told is not true any more.
+    /// Drops the subscription state of a disconnected node.
     pub(crate) fn forget_listeners(&mut self, gone: NodeId) {
         self.notifications.listeners.others.retain(|(node, _), _| *node != gone);
     }
@@ -99,7 +99,7 @@ fn address_of(peer: &str) -> &[u8] {
     peer.rsplit_once(':').map_or(peer, |(address, _)| address).as_bytes()
 }
 
-/// What is subscribed to, channel or pattern.
+/// Encodes a channel or pattern subscription as a map key.
 fn subscription(kind: Kind, name: &[u8]) -> Vec<u8> {
     [&[kind as u8], name].concat()
 }

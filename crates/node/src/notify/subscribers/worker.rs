@@ -1,4 +1,4 @@
-//! The worker's side: other nodes are asked, and this one answers.
+//! Both sides of a cluster-wide PUBSUB query.
 
 use super::{ANSWER_MS, Shape, Survey, write};
 use crate::clients::conn::{Conn, Parked};
@@ -26,7 +26,7 @@ impl Worker {
         self.end_surveys();
     }
 
-    /// This node will not answer any more.
+    /// Stops waiting for a disconnected node.
     pub(crate) fn survey_without(&mut self, gone: NodeId) {
         for survey in self.cluster.surveys.running.values_mut() {
             survey.missing.remove(&gone);
@@ -34,7 +34,7 @@ impl Worker {
         self.end_surveys();
     }
 
-    /// Replies where all have answered, or the time is over.
+    /// Replies to the queries that are complete or have timed out.
     pub(crate) fn end_surveys(&mut self) {
         let now = self.turn.now.mono;
         let is_over =
@@ -50,7 +50,8 @@ impl Worker {
 }
 
 impl Notifier<'_> {
-    /// Replies with the subscribers of all nodes; of this one only, where a command cannot wait.
+    /// Replies with the subscribers of all nodes, or only the local ones if the command cannot
+    /// wait.
     pub(crate) fn tell_subscribers(
         &mut self,
         conn: &mut Conn,
@@ -80,7 +81,7 @@ impl Notifier<'_> {
         surveys.running.insert(ticket, survey);
     }
 
-    /// Another node's worker asks for the subscribers here.
+    /// Answers another node's query.
     pub(crate) fn answer_survey(
         &mut self,
         from: NodeId,
@@ -95,7 +96,7 @@ impl Notifier<'_> {
 }
 
 impl PubSub {
-    /// The subscribers of this node that are asked for.
+    /// Counts the local subscribers that match a query.
     fn find(&self, asked: &AskedSubscribers) -> SubscriberCounts {
         if asked.exact {
             let count = |name: &Vec<u8>| (name.clone(), self.count(asked.kind, name) as u64);

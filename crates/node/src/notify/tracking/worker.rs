@@ -1,4 +1,4 @@
-//! The worker's side: it remembers what its clients read, and tells them what has changed.
+//! Tracks clients' reads and delivers invalidations.
 
 use super::{ASK_AGAIN_MS, Asked, CONFIRM_MS, ClientTracking, Tracking};
 use crate::clients::conn::{Conn, Parked};
@@ -23,11 +23,11 @@ use std::collections::BTreeSet;
 impl Worker {
     // --- what clients read -------------------------------------------------------------------
 
-    /// Remembers the keys of a command that a client keeps the values of.
+    /// Tracks the keys that a command reads, if the client caches them.
     pub(crate) fn note_reads(&mut self, conn: &mut Conn, command: Command, args: &[&[u8]]) {
         let Some(tracking) = &mut conn.tracking else { return };
         let remembers = tracking.remembers();
-        // What was said of the next command goes for a whole transaction.
+        // `CLIENT CACHING` before MULTI covers the whole transaction.
         let goes_on = matches!(command.name(), "client" | "multi");
         tracking.is_marked &= goes_on;
         if !remembers || goes_on {
@@ -41,7 +41,7 @@ impl Worker {
         }
     }
 
-    /// The same for a queued command that executes after `CLIENT TRACKING` or `CLIENT CACHING`.
+    /// Tracks the reads of a queued command that follows `CLIENT TRACKING` or `CLIENT CACHING`.
     pub(crate) fn note_queued_read(&mut self, conn: &Conn, command: Command, args: &[&[u8]]) {
         if conn.tracking.as_ref().is_some_and(|tracking| tracking.remembers()) {
             self.remember(conn, command, args);
@@ -59,7 +59,7 @@ impl Worker {
         }
     }
 
-    /// Tells all listeners what a script has read. The report precedes those of later changes.
+    /// Reports a script's undeclared reads to all listeners, ahead of any later change.
     pub(crate) fn report_unnamed_reads(&mut self, reads: &UnnamedReads) {
         if reads.keys.is_empty() {
             return;
@@ -96,7 +96,7 @@ impl Worker {
         }
     }
 
-    /// Has clients forget some keys if the table gets too long with so many more.
+    /// Evicts random keys so that `more` fit into the tracking table.
     fn make_room(&mut self, executing: ConnId, more: usize) {
         // Each worker has its part of the table.
         let max = self.settings.tracking_table_max_keys.div_ceil(self.config.workers.into());
@@ -114,7 +114,7 @@ impl Worker {
 
     // --- what changes ------------------------------------------------------------------------
 
-    /// Tells all listeners what has changed at this worker's shards and is committed.
+    /// Reports committed changes to all listeners.
     pub(crate) fn tell_changes(&mut self, changes: Changes) {
         let links = &self.links;
         self.notifications
@@ -137,7 +137,7 @@ impl Worker {
         }
     }
 
-    /// Has this worker's clients forget what has changed.
+    /// Invalidates changed keys for this worker's clients.
     pub(crate) fn on_changes(&mut self, changes: Changes) {
         if changes.all {
             return self.forget_all();
@@ -145,7 +145,7 @@ impl Worker {
         let node = self.links.node;
         let own = changes.own.into_iter();
         let own = own.map(|((by, client), key)| (key, (by == node).then_some(client)));
-        // Each key, and the client that needs not forget it.
+        // Each key, with the `NOLOOP` client to skip.
         let keys: BTreeSet<(Vec<u8>, Option<ConnId>)> =
             changes.keys.into_iter().map(|key| (key, None)).chain(own).collect();
         let clients = self
@@ -161,8 +161,8 @@ impl Worker {
         keys.into_iter().for_each(|(key, author)| self.forget_key(key, author, None));
     }
 
-    /// The replies to what the client has sent that is `executing` come before what it is told now.
-    /// The `author` of a change goes on keeping the key.
+    /// Invalidates a key for all readers but `author`. While a client is `executing`, invalidations
+    /// are deferred until after its replies.
     fn forget_key(&mut self, key: Vec<u8>, author: Option<ConnId>, executing: Option<ConnId>) {
         let Some(mut readers) = self.notifications.tracking.keys.remove(&key) else { return };
         self.notifications.tracking.key_bytes -= memory::cost(&key, 1);
@@ -183,7 +183,7 @@ impl Worker {
         }
     }
 
-    /// Something may have changed of which nobody has told this worker.
+    /// Invalidates all keys, because changes may have been missed.
     pub(crate) fn forget_all(&mut self) {
         let mut keys = std::mem::take(&mut self.notifications.tracking.keys);
         keys.retain(|_, readers| {
@@ -235,7 +235,7 @@ impl Worker {
         }
     }
 
-    /// Tells a connection what another one is to forget.
+    /// Sends an invalidation for client `of` to its `REDIRECT` target `to`.
     pub(crate) fn have_other_forget(&mut self, to: ConnId, of: (WorkerId, ConnId), what: &Forget) {
         let Some(client) = self.clients.connected.get_mut(&to) else {
             return if of.0 == self.id {
@@ -266,7 +266,7 @@ impl Worker {
         self.clients.activate(to);
     }
 
-    /// Tells clients that were executing something when it came.
+    /// Trims the table and sends the deferred invalidations.
     pub(crate) fn tell_late(&mut self) {
         if std::mem::take(&mut self.notifications.tracking.has_grown) {
             self.trim_tracking();
@@ -278,7 +278,7 @@ impl Worker {
 
     // --- who listens -------------------------------------------------------------------------
 
-    /// One of `of` workers of another node tells what changes there, from now on.
+    /// Handles the confirmation of worker `by`, one of `of` workers at node `from`.
     pub(crate) fn on_tracked(&mut self, from: NodeId, ticket: u64, by: WorkerId, of: WorkerId) {
         let Some(asked) = self.notifications.tracking.asked.get_mut(&from) else { return };
         if asked.ticket != ticket {
@@ -289,7 +289,7 @@ impl Worker {
             return;
         }
         self.notifications.tracking.asked.remove(&from);
-        // Until now it may have changed something in silence.
+        // Earlier changes at that node went unreported.
         self.forget_all();
         self.answer_confirmed();
     }
@@ -303,7 +303,7 @@ impl Worker {
         }
     }
 
-    /// A link has come or gone.
+    /// Updates tracking when a link goes up or down.
     pub(crate) fn track_link(&mut self, node: NodeId, is_up: bool) {
         if self.notifications.tracking.trackers.is_empty() {
             return;
@@ -327,7 +327,7 @@ impl Worker {
         self.answer_confirmed();
     }
 
-    /// Has clients forget keys until the table keeps to its bounds, which one command may have exceeded.
+    /// Evicts keys until the table is within its bounds, which a single command can exceed.
     fn trim_tracking(&mut self) {
         let keys_max = self.settings.tracking_table_max_keys.div_ceil(self.config.workers.into());
         let keys_max = if keys_max == 0 { usize::MAX } else { keys_max };
@@ -366,8 +366,8 @@ impl Notifier<'_> {
         }
     }
 
-    /// Whether a command of the client may still read, and write its reply behind what it is told
-    /// now.
+    /// Whether a pending command of the client may still read and reply after an invalidation
+    /// queued now.
     fn may_read_later(&self, id: ConnId) -> bool {
         let is_known = self.notifications.tracking.trackers.contains(&id);
         // One that is not in the map is executing something.
@@ -375,7 +375,7 @@ impl Notifier<'_> {
             && self.clients.connected.get(&id).is_none_or(|client| client.conn.parked.is_some())
     }
 
-    /// The connection that was told instead of this one is no more.
+    /// Handles the disconnection of a client's `REDIRECT` target.
     pub(crate) fn on_redirect_gone(&mut self, id: ConnId) {
         let Some(client) = self.clients.connected.get_mut(&id) else { return };
         let conn = &mut client.conn;
@@ -394,8 +394,8 @@ impl Notifier<'_> {
 
     // --- who listens -------------------------------------------------------------------------
 
-    /// A connection keeps values from now on; all workers of this node know of it.
-    /// `redirect_worker` has the connection that is told instead.
+    /// Enables tracking once all local workers know of it. `redirect_worker` owns the `REDIRECT`
+    /// target.
     pub(crate) fn begin_tracking(
         &mut self,
         conn: &mut Conn,
@@ -418,7 +418,7 @@ impl Notifier<'_> {
         self.notifications.tracking.waiting.push((conn.id, slot, self.turn.now.mono + CONFIRM_MS));
     }
 
-    /// It does not any more, or is gone.
+    /// Disables tracking for a connection.
     pub(crate) fn end_tracking(&mut self, conn: &mut Conn) {
         let Some(ended) = conn.tracking.take() else { return };
         self.notifications.tracking.trackers.remove(&conn.id);
@@ -440,8 +440,8 @@ impl Notifier<'_> {
         }
     }
 
-    /// Tells the workers of this node what this client wants now, and whether any client of this
-    /// worker keeps values.
+    /// Broadcasts the client's options, and whether this worker is still a listener, to the local
+    /// workers.
     pub(crate) fn tell_listening(&mut self, conn: &Conn) {
         let (worker, client) = (self.id, conn.id);
         let options = conn.tracking.as_ref().map(|tracking| tracking.options.clone());
@@ -452,7 +452,7 @@ impl Notifier<'_> {
         self.turn.broadcast_question(self.topology, &Question::Track { worker, client, options });
     }
 
-    /// A worker of this node wants to be told of changes, or, without options, not any more.
+    /// Registers a local worker as a listener, or removes it if `options` is `None`.
     pub(crate) fn listen_here(
         &mut self,
         worker: WorkerId,
@@ -479,7 +479,7 @@ impl Notifier<'_> {
         }
     }
 
-    /// Asks another node to tell what changes there.
+    /// Asks another node to report its changes.
     fn ask_to_tell(&mut self, node: NodeId) {
         self.notifications.tracking.last_ticket += 1;
         let ticket = self.notifications.tracking.last_ticket;
@@ -492,7 +492,7 @@ impl Notifier<'_> {
         self.links.post_in_order(node, Address::Worker(0), message);
     }
 
-    /// A worker of another node asks for that, or, without a ticket, for the end of it.
+    /// Registers a remote listener, or removes it if `ticket` is 0.
     pub(crate) fn on_track(&mut self, from: NodeId, worker: WorkerId, ticket: u64) {
         if self.id == 0 {
             for other in 1..self.config.workers {
@@ -507,7 +507,7 @@ impl Notifier<'_> {
                 let message = PeerMessage::Tracked { ticket, by, of };
                 self.links.post_in_order(from, Address::Worker(worker), message);
             }
-            // It asks again if the link is there later.
+            // The listener registers again when the link is up.
             _ => drop(self.notifications.tracking.elsewhere.remove(&listener)),
         }
         self.follow_listeners();
@@ -545,7 +545,7 @@ fn keys_read(command: Command, args: &[&[u8]]) -> Vec<Vec<u8>> {
     }
 }
 
-/// The changed keys that a client in broadcast mode is told of; none if there are none.
+/// Returns the changed keys that match a `BCAST` client's prefixes, if any.
 fn broadcast(
     conn: &Conn,
     changed: &BTreeSet<(Vec<u8>, Option<ConnId>)>,
@@ -567,8 +567,7 @@ fn broadcast(
     (!keys.is_empty()).then_some((conn.id, keys))
 }
 
-/// Writes a message behind all replies that the connection is owed. One that waits for something
-/// gets it at once as well.
+/// Queues a push behind all pending replies. A blocked client also gets it immediately.
 fn write_behind(conn: &mut Conn, write: impl Fn(&mut Reply<'_>)) {
     let proto = conn.proto;
     if let Some(Parked::Slot(slot)) = conn.parked {
@@ -582,7 +581,7 @@ fn write_keys(reply: &mut Reply<'_>, what: &Forget) {
         Forget::All => reply.null(),
         Forget::Keys(keys) => {
             reply.array(keys.len());
-            // As in Redis, they do not tell their database.
+            // As in Redis, invalidations do not name the database.
             keys.iter().for_each(|key| reply.bulk(database::name(key)));
         }
     }
