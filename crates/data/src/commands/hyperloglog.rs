@@ -9,7 +9,7 @@ use crate::eventual::Amount;
 use crate::keyspace::Expiry;
 use crate::keyspace::events::Classes;
 use crate::types::hyperloglog::Raised;
-use crate::types::hyperloglog::registers::{CACHE, HEADER_BYTES, Registers};
+use crate::types::hyperloglog::registers::{self, CACHE, HEADER_BYTES, Registers};
 use smallvec::SmallVec;
 
 /// The family's commands.
@@ -18,7 +18,7 @@ pub(crate) const COMMANDS: &[Spec] = &[PFADD, PFCOUNT, PFMERGE];
 /// The HyperLogLog at `key`, whose header has been checked.
 fn hyperloglog<'a>(ctx: &'a mut Ctx<'_>, key: &[u8]) -> Result<Option<&'a [u8]>, Error> {
     let Some(value) = ctx.db.string(key)? else { return Ok(None) };
-    if !crate::types::hyperloglog::registers::is_hyperloglog(value) {
+    if !registers::is_hyperloglog(value) {
         return Err(Error::text("WRONGTYPE Key is not a valid HyperLogLog string value."));
     }
     Ok(Some(value))
@@ -33,33 +33,26 @@ const PFADD: Spec = Spec::grow("pfadd", -2, Keys::FIRST, pfadd)
 fn pfadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (key, elements) = (args[1], &args[2..]);
     if ctx.db.is_merged(key) {
-        let raised = Raised::new(
-            elements.iter().map(|element| crate::types::hyperloglog::registers::observe(element)),
-        );
+        let raised = Raised::new(elements.iter().map(|element| registers::observe(element)));
         let changed = unite(ctx, key, raised)?;
         ctx.reply.int(i64::from(changed));
         return Ok(());
     }
     let sparse_bytes_max = ctx.settings.hll_sparse_max_bytes;
     let (mut value, created) = match hyperloglog(ctx, key)? {
-        Some(value) if crate::types::hyperloglog::registers::is_dense(value) => {
+        Some(value) if registers::is_dense(value) => {
             return add_dense(ctx, key, elements);
         }
         Some(value) => (value.to_vec(), false),
-        None => (crate::types::hyperloglog::registers::empty(), true),
+        None => (registers::empty(), true),
     };
     let mut changed = created;
     for element in elements {
-        let (register, count) = crate::types::hyperloglog::registers::observe(element);
-        changed |= crate::types::hyperloglog::registers::raise(
-            &mut value,
-            register,
-            count,
-            sparse_bytes_max,
-        )?;
+        let (register, count) = registers::observe(element);
+        changed |= registers::raise(&mut value, register, count, sparse_bytes_max)?;
     }
     if changed {
-        crate::types::hyperloglog::registers::forget_count(&mut value);
+        registers::forget_count(&mut value);
         ctx.db.set_string(key, &value, Expiry::Keep, true)?;
         ctx.db.notify(Classes::STRING, PFADD.name, key);
     }
@@ -70,12 +63,8 @@ fn pfadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 /// Raises registers in an eventual space, and returns whether any changed. Unchanged ones are
 /// replicated too, because another replica may delete the key concurrently.
 fn unite(ctx: &mut Ctx<'_>, key: &[u8], raised: Raised) -> Result<bool, Error> {
-    let (before, empty) = (hyperloglog(ctx, key)?, crate::types::hyperloglog::registers::empty());
-    let add = |raised: &Raised| {
-        raised
-            .add_to(before.unwrap_or(&empty))
-            .ok_or(crate::types::hyperloglog::registers::CORRUPTED)
-    };
+    let (before, empty) = (hyperloglog(ctx, key)?, registers::empty());
+    let add = |raised: &Raised| raised.add_to(before.unwrap_or(&empty)).ok_or(registers::CORRUPTED);
     let value = add(&raised)?;
     let changed = before.is_none() || value != add(&Raised::new(std::iter::empty()))?;
     ctx.db.note_sum(key, || Amount::Registers(raised))?;
@@ -89,19 +78,15 @@ fn unite(ctx: &mut Ctx<'_>, key: &[u8], raised: Raised) -> Result<bool, Error> {
 /// Patches the few bytes that change of the 12 KiB of a dense HyperLogLog.
 fn add_dense(ctx: &mut Ctx<'_>, key: &[u8], elements: &[&[u8]]) -> Result<(), Error> {
     let value = ctx.db.string(key)?.expect("the caller looked the key up");
-    let cached = crate::types::hyperloglog::registers::cached_count(value).is_some();
+    let cached = registers::cached_count(value).is_some();
     let raised: SmallVec<[(usize, u8); 8]> = elements
         .iter()
-        .map(|element| crate::types::hyperloglog::registers::observe(element))
-        .filter(|&(register, count)| {
-            crate::types::hyperloglog::registers::dense_register(value, register) < count
-        })
+        .map(|element| registers::observe(element))
+        .filter(|&(register, count)| registers::dense_register(value, register) < count)
         .collect();
     for &(register, count) in &raised {
         let value = ctx.db.string(key)?.expect("the caller looked the key up");
-        if let Some((at, bytes)) =
-            crate::types::hyperloglog::registers::dense_patch(value, register, count)
-        {
+        if let Some((at, bytes)) = registers::dense_patch(value, register, count) {
             ctx.db.patch_string(key, at, &bytes)?;
         }
     }
@@ -109,7 +94,7 @@ fn add_dense(ctx: &mut Ctx<'_>, key: &[u8], elements: &[&[u8]]) -> Result<(), Er
         let value = ctx.db.string(key)?.expect("the caller looked the key up");
         let mut header: [u8; HEADER_BYTES] =
             *value.first_chunk().expect("a HyperLogLog has a header");
-        crate::types::hyperloglog::registers::forget_count(&mut header);
+        registers::forget_count(&mut header);
         ctx.db.patch_string(key, CACHE.start, &header[CACHE])?;
     }
     if !raised.is_empty() {
@@ -143,7 +128,7 @@ fn count_one(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<(), Error> {
         ctx.reply.int(0);
         return Ok(());
     };
-    let count = match crate::types::hyperloglog::registers::cached_count(value) {
+    let count = match registers::cached_count(value) {
         Some(count) => count,
         None => {
             let mut own = Registers::default();
@@ -171,7 +156,7 @@ fn pfmerge(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let mut any_dense = false;
     for key in &args[1..] {
         if let Some(value) = hyperloglog(ctx, key)? {
-            any_dense |= crate::types::hyperloglog::registers::is_dense(value);
+            any_dense |= registers::is_dense(value);
             union.merge(value)?;
         }
     }
@@ -184,22 +169,17 @@ fn pfmerge(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         Some(value) => value.to_vec(),
         None => {
             ctx.db.notify_read(target, false);
-            crate::types::hyperloglog::registers::empty()
+            registers::empty()
         }
     };
     if any_dense {
-        crate::types::hyperloglog::registers::make_dense(&mut merged)?;
+        registers::make_dense(&mut merged)?;
     }
     let sparse_bytes_max = ctx.settings.hll_sparse_max_bytes;
     for (register, count) in union.nonzero() {
-        crate::types::hyperloglog::registers::raise(
-            &mut merged,
-            register,
-            count,
-            sparse_bytes_max,
-        )?;
+        registers::raise(&mut merged, register, count, sparse_bytes_max)?;
     }
-    crate::types::hyperloglog::registers::forget_count(&mut merged);
+    registers::forget_count(&mut merged);
     ctx.db.set_string(target, &merged, Expiry::Keep, true)?;
     ctx.db.notify(Classes::STRING, PFADD.name, target);
     ctx.reply.ok();

@@ -143,7 +143,7 @@ impl std::fmt::Display for RdbError {
             None => String::new(),
         };
         match self {
-            Self::NotRdb => f.write_str("no RDB file"),
+            Self::NotRdb => f.write_str("not an RDB file"),
             Self::Malformed { at, key } => write!(f, "damaged at byte {at}{}", of(key)),
             Self::Unknown { at, kind, key } => {
                 write!(f, "unknown type {kind} at byte {at}{}", of(key))
