@@ -1,28 +1,26 @@
-//! The allocator, and how a node at rest gives memory back.
+//! The global allocator, and how an idle node releases memory.
 //!
-//! mimalloc keeps freed memory for a second, in case it is needed again, and returns it to the system
-//! afterwards. But it looks for what is due only when a thread frees a whole region of blocks, and on
-//! a node that has come to rest nobody does: it would keep what its last flushes and compactions
-//! needed. So whoever works last frees one more region when the second is over: the store's thread, the
-//! one that reads ahead, and a worker behind a long reply.
+//! mimalloc retains freed memory for a second before returning it to the system, but purges only
+//! when a thread frees a whole region. That never happens on an idle node, which would keep the
+//! memory of its last flushes and compactions. So the last active thread frees one more region
+//! after the delay: the store thread, the read-ahead thread, or a worker after a long reply.
 
 use std::time::Duration;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// After this time freed memory can be given back: mimalloc's `purge_delay` and a little more.
+/// Delay before freed memory can be released: slightly more than mimalloc's `purge_delay`.
 pub(crate) const KEPT: Duration = Duration::from_millis(1_200);
 
-/// So large a block has a region of its own.
+/// An allocation of this size gets its own region.
 pub(crate) const REGION_BYTES: usize = 8 << 20;
 
-/// How often it takes a free: each returns what is due in a quarter of the address space in use.
+/// Frees needed for a full purge: each covers a quarter of the address space in use.
 const QUARTERS: usize = 4;
 
-/// Does without transparent huge pages, as Redis does, unless the operator has told the allocator
-/// otherwise. They save some processor time, but the kernel fills again every hole in them that was
-/// given back, so a node would stay as large as it ever was.
+/// Disables transparent huge pages, as Redis does, unless `MIMALLOC_ALLOW_THP` is set. They save
+/// some CPU time, but the kernel refills released holes in them, so a node would never shrink.
 pub(crate) fn avoid_huge_pages() {
     #[cfg(target_os = "linux")]
     if std::env::var_os("MIMALLOC_ALLOW_THP").is_none()
@@ -32,7 +30,7 @@ pub(crate) fn avoid_huge_pages() {
     }
 }
 
-/// Returns to the system what has been free for [`KEPT`].
+/// Releases memory that has been free for [`KEPT`].
 pub(crate) fn give_back() {
     for _ in 0..QUARTERS {
         // Its pages are never touched, so this costs no memory.

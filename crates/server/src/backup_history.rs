@@ -12,9 +12,9 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
 const NAME: &str = "backup.history";
 
-/// See the module.
+/// The history file and the state of its writer thread.
 pub(crate) struct HistoryFile {
-    /// What the file contained at the start.
+    /// The file's contents at startup.
     pub(crate) loaded: History,
     path: PathBuf,
     /// The newest version that is not written yet.

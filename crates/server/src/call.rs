@@ -1,16 +1,15 @@
-//! Calls: one question and one answer over a connection to the address where a node waits for
-//! others. They are for who has no link yet.
+//! Calls: one request and one response on the peer port, for nodes that have no link yet.
 //!
 //! ```text
-//! join    a newcomer shows the secret of a token, and learns all it must know to be a node
-//! here    a node says where it waits for others, in case that it moved, or was removed
-//! map     a node tells the cluster map to one that does not know it yet
+//! join    a new node presents a token's secret and receives its id, certificate and the map
+//! here    a node announces its peer address, and learns whether it was removed
+//! map     a node sends the cluster map to a peer whose map is out of date
 //!
 //! call, answer   length u32 │ kind u8 │ …, as below
 //! ```
 //!
-//! Calls and links share a port; which of them a connection is for is committed in its TLS
-//! handshake (`tls.rs`), so there are no calls in plain text.
+//! Calls and links share a port. The TLS handshake selects between them (`tls.rs`), so calls are
+//! never in plain text.
 
 use crate::membership;
 use crate::wire::Wire;
@@ -25,80 +24,79 @@ use std::sync::mpsc::Sender;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// The longest body: a map of as many nodes as there may be, with long names.
+/// Size of a call's body; fits the largest cluster map.
 /// At the bound: the connection is closed.
 const BODY_BYTES_MAX: usize = 4 << 20;
 
-/// How long a caller may take for its question.
+/// Timeout for sending a request.
 const CALL_PATIENCE: Duration = Duration::from_secs(5);
 
-/// How long a connection may take, and then an answer.
+/// Timeouts for connecting and for the response.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
 const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
 
-/// The same of what the meta group has to agree on: it may be electing a leader.
+/// Timeout for a join, which may have to wait for an election in the meta group.
 const JOIN_PATIENCE: Duration = Duration::from_secs(30);
 
-/// A question.
+/// A request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Call {
-    /// Let me in.
+    /// Asks to join the cluster.
     Join {
-        /// Of the token.
+        /// The token's secret.
         secret: Vec<u8>,
-        /// Who wants to come in.
+        /// The joining node.
         candidate: Box<Member>,
-        /// Nobody chose its name: another one will do.
+        /// The name is a default, so the cluster may pick another.
         any_name: bool,
-        /// It has the key to this one, and wants a certificate.
+        /// The key to issue a certificate for.
         public_key: Vec<u8>,
     },
-    /// A node of the cluster waits for others there.
+    /// Announces a member's peer address.
     Here {
-        /// Which node.
         node: NodeId,
         /// `HOST:PORT`.
         address: String,
-        /// Of which cluster, as [`ClusterMap::link_id`] says; a node of an older release does not.
+        /// The caller's [`ClusterMap::link_id`]. Older releases omit it.
         cluster: Option<u64>,
-        /// The identity of its data directory; the same.
+        /// The id of the caller's data directory. Older releases omit it.
         directory: Option<u64>,
-        /// It understands [`Answer::Elsewhere`].
+        /// The caller understands [`Answer::Elsewhere`].
         is_told: bool,
     },
-    /// The cluster is like this.
+    /// Delivers the caller's cluster map.
     Map {
-        /// Who says so.
+        /// The caller.
         node: NodeId,
-        /// What it knows.
+        /// The caller's newest map.
         map: Box<ClusterMap>,
     },
 }
 
-/// What is answered.
+/// The response to a [`Call`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// The caller is a node from now on.
+    /// The caller has joined.
     Welcome {
         /// Its id.
         node: NodeId,
         /// The cluster map.
         map: Box<ClusterMap>,
-        /// For its key.
+        /// A certificate for the caller's key.
         certificate: Vec<u8>,
     },
-    /// It is noted.
+    /// The call was accepted.
     Noted,
     /// The caller was removed from the cluster.
     Removed,
-    /// There is a link with the node that the caller says to be.
+    /// The callee already has a link with a process that has the caller's node id.
     Elsewhere,
-    /// Why not.
+    /// The call was rejected for this reason.
     Refused(String),
 }
 
 impl Call {
-    /// The node that the caller says it is.
+    /// Returns the node id that the caller claims.
     fn caller(&self) -> Option<NodeId> {
         match self {
             Self::Join { .. } => None,
@@ -106,7 +104,7 @@ impl Call {
         }
     }
 
-    /// How long its answer may take.
+    /// Returns the response timeout.
     fn patience(&self) -> Duration {
         if matches!(self, Self::Join { .. }) { JOIN_PATIENCE } else { ANSWER_PATIENCE }
     }
@@ -208,7 +206,7 @@ fn text(bytes: &[u8]) -> Option<String> {
     String::from_utf8(bytes.to_vec()).ok()
 }
 
-/// Puts the length before a body.
+/// Prefixes a body with its length.
 fn framed(body: &[u8]) -> Vec<u8> {
     let len = u32::try_from(body.len()).expect("a body is short");
     [&len.to_le_bytes(), body].concat()
@@ -225,9 +223,9 @@ fn nonsense() -> std::io::Error {
 
 // --- at the node that is called --------------------------------------------------------------
 
-/// Has a call answered, and passes the answer on.
+/// Forwards a call to the membership thread and sends back its response.
 pub(crate) async fn answer(mut wire: Wire, calls: &Sender<membership::Request>) {
-    // Whoever sends nonsense, or is too slow, is its own trouble.
+    // Drop malformed and slow calls silently.
     let Ok(Ok(call)) = tokio::time::timeout(CALL_PATIENCE, read_call(&mut wire)).await else {
         return;
     };
@@ -254,19 +252,19 @@ async fn read_call(wire: &mut Wire) -> std::io::Result<Call> {
 
 // --- at the caller ---------------------------------------------------------------------------
 
-/// Connects to the node that waits for others at `address`.
+/// Connects to a peer address.
 pub(crate) fn connect(address: &str) -> std::io::Result<TcpStream> {
     connect_now(address, CONNECT_PATIENCE)
 }
 
-/// Asks the node at the other end of a connection, in TLS.
+/// Sends a call over TLS and waits for the response.
 pub(crate) fn ask(
     mut stream: TcpStream,
     mut tls: ClientConnection,
     call: &Call,
 ) -> std::io::Result<Answer> {
     stream.set_write_timeout(Some(CALL_PATIENCE))?;
-    // Who does not speak TLS says nothing.
+    // A server without TLS may never answer the handshake.
     stream.set_read_timeout(Some(CALL_PATIENCE))?;
     while tls.is_handshaking() {
         tls.complete_io(&mut stream)?;

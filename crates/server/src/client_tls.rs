@@ -1,9 +1,9 @@
 //! TLS with clients.
 //!
-//! TLS and plain text share a port: a handshake begins with a byte that begins no command. So the
-//! addresses that a cluster tells its clients hold for both.
+//! TLS and plain text share a port, since no command starts with a handshake's first byte. The
+//! addresses that a cluster advertises therefore work for both.
 //!
-//! Certificate and key are read again when their files have changed (`renewal.rs`).
+//! The certificate and key are reloaded when their files change (`renewal.rs`).
 
 use crate::config::ClientTls;
 use crate::renewal::{Renewable, Renewed};
@@ -18,24 +18,23 @@ use std::time::Duration;
 /// The first byte of a handshake (RFC 8446, 5.1).
 const HANDSHAKE: u8 = 22;
 
-/// A fatal alert "handshake failure" (RFC 8446, 6), for who speaks TLS where nobody else does.
+/// The fatal alert "handshake failure" (RFC 8446, 6), sent when TLS is unavailable.
 const NO_TLS: [u8; 7] = [21, 3, 3, 0, 2, 2, 40];
 
 const TLS_ONLY: &[u8] =
     b"-ERR this node accepts only TLS connections: enable TLS, as in redis-cli --tls\r\n";
 
-/// How long a client may take for its handshake where all must speak TLS: who may not come in does not
-/// keep others out.
+/// Time for a client's handshake on a TLS-only node, so that it cannot crowd out others.
 /// At the bound: the connection is closed.
 pub(crate) const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Bytes that are sealed at once: a record.
+/// Plaintext bytes per TLS record.
 const RECORD_BYTES: usize = 16 << 10;
 
-/// Records that are left to a connection when it takes no more commands.
+/// Records reserved for outstanding replies once a connection stops accepting commands.
 const RECORDS_SPARE: u64 = 1 << 16;
 
-/// What this node shows clients, and wants to see of them.
+/// The node's TLS configuration for clients.
 pub(crate) struct Shown {
     is_only: bool,
     config: Arc<Renewed<ServerConfig>>,
@@ -54,27 +53,27 @@ impl Shown {
         self.is_only
     }
 
-    /// Its certificate and what it asks for, as they are now.
+    /// Returns the current rustls configuration.
     pub(crate) fn config(&self) -> Arc<ServerConfig> {
         self.config.get()
     }
 
-    /// What has to be renewed with its files.
+    /// Returns the handle that reloads the files.
     pub(crate) fn files(&self) -> Arc<dyn Renewable> {
         Arc::clone(&self.config) as _
     }
 
-    /// Begins with a client.
+    /// Starts a TLS session with a client.
     fn accept(&self) -> Result<Sealed, rustls::Error> {
         let mut connection = ServerConnection::new(self.config())?;
-        // Everything is taken out at once.
+        // The buffer is always drained immediately.
         connection.set_buffer_limit(None);
         Ok(Sealed { connection, records: 0 })
     }
 }
 
 fn read(settings: &ClientTls) -> Result<ServerConfig, TlsError> {
-    // A connection in TLS 1.2 ends after so many records, except with ChaCha20: it comes first.
+    // Prefer ChaCha20: with other ciphers, a TLS 1.2 connection has a record limit.
     let mut provider = (*provider()).clone();
     provider.cipher_suites.sort_by_key(|suite| records_max(*suite) != u64::MAX);
     let provider = Arc::new(provider);
@@ -96,46 +95,46 @@ fn read(settings: &ClientTls) -> Result<ServerConfig, TlsError> {
     Ok(config)
 }
 
-/// After how many records a connection must end.
+/// Returns the number of records after which a connection must close.
 fn records_max(suite: SupportedCipherSuite) -> u64 {
     match suite {
         SupportedCipherSuite::Tls12(suite) => suite.common.confidentiality_limit,
-        // It takes new keys in time.
+        // TLS 1.3 updates its keys before the limit.
         SupportedCipherSuite::Tls13(_) => u64::MAX,
     }
 }
 
-/// How a client speaks.
+/// A client's transport: plain text or TLS.
 pub(crate) enum Speech {
-    /// It has said nothing yet.
+    /// The client has sent nothing yet.
     Unheard,
     Plain,
     Sealed(Box<Sealed>),
 }
 
-/// The node's end of a connection in TLS.
+/// The server side of a TLS connection.
 pub(crate) struct Sealed {
     connection: ServerConnection,
-    /// That were sent.
+    /// Records sent.
     records: u64,
 }
 
-/// What some bytes of a client mean.
+/// The result of decoding bytes from a client's socket.
 pub(crate) struct Heard<'a> {
-    /// What it said in RESP.
+    /// Plaintext RESP input.
     pub(crate) commands: Cow<'a, [u8]>,
-    /// What it is told at once, as it goes to the socket.
+    /// Raw bytes to write to the socket immediately.
     pub(crate) answer: Cow<'static, [u8]>,
     pub(crate) next: Next,
 }
 
-/// How it goes on with a client.
+/// The state of a connection after a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
     More,
-    /// It will say nothing more, and still listens.
+    /// The client's input has ended, but it still reads replies.
     Ended,
-    /// It is turned away.
+    /// The client is rejected.
     Refused,
 }
 
@@ -150,7 +149,7 @@ impl<'a> Heard<'a> {
 }
 
 impl Speech {
-    /// Whether there is nothing between this node and the client that it could say yet.
+    /// Whether the transport is known and any handshake is complete.
     pub(crate) fn is_open(&self) -> bool {
         match self {
             Self::Unheard => false,
@@ -159,7 +158,7 @@ impl Speech {
         }
     }
 
-    /// Takes what the socket gave, at least one byte.
+    /// Decodes bytes from the socket. `bytes` must not be empty.
     pub(crate) fn hear<'a>(&mut self, shown: Option<&Shown>, bytes: &'a [u8]) -> Heard<'a> {
         match self {
             Self::Plain => return Heard::plain(bytes),
@@ -196,7 +195,7 @@ impl Speech {
         }
     }
 
-    /// Makes of what a client is told what goes to its socket; fails where it can be told nothing more.
+    /// Encodes replies for the socket. Fails if the TLS session can send no more.
     pub(crate) fn seal(&mut self, bytes: Vec<u8>) -> std::io::Result<Vec<u8>> {
         match self {
             Self::Sealed(sealed) => sealed.seal(&bytes),
@@ -204,7 +203,7 @@ impl Speech {
         }
     }
 
-    /// The last word to a client, as it goes to its socket.
+    /// Returns the bytes that close the transport: `close_notify` for TLS.
     pub(crate) fn end(&mut self) -> Vec<u8> {
         let Self::Sealed(sealed) = self else { return Vec::new() };
         sealed.connection.send_close_notify();
@@ -215,7 +214,7 @@ impl Speech {
 impl Sealed {
     fn open(&mut self, mut bytes: &[u8]) -> Heard<'static> {
         if self.is_used_up() {
-            // What it says now is not executed, and what it is owed still comes.
+            // Ignore further commands, but still deliver outstanding replies.
             let (commands, answer) = (Vec::new().into(), Vec::new().into());
             return Heard { commands, answer, next: Next::Ended };
         }
@@ -279,7 +278,7 @@ mod tests {
     use super::*;
     use rustls::{ClientConfig, ClientConnection, RootCertStore};
 
-    /// The two ends of a connection with a client that knows only this suite.
+    /// Connects a client that supports only `suite`, and returns both ends.
     fn connected(suite: SupportedCipherSuite) -> (ClientConnection, Sealed) {
         let key = rcgen::KeyPair::generate().unwrap();
         let certificate = rcgen::CertificateParams::new(["node".to_owned()]).unwrap();
@@ -323,7 +322,7 @@ mod tests {
 
     #[test]
     fn a_connection_whose_key_is_used_up_ends_between_a_reply_and_a_command() {
-        // The certificate is none for RSA.
+        // The certificate has no RSA key.
         let is_usable = |s: &SupportedCipherSuite| !format!("{:?}", s.suite()).contains("_RSA_");
         let suites = provider().cipher_suites.clone();
         for suite in suites.into_iter().filter(is_usable) {

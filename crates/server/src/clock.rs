@@ -1,18 +1,18 @@
-//! The clocks of the machine, and which of them counts what.
+//! The system clocks and their uses.
 //!
-//! | what | clock | while the machine sleeps |
+//! | use | clock | during suspend |
 //! |---|---|---|
-//! | what nodes agree on by time: leases, promises, elections, links, time limits of clients | [`Clock`], `mono` | goes on, as the other nodes do |
-//! | expiry of keys, `TIME` | [`Clock`], `wall` | goes on |
-//! | how long work takes: syncs, flushes, scripts | [`std::time::Instant`] | stands still, as the work does |
-//! | timers of the runtime | the same | stand still, so who waits long looks at [`Clock`] now and then |
+//! | leases, promises, elections, links, client timeouts | [`Clock`], `mono` | runs, as the other nodes do |
+//! | key expiry, `TIME` | [`Clock`], `wall` | runs |
+//! | durations of syncs, flushes and scripts | [`std::time::Instant`] | stops, as the work does |
+//! | tokio timers | `Instant` | stops, so long waits poll [`Clock`] |
 
 use quorate_node::Time;
 use rustix::time::{ClockId, clock_gettime};
 use std::time::{Duration, SystemTime};
 
-/// Counts from some moment on, and while the machine sleeps. (On macOS the monotonic clock does, unlike
-/// the one behind `Instant`.)
+/// A monotonic clock that runs during suspend. On macOS `CLOCK_MONOTONIC` does, unlike the clock
+/// behind `Instant`.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 const SLEEPLESS: ClockId = ClockId::Boottime;
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
@@ -25,7 +25,7 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
-    /// A clock whose monotonic part begins now.
+    /// Creates a clock whose monotonic time starts at zero.
     pub(crate) fn start() -> Self {
         Self { started: sleepless() }
     }

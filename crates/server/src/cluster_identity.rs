@@ -1,13 +1,13 @@
-//! What a node remembers of the cluster that it belongs to, where nodes come and go.
+//! A node's persistent cluster membership. Static clusters do not use it.
 //!
 //! ```text
 //! cluster.map   magic u64 │ check u64 of what follows │ node varint │ certificate │ key
 //!               │ the cluster map
 //! ```
 //!
-//! As long as this file is there the node is one of that cluster, whatever its settings say; what
-//! it is called and where it waits may change. It holds the node's key and the cluster's secrets, so
-//! nobody else may read it.
+//! While this file exists, the node belongs to that cluster regardless of its settings, though its
+//! name and address may change. The file is private, since it holds the node's key and the
+//! cluster's secrets.
 
 use crate::datadir::write_file;
 use crate::error::ServeError;
@@ -22,19 +22,19 @@ const FILE: &str = "cluster.map";
 
 const MAGIC: u64 = u64::from_le_bytes(*b"QCLUSTER");
 
-/// The node's place in a cluster.
+/// The contents of `cluster.map`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Belongs {
     /// This node.
     pub(crate) node: NodeId,
-    /// What it shows the others.
+    /// This node's certificate and key.
     pub(crate) pass: Pass,
-    /// The newest map that it was told.
+    /// The newest known cluster map.
     pub(crate) map: ClusterMap,
 }
 
 impl Belongs {
-    /// Reads it; `None` where the node belongs to no such cluster.
+    /// Reads the file; `None` if it does not exist.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, ServeError> {
         let path = dir.join(FILE);
         let bytes = match std::fs::read(&path) {
@@ -46,7 +46,7 @@ impl Belongs {
         Self::decode(&bytes).map(Some).ok_or(ServeError::Identity { path, reason })
     }
 
-    /// Writes it, durably and whole or not at all.
+    /// Writes the file atomically and durably.
     pub(crate) fn write(&self, dir: &Path) -> std::io::Result<()> {
         write_file(&dir.join(FILE), &self.encode())
     }

@@ -30,81 +30,81 @@ use quorate_node::config::{BACKLOG_BYTES, LOAD_WINDOW_MS, SizeLimit};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-/// Shards of a space that does not say how many.
+/// Default shard count of a `[[space]]`.
 const SPACE_SHARDS: u32 = 4;
 
 /// Shards of the default space.
 pub(crate) const DEFAULT_SPACE_SHARDS: u32 = 16;
 
-/// The most shards of one space.
-/// At the bound: the configuration is refused.
+/// Shards in one space.
+/// At the bound: the configuration is rejected.
 const SHARDS_MAX: u32 = 16_384;
 
-/// The most shards of all spaces: what the journal keeps.
+/// Shards in all spaces together, limited by the journal.
 const SHARDS_MAX_TOTAL: u64 = quorate_storage::journal::SHARDS_MAX as u64;
 
-/// The least of the journal that writes must not wait for.
+/// Minimum of the `journal` setting.
 const JOURNAL_BYTES_MIN: u64 = 64 << 20;
 
-/// The least that a copy of an eventual shard keeps for others.
+/// Minimum of the `backlog` setting.
 const BACKLOG_BYTES_MIN: u64 = 1 << 20;
 
-/// The most workers; each has a thread and an event loop.
+/// Workers per node; each has a thread and an event loop.
 const WORKERS_MAX: u16 = 1_024;
 
-/// Everything that can be set.
+/// A node's validated settings.
 #[derive(Debug)]
 pub struct Config {
     /// The address that clients connect to.
     pub listen: SocketAddr,
-    /// Where the page, metrics and health are served over HTTP; nowhere if it is not given.
+    /// The address for the dashboard, metrics and health checks, if enabled.
     pub http: Option<SocketAddr>,
     pub(crate) data: PathBuf,
-    /// Of the default space.
+    /// Durability of the default space.
     pub(crate) durability: Durability,
-    /// How big the default space may become.
+    /// Size limit of the default space.
     pub size: SizeLimit,
-    /// What reads of the shards that this node leads rest on.
+    /// How leaders confirm their leadership for reads.
     pub(crate) reads: Reads,
     /// 0: half of the cores.
     pub(crate) workers: u16,
-    /// Bytes for data; none: a part of what the process may use.
+    /// Memory budget for data; `None` derives it from the process's limit.
     pub memory: Option<u64>,
-    /// Bytes that the tables may lack before writes wait for them.
+    /// Unflushed journal bytes at which writes are throttled.
     pub journal: u64,
-    /// Bytes that each copy of an eventual shard keeps for others before these are retired.
+    /// Bytes that an eventual replica retains for lagging replicas before they are retired.
     pub backlog: u64,
     pub(crate) log_format: LogFormat,
     pub(crate) log: String,
     pub(crate) spaces: Vec<Space>,
-    /// What people call this node; empty: its machine's name.
+    /// The node's name; empty for the host name.
     pub(crate) name: String,
-    /// Where it is, for data that must stay somewhere.
+    /// The region, for placement and data residency.
     pub(crate) region: String,
-    /// What fails together with it.
+    /// The failure domain.
     pub(crate) zone: String,
-    /// `HOST` or `HOST:PORT` where other nodes reach it; empty: found out.
+    /// `HOST` or `HOST:PORT` at which peers reach this node; empty to detect it.
     pub(crate) advertise: String,
-    /// What this node says it can do, where nodes come and go.
+    /// The feature level that this node announces.
     pub(crate) level: u32,
     cluster_settings: ClusterSettings,
     tls_settings: TlsSettings,
-    /// A node of the cluster to join, and the token that lets this one in.
+    /// The peer address to join a cluster through.
     pub join: Option<String>,
     pub(crate) token: Option<String>,
-    /// It is to hold no data.
+    /// Join as a gateway.
     pub(crate) stateless: bool,
     /// For the default user, if it has none.
     pub(crate) password: Option<Password>,
     /// Clients on this machine need no password.
     pub(crate) trust_local: bool,
-    /// The directory takes the place of one that was lost.
+    /// The data directory replaces a lost one.
     pub(crate) replace: bool,
-    /// See [`LOAD_WINDOW_MS`], which it is but in tests.
+    /// [`LOAD_WINDOW_MS`], except in tests.
     pub load_window_ms: Millis,
-    /// The file this came from.
+    /// The configuration file, if any.
     pub file: Option<PathBuf>,
-    /// What was given and is probably a mistake.
+    /// Probable mistakes in the settings.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -115,17 +115,16 @@ pub(crate) struct Space {
     pub(crate) prefix: String,
     pub(crate) durability: Durability,
     pub(crate) shards: u32,
-    /// How big it may become.
     pub(crate) size: SizeLimit,
     pub(crate) kind: SpaceKind,
-    /// It is eventual, and executes commands all the same that need agreement.
+    /// Eventual spaces only: allow commands that would need consensus.
     pub(crate) allows_unsafe: bool,
-    /// It is eventual, and executes transactions over several shards shard by shard.
+    /// Eventual spaces only: execute cross-shard transactions shard by shard.
     pub(crate) splits_transactions: bool,
 }
 
 impl Space {
-    /// A `[[space]]` of the file, which begins at a place.
+    /// Parses a `[[space]]`. `place` locates it in error messages.
     fn read((place, values): &(String, Values)) -> Result<Self, String> {
         let name = values.text("name").ok_or_else(|| format!("{place}: a space needs a name"))?;
         let prefix = values.text("prefix").ok_or_else(|| {
@@ -166,7 +165,7 @@ impl Space {
     }
 }
 
-/// How big a space may become, and what goes then.
+/// Parses a space's size limit and eviction policy.
 fn size_limit(values: &Values) -> Result<SizeLimit, String> {
     let bytes = values.get("max_size", MAX_SIZE, units::size)?.unwrap_or(0);
     let eviction =
@@ -185,7 +184,7 @@ fn eviction_names() -> String {
     Eviction::names().collect::<Vec<_>>().join(", ")
 }
 
-/// One of a few words.
+/// Parses an enumerated setting.
 fn word<T: ValueEnum>(values: &Values, setting: &'static str) -> Result<Option<T>, String> {
     let words: Vec<String> = T::value_variants().iter().filter_map(name_of).collect();
     values.get(setting, &words.join(" or "), |text| T::from_str(text, true).ok())
@@ -195,7 +194,7 @@ fn name_of<T: ValueEnum>(value: &T) -> Option<String> {
     value.to_possible_value().map(|value| value.get_name().to_owned())
 }
 
-/// The flags that were given, by the names of their settings.
+/// Returns the flags' values by setting name.
 fn flags(args: &ServeArgs) -> Vec<(&'static str, Option<String>)> {
     let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
     vec![
@@ -267,7 +266,7 @@ impl Default for Config {
     }
 }
 
-/// What is expected of settings that are the same kind of thing.
+/// Descriptions of expected values, for error messages.
 const ADDRESS: &str = "an address and a port, such as 127.0.0.1:6379";
 const WORKERS: &str = "a number of threads up to 1024, such as 4";
 
@@ -285,8 +284,7 @@ fn level(text: &str) -> Option<u32> {
     text.parse().ok().filter(|level| (1..=LEVEL).contains(level))
 }
 
-/// The same for flags, which the command line checks: their values stay text, as all are put together
-/// later.
+/// Validates an address flag. Flag values stay text, to be merged with the other sources later.
 pub(crate) fn address_flag(text: &str) -> Result<String, String> {
     let address = address::to_listen(text, Ipv4Addr::LOCALHOST.into());
     address.map(|_| text.to_owned()).ok_or_else(|| format!("expected {ADDRESS}"))
@@ -315,7 +313,7 @@ pub(crate) fn node_flag(text: &str) -> Result<String, String> {
 }
 
 impl Config {
-    /// The settings that `args`, the environment and the file make together.
+    /// Merges `args`, the environment and the file.
     pub(crate) fn load(args: &ServeArgs) -> Result<Self, String> {
         let environment = std::env::vars_os()
             .filter_map(|(name, text)| Some((name.into_string().ok()?, text.into_string().ok()?)));
@@ -463,7 +461,7 @@ impl Config {
         self.client_tls().map(|_| ())
     }
 
-    /// Refuses an eventual space where no cluster map could ever list its copies.
+    /// Rejects eventual spaces if no cluster map could ever list their replicas.
     fn check_eventual(&self, is_fixed: bool) -> Result<(), String> {
         let mut eventual = self.spaces.iter().filter(|space| space.kind == SpaceKind::Eventual);
         match eventual.next().map(|space| &space.name) {
@@ -481,22 +479,21 @@ impl Config {
         }
     }
 
-    /// The cluster this node is part of, if any.
+    /// Returns the static cluster, if one is configured.
     pub fn cluster(&self) -> Result<Option<Cluster>, String> {
         Cluster::new(&self.cluster_settings)
     }
 
-    /// The PEM files of certificate, key and authority for other nodes, if the operator brought any.
+    /// Returns the operator's peer certificate, key and CA files, if any.
     pub(crate) fn certificates(&self) -> Result<Option<[&Path; 3]>, String> {
         self.cluster_settings.certificates()
     }
 
-    /// What clients that speak TLS are shown, if they may.
+    /// Returns the client TLS settings, if TLS is enabled.
     pub(crate) fn client_tls(&self) -> Result<Option<ClientTls>, String> {
         ClientTls::new(&self.tls_settings)
     }
 
-    /// How many workers serve clients.
     pub(crate) fn worker_count(&self) -> u16 {
         if self.workers > 0 {
             return self.workers;
@@ -505,7 +502,7 @@ impl Config {
         u16::try_from(cores / 2).unwrap_or(u16::MAX).max(1)
     }
 
-    /// Memory for data and for what serves it.
+    /// Returns the memory budgets.
     pub(crate) fn memory(&self) -> Memory {
         Memory::read(self.memory)
     }

@@ -1,12 +1,11 @@
-//! Damaged files of a data directory, and those that take their place.
+//! Replaces corrupt files in a data directory.
 //!
-//! What that means for the replicas is decided in `quorate_drivers::start`: where others have what was
-//! damaged, they start as lost. What is damaged is set aside, for whoever wants to look at it.
+//! `quorate_drivers::start` decides the consequences: affected replicas start as lost if other
+//! nodes have their data. Corrupt files are set aside for inspection.
 //!
-//! - **The journal**: another one is written beside it, in which all replicas are lost, and takes its
-//!   place. A journal that is missing is the same, and so is a directory that takes the place of one that
-//!   was lost (`known.rs`).
-//! - **A table** goes when the journal knows that its replica is lost.
+//! - **The journal** is replaced by a new one that marks all replicas as lost. This also applies to
+//!   a missing journal and to a replacement directory (`known.rs`).
+//! - **A table** is set aside once the journal records its replica as lost.
 
 use crate::datadir::DataDir;
 use crate::error::ServeError;
@@ -18,10 +17,10 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// The name of a journal that is not in its place yet.
+/// The temporary name of a new journal.
 const UNFINISHED: &str = "journal.new";
 
-/// Removes or completes what a crash left of [`replace_journal`].
+/// Rolls back or completes an interrupted [`replace_journal`].
 pub(crate) fn finish(dir: &DataDir) -> Result<(), ServeError> {
     let (journal, unfinished) = (dir.journal(), unfinished(dir));
     if !unfinished.exists() {
@@ -30,12 +29,12 @@ pub(crate) fn finish(dir: &DataDir) -> Result<(), ServeError> {
     if journal.exists() {
         return std::fs::remove_dir_all(&unfinished).map_err(|e| failed("remove", &unfinished, e));
     }
-    // It was complete before the damaged one was set aside.
+    // The new journal was complete before the corrupt one was set aside.
     rename(&unfinished, &journal)
 }
 
-/// Puts an empty journal where [`finish`] finds it. A node that has an identity and no journal counts as
-/// one that has lost it, and a first start may end before anything is written.
+/// Creates an empty journal for [`finish`] to install. Otherwise an interrupted first start could
+/// leave an identity without a journal, which counts as data loss.
 pub(crate) fn prepare_journal(dir: &Path, id: u64) -> Result<(), ServeError> {
     let unfinished = dir.join(UNFINISHED);
     if unfinished.exists() {
@@ -46,7 +45,7 @@ pub(crate) fn prepare_journal(dir: &Path, id: u64) -> Result<(), ServeError> {
     Ok(())
 }
 
-/// Puts a journal in the place of a damaged one in which all `shards` are lost.
+/// Replaces a corrupt journal with one that marks all `shards` as lost.
 pub(crate) fn replace_journal(
     dir: &DataDir,
     start: &mut Start<'_>,
@@ -69,9 +68,9 @@ pub(crate) fn replace_journal(
     Ok(())
 }
 
-/// The shards that this node may have replicas of, ascending, its journal being of no use. Where
-/// nodes come and go these are the ones that have a table: a replica without one has nothing yet,
-/// and is begun anew when it is missed.
+/// Returns the shards that this node may hold, ascending, without using the journal. With a cluster
+/// map these are the shards that have a table: a replica without one has no data yet and is
+/// recreated on demand.
 pub(crate) fn shards(
     dir: &DataDir,
     config: &quorate_node::Config,
@@ -102,7 +101,7 @@ pub(crate) fn tables(dir: &DataDir) -> Result<Vec<ShardId>, ServeError> {
     Ok(shards)
 }
 
-/// Whether there is no journal, or nothing in it.
+/// Whether the journal directory is missing or empty.
 pub(crate) fn lacks_journal(dir: &DataDir) -> Result<bool, ServeError> {
     match std::fs::read_dir(dir.journal()) {
         Ok(mut files) => Ok(files.next().is_none()),
@@ -111,14 +110,14 @@ pub(crate) fn lacks_journal(dir: &DataDir) -> Result<bool, ServeError> {
     }
 }
 
-/// Puts a journal in which all `shards` are lost where there is none.
+/// Replaces a missing journal with one that marks all `shards` as lost.
 pub(crate) fn begin_lost(
     dir: &DataDir,
     start: &mut Start<'_>,
     shards: &[ShardId],
 ) -> Result<(), ServeError> {
     let journal = dir.journal();
-    // While this is there, what a crash leaves beside it is not taken for complete.
+    // While this directory exists, `finish` discards a new journal left by a crash.
     std::fs::create_dir_all(&journal)
         .and_then(|()| File::open(&dir.path)?.sync_all())
         .map_err(|e| failed("create", &journal, e))?;
@@ -138,7 +137,7 @@ pub(crate) fn begin_lost(
     Ok(())
 }
 
-/// Writes a journal in which all `shards` are lost, beside where it belongs.
+/// Writes a journal that marks all `shards` as lost, under the temporary name.
 fn write_journal(
     dir: &DataDir,
     start: &mut Start<'_>,
@@ -150,7 +149,7 @@ fn write_journal(
     Ok(unfinished)
 }
 
-/// Sets the damaged table of a shard aside. `what` is wrong with it.
+/// Sets a corrupt table aside. `what` describes the corruption.
 pub(crate) fn set_table_aside(dir: &DataDir, shard: ShardId, what: &str) -> Result<(), ServeError> {
     let aside = set_aside(&dir.store().join(shard.to_string()))?;
     tracing::error!(
@@ -162,7 +161,7 @@ pub(crate) fn set_table_aside(dir: &DataDir, shard: ShardId, what: &str) -> Resu
     Ok(())
 }
 
-/// The shard in whose table `path` is.
+/// Returns the shard whose table contains `path`.
 pub(crate) fn shard_of(dir: &DataDir, path: &Path) -> Option<ShardId> {
     let inside = path.strip_prefix(dir.store()).ok()?;
     inside.components().next()?.as_os_str().to_str()?.parse().ok()
@@ -172,7 +171,7 @@ fn unfinished(dir: &DataDir) -> PathBuf {
     dir.path.join(UNFINISHED)
 }
 
-/// Gives a directory another name beside it, and returns that.
+/// Renames a directory to an unused `.damaged-N` path, and returns that path.
 fn set_aside(path: &Path) -> Result<PathBuf, ServeError> {
     let name = |n: u64| path.with_extension(format!("damaged-{n}"));
     let aside = (1..).map(name).find(|aside| !aside.exists()).expect("some number is free");
@@ -180,7 +179,7 @@ fn set_aside(path: &Path) -> Result<PathBuf, ServeError> {
     Ok(aside)
 }
 
-/// Renames a directory for good.
+/// Renames a directory durably.
 fn rename(from: &Path, to: &Path) -> Result<(), ServeError> {
     let parent = to.parent().expect("a directory inside another");
     std::fs::rename(from, to)

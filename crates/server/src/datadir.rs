@@ -1,16 +1,16 @@
-//! The data directory: who may use it, and what it is.
+//! The data directory's layout, lock and identity.
 //!
 //! ```text
 //! quorate-data/
 //!   LOCK            held by the process that uses the directory
 //!   node.json       format, the node's identity, and where each space's shards are
-//!   peers.json      what is known of the other nodes of a cluster (known.rs)
+//!   peers.json      the incarnation of each peer (known.rs)
 //!   backup.history  the backup markers that this directory has seen (backup_history.rs)
-//!   starts.json     which process of each node is the last one (the same)
-//!   cluster.map     the cluster that the node has joined or begun (cluster_identity.rs)
+//!   starts.json     the latest process of each node (known.rs)
+//!   cluster.map     the cluster that the node has joined or founded (cluster_identity.rs)
 //!   restoring       a backup is being restored into the directory (restored.rs)
-//!   journal/        what was acknowledged and is not in the store yet
-//!   store/<shard>/  one LSM tree a shard
+//!   journal/        the write-ahead log
+//!   store/<shard>/  one LSM tree per shard
 //! ```
 
 use crate::cluster_identity::Belongs;
@@ -31,36 +31,35 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-/// The format of `node.json` and of everything beside it.
+/// The format version of the data directory.
 const FORMAT: u32 = 1;
 
-/// Shards of each database beside 0 on a node that stands alone. They follow those of the spaces, and
-/// cost next to nothing while they are empty. Never to be changed: keys are where this says.
+/// Shards per database other than 0 on a standalone node. They are numbered after the spaces'
+/// shards and cost little while empty. Never change this: it determines where keys are stored.
 const DATABASE_SHARDS: u32 = 1;
 
-/// A file that is there as long as a directory has only a part of a backup.
+/// The file that marks an incomplete restore.
 pub(crate) const RESTORING: &str = "restoring";
 
 /// An opened data directory; the lock is held as long as this lives.
 pub(crate) struct DataDir {
     pub(crate) path: PathBuf,
     pub(crate) identity: Identity,
-    /// The cluster of the node, if it is one that nodes join and leave.
+    /// The node's membership; `None` if it is standalone or in a static cluster.
     pub(crate) belongs: Option<Belongs>,
     /// The directory was empty until now.
     pub(crate) is_new: bool,
     _lock: File,
 }
 
-/// What `node.json` says.
+/// The contents of `node.json`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Identity {
     format: u32,
-    /// Random; the node's name among nodes.
+    /// A random id by which peers recognise this directory.
     pub(crate) node: u64,
-    /// When this directory took the place of one that was lost, in milliseconds since 1970; 0 if
-    /// it did not.
+    /// When this directory replaced a lost one, in Unix milliseconds; otherwise 0.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) replaced_at: u64,
     /// Keys the place hash and never changes; the same on all nodes of a cluster.
@@ -68,29 +67,29 @@ pub(crate) struct Identity {
     /// The journal's identity.
     pub(crate) journal: u64,
     pub(crate) spaces: Vec<SpaceIdentity>,
-    /// There are keys in databases beside 0, which releases without them would drop. They refuse the
-    /// directory.
+    /// Databases other than 0 are in use. Older releases would drop their keys, and reject the
+    /// directory because of this field.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) databases: bool,
-    /// Of a copy that runs beside the original cluster; see `drill.rs`.
+    /// Set if the directory belongs to a drill (`drill.rs`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) drill: Option<Drill>,
-    /// Absent for a node that stands alone.
+    /// Set in a static cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cluster: Option<ClusterIdentity>,
 }
 
-/// The cluster of copies that a directory belongs to. Releases that do not know it refuse the directory,
-/// which they would take for one of the original cluster.
+/// A drill's identity. Releases without drills reject the field, so they cannot mistake the
+/// directory for an original.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Drill {
     pub(crate) name: String,
-    /// The same for all copies of one drill.
+    /// Shared by all directories of one drill.
     pub(crate) id: u64,
 }
 
-/// The cluster that the data belongs to, and the node of it.
+/// The static cluster and node that the data belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ClusterIdentity {
@@ -100,7 +99,7 @@ pub(crate) struct ClusterIdentity {
     pub(crate) nodes: Vec<NodeId>,
 }
 
-/// A space as its shards on disk know it.
+/// A space's persistent layout.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct SpaceIdentity {
@@ -109,7 +108,7 @@ pub(crate) struct SpaceIdentity {
     pub(crate) prefix: String,
     pub(crate) first_shard: u32,
     pub(crate) shards: u32,
-    /// Releases that do not know it refuse the directory: they could not read the logs of such shards.
+    /// Releases that cannot read eventual logs reject the directory because of this field.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) eventual: bool,
 }
@@ -216,7 +215,7 @@ impl Identity {
             return identity.check_membership(belongs, cluster.is_some(), dir);
         }
         identity.check_cluster(cluster.as_ref(), dir)?;
-        // A service that is restarted with the same flags goes on.
+        // Allow a service to restart with `--replace` still set.
         if config.replace && identity.replaced_at == 0 {
             return Err(ServeError::NotLost(dir.to_owned()));
         }
@@ -225,7 +224,7 @@ impl Identity {
 
     fn new(config: &Config, cluster: Option<ClusterIdentity>) -> std::io::Result<Self> {
         let seed = match &cluster {
-            // Nobody is there yet who could hand out a random one to all nodes.
+            // All nodes need the same seed before they can communicate.
             Some(cluster) => cluster.seed(),
             None => random()?,
         };
@@ -247,8 +246,8 @@ impl Identity {
         Ok(identity)
     }
 
-    /// That of a node which goes on with the data of another one, whose keys are where `seed` and `spaces`
-    /// say. In a cluster its map says that of spaces.
+    /// Creates a new identity with a backup's key layout, given by `seed` and `spaces`. In a
+    /// cluster, the map defines the spaces instead.
     pub(crate) fn restored(
         seed: u64,
         mut spaces: Vec<SpaceIdentity>,
@@ -256,7 +255,7 @@ impl Identity {
     ) -> std::io::Result<Self> {
         let mut identity = Self { seed, databases, ..Self::new(&Config::default(), None)? };
         if !spaces.is_empty() {
-            // A backup has them by their prefixes; here the default space comes first.
+            // A backup sorts spaces by prefix; here the default space must come first.
             spaces.sort_unstable_by_key(|space| space.id);
             identity.spaces = spaces;
         }
@@ -271,7 +270,7 @@ impl Identity {
         self.spaces.push(SpaceIdentity { id, name, prefix, first_shard, shards, eventual });
     }
 
-    /// Refuses to serve as a node of fixed ones, or as one that was removed.
+    /// Fails if the node was removed, or if the settings describe a static cluster.
     fn check_membership(
         self,
         belongs: &Belongs,
@@ -296,7 +295,7 @@ impl Identity {
         Err(ServeError::Cluster { path: dir.to_owned(), reason })
     }
 
-    /// Refuses to serve data of one cluster, or of none, as data of another.
+    /// Fails unless the stored and the configured static cluster match.
     fn check_cluster(&self, want: Option<&ClusterIdentity>, dir: &Path) -> Result<(), ServeError> {
         let reason = match (&self.cluster, want) {
             (have, want) if have.as_ref() == want => return Ok(()),
@@ -318,8 +317,8 @@ impl Identity {
         Err(ServeError::Cluster { path: dir.to_owned(), reason })
     }
 
-    /// What all nodes of the cluster must agree on, as one number: who they are and where keys
-    /// are. Nodes that do not agree turn each other away, and so do copies and originals.
+    /// Hashes what all nodes of a static cluster must agree on: membership, key layout and drill.
+    /// Nodes with different ids reject each other.
     pub(crate) fn cluster_id(&self) -> u64 {
         let mut bytes = Vec::new();
         for space in &self.spaces {
@@ -350,7 +349,7 @@ impl Identity {
         })
     }
 
-    /// Refuses a configuration that would have existing keys promise something else.
+    /// Rejects a configuration that changes a space's consistency.
     fn with_kinds_of(self, config: &Config, path: &Path) -> Result<Self, ServeError> {
         for wanted in &config.spaces {
             let stored = self.spaces.iter().find(|stored| stored.name == wanted.name);
@@ -370,17 +369,17 @@ impl Identity {
         write_file(path, &serde_json::to_vec_pretty(self).expect("plain values become JSON"))
     }
 
-    /// What backups know the data by: the same on all nodes of fixed ones, and another for a copy.
+    /// Returns the data set's id in backups. The nodes of a static cluster share it; a drill gets
+    /// its own.
     pub(crate) fn origin(&self) -> u64 {
         if self.cluster.is_some() { self.cluster_id() } else { self.node }
     }
 
-    /// What other nodes know this directory by.
     pub(crate) fn incarnation(&self) -> Incarnation {
         Incarnation { id: self.node, replaced_at: self.replaced_at }
     }
 
-    /// The map from keys to shards. A node that stands alone has some for each database.
+    /// Returns the map from keys to shards. A standalone node has shards for every database.
     pub(crate) fn map(&self) -> SpaceMap {
         let spaces = self.spaces.iter();
         let spaces =
@@ -396,7 +395,7 @@ impl ClusterIdentity {
         Ok(cluster.as_ref().map(Self::from))
     }
 
-    /// The key of the place hash: the same on all nodes, another for another cluster.
+    /// Derives the key of the place hash from the cluster's name and node ids.
     fn seed(&self) -> u64 {
         let mut bytes = self.name.clone().into_bytes();
         for node in &self.nodes {
@@ -419,11 +418,10 @@ impl std::fmt::Display for ClusterIdentity {
     }
 }
 
-/// Puts a file in the place of what is there, durably and whole or not at all. Nobody else may read
-/// it.
+/// Replaces a file atomically and durably, with mode 0600.
 pub(crate) fn write_file(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let unfinished = path.with_extension("tmp");
-    // What is written first may be there from before, with other permissions.
+    // A leftover temporary file may have other permissions.
     let _ = std::fs::remove_file(&unfinished);
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(&unfinished)?;
     file.write_all(bytes)?;
@@ -432,13 +430,13 @@ pub(crate) fn write_file(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     File::open(path.parent().expect("a file has a directory"))?.sync_all()
 }
 
-// The signature is serde's.
+// serde requires this signature.
 #[allow(clippy::trivially_copy_pass_by_ref)]
 fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-// The signature is serde's.
+// serde requires this signature.
 #[allow(clippy::trivially_copy_pass_by_ref)]
 fn is_false(flag: &bool) -> bool {
     !*flag

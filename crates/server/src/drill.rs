@@ -1,15 +1,14 @@
-//! `quorate drill`: copies of a cluster's data directories become a cluster of their own.
+//! `quorate drill`: turns copied data directories into a separate cluster.
 //!
-//! A copy knows the addresses of the original nodes, and all that these know it by. So it gets the
-//! identity of another cluster, which links check before anything else, and forgets the addresses.
-//! That identity follows from the original one and the drill's name: copies on several machines get
-//! the same without asking each other.
+//! A copied directory has the original's credentials and peer addresses. A drill clears the
+//! addresses and assigns a new cluster id, which links check first. The id is derived from the
+//! original id and the drill's name, so machines agree on it without communicating.
 //!
 //! ```text
-//! node.json     drill: name and id       what links go by, from now on
+//! node.json     the drill's name and id, which links now use
 //! cluster.map   the new id, no addresses, no tokens
-//! meta group    still has the map of the original; a node that finds it there has it changed in the
-//!               same way before it says where it is (membership.rs)
+//! meta group    still has the original map; a node that sees this proposes the same change
+//!               before it announces its address (membership.rs)
 //! ```
 
 use crate::args::DrillArgs;
@@ -21,7 +20,7 @@ use std::fmt::Write as _;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-/// A directory that is about to change, locked.
+/// A copied data directory, locked.
 struct Copy {
     path: PathBuf,
     identity: Identity,
@@ -29,9 +28,9 @@ struct Copy {
     _lock: File,
 }
 
-/// Gives the copies their identity; what to do next.
+/// Converts the copied directories, and returns a report with the next steps.
 pub fn drill(args: &DrillArgs) -> Result<String, crate::Error> {
-    // All of them are fit for it before the first one changes.
+    // Validate every directory before changing any.
     let copies = args.copies.iter().map(|path| Copy::open(path)).collect::<Result<Vec<_>, _>>()?;
     let mut said = String::new();
     for copy in copies {
@@ -69,7 +68,7 @@ impl Copy {
             None => self.identity.cluster_id(),
         };
         let drill = match self.identity.drill.take() {
-            // It may not have come to its end.
+            // An earlier run may have been interrupted.
             Some(drill) if drill.name == name => drill,
             _ => Drill { name: name.to_owned(), id: hash64(original, name.as_bytes()) },
         };

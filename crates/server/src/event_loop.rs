@@ -1,10 +1,9 @@
-//! One worker's thread: sockets in, sockets out, turns in between.
+//! A worker's thread: socket I/O and turns.
 //!
-//! A task for each client reads what its socket has, and gathers it (`input_batch.rs`) or steps the
-//! worker. The *tail* task runs once every task that was ready has had its turn: it hands the worker
-//! what was gathered, ends the turn and carries out the effects.
-//! All of it shares one thread, so a `RefCell` is all the protection there is; it is never held
-//! across an await.
+//! One task per client reads its socket, and batches the input (`input_batch.rs`) or steps the
+//! worker. The *tail* task runs after all ready tasks: it passes the batch to the worker, ends the
+//! turn and executes the effects. The tasks share one thread, so a `RefCell` suffices; none is
+//! borrowed across an await.
 
 use crate::allocator::{self, REGION_BYTES};
 use crate::backup_history::HistoryFile;
@@ -39,39 +38,33 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{Notify, oneshot};
 
-/// What one read takes from a socket at most.
+/// Bytes per socket read.
 /// At the bound: the rest stays in the socket.
 const READ_BYTES: usize = 64 << 10;
 
-/// How long a client that is being closed may take to read on before it is cut off.
+/// How long a closing client may stall its remaining replies before it is disconnected.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
 
-/// How often a worker that waits for a time looks whether it has come: the runtime's timers do not
-/// count what the machine sleeps.
+/// Longest sleep before the clock is checked again, since tokio's timers stop during suspend.
 const CHECK_CLOCK: Duration = Duration::from_secs(1);
 
-/// What is written to a client's socket in one go, if it takes so much.
+/// Bytes written to a client's socket in one burst.
 const WRITE_BYTES: usize = 1 << 20;
 
 /// Inputs taken from the inbox before the turn ends.
 /// At the bound: the rest waits.
 const INPUTS_MAX: usize = 1024;
 
-/// Where effects go that other threads carry out.
+/// Channels and state shared with the other threads.
 #[derive(Clone)]
 pub(crate) struct Outlets {
     pub(crate) inboxes: Inboxes,
     pub(crate) journal: queue::Writer<journal::Request>,
     pub(crate) store: Sender<store::Request>,
-    /// Reads tables ahead.
     pub(crate) reader: Sender<(WorkerId, ReadAhead)>,
-    /// What other nodes are to get.
     pub(crate) peers: Arc<Outboxes>,
-    /// Who sees to what this node belongs to.
     pub(crate) membership: Sender<membership::Request>,
-    /// Who exchanges whole data sets with Redis.
     pub(crate) redis_sync: Sender<redis_sync::Request>,
-    /// What the threads outside the workers see.
     pub(crate) observed: Arc<Observed>,
     pub(crate) shard_events: Arc<ShardEvents>,
     pub(crate) backup_history: Arc<HistoryFile>,
@@ -82,24 +75,26 @@ pub(crate) struct Outlets {
     pub(crate) connected: Arc<AtomicUsize>,
     /// Asks the node to stop, as a signal does.
     pub(crate) stop: Arc<Notify>,
-    /// What clients are shown who speak TLS, if they may.
+    /// The client TLS configuration, if enabled.
     pub(crate) shown: Option<Arc<Shown>>,
-    /// Which workers have stopped. All go on until the last has: it may wait for what they hold.
+    /// Which workers have stopped. All keep running until the last one stops, since it may depend
+    /// on the others.
     pub(crate) stopped: Arc<[AtomicBool]>,
 }
 
-/// What the tasks of this thread share.
+/// State shared by this thread's tasks.
 struct Shared {
     id: WorkerId,
     worker: RefCell<Worker>,
     clock: Clock,
     outlets: Outlets,
-    /// For a worker that is the only one.
+    /// Direct journal access, if this is the only worker.
     shortcut: Option<journal::Shortcut>,
-    /// Frames that the journal's thread has and has not written.
+    /// Frames sent to the journal thread and not yet persisted.
     handed: Cell<usize>,
     clients: RefCell<FxHashMap<ConnId, Rc<Client>>>,
-    /// The links that the worker was told are up. A message batch belongs to the one that it knew of.
+    /// The session of each link, as last reported to the worker. Outgoing batches are tagged with
+    /// it.
     sessions: RefCell<FxHashMap<NodeId, u64>>,
     effects: RefCell<Vec<Effect>>,
     inbox: RefCell<UnboundedReceiver<Input>>,
@@ -107,32 +102,32 @@ struct Shared {
     gathered: RefCell<Gathered>,
     /// Wakes the tail.
     turn: Notify,
-    /// Wakes clients that were told not to read.
+    /// Wakes client tasks paused by backpressure.
     unsaturated: Notify,
-    /// Wakes the timer when the deadline has come closer.
+    /// Wakes the timer when the deadline moves earlier.
     deadline: Notify,
     wanted: Cell<Option<u64>>,
     ended: Cell<bool>,
 }
 
-/// A client's socket and what it has not taken yet.
+/// A client's socket and unsent output.
 struct Client {
     writer: OwnedWriteHalf,
     speech: RefCell<Speech>,
     unsent: RefCell<Unsent>,
-    /// Some of it takes much memory.
+    /// The output grew large, so its memory should be released afterwards.
     is_long: Cell<bool>,
     closing: Cell<bool>,
-    /// It will send nothing more, and may still read.
+    /// The client's input has ended, but it may still read.
     ended: Cell<bool>,
-    /// Somebody else has its connection until this ends.
+    /// The Redis sync thread owns the connection until this resolves.
     lent: Cell<Option<oneshot::Receiver<()>>>,
     /// Wakes its task: to write, to read again, or to end.
     wake: Notify,
 }
 
-/// Runs a worker until it has shut down; `ready` once the others were told what it knows from the
-/// start, as which users there are.
+/// Runs a worker until shutdown. Calls `ready` once the worker has sent its initial state, such as
+/// the users, to the other workers.
 pub(crate) async fn run(
     id: WorkerId,
     mut worker: Worker,
@@ -176,7 +171,7 @@ impl Shared {
         self.turn.notify_one();
     }
 
-    /// Hands the worker what was gathered. That precedes any other event, so all keep their order.
+    /// Passes the batched input to the worker. Runs before any other event, to preserve order.
     fn step_gathered(&self) {
         let mut gathered = self.gathered.borrow_mut();
         if gathered.len() > 1 {
@@ -189,7 +184,7 @@ impl Shared {
     }
 
     fn step_now(&self, event: Event<'_>) {
-        // The turn's first reading is its time. The others tell how long each step takes.
+        // The first reading sets the turn's time. Later ones measure each step.
         let now = self.clock.now();
         self.worker.borrow_mut().step(now, event, &mut self.effects.borrow_mut());
     }
@@ -200,9 +195,9 @@ impl Shared {
         loop {
             self.turn.notified().await;
             self.step_gathered();
-            // What has come meanwhile shares this turn's frame and message batches.
+            // Inputs that arrived meanwhile share this turn's frame and message batches.
             self.catch_up(INPUTS_MAX);
-            // So its steps need no turn of their own.
+            // Consume their wake-up, since they need no further turn.
             pin!(self.turn.notified()).enable();
             let mut effects = self.effects.take();
             let (saturated, deadline, stopped) = {
@@ -226,7 +221,7 @@ impl Shared {
             if let Some(frame) = frame {
                 self.append(frame).await;
             }
-            // Carrying them out may have stepped the worker again.
+            // Executing the effects may have stepped the worker again.
             let mut later = self.effects.borrow_mut();
             if later.is_empty() {
                 *later = effects;
@@ -235,7 +230,7 @@ impl Shared {
             if !saturated {
                 self.unsaturated.notify_waiters();
             }
-            // Of a later deadline the timer learns when it wakes for the earlier one.
+            // The timer picks up a later deadline when it wakes for the earlier one.
             let before = self.wanted.replace(deadline);
             if deadline.is_some_and(|at| before.is_none_or(|before| at < before)) {
                 self.deadline.notify_one();
@@ -252,7 +247,7 @@ impl Shared {
         }
     }
 
-    /// Takes out the frame of a turn if this worker may append it itself.
+    /// Removes the turn's frame from `effects` if this worker may append it directly.
     fn take_lone_frame(&self, effects: &mut Vec<Effect>) -> Option<Frame> {
         if self.shortcut.is_none() || self.handed.get() > 0 {
             return None;
@@ -267,11 +262,11 @@ impl Shared {
         }
     }
 
-    /// Appends a frame to the journal, or has it done if that is better.
+    /// Appends a frame directly, falling back to the journal thread.
     async fn append(&self, frame: Frame) {
         let shortcut = self.shortcut.as_ref().expect("a lone frame implies a shortcut");
         if !self.sessions.borrow().is_empty() {
-            // Messages leave first: the other nodes write at the same time.
+            // Send the messages first, so that the peers write in parallel.
             tokio::task::yield_now().await;
         }
         match shortcut.append(&frame) {
@@ -329,7 +324,7 @@ impl Shared {
             Effect::Damage(text) => tracing::error!("{text}"),
             Effect::OpenTable { shard } => self.ask_store(store::Request::Open(shard)),
             Effect::DropTable { shard } => self.ask_store(store::Request::Drop(shard)),
-            // Its thread ends only with the process.
+            // The read-ahead thread runs until the process exits.
             Effect::ReadAhead(ahead) => drop(self.outlets.reader.send((self.id, ahead))),
             Effect::UsesDatabases => self.tell_membership(membership::Request::UsesDatabases),
             Effect::Quiet { databases } => {
@@ -378,7 +373,7 @@ impl Shared {
         }
     }
 
-    /// Lends a client's connection to who sends it all data.
+    /// Lends a client's connection to the Redis sync thread for an RDB transfer.
     fn lend(&self, conn: ConnId, names: bool) {
         let Some(client) = self.clients.borrow().get(&conn).map(Rc::clone) else { return };
         let socket = match client.writer.as_ref().as_fd().try_clone_to_owned() {
@@ -412,7 +407,7 @@ impl Shared {
         }
     }
 
-    /// Writes to a client's socket at once; what it does not take, its task writes.
+    /// Writes to a client's socket without blocking, and queues the rest for its task.
     fn transmit(&self, conn: ConnId, client: &Client, bytes: Vec<u8>) {
         if bytes.is_empty() {
             return;
@@ -423,7 +418,7 @@ impl Shared {
             sent = match client.writer.try_write(&bytes) {
                 Ok(sent) => sent,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => 0,
-                // Reading will fail as well, and ends the client.
+                // The next read fails too, and disconnects the client.
                 Err(_) => return,
             };
             if sent == bytes.len() {
@@ -456,7 +451,7 @@ impl Shared {
         }
     }
 
-    /// Takes what is in the inbox now, up to `max` inputs.
+    /// Handles up to `max` inputs that are already in the inbox.
     fn catch_up(self: &Rc<Self>, max: usize) {
         let waiting = self.inbox.borrow().len().min(max);
         for _ in 0..waiting {
@@ -502,7 +497,7 @@ impl Shared {
             Input::Throttled(on) => self.step(Event::Throttled { on }),
             Input::Status(told) => {
                 let worker = self.worker.borrow();
-                // Whoever asked may have given up.
+                // The caller may have timed out.
                 let _ = told.send((worker.config(), worker.status(self.clock.now())));
             }
             Input::Admission(who, told) => {
@@ -526,7 +521,7 @@ impl Shared {
         }
     }
 
-    /// Ticks the worker when it wants to be.
+    /// Ticks the worker at its deadlines.
     async fn keep_time(self: Rc<Self>) {
         loop {
             let Some(at) = self.wanted.get() else {
@@ -581,8 +576,7 @@ impl Shared {
         tokio::task::spawn_local(Rc::clone(self).serve_client(conn, client, reader));
     }
 
-    /// A client's task: reads while the worker wants input, writes what the socket did not take
-    /// at once.
+    /// Runs a client's task: reads while the worker wants input, and writes queued output.
     async fn serve_client(
         self: Rc<Self>,
         conn: ConnId,
@@ -591,7 +585,7 @@ impl Shared {
     ) {
         loop {
             if let Some(ends) = client.lent.take() {
-                // An error means that it has ended.
+                // The sender is dropped when the transfer ends.
                 let _ = ends.await;
                 break;
             }
@@ -629,8 +623,8 @@ impl Shared {
         }
     }
 
-    /// Reads for as long as nothing changes for the client, which spares setting up anew what else its
-    /// task waits for; false when the client is gone.
+    /// Keeps reading until the client's state changes, which avoids rebuilding the task's other
+    /// futures. Returns false on disconnect.
     fn poll_reads(
         self: &Rc<Self>,
         context: &mut Context<'_>,
@@ -650,7 +644,7 @@ impl Shared {
         !client.closing.get() && !client.ended.get() && self.worker.borrow().wants_input(conn)
     }
 
-    /// Reads once, as soon as there is something; false when the client is gone.
+    /// Reads once. Returns false on disconnect.
     fn poll_read(
         self: &Rc<Self>,
         context: &mut Context<'_>,
@@ -664,7 +658,7 @@ impl Shared {
             return Poll::Ready(false);
         }
         if self.outlets.inboxes.len() > 1 {
-            // The client may know from other workers what they have told this one, and count on it.
+            // The command may depend on state that another worker has already sent to this one.
             self.catch_up(usize::MAX);
         }
         if read.filled().is_empty() {
@@ -691,13 +685,13 @@ impl Shared {
         }
     }
 
-    /// A client will say nothing more.
+    /// Records the end of a client's input.
     fn end(&self, conn: ConnId, client: &Client) {
         client.ended.set(true);
         self.step(Event::Ended { conn });
     }
 
-    /// Writes what the socket takes; false when the client is gone.
+    /// Writes queued output without blocking. Returns false on disconnect.
     fn write(&self, conn: ConnId, client: &Client) -> bool {
         let mut unsent = client.unsent.borrow_mut();
         let before = unsent.len();
@@ -718,13 +712,13 @@ impl Shared {
     }
 }
 
-/// Gives back the memory of replies that were sent, or dropped with their client.
+/// Releases the memory of sent or discarded replies.
 async fn give_back_later() {
     tokio::time::sleep(allocator::KEPT).await;
     allocator::give_back();
 }
 
-/// Ends with a client that does not begin to speak as it must.
+/// Disconnects a client that does not complete its TLS handshake in time.
 async fn cut_off_unless_open(client: Rc<Client>) {
     tokio::time::sleep(HANDSHAKE_PATIENCE).await;
     if !client.speech.borrow().is_open() {

@@ -1,5 +1,5 @@
-//! What a node serves over HTTP: `/metrics`, `/status` and `/health`, which are open to all, and
-//! the page (`http/dashboard.rs`).
+//! HTTP endpoints: the unauthenticated `/metrics`, `/status` and `/health`, and the dashboard
+//! (`http/dashboard.rs`).
 
 mod dashboard;
 mod metrics;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 const PATHS: [&str; 5] = ["/metrics", "/status", "/health", "/health/eventual", "/health/live"];
 
-/// Answers requests, in TLS too if clients are `shown` a certificate; never ends.
+/// Serves HTTP forever, and HTTPS too if client TLS is enabled.
 pub(crate) async fn serve(listener: TcpListener, watch: Arc<Watch>, shown: Option<Arc<Shown>>) {
     let address = listener.local_addr().expect("a bound socket has an address");
     let is_tls_only = shown.as_ref().is_some_and(|shown| shown.is_only());
@@ -79,13 +79,13 @@ fn health(node: u64, reasons: &[String], warnings: &[String]) -> Response {
     reply(code, JSON, format!("{body}\n"))
 }
 
-/// Why clients should go elsewhere.
+/// Returns the reasons why this node is unavailable.
 fn reasons(status: &NodeStatus) -> Vec<String> {
     let cut_off = (!status.quorum).then(|| "the node cannot reach a majority of the nodes".into());
     stopping(status).into_iter().chain(turned_away(status)).chain(cut_off).collect()
 }
 
-/// The same for clients that use only eventual spaces, and so need no majority.
+/// Like [`reasons`], for clients that use only eventual spaces and need no majority.
 fn eventual_reasons(status: &NodeStatus) -> Vec<String> {
     stopping(status).into_iter().chain(turned_away(status)).chain(without_copy(status)).collect()
 }
@@ -103,13 +103,13 @@ fn without_copy(status: &NodeStatus) -> Option<String> {
     (count > 0).then(|| format!("{count} of {all} eventual shards have no reachable replica"))
 }
 
-/// What is wrong though the node serves.
+/// Returns the problems that do not make this node unavailable.
 fn warnings(status: &NodeStatus) -> Vec<String> {
     let mut warnings = Vec::new();
     let shards = status.shards.len();
     match status.leaderless() {
         0 => {}
-        // The other nodes have no more of them.
+        // Only a warning, since no other node can serve these shards either.
         count => warnings.push(format!("{count} of {shards} shards have no leader")),
     }
     warnings.extend(without_copy(status));

@@ -1,10 +1,10 @@
-//! Settings that no longer count, because the cluster that the node is in decides: told at the start.
+//! Startup warnings about local settings that the cluster overrides.
 
 use crate::config::Config;
 use quorate_client::args::Durability;
 use quorate_node::cluster::ClusterMap;
 
-/// What to say of `config` on a node of a cluster, whose map is given if its nodes come and go.
+/// Returns the warnings for a cluster node. `map` is `None` in a static cluster.
 pub(crate) fn settings(config: &Config, map: Option<&ClusterMap>) -> Vec<String> {
     let mut told = Vec::new();
     let is_relaxed = |durability| durability == Durability::Relaxed;

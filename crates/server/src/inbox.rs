@@ -1,4 +1,4 @@
-//! What reaches a worker from the other threads.
+//! Queues from the other threads to the workers.
 
 use crate::peers::Links;
 use quorate_base::ShardId;
@@ -17,20 +17,20 @@ use tokio::sync::Notify;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
-/// Bytes of other nodes that may wait for a worker; beyond, no peer's socket is read.
+/// Peer bytes queued for one worker. Above this, no peer socket is read.
 const PEER_BYTES_MAX: usize = 64 << 20;
 
-/// One thing that reaches a worker. The queue has no bound of its own: what can be in it is
-/// bounded by the frames, flushes and commands under way, and by [`PEER_BYTES_MAX`].
+/// An input for a worker. The queue is bounded only indirectly: by the frames, flushes and commands
+/// in flight, and by [`PEER_BYTES_MAX`].
 pub(crate) enum Input {
     Connection(TcpStream),
-    /// The other end of it is this process.
+    /// An internal connection, which needs no authentication.
     Trusted(TcpStream),
-    /// How it stands with the server that the node follows.
+    /// The state of replication from a Redis source.
     Following(Option<Box<SourceFacts>>),
-    /// How it stands with the RDB file.
+    /// The state of the RDB save.
     Saving(SaveFacts),
-    /// All tables are wanted as of one moment, or not any more.
+    /// Starts or ends a consistent cut of all tables.
     Cut(bool),
     Message {
         from: WorkerId,
@@ -41,15 +41,15 @@ pub(crate) enum Input {
     FlushWanted(ShardId),
     TableDamaged(ShardId),
     DiskFull(bool),
-    /// A link is up; its number tells it from earlier ones to the same node.
+    /// A link is up. `session` distinguishes it from earlier links to the same node.
     PeerUp {
         node: NodeId,
         session: u64,
     },
     PeerDown(NodeId),
-    /// That node refuses a link with this process.
+    /// A peer has rejected this process.
     TurnedAway(NodeId),
-    /// A part of a message batch; [`Inboxes::took_peer_bytes`] when it has been dealt with.
+    /// Part of a message batch. Call [`Inboxes::took_peer_bytes`] after handling it.
     Peer {
         from: NodeId,
         bytes: Vec<u8>,
@@ -57,38 +57,38 @@ pub(crate) enum Input {
     DiskFree(u64),
     ReserveUsed(bool),
     Throttled(bool),
-    /// Tell how the worker is, and what it is part of.
+    /// Requests the worker's configuration and status.
     Status(oneshot::Sender<(Arc<Config>, WorkerStatus)>),
-    /// Tell whether somebody may see the page, who logs in like this or not at all.
+    /// Asks whether these credentials, or none, give access to the dashboard.
     Admission(Option<Credentials>, oneshot::Sender<Admission>),
-    /// The empty table that was asked for.
+    /// A requested empty table is open.
     TableOpened {
         shard: ShardId,
         table: Box<dyn Table>,
     },
-    /// A stretch of a table was read ahead.
+    /// A read-ahead has completed.
     WasRead(WasRead),
-    /// The node is about to become one of a cluster.
+    /// The standalone node is about to found a cluster.
     Quiesce,
-    /// It is one now.
+    /// The node has founded a cluster.
     Convert(Box<Cluster>),
-    /// Run the links from now on.
+    /// Runs the links on this worker's thread.
     Links(Box<Links>),
-    /// Have the cluster map changed.
+    /// Proposes a change to the cluster map.
     Change {
         ticket: u64,
         change: Box<Change>,
     },
-    /// What a node that there is no link with knows of the cluster.
+    /// A cluster map from a node without a link.
     Map(Box<ClusterMap>),
-    /// What a client asked of the outside is answered.
+    /// The reply to a command that the runtime executed.
     Controlled {
         conn: ConnId,
         slot: u64,
         reply: Vec<u8>,
     },
     Shutdown,
-    /// Every worker has stopped: end.
+    /// Every worker has stopped, so the thread can exit.
     End,
 }
 
@@ -96,37 +96,36 @@ pub(crate) enum Input {
 #[derive(Clone)]
 pub(crate) struct Inboxes {
     senders: Vec<UnboundedSender<Input>>,
-    /// Bytes of other nodes that wait, for each worker.
+    /// Queued peer bytes per worker.
     peer_bytes: Arc<[AtomicUsize]>,
-    /// Told when they have become few again.
+    /// Notified when a worker's peer bytes fall back within the bound.
     peer_room: Arc<Notify>,
 }
 
 impl Inboxes {
-    /// Inboxes for `workers` workers, and where each reads its own.
+    /// Creates an inbox and its receiver for each worker.
     pub(crate) fn new(workers: u16) -> (Self, Vec<UnboundedReceiver<Input>>) {
         let (senders, receivers) = (0..workers).map(|_| unbounded_channel()).unzip();
         let peer_bytes = (0..workers).map(|_| AtomicUsize::new(0)).collect();
         (Self { senders, peer_bytes, peer_room: Arc::default() }, receivers)
     }
 
-    /// Hands `input` to a worker. One that has ended needs nothing any more.
+    /// Sends `input` to a worker, or drops it if the worker has exited.
     pub(crate) fn send(&self, worker: WorkerId, input: Input) {
         let _ = self.senders[usize::from(worker)].send(input);
     }
 
-    /// Hands every worker the same.
     pub(crate) fn send_all(&self, input: impl Fn() -> Input) {
         (0..self.len()).for_each(|worker| self.send(worker, input()));
     }
 
-    /// Hands a worker its part of a message batch.
+    /// Sends a worker its part of a message batch.
     pub(crate) fn send_peer(&self, worker: WorkerId, from: NodeId, bytes: Vec<u8>) {
         self.peer_bytes[usize::from(worker)].fetch_add(bytes.len(), Ordering::Relaxed);
         self.send(worker, Input::Peer { from, bytes });
     }
 
-    /// Tells that a worker has dealt with a part of a message batch.
+    /// Records that a worker has handled part of a message batch.
     pub(crate) fn took_peer_bytes(&self, worker: WorkerId, bytes: usize) {
         let before = self.peer_bytes[usize::from(worker)].fetch_sub(bytes, Ordering::Relaxed);
         if before > PEER_BYTES_MAX && before - bytes <= PEER_BYTES_MAX {
@@ -134,18 +133,18 @@ impl Inboxes {
         }
     }
 
-    /// Whether some worker has more bytes of other nodes to deal with than may wait.
+    /// Whether any worker's queue exceeds [`PEER_BYTES_MAX`].
     pub(crate) fn peers_must_wait(&self) -> bool {
         self.peer_bytes.iter().any(|bytes| bytes.load(Ordering::Relaxed) > PEER_BYTES_MAX)
     }
 
-    /// Ends after [`Inboxes::peers_must_wait`] may have changed, soon if not at once: whoever waits
-    /// looks again now and then.
+    /// Waits until [`Inboxes::peers_must_wait`] may have changed. A wake-up can be missed, so
+    /// callers must also poll.
     pub(crate) async fn peer_room(&self) {
         self.peer_room.notified().await;
     }
 
-    /// How many workers there are.
+    /// Returns the number of workers.
     pub(crate) fn len(&self) -> u16 {
         self.senders.len() as u16
     }

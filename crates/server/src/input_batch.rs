@@ -1,4 +1,4 @@
-//! What clients have sent, until all sockets that are ready have been read.
+//! Buffers client input until all ready sockets have been read.
 //!
 //! A system call leaves the processor's caches and predictors cold for whatever runs next. So the
 //! commands of clients that do not pipeline execute together, after the reads, as if they were one
@@ -6,24 +6,24 @@
 
 use quorate_node::ConnId;
 
-/// Longer input is a pipeline by itself, or not worth copying.
-/// At the bound: it executes at once, after what was gathered.
+/// Size of a batched input; a longer one is not worth copying.
+/// At the bound: it executes immediately, after the batch.
 const INPUT_BYTES_MAX: usize = 1 << 10;
 
-/// Inputs that are gathered.
-/// At the bound: they execute at once.
+/// Inputs per batch.
+/// At the bound: the batch executes immediately.
 const GATHERED_MAX: usize = 64;
 
 /// Inputs in the order in which they were read.
 #[derive(Default)]
 pub(crate) struct Gathered {
     bytes: Vec<u8>,
-    /// Whose each is, and where it ends.
+    /// Each input's connection and end offset.
     ends: Vec<(ConnId, usize)>,
 }
 
 impl Gathered {
-    /// Keeps a copy of `input`; false if it is to execute at once.
+    /// Appends `input`. Returns false if the caller must execute it immediately instead.
     pub(crate) fn push(&mut self, conn: ConnId, input: &[u8]) -> bool {
         let fits = input.len() <= INPUT_BYTES_MAX && self.ends.len() < GATHERED_MAX;
         if fits {

@@ -1,9 +1,9 @@
-//! The thread that writes the journal for all workers, but for what a lone one writes itself
+//! The journal thread, which writes for all workers. A single worker may bypass it
 //! (`journal/shared.rs`).
 //!
-//! What it writes when, and what the workers hear of the disk, is decided in
-//! `quorate_drivers::journal`. The first failed write or sync ends the process: what the disk holds is
-//! unknown then, and a restart recovers what is known.
+//! `quorate_drivers::journal` decides what to write and what to report to the workers. The first
+//! failed write or sync ends the process, since the disk's state is then unknown until a restart
+//! recovers it.
 
 mod shared;
 
@@ -22,24 +22,23 @@ use std::sync::mpsc::{RecvTimeoutError, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
 
-// A turn of a worker is one frame, whatever its clients do. What is left is for the headers of its
-// records, one or two a shard.
+// Any turn must fit in one frame. The margin is for record headers, one or two per shard.
 const _: () = assert!(
     quorate_node::turn_bytes_bound(crate::serve::QUERY_BUFFER_BYTES_MAX) + (256 << 20)
         <= quorate_storage::journal::FRAME_BYTES_MAX
 );
 
-/// What the thread is asked. Whoever asks for a sync waits at the other end of the sender.
+/// A request to the journal thread. A sync request carries a sender that signals completion.
 pub(crate) type Request = quorate_drivers::journal::Request<Sender<()>>;
 
 pub(crate) struct JournalThread {
     pub(crate) journal: Arc<SharedJournal>,
-    /// Its time begins with `started`.
+    /// The driver's time is relative to `started`.
     pub(crate) driver: JournalDriver<Sender<()>>,
     pub(crate) started: Instant,
     pub(crate) requests: queue::Reader<Request>,
     pub(crate) inboxes: Inboxes,
-    /// Told which shards must be persisted soon.
+    /// For requests to persist a shard early.
     pub(crate) store: Sender<store::Request>,
     pub(crate) fatal: Fatal,
     pub(crate) observed: Arc<Observed>,
@@ -113,7 +112,7 @@ impl JournalThread {
             EndsWith::Request => match self.requests.recv_timeout(time) {
                 Ok(request) => self.driver.ask(self.now(), request),
                 Err(RecvTimeoutError::Timeout) => {}
-                // The process is ending. There may be no room for what it is to write.
+                // Already closing, but the last writes may be waiting for disk space.
                 Err(RecvTimeoutError::Disconnected) if !*can_ask => thread::sleep(time),
                 Err(RecvTimeoutError::Disconnected) => {
                     *can_ask = false;
@@ -128,7 +127,7 @@ impl JournalThread {
             Notice::Persisted { worker, ticket } => {
                 self.inboxes.send(worker, Input::Persisted(ticket));
             }
-            // Whoever asked may have given up.
+            // The caller may have stopped waiting.
             Notice::Synced(done) => drop(done.send(())),
             Notice::DiskFree(bytes) => self.inboxes.send_all(|| Input::DiskFree(bytes)),
             Notice::DiskFull(full) => {
@@ -159,7 +158,7 @@ impl JournalThread {
             Notice::FlushWanted(shard) => {
                 let home = home(shard, self.inboxes.len());
                 self.inboxes.send(home, Input::FlushWanted(shard));
-                // Without that thread the node is stopping.
+                // Sending fails only during shutdown.
                 let _ = self.store.send(store::Request::Hurry(shard));
             }
             Notice::ReclaimSpace => drop(self.store.send(store::Request::ReclaimSpace)),

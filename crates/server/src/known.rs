@@ -1,22 +1,21 @@
-//! What a node knows of the others' memories, so that none comes back without and is believed.
+//! Detects peers that return with a lost or copied data directory.
 //!
-//! A node whose data directory was lost starts like one that never ran: it would vote again where
-//! it has voted, and take part in agreeing on what contradicts what it helped to agree on. It
-//! cannot know; the others can. Each directory has an *incarnation*, said in each hello, and each
-//! node notes the one of every node that it was ever linked with. A node with another incarnation
-//! is turned away, unless it was started with `--replace`: then all its replicas begin as *lost*
-//! (`damage.rs`), and its incarnation says so and since when.
+//! A node that lost its directory starts like a new one, so it could vote twice and contradict
+//! committed entries. Only its peers can detect that. Each directory has an *incarnation*, sent in
+//! every hello, and each node records those of its peers. A peer with a different incarnation is
+//! rejected unless it was started with `--replace`. In that case its replicas start as *lost*
+//! (`damage.rs`), and its incarnation carries the time of the replacement.
 //!
-//! A directory may also be copied, so that two processes run with the same incarnation. Which of them
-//! is the node `quorate_node::process_identity` tells from what is kept here.
+//! A copied directory gives two processes the same incarnation. `quorate_node::process_identity`
+//! uses the state kept here to decide which one is the node.
 //!
 //! ```text
 //! peers.json    the incarnation of each other node, as of the last link with it
-//! starts.json   the starts of this directory, and as which process each other node was last met
+//! starts.json   the starts of this directory, and the last known process of each peer
 //! ```
 //!
-//! Invariant: what is told of a node, and of this one's start, is noted durably before anything from
-//! that node is listened to.
+//! Invariant: a peer's identity and this node's start are durable before any message from that peer
+//! is handled.
 
 use crate::datadir::write_file;
 use crate::error::ServeError;
@@ -34,22 +33,22 @@ use std::path::{Path, PathBuf};
 const PEERS: &str = "peers.json";
 const STARTS: &str = "starts.json";
 
-/// The other nodes' incarnations, and whose processes are which.
+/// The peers' incarnations and processes.
 pub(crate) struct Known {
     dir: PathBuf,
     nodes: RefCell<BTreeMap<NodeId, Incarnation>>,
     starts: RefCell<Starts>,
 }
 
-/// What `starts.json` says.
+/// The contents of `starts.json`.
 #[derive(Default, Deserialize, Serialize)]
 struct StartsFile {
-    /// Of this directory, the oldest first.
+    /// This directory's starts, oldest first.
     own: Vec<u64>,
     met: Vec<Met>,
 }
 
-/// A node as `starts.json` has it.
+/// A peer in `starts.json`.
 #[derive(Deserialize, Serialize)]
 struct Met {
     node: NodeId,
@@ -57,7 +56,7 @@ struct Met {
     start: u64,
 }
 
-/// A node as `peers.json` has it.
+/// A peer in `peers.json`.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 struct Entry {
@@ -67,7 +66,7 @@ struct Entry {
 }
 
 impl Known {
-    /// Reads what is noted, and begins another start of this directory, which is called so.
+    /// Loads both files and records a new start. `directory` is the directory's id.
     pub(crate) fn open(dir: &Path, directory: u64) -> Result<Self, ServeError> {
         let entries: Vec<Entry> = read(&dir.join(PEERS))?;
         let nodes = entries.into_iter().map(|entry| {
@@ -87,7 +86,7 @@ impl Known {
                 let path = dir.to_owned();
                 return Err(ServeError::DataDir { doing: "write to", path, source });
             }
-            // Others must not meet a process that a later one does not remember: it is the last again.
+            // Reuse the previous start id: peers must not see one that is not on disk.
             let mut own = starts.own().to_vec();
             own.pop();
             let last = own.pop().expect("a directory has a first start");
@@ -97,17 +96,17 @@ impl Known {
         Ok(Self { dir: dir.to_owned(), nodes, starts })
     }
 
-    /// Which processes the nodes are.
     pub(crate) fn starts(&self) -> Ref<'_, Starts> {
         self.starts.borrow()
     }
 
-    /// Notes as which process a node is about to be linked, durably.
+    /// Durably records a peer's process before its link comes up.
     pub(crate) fn meet(&self, node: NodeId, process: Process) -> std::io::Result<()> {
         let mut starts = self.starts.borrow().clone();
         if starts.meet(node, process) {
             match write_starts(&self.dir, &starts) {
-                // The one from before is an earlier one of that directory, so it will do.
+                // A full disk is tolerable: the stored start is an earlier one of the same
+                // directory.
                 Err(error) if !is_full(&error) => return Err(error),
                 _ => *self.starts.borrow_mut() = starts,
             }
@@ -115,28 +114,27 @@ impl Known {
         Ok(())
     }
 
-    /// A node is linked from now on; `None` for one that does not say as which process.
+    /// Records that a link is up. `process` is `None` if the peer does not report one.
     pub(crate) fn on_up(&self, node: NodeId, process: Option<Process>) {
         self.starts.borrow_mut().on_up(node, process);
     }
 
-    /// It is not any more.
     pub(crate) fn on_down(&self, node: NodeId) {
         self.starts.borrow_mut().on_down(node);
     }
 
-    /// Takes a message batch that tells with whom a node is linked; false if it is something else.
+    /// Handles a batch that lists a peer's links. Returns false for any other batch.
     pub(crate) fn take_company(&self, from: NodeId, message_batch: &[u8]) -> bool {
         self.starts.borrow_mut().take_company(from, message_batch)
     }
 
-    /// Whether a node may come as this incarnation.
+    /// Whether `node` may connect with this incarnation.
     pub(crate) fn accepts(&self, node: NodeId, incarnation: Incarnation) -> bool {
         let nodes = self.nodes.borrow();
         nodes.get(&node).is_none_or(|known| incarnation.may_follow(*known))
     }
 
-    /// Notes an incarnation that is accepted, durably.
+    /// Durably records an accepted incarnation.
     pub(crate) fn note(&self, node: NodeId, incarnation: Incarnation) -> std::io::Result<()> {
         let before = self.nodes.borrow().get(&node).copied();
         if before == Some(incarnation) {
@@ -160,7 +158,7 @@ impl Known {
     }
 }
 
-/// What a file says; what is empty, if there is none.
+/// Reads a JSON file, or returns the default if it is missing.
 fn read<T: Default + DeserializeOwned>(path: &Path) -> Result<T, ServeError> {
     match std::fs::read(path) {
         Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| ServeError::Identity {

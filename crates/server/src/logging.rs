@@ -1,4 +1,4 @@
-//! Log lines, for people or as JSON, on standard error.
+//! Logging to standard error, as text or JSON.
 
 use crate::args::LogFormat;
 use quorate_base::text::printable;
@@ -35,8 +35,8 @@ pub(crate) fn start(format: LogFormat, filter: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Escapes every message and field, so that text of users cannot begin a line or steer a terminal,
-/// wherever it is logged. JSON has escapes of its own.
+/// Escapes every message and field, so that user input cannot forge log lines or control a
+/// terminal. JSON has its own escaping.
 fn escaped_fields() -> impl for<'a> FormatFields<'a> + Send + Sync {
     let fields = debug_fn(|out, field, value| {
         let text = printable(&format!("{value:?}"));
@@ -52,7 +52,7 @@ fn levels(filter: &str) -> Result<Targets, String> {
     let parts = filter.split(',').map(str::trim).filter(|part| !part.is_empty());
     parts.into_iter().try_fold(Targets::new(), |all, part| {
         let (module, level) = part.rsplit_once('=').map_or((None, part), |(m, l)| (Some(m), l));
-        // The empty text would be read as one.
+        // `LevelFilter` would accept the empty string.
         let known = level.parse::<LevelFilter>().ok().filter(|_| !level.is_empty());
         let level = known.ok_or_else(|| {
             format!(

@@ -1,20 +1,20 @@
-//! The thread that sees to what this node belongs to while it runs.
+//! The membership thread, which founds a cluster and tracks this node's place in it.
 //!
 //! ```text
-//!            alone ── a client asks for a token, or for a cluster ──▶ founding ──▶ member
-//!  membership    listens for other nodes; has every worker stand still, twice
-//!  (this)        writes the first map to disk; tells the workers; runs the links
+//! standalone ── a client requests a token or a cluster ──▶ founding ──▶ member
+//! founding   listens for peers; quiesces every worker twice
+//!            persists the first map; converts the workers; starts the links
 //!
-//!  member        keeps the newest map on disk, and the links' roster with it
-//!                has the meta group admit newcomers that call (call.rs)
-//!                tells the others where it is, if it has moved
-//!                follows a rotation of the certificate authority (rotation.rs)
+//! member     persists each new map and updates the links' roster
+//!            proposes joining nodes to the meta group (call.rs)
+//!            announces its address if that has changed
+//!            follows a rotation of the certificate authority (rotation.rs)
 //! ```
 //!
-//! What a member asks the meta group for, and answers whom, is decided in `quorate_drivers::membership`.
+//! `quorate_drivers::membership` decides what a member proposes and replies.
 //!
-//! Invariant: what a worker is told about the cluster is on disk before, so that a crash in between
-//! finds a node that goes on with it.
+//! Invariant: cluster state is on disk before this thread sends it to a worker, so the node resumes
+//! from it after a crash.
 
 mod here;
 mod join;
@@ -48,36 +48,36 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 use tokio::sync::{oneshot, watch};
 
-/// The name of a cluster that was given none.
+/// The default cluster name.
 const CLUSTER_NAME: &str = "quorate";
 
-/// A map for which the disk has no room is written again after this time.
+/// Retry interval for writing the map to a full disk.
 const MAP_RETRY: Duration = Duration::from_secs(1);
 
 /// Bytes of a token's secret; the fingerprint of the cluster's authority follows.
 const SECRET_BYTES: usize = 16;
 
-/// What the thread is asked.
+/// A request to the membership thread.
 pub(crate) enum Request {
-    /// A client asks for something.
+    /// A client command that needs the runtime.
     Control { client: Client, control: Control },
-    /// A worker stands still, and has keys in these databases beside 0.
+    /// A worker has quiesced. It has keys in these databases other than 0.
     Quiet { databases: BTreeSet<u8> },
-    /// Databases beside 0 are used from now on.
+    /// A database other than 0 is now in use.
     UsesDatabases,
     /// There is a newer cluster map.
     Map(Arc<ClusterMap>),
     /// The meta group has answered.
     Changed { ticket: u64, reply: Vec<u8> },
-    /// Somebody calls.
+    /// An incoming call (`call.rs`).
     Call { call: Call, answer: oneshot::Sender<Answer> },
     /// Another node says that this one was removed.
     Removed,
-    /// Tell the cluster map.
+    /// Requests the current cluster map.
     Tell(Sender<ClusterMap>),
 }
 
-/// Whom to answer.
+/// The destination of a reply.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Client {
     pub(crate) worker: WorkerId,
@@ -85,69 +85,68 @@ pub(crate) struct Client {
     pub(crate) slot: u64,
 }
 
-/// See the module.
 pub(crate) struct MembershipThread {
     config: Arc<Config>,
-    /// What the node was when it started.
+    /// The node's configuration at startup.
     started_as: Arc<quorate_node::Config>,
     dir: PathBuf,
     identity: Identity,
-    /// With certificates of the operator.
+    /// Peer TLS with the operator's certificates, if any.
     brought: Option<Tls>,
     around: Around,
     requests: Receiver<Request>,
     sender: Sender<Request>,
     fatal: Fatal,
     state: State,
-    /// When the driver's time begins.
+    /// The origin of the driver's time.
     started: Instant,
 }
 
-/// Who waits for an answer.
+/// The recipient of a pending response.
 enum Waiting {
     /// A client, for a token with this secret.
     Client(Client, Vec<u8>),
     /// A client, for the start of a CA rotation.
     Rotation(Client),
     Caller(oneshot::Sender<Answer>),
-    /// A caller who wants a certificate for this key.
+    /// A joining node, for a certificate for this key.
     Newcomer(oneshot::Sender<Answer>, Vec<u8>),
 }
 
 #[expect(clippy::large_enum_variant, reason = "one instance per process")]
 enum State {
-    /// The node stands alone, or is one of fixed nodes.
+    /// The node is standalone or in a static cluster.
     Alone,
     Founding(Founding),
     Member(Membership),
 }
 
-/// A node that stands alone becomes the first of a cluster.
+/// The state of a standalone node that is founding a cluster.
 struct Founding {
     name: String,
     listener: TcpListener,
     own: Member,
-    /// Workers that stand still, the first or the second time.
+    /// Workers that have quiesced in the current round.
     quiet: u16,
     is_second: bool,
-    /// The databases beside 0 in which they have keys.
+    /// The databases other than 0 that have keys.
     databases: BTreeSet<u8>,
-    /// Who asked.
+    /// Commands to run once the cluster exists.
     waiting: Vec<(Client, Control)>,
 }
 
-/// The node is one of a cluster.
+/// The state of a cluster member.
 struct Membership {
     driver: MembershipDriver<Waiting>,
-    /// What this node shows the others.
+    /// This node's certificate and key.
     pass: Pass,
     tls: Tls,
-    /// Where it waits for others.
+    /// This node's peer address.
     address: String,
     roster: watch::Sender<Arc<Places>>,
 }
 
-/// A node of a cluster that starts: where it waits for others.
+/// A member's state at startup.
 pub(crate) struct Start {
     pub(crate) belongs: Belongs,
     pub(crate) listener: TcpListener,
@@ -155,7 +154,7 @@ pub(crate) struct Start {
 }
 
 impl MembershipThread {
-    /// The thread of a node, and the links that it needs at once, if it is one of a cluster.
+    /// Creates the thread's state, and the links if the node is already a member.
     pub(crate) fn new(
         config: Arc<Config>,
         started_as: Arc<quorate_node::Config>,
@@ -223,14 +222,15 @@ impl MembershipThread {
             Request::Removed => self.leave(),
             Request::Tell(sender) => {
                 if let State::Member(member) = &self.state {
-                    // Who asked waits.
+                    // The caller is blocked on the receiver.
                     let _ = sender.send(member.driver.map().clone());
                 }
             }
         }
     }
 
-    /// Has older releases refuse the directory, which would drop what they do not know.
+    /// Records that databases are in use, so that older releases reject the directory instead of
+    /// dropping their keys.
     fn note_databases(&mut self) {
         if std::mem::replace(&mut self.identity.databases, true) {
             return;
@@ -254,12 +254,12 @@ impl MembershipThread {
         self.reply(client, format!("-ERR {why}\r\n").into_bytes());
     }
 
-    // --- a node that stands alone ------------------------------------------------------------
+    // --- standalone node ---------------------------------------------------------------------
 
     fn on_control(&mut self, client: Client, control: Control) {
         match &mut self.state {
             State::Member(_) => self.control(client, &control),
-            // That needs no cluster.
+            // Generating a password needs no cluster.
             State::Alone if matches!(control, Control::Password { .. }) => {
                 self.control(client, &control);
             }
@@ -272,7 +272,7 @@ impl MembershipThread {
         }
     }
 
-    /// Begins to make this node the first of a cluster.
+    /// Starts founding a cluster.
     fn found(&mut self, client: Client, control: Control) -> Result<(), String> {
         let listen = self.config.peer_listen()?;
         let listener = TcpListener::bind(listen).map_err(|error| {
@@ -317,7 +317,7 @@ impl MembershipThread {
         let State::Founding(founding) = std::mem::replace(&mut self.state, State::Alone) else {
             return;
         };
-        // Clients wait, and nothing is under way: there is no way back.
+        // The workers are quiesced and cannot resume as standalone.
         if let Err(error) = self.convert(founding) {
             self.fatal.stop(&format!("this node cannot form a cluster: {error}"));
         }
@@ -353,9 +353,9 @@ impl MembershipThread {
         Ok(())
     }
 
-    // --- a node of a cluster -----------------------------------------------------------------
+    // --- cluster member ----------------------------------------------------------------------
 
-    /// Notes that this node is one of a cluster; the links that it needs.
+    /// Enters the member state and returns the links to run.
     fn belong(&mut self, start: Start) -> Result<Links, ServeError> {
         let Start { belongs: Belongs { node, pass, map }, listener, own } = start;
         let tls = match &self.brought {
@@ -375,7 +375,7 @@ impl MembershipThread {
             tls: Some(tls.clone()),
             calls: Some(self.sender.clone()),
         };
-        // It calls those that this node has no link with.
+        // Calls the peers that this node has no link with.
         let here = Here {
             node,
             cluster,
@@ -392,7 +392,8 @@ impl MembershipThread {
         Links::new(links, listener, places, self.around.clone()).map_err(ServeError::Thread)
     }
 
-    /// Has the driver of a member decide something, and passes on what comes of it.
+    /// Runs `go` on the driver and dispatches its notices. Does nothing unless the node is a
+    /// member.
     fn drive<T: Default>(
         &mut self,
         go: impl FnOnce(&mut MembershipDriver<Waiting>, Micros, &mut Vec<Notice<Waiting>>) -> T,
@@ -437,7 +438,7 @@ impl MembershipThread {
                     }
                     Err(error) => Answer::Refused(error.to_string()),
                 };
-                // It asks again if it has not waited.
+                // A caller that timed out will retry.
                 let _ = caller.send(answer);
             }
             Notice::Answer(Waiting::Newcomer(caller, _) | Waiting::Caller(caller), answer) => {
@@ -493,12 +494,12 @@ impl MembershipThread {
         }
     }
 
-    /// Ends a node that was removed: whatever it held is elsewhere.
+    /// Exits after this node's removal. Other nodes have its data.
     fn leave(&mut self) {
         let State::Member(member) = &mut self.state else { return };
         let mut belongs = member.belongs(member.driver.map());
         belongs.map.nodes.remove(&belongs.node);
-        // A start without it asks the others again.
+        // If this fails, the peers report the removal again on the next start.
         let _ = belongs.write(&self.dir);
         let said = format!(
             "this node was removed from the cluster '{}' and is exiting; you can delete its \
@@ -548,13 +549,13 @@ impl Membership {
         Ok(())
     }
 
-    /// What is to be on disk when the cluster is like this.
+    /// Returns the state to persist for `map`.
     fn belongs(&self, map: &ClusterMap) -> Belongs {
         Belongs { node: self.driver.node(), pass: self.pass.clone(), map: map.clone() }
     }
 }
 
-/// Writes what nothing goes on without; on a full disk it waits for room.
+/// Persists the cluster map, retrying while the disk is full.
 fn write_map(belongs: &Belongs, dir: &Path) -> std::io::Result<()> {
     let mut is_full = false;
     loop {
@@ -595,7 +596,7 @@ fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// Reads what [`hex`] wrote.
+/// Decodes the output of [`hex`].
 fn unhex(text: &str) -> Option<Vec<u8>> {
     let digits = text.as_bytes();
     let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();

@@ -1,7 +1,6 @@
-//! What only the threads outside the workers see: the journal's speed, the links, the process.
+//! Statistics from outside the workers: journal latency, links and the process.
 //!
-//! They note it here as it happens, and whoever tells how the node is reads it. No lock is held
-//! for longer than a copy takes.
+//! Threads record them here for status reports. Locks are held only long enough to copy values.
 
 use crate::peers::Places;
 use quorate_base::ids::NodeId;
@@ -12,13 +11,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-/// What happened of late is what happened in the last one or two periods of this length.
+/// Recent statistics cover the last one to two periods of this length.
 const RECENT: Duration = Duration::from_secs(5);
 
-/// Not looked at yet.
+/// Not measured yet.
 const UNKNOWN: u64 = u64::MAX;
 
-/// What was seen so far.
+/// The runtime's statistics.
 pub(crate) struct Observed {
     journal: Mutex<SeenJournal>,
     links: Mutex<BTreeMap<NodeId, LinkFacts>>,
@@ -32,7 +31,7 @@ struct SeenJournal {
     bytes: u64,
     appended_bytes: u64,
     syncs: Histogram,
-    /// Two earlier states of `syncs`, and when the later of them was kept.
+    /// Two earlier snapshots of `syncs`, and the time of the newer one.
     older: Histogram,
     newer: Histogram,
     kept: Option<Instant>,
@@ -51,7 +50,7 @@ impl Default for Observed {
 }
 
 impl Observed {
-    /// These nodes are to be linked with; where nodes come and go they may be others than before.
+    /// Updates the set of peers from the roster.
     pub(crate) fn name_nodes(&self, own: NodeId, places: &Places) {
         let mut links = locked(&self.links);
         links.retain(|node, _| places.contains_key(node));
@@ -62,7 +61,7 @@ impl Observed {
         }
     }
 
-    /// So many bytes of entries were appended; with a sync, all of it took so long.
+    /// Records an append, and its duration if it was synced.
     pub(crate) fn appended(&self, bytes: usize, sync: Option<Duration>) {
         let mut journal = locked(&self.journal);
         journal.appended_bytes += bytes as u64;
@@ -72,33 +71,33 @@ impl Observed {
         }
     }
 
-    /// These certificates are shown.
+    /// Records the certificates in use.
     pub(crate) fn certificates(&self, facts: Vec<CertificateStatus>) {
         *locked(&self.certificates) = facts;
     }
 
-    /// The journal takes so many bytes.
+    /// Records the journal's size.
     pub(crate) fn journal_bytes(&self, bytes: u64) {
         locked(&self.journal).bytes = bytes;
     }
 
-    /// So many bytes of the disk are free.
+    /// Records the free disk space.
     pub(crate) fn disk_free(&self, bytes: u64) {
         self.disk_free_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// What was last heard of that.
+    /// Returns the last recorded free disk space.
     pub(crate) fn free_bytes(&self) -> Option<u64> {
         let bytes = self.disk_free_bytes.load(Ordering::Relaxed);
         Some(bytes).filter(|bytes| *bytes != UNKNOWN)
     }
 
-    /// A connection was refused, because there are too many.
+    /// Counts a connection rejected at the client limit.
     pub(crate) fn refused_client(&self) {
         self.refused_clients.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A link is up.
+    /// Records that a link is up.
     pub(crate) fn linked(&self, node: NodeId) {
         self.with_link(node, |link| {
             link.links += 1;
@@ -106,7 +105,7 @@ impl Observed {
         });
     }
 
-    /// There is no link, and why.
+    /// Records why a link is down.
     pub(crate) fn not_linked(&self, node: NodeId, reason: &str) {
         self.with_link(node, |link| link.reason = Some(reason.to_owned()));
     }
@@ -116,7 +115,7 @@ impl Observed {
         locked(&self.links).get(&node).is_some_and(|link| link.links > 0 && link.reason.is_none())
     }
 
-    /// A message to another node and its answer took so long.
+    /// Records a round-trip time.
     pub(crate) fn round_trip(&self, node: NodeId, us: u64) {
         self.with_link(node, |link| link.round_trip_us = Some(us));
     }
@@ -127,7 +126,7 @@ impl Observed {
         }
     }
 
-    /// All of it.
+    /// Returns a snapshot of all statistics.
     pub(crate) fn facts(&self) -> Outside {
         let journal = {
             let mut seen = locked(&self.journal);
@@ -153,7 +152,7 @@ impl Observed {
 }
 
 impl SeenJournal {
-    /// Forgets what is not of late any more.
+    /// Advances the window of recent syncs.
     fn age(&mut self, now: Instant) {
         let Some(kept) = self.kept else { return self.kept = Some(now) };
         let age = now.duration_since(kept);
@@ -171,21 +170,21 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no holder of this lock panics")
 }
 
-/// The memory of this process, as the kernel says.
+/// Returns the resident set size.
 fn process_bytes() -> Option<u64> {
     kib_of("/proc/self/status", "VmRSS:")
 }
 
-/// The bytes in a line of a file of the kernel that gives them in KiB.
+/// Reads a KiB field of a proc file, as bytes.
 fn kib_of(path: &str, name: &str) -> Option<u64> {
     let text = std::fs::read_to_string(path).ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok().map(|kib| kib << 10)
 }
 
-/// How long this process has computed, in microseconds: its own code, and the system for it.
+/// Returns user and system CPU time, in microseconds.
 fn cpu_us() -> Option<(u64, u64)> {
-    /// Linux tells it in hundredths of a second, whatever its own clock does.
+    /// Linux reports hundredths of a second, regardless of its tick rate.
     const TICK_US: u64 = 10_000;
     let text = std::fs::read_to_string("/proc/self/stat").ok()?;
     // The name of the program is in parentheses, and may have spaces.

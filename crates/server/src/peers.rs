@@ -1,18 +1,15 @@
-//! The links with the other nodes: tasks of the only worker's thread, or, beside several workers,
-//! of a thread of their own.
+//! Links to peers. They run on the worker's thread if there is only one, or else on their own.
 //!
-//! One connection for each pair of nodes, dialled by the one with the lower id. A connection is
-//! one session of a link (`session.rs`); when it breaks the dialler begins another one. Workers
-//! are told of each session once when it is up and once when it is not any more, in turn.
+//! Each pair of nodes has one connection, dialled by the lower id. A connection is one session of a
+//! link (`session.rs`); when it breaks, the dialler starts another. Workers get exactly one up and
+//! one down event per session, in order.
 //!
-//! Which nodes there are is the *roster*. Where nodes come and go it changes while the links run: a
-//! node that is new in it is dialled, one that is not in it any more is let go after a while, in
-//! which it can be told.
+//! The *roster* lists the nodes and follows the cluster map. New nodes are dialled. A removed node
+//! is disconnected after a grace period, in which it can learn of its removal.
 //!
-//! What workers send waits in an *outbox* for each peer. It takes a message batch only for the session
-//! that the sending worker was told of, so that what was meant for one session never leaves in the
-//! next. An outbox that grows too long breaks its link: its node is slower than the others for
-//! long, and the logs know how to go on after a broken link.
+//! Outgoing batches wait in a per-peer *outbox*. It accepts a batch only for the session that the
+//! sending worker knows, so no batch leaks into the next session. An outbox that overflows breaks
+//! its link: the peer is persistently slow, and the logs recover from broken links.
 
 mod session;
 
@@ -46,35 +43,33 @@ use tokio::sync::{Notify, watch};
 /// Bytes that may wait for a peer besides the next message batch.
 const OUT_BYTES_MAX: usize = 64 << 20;
 
-/// How long a dialler waits after a failure, at first and at most; up to half of it is chance.
+/// Initial and maximum redial backoff; up to half of it is jitter.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
-/// How long an address may take to accept a connection. A lost first packet is sent again after a
-/// second only, so dialling anew is faster.
+/// Connect timeout. A lost SYN is retransmitted only after a second, so redialling is faster.
 const CONNECT_PATIENCE: Duration = Duration::from_millis(500);
 
-/// How long a handshake in TLS may take then: machines may be busy.
+/// TLS handshake timeout, with an allowance for busy machines.
 const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(2);
 
-/// Connections accepted and not up yet; further ones are closed.
-/// At the bound: closed; who dialled tries again.
+/// Accepted peer connections that are not up yet.
+/// At the bound: new ones are closed, and the dialler retries.
 const STRANGERS_MAX: usize = 64;
 
-/// What usually passes by itself is said when it has lasted for so long.
+/// How long a usually transient error must last before it is logged.
 const PASSING_MS: Millis = 3_000;
 
 /// How long accepting pauses after it failed.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-/// `HOST:PORT` where each node waits for others, this one included; some may be where else it is said
-/// to be. None is known of a node that has not been heard of yet.
+/// Candidate peer addresses of every node, including this one. A node's list may be empty.
 pub(crate) type Places = BTreeMap<NodeId, Vec<String>>;
 
-/// The newest places.
+/// Watches the current [`Places`].
 pub(crate) type Roster = watch::Receiver<Arc<Places>>;
 
-/// What waits to be sent to each of the other nodes.
+/// The outboxes of all peers.
 #[derive(Default)]
 pub(crate) struct Outboxes(RwLock<BTreeMap<NodeId, Arc<Outbox>>>);
 
@@ -87,11 +82,11 @@ struct Outbox {
 
 #[derive(Default)]
 struct Outgoing {
-    /// Whose message batches these are; `None` while the link is down.
+    /// The session that the batches belong to; `None` while the link is down.
     session: Option<u64>,
     message_batches: VecDeque<Vec<u8>>,
     bytes: usize,
-    /// The last session ended because too much waited.
+    /// The last session ended because the outbox overflowed.
     overflowed: bool,
 }
 
@@ -114,7 +109,7 @@ impl Outboxes {
         outbox.wake.notify_one();
     }
 
-    /// Sends a message batch in whichever session there is.
+    /// Sends a message batch in the current session, if any.
     pub(crate) fn send_now(&self, to: NodeId, message_batch: Vec<u8>) {
         if let Some(session) = self.known(to).and_then(|outbox| outbox.outgoing().session) {
             self.send(to, session, message_batch);
@@ -125,7 +120,7 @@ impl Outboxes {
         self.0.read().expect("no holder of this lock panics").get(&node).cloned()
     }
 
-    /// The outbox of a node, made when it is first linked.
+    /// Returns a peer's outbox, creating it on first use.
     fn of(&self, node: NodeId) -> Arc<Outbox> {
         let make = || {
             let mut all = self.0.write().expect("no holder of this lock panics");
@@ -141,19 +136,19 @@ impl Outbox {
     }
 }
 
-/// What a node says of itself, and what it knows of the others.
+/// This node's identity and its records of the peers.
 pub(crate) struct Own {
     pub(crate) node: NodeId,
     pub(crate) cluster_id: u64,
     pub(crate) incarnation: Incarnation,
     pub(crate) known: Known,
-    /// How it speaks to them; in plain text without.
+    /// `None` for plain text.
     pub(crate) tls: Option<Tls>,
-    /// Who answers calls (`call.rs`), where nodes come and go.
+    /// The handler of calls (`call.rs`); `None` in a static cluster.
     pub(crate) calls: Option<Sender<membership::Request>>,
 }
 
-/// What the links have to do with.
+/// The links' handles to the rest of the runtime.
 #[derive(Clone)]
 pub(crate) struct Around {
     pub(crate) clock: Clock,
@@ -183,7 +178,7 @@ impl Links {
         Ok(Self { own, listener, roster, around, seed })
     }
 
-    /// Runs them on a thread of their own, which ends with the process.
+    /// Runs the links on a new thread until the process exits.
     pub(crate) fn start(self) -> Result<(), ServeError> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -196,7 +191,7 @@ impl Links {
         Ok(())
     }
 
-    /// Runs them on this thread, as local tasks; never ends.
+    /// Runs the links forever, as local tasks of this thread.
     pub(crate) async fn run(self) {
         let shared = Rc::new(Shared {
             own: self.own,
@@ -218,7 +213,7 @@ impl Links {
     }
 }
 
-/// What the tasks of this thread share.
+/// State shared by the link tasks.
 struct Shared {
     own: Own,
     roster: Roster,
@@ -234,7 +229,7 @@ struct Shared {
     /// Nodes that a task dials.
     dialled: RefCell<BTreeSet<NodeId>>,
     strangers: Cell<usize>,
-    /// What was last wrong with each address, so as not to repeat it.
+    /// The last error per address, to avoid repeated log lines.
     complaints: RefCell<HashMap<String, Complaint>>,
 }
 
@@ -245,7 +240,7 @@ struct Complaint {
 }
 
 impl Shared {
-    /// Dials each node with a higher id, as soon as there is one.
+    /// Starts a dial task for each higher node id that enters the roster.
     async fn follow_roster(self: Rc<Self>) {
         let mut roster = self.roster.clone();
         loop {
@@ -256,7 +251,7 @@ impl Shared {
                     tokio::task::spawn_local(Rc::clone(&self).dial(peer));
                 }
             }
-            // Where nodes are fixed, nobody changes it.
+            // A static cluster's roster has no sender.
             if roster.changed().await.is_err() {
                 return;
             }
@@ -284,12 +279,12 @@ impl Shared {
         }
     }
 
-    /// Whether there is such a node in the cluster.
+    /// Whether `node` is in the roster.
     fn is_listed(&self, node: NodeId) -> bool {
         self.roster.borrow().contains_key(&node)
     }
 
-    /// Keeps a link to a node with a higher id, as long as that is one of the cluster.
+    /// Maintains a link to a node with a higher id while it is in the roster.
     async fn dial(self: Rc<Self>, peer: NodeId) {
         let mut backoff = BACKOFF_MIN;
         let mut names: Vec<Name> = Vec::new();
@@ -316,7 +311,7 @@ impl Shared {
         self.dialled.borrow_mut().remove(&peer);
     }
 
-    /// Keeps a link with whoever answers there, until it breaks. Why there was none, if so.
+    /// Dials and runs one session. Returns the error if the link never came up.
     async fn dial_once(
         &self,
         peer: NodeId,
@@ -350,7 +345,7 @@ impl Shared {
         Ok(wire.map_err(|_| Broken::NoAnswer)??)
     }
 
-    /// Serves a connection that a node with a lower id dialled, or somebody who calls.
+    /// Serves an accepted connection: a link from a lower node id, or a call.
     async fn serve(self: Rc<Self>, stream: TcpStream, name: String) {
         let stranger = Stranger::new(&self.strangers);
         let accepting = Wire::accept(stream, self.own.tls.as_ref());
@@ -375,8 +370,8 @@ impl Shared {
         self.complain(&format!("{name} that claims to be node {peer}"), &broken);
     }
 
-    /// Says why there is no link, unless that was the last that was said.
-    /// Notifies the workers if this process is turned away.
+    /// Logs why a link is down, unless the reason is unchanged. Notifies the workers if this
+    /// process was rejected.
     fn complain(&self, name: &str, broken: &Broken) {
         let (text, now) = (broken.to_string(), self.clock.now().mono);
         let mut complaints = self.complaints.borrow_mut();
@@ -409,7 +404,7 @@ impl Shared {
         }
     }
 
-    /// A session is up: ends an earlier one to the same node, and tells the workers.
+    /// Registers a session, ends any earlier one to the same node, and notifies the workers.
     fn on_up(&self, node: NodeId, process: Option<Process>, outbox: &Outbox) -> u64 {
         let earlier = self.up.borrow().get(&node).copied();
         if let Some(earlier) = earlier {
@@ -428,7 +423,7 @@ impl Shared {
         session
     }
 
-    /// A session has ended: tells the workers, unless they know.
+    /// Unregisters a session and notifies the workers, unless it was already replaced.
     fn on_down(&self, node: NodeId, session: u64, outbox: &Outbox) {
         if !self.is_up(node, session) {
             return;
@@ -440,11 +435,11 @@ impl Shared {
         }
         self.own.known.on_down(node);
         self.tell_company();
-        // An earlier session of the same node learns that it has ended.
+        // Wake a replaced session so that it exits.
         outbox.wake.notify_one();
     }
 
-    /// Tells the others with whom this node is linked now.
+    /// Sends the peers this node's current list of links.
     fn tell_company(&self) {
         for (node, message_batch) in self.own.known.starts().company() {
             if let Some(&session) = self.up.borrow().get(&node) {
@@ -458,7 +453,7 @@ impl Shared {
     }
 }
 
-/// Counts a connection as long as nobody knows who made it.
+/// Counts a connection until its peer is identified.
 struct Stranger<'a>(&'a Cell<usize>);
 
 impl<'a> Stranger<'a> {
@@ -508,7 +503,7 @@ mod tests {
             Self { inbox: receivers.remove(0), outboxes, observed, _dir: dir }
         }
 
-        /// What comes next, besides what only asks for a sign of life.
+        /// Returns the next input, skipping pings.
         fn next(&mut self) -> Input {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
             let patience = Duration::from_secs(60);
@@ -558,7 +553,7 @@ mod tests {
                 _ => panic!("a message batch comes"),
             }
         }
-        // No message begins so: there is no worker 9.
+        // Malformed: there is no worker 9.
         a.outboxes.send(2, to_b, vec![0, 9, 0]);
         b.expect_down();
         a.expect_down();

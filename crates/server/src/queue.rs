@@ -1,8 +1,8 @@
-//! A queue whose reader is woken only for what somebody waits for.
+//! A queue that wakes its reader only for awaited requests.
 //!
-//! Waking a thread costs both sides several microseconds of processor time, more than a small
-//! request takes to serve. A reader that has just served what nobody waits for therefore *lingers*:
-//! more of the kind gathers behind its back, and only a request that is waited for ends that early.
+//! Waking a thread costs both sides several microseconds, more than a small request takes to serve.
+//! After serving unawaited requests, the reader therefore *lingers* while more accumulate. Only an
+//! awaited request wakes it early.
 
 use std::sync::Arc;
 use std::sync::OnceLock;
@@ -11,13 +11,12 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SendError, Sender};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
-/// How a queue's ends meet while the reader lingers.
+/// Wakes a lingering reader.
 #[derive(Default)]
 struct Bell {
-    /// Who lingers, or last did.
     reader: OnceLock<Thread>,
     lingers: AtomicBool,
-    /// Something that is waited for has come since the reader last lingered.
+    /// An awaited request has arrived since the reader last lingered.
     rung: AtomicBool,
 }
 
@@ -34,7 +33,7 @@ pub(crate) struct Reader<T> {
     bell: Arc<Bell>,
 }
 
-/// A new queue's ends. `is_awaited` says whether a request must be served at once.
+/// Creates a queue. `is_awaited` selects the requests that must be served immediately.
 pub(crate) fn queue<T>(is_awaited: fn(&T) -> bool) -> (Writer<T>, Reader<T>) {
     let (sender, receiver) = mpsc::channel();
     let bell = Arc::<Bell>::default();
@@ -54,7 +53,7 @@ impl<T> Writer<T> {
         let awaited = (self.is_awaited)(&request);
         self.sender.send(request)?;
         if awaited {
-            // Either the reader sees this before it parks, or it is seen here that it lingers.
+            // Either the reader sees `rung` before it parks, or this thread sees `lingers`.
             self.bell.rung.store(true, SeqCst);
             if self.bell.lingers.load(SeqCst) {
                 self.bell.reader.get().inspect(|reader| reader.unpark());
@@ -69,12 +68,11 @@ impl<T> Reader<T> {
         self.receiver.recv_timeout(wait)
     }
 
-    /// What has come already.
     pub(crate) fn try_recv(&self) -> Option<T> {
         self.receiver.try_recv().ok()
     }
 
-    /// Lets requests gather for this time at most, or until one comes that is waited for.
+    /// Sleeps for `time`, or until an awaited request arrives.
     pub(crate) fn linger(&self, time: Duration) {
         self.bell.reader.get_or_init(thread::current);
         self.bell.lingers.store(true, SeqCst);

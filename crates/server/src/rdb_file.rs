@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-/// Takes the bytes of a file, piece by piece.
+/// Receives a file's bytes in chunks.
 pub type Sink<'a> = dyn FnMut(&[u8]) -> Result<(), String> + 'a;
 
 /// Writes all keys of the host's cluster to a sink in RDB format, and returns their number. It creates
@@ -16,18 +16,18 @@ pub type Sink<'a> = dyn FnMut(&[u8]) -> Result<(), String> + 'a;
 /// The export restores a backup into a temporary node, so it is implemented above this crate.
 pub type ExportCluster = fn(&dyn Host, &Path, &mut Sink<'_>) -> Result<u64, String>;
 
-/// The file of `SAVE` in a data directory, here and in Redis.
+/// The name of the file that `SAVE` writes, as in Redis.
 pub(crate) const DUMP_NAME: &str = "dump.rdb";
 
-/// With `ctime`, all the header fields of a file of Quorate, in every release. Redis and its forks add
-/// `used-mem`, which is how their files are told apart.
+/// With `ctime`, the only header fields that any Quorate release writes. Redis and its forks add
+/// `used-mem`, which identifies their files.
 const HEADER: [(&str, &str); 2] = [("redis-ver", "7.2.5"), ("redis-bits", "64")];
 const CTIME: &str = "ctime";
 
 /// How much of a file is read for its header.
 const HEADER_BYTES: usize = 4 << 10;
 
-/// Begins a file with the data of a moment, in seconds since 1970.
+/// Starts an RDB file with this creation time, in Unix seconds.
 pub fn writer(time_s: u64) -> RdbWriter {
     RdbWriter::new(&[HEADER[0], HEADER[1], (CTIME, &time_s.to_string())])
 }
@@ -60,19 +60,19 @@ fn has_our_header(path: &Path) -> io::Result<bool> {
             && time == CTIME))
 }
 
-/// Where the file for `path` is until it is complete: a name that no other program uses.
+/// Returns the temporary name for `path`, which no other program uses.
 pub fn unfinished(path: &Path) -> PathBuf {
     path.with_added_extension("quorate-tmp")
 }
 
 /// Creates a file that only its owner can read, in place of one that an interrupted run left.
 pub fn create(unfinished: &Path) -> io::Result<File> {
-    // If it cannot be removed, creating it says why.
+    // If this fails, `open` reports the error.
     let _ = fs::remove_file(unfinished);
     File::options().read(true).write(true).create_new(true).mode(0o600).open(unfinished)
 }
 
-/// Gives the complete `file` its name, durably.
+/// Syncs the complete `file` and durably renames it to `path`.
 pub fn publish(file: &File, path: &Path) -> io::Result<()> {
     file.sync_all()?;
     // Writing may have taken minutes since the caller checked.

@@ -1,5 +1,5 @@
-//! Files of Redis in a data directory, as when a container's image was changed and its volume kept.
-//! Quorate does not load them, so a node must not start empty beside them unnoticed.
+//! Detects Redis files in a data directory, as when a container switches images but keeps its
+//! volume. Quorate does not load them, so a node must not silently start empty.
 
 use crate::error::ServeError;
 use crate::rdb_file::{self, DUMP_NAME};
@@ -9,7 +9,7 @@ use std::path::Path;
 /// The append-only files of Redis 7 and of earlier versions.
 const APPEND_ONLY_NAMES: [&str; 2] = ["appendonlydir", "appendonly.aof"];
 
-/// Refuses the first start in a directory that has data of Redis, and says how to import it.
+/// Rejects a first start in a directory with Redis data, and explains how to import it.
 pub(crate) fn check_first_start(dir: &Path) -> Result<(), ServeError> {
     let present = |name: &&str| dir.join(name).exists();
     // The append-only file is the newer one if both are there.

@@ -1,13 +1,13 @@
-//! Whole data sets from and to Redis: this node follows another server, writes its data as an RDB file,
-//! and sends that to whoever asks as a replica would.
+//! Redis sync: follows a source server, writes RDB files, and serves them for `SYNC` and `PSYNC`.
+//! The threads are:
 //!
 //! ```text
-//! exchange            takes what clients ask for; one file is written at a time
-//! save                writes a file from tables that the workers cut, or from a backup of the cluster
-//! send                sends a file, then signs of life
-//! follow              reads from another server            ┐ commands
-//! follow: rounds      has them executed, in their order    ┘ ─▶ the node, as a client that is trusted
-//! follow: reports     tells that server, and the workers, how far it is
+//! exchange          handles client requests; one file is written at a time
+//! save              writes a file from a cut of the tables, or from a backup of the cluster
+//! send              sends a file, then heartbeats
+//! follow            reads commands from the source
+//! follow: rounds    applies them in order, as a trusted client of this node
+//! follow: reports   reports progress to the source and the workers
 //! ```
 
 mod apply;
@@ -33,74 +33,73 @@ use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use trusted::Trusted;
 
-/// Clients that wait for a file, or get one.
-/// At the bound: further ones are refused.
+/// Clients awaiting or receiving an RDB file.
+/// At the bound: further ones are rejected.
 const RECEIVERS_MAX: usize = 16;
 
-/// How often those who wait for a file get a sign of life.
+/// Heartbeat interval for clients that await a file.
 const SIGN: Duration = Duration::from_secs(5);
 
-/// What the thread is asked.
+/// A request to the Redis sync thread.
 pub(crate) enum Request {
-    /// A client asks for something.
+    /// A client command.
     SyncTask { client: Client, task: SyncTask },
-    /// A table of the cut that was asked for.
+    /// One table of the requested cut.
     Table(CutTable),
-    /// Why there is none.
+    /// The cut failed for this reason.
     NoCut(String),
-    /// The node has only a part of the tables.
+    /// This node lacks some shards, so the file must come from a backup.
     CutByBackup,
-    /// The cluster does not follow another server any more, or by another node.
+    /// The cluster has stopped following, or follows through another node.
     Unfollow,
     /// `SYNC` and `PSYNC`.
     Replicate(Receiver),
     /// A file is complete, or cannot be written.
     Written(Result<save::Written, String>),
-    /// A receiver has left.
+    /// A receiver has disconnected.
     Sent,
 }
 
-/// Who gets the file that is being written.
+/// The destination of the file being written.
 enum Purpose {
-    /// It stays, and these clients wait for it.
+    /// Keep it as `dump.rdb`, then reply to these clients.
     Keep(Vec<Client>),
-    /// It is only sent.
+    /// Send it without keeping it.
     Send(Vec<Receiver>),
 }
 
-/// A file under way.
+/// A file being written.
 struct Writing {
     purpose: Purpose,
     begun: Instant,
     tables: Vec<CutTable>,
 }
 
-/// See the module.
 pub(crate) struct RedisSyncThread {
     pub(crate) inboxes: Inboxes,
     pub(crate) observed: Arc<Observed>,
     pub(crate) dir: PathBuf,
     pub(crate) export_cluster: ExportCluster,
-    /// How many shards have keys of users.
+    /// The number of shards with user keys.
     pub(crate) shards: usize,
-    /// Names this node's data.
+    /// This node's replication id.
     pub(crate) id: String,
-    /// Where it listens, for the server that it follows.
+    /// The client port, which is reported to the source.
     pub(crate) port: u16,
     pub(crate) sender: Sender<Request>,
     pub(crate) requests: mpsc::Receiver<Request>,
     pub(crate) state: State,
 }
 
-/// What is under way.
+/// Work in progress.
 #[derive(Default)]
 pub(crate) struct State {
     save: SaveFacts,
     writing: Option<Writing>,
-    /// `BGSAVE` while a file is written for others.
+    /// A queued save and the clients that wait for it.
     next: Option<Vec<Client>>,
     waiting: Vec<Receiver>,
-    /// Clients that get a file now.
+    /// Transfers in progress.
     sending: usize,
     follower: Option<Follower>,
 }
@@ -191,7 +190,7 @@ impl RedisSyncThread {
         }
     }
 
-    /// Begins with the next file, if none is under way.
+    /// Starts the next file unless one is being written.
     fn begin(&mut self) {
         if self.state.writing.is_some() {
             return;
@@ -301,7 +300,7 @@ impl RedisSyncThread {
         let facts =
             SourceFacts { host: source.host.clone(), port: source.port, ..Default::default() };
         let tell = || self.inboxes.send_all(|| Input::Following(Some(Box::new(facts.clone()))));
-        // The workers know that it is this process before the cluster says that it is this node.
+        // The workers must know that this process follows before the cluster map names this node.
         tell();
         let follower =
             node.ask(&["REPLICAOF", &source.host, &source.port.to_string()]).and_then(|_| {

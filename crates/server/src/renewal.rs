@@ -1,9 +1,8 @@
-//! Certificates that the operator brought: read again when their files have changed, and told of before
-//! they run out.
+//! Reloads the operator's certificates when their files change, and warns before they expire.
 //!
-//! A thread of its own looks at them, as a file may take its time. Whoever renews them has nothing to
-//! restart; connections that are there stay as they are. If nothing can be made of the new files, what
-//! was made of those before stays in use.
+//! A dedicated thread polls the files, since file access can block. Renewal needs no restart and
+//! does not affect open connections. If the new files are invalid, the previous configuration stays
+//! in use.
 
 use crate::observed::Observed;
 use quorate_base::Millis;
@@ -14,19 +13,19 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-/// How often the files are looked at.
+/// Polling interval.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
 
-/// How often it is said again that a certificate runs out.
+/// Interval between expiry warnings.
 const SAY_AGAIN: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A certificate runs out when less than this is left of it, or than a fifth of its time if that is
-/// shorter: one that lives for 90 days is usually renewed after 60.
+/// Warn when less than this remains, or a fifth of the lifetime if that is shorter: a 90-day
+/// certificate is usually renewed after 60.
 const LEFT_MS_MIN: Millis = 30 * 24 * 60 * 60 * 1_000;
 
-/// What is made of a certificate and the files that go with it.
+/// A TLS configuration that is rebuilt when its files change.
 pub(crate) struct Renewed<T> {
-    /// Who is shown the certificate.
+    /// The certificate's audience: clients or other nodes.
     shown_to: &'static str,
     /// The certificate first.
     files: Vec<PathBuf>,
@@ -38,17 +37,17 @@ type Make<T> = dyn Fn() -> Result<T, TlsError> + Send + Sync;
 
 struct Current<T> {
     made: Arc<T>,
-    /// Of the files, when they were read.
+    /// The files' stamps when they were last read.
     stamps: Vec<Stamp>,
     validity: Option<Validity>,
     said: Option<Instant>,
 }
 
-/// What tells a file from another, and from itself before a change; `None` if it is not there.
+/// A file's device, inode and change time; `None` if it is missing.
 type Stamp = Option<[i64; 4]>;
 
 impl<T> Renewed<T> {
-    /// What `make` makes of the files, the first of which is the certificate.
+    /// Builds the initial configuration with `make`. The first file must be the certificate.
     pub(crate) fn new(
         shown_to: &'static str,
         files: Vec<PathBuf>,
@@ -60,7 +59,7 @@ impl<T> Renewed<T> {
         Ok(Self { shown_to, files, make: Box::new(make), current })
     }
 
-    /// What was made last.
+    /// Returns the current configuration.
     pub(crate) fn get(&self) -> Arc<T> {
         Arc::clone(&self.current().made)
     }
@@ -70,12 +69,12 @@ impl<T> Renewed<T> {
     }
 }
 
-/// Something made of files, whatever it is.
+/// A type-erased [`Renewed`].
 pub(crate) trait Renewable: Send + Sync {
-    /// Makes it anew if the files have changed.
+    /// Rebuilds the configuration if the files have changed.
     fn renew(&self);
 
-    /// Tells how long its certificate is valid, in the log if that is not long.
+    /// Returns the certificate's status, and logs a warning if it expires soon.
     fn facts(&self, now: Millis) -> Option<CertificateStatus>;
 }
 
@@ -125,7 +124,7 @@ impl<T: Send + Sync> Renewable for Renewed<T> {
     }
 }
 
-/// Looks at the files for ever.
+/// Polls the files forever.
 pub(crate) fn watch(all: &[Arc<dyn Renewable>], observed: &Observed) {
     loop {
         all.iter().for_each(|one| one.renew());

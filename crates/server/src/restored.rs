@@ -1,12 +1,12 @@
-//! A data directory that is made from a backup (`quorate/src/restore.rs`), so that a node can start with it.
+//! Builds a data directory from a backup (`quorate/src/restore.rs`).
 //!
 //! ```text
-//! restoring     is there until all else is: nobody serves a part of a backup, and whoever restores
-//!               again begins anew
-//! store/        the tables, which have all of their logs
-//! journal/      empty; in a cluster it says of each shard that this node has the only replica
-//! node.json     a new identity with the old places of keys
-//! cluster.map   of a cluster: a new one, in which this node is alone
+//! restoring     exists until the restore is complete, so that no node serves partial data
+//!               and a repeated restore starts over
+//! store/        the tables, fully flushed
+//! journal/      no entries; in a cluster it makes this node each shard's only replica
+//! node.json     a new identity with the original key layout
+//! cluster.map   for a cluster's backup: a new cluster with only this node
 //! ```
 
 use crate::cluster_identity::Belongs;
@@ -27,31 +27,31 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-/// What else may be in a directory that is not restored yet.
+/// Files that an interrupted restore may leave.
 const PARTS: [&str; 6] =
     ["store", "journal", "node.json", "node.tmp", "cluster.map", "cluster.tmp"];
 
 const TEXT: &str = "A restore into this directory is running or was interrupted: repeat `quorate restore`.\n";
 
-/// A directory that gets the data of a backup; its lock is held.
+/// A locked directory that is being restored into.
 pub struct Restoring {
     path: PathBuf,
     keeps_size_limits: bool,
     _lock: File,
 }
 
-/// What a restored node is.
+/// A summary of a restored node.
 pub struct Restored {
-    /// The name of its cluster; none for a node that stands alone.
+    /// The cluster's name; `None` for a standalone node.
     pub cluster: Option<String>,
     /// Names and prefixes of its spaces.
     pub spaces: Vec<(String, Vec<u8>)>,
-    /// Spaces that are to be kept in regions, which this node is in none of.
+    /// Spaces restricted to regions that this node is not in.
     pub elsewhere: Vec<String>,
 }
 
 impl Restoring {
-    /// Takes an empty directory, which is created if missing, or one that was not restored completely.
+    /// Locks a new, empty or partly restored directory.
     pub fn begin(path: &Path) -> Result<Self, Error> {
         let failed = |doing, source| ServeError::DataDir { doing, path: path.to_owned(), source };
         permissions::create_dir(path).map_err(|source| failed("create", source))?;
@@ -61,7 +61,7 @@ impl Restoring {
         let names: Vec<String> =
             names.collect::<std::io::Result<_>>().map_err(|source| failed("read", source))?;
         let was_begun = names.iter().any(|name| name == RESTORING);
-        // Whoever looks for room on a disk of its own finds this there.
+        // The root of a dedicated file system has `lost+found`.
         let is_ours =
             |name: &&String| ["LOCK", "lost+found", "restoring.tmp"].contains(&name.as_str());
         if !was_begun && let Some(name) = names.iter().find(|name| !is_ours(name)) {
@@ -84,13 +84,13 @@ impl Restoring {
         Self { keeps_size_limits: false, ..self }
     }
 
-    /// The store, which is empty.
+    /// Opens the empty store.
     pub fn store(&self) -> Result<Store, Error> {
         Ok(Store::open(self.path.join("store"), StoreOptions::default())
             .map_err(ServeError::Store)?)
     }
 
-    /// The tables are complete: makes what else a node needs.
+    /// Writes the journal and identity files. The tables must be complete.
     pub fn finish(
         self,
         store: &Store,
@@ -122,7 +122,7 @@ impl Restoring {
             let spaces = belongs.map.spaces.iter();
             restored.spaces =
                 spaces.map(|space| (space.name.clone(), space.prefix.clone())).collect();
-            // Where a node is it says when it starts.
+            // The node's region is not known until it starts.
             let elsewhere = belongs.map.spaces_elsewhere("").into_iter();
             restored.elsewhere = elsewhere.map(str::to_owned).collect();
             for (&shard, &own) in marks {
@@ -148,8 +148,8 @@ impl Restoring {
         Ok(restored)
     }
 
-    /// Gives the meta group the map of a new cluster, whose only node has this directory and `has` these
-    /// shards.
+    /// Writes a new single-node cluster map to the meta shard. `has` says which shards were
+    /// restored.
     fn begin_cluster(
         &self,
         store: &Store,

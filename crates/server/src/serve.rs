@@ -2,17 +2,17 @@
 //!
 //! ```text
 //! main      binds, opens the data directory, recovers, waits for a signal
-//! worker N  clients and shards (event_loop.rs)         ┐ frames
-//! journal   one append and sync for all workers    ┘ ◀─ (journal.rs)
+//! worker N  serves clients and shards (event_loop.rs)
+//! journal   appends and syncs the frames of all workers (journal.rs)
 //! store     flushes to the LSM trees (store.rs)
 //! tidy      compacts them
-//! ahead     reads in them what workers are about to go through
+//! ahead     reads tables ahead for the workers
 //! peers     links to the other nodes of the cluster (peers.rs)
 //! exchange  follows a Redis server, writes RDB files (redis_sync.rs)
-//! member    what the node belongs to, and how that changes (membership.rs)
-//! http      the last minutes of the node (watch.rs); metrics, health and the page (http.rs)
+//! member    tracks cluster membership (membership.rs)
+//! http      records recent status (watch.rs); serves metrics, health and the dashboard (http.rs)
 //! history   stores the backup markers that the node has seen (backup_history.rs)
-//! renewal   certificates that change, or run out (renewal.rs)
+//! renewal   reloads certificates and warns of their expiry (renewal.rs)
 //! ```
 
 use crate::args::{Reads, ServeArgs};
@@ -54,50 +54,50 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedReceiver;
 
-/// Bytes that change in a shard before they are flushed.
-/// At the bound: a flush is cut.
+/// Unflushed bytes in a shard.
+/// At the bound: the shard is flushed.
 const FLUSH_BYTES: usize = 4 << 20;
 
-/// A journal longer than this has its oldest shards flushed, which bounds the time of a restart.
+/// Journal length, which bounds restart time.
 /// At the bound: the oldest shards are flushed.
 const TAIL_BYTES_MAX: u64 = 256 << 20;
 
-/// How long accepting pauses after it failed, usually for want of file descriptors.
+/// Pause after a failed accept, which usually means that file descriptors ran out.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-/// How often a node that runs for its parent looks whether that is still there.
+/// How often a `--for-parent` node checks that its parent is alive.
 const PARENT_PAUSE: Duration = Duration::from_millis(100);
 
-/// How often it is said again that clients are refused.
+/// Interval between warnings about rejected clients.
 const TELL_AGAIN: Duration = Duration::from_secs(10);
 
-/// A silent client's machine is asked for a sign of life after this time, as with Redis'
-/// `tcp-keepalive`; one that is gone would keep its place for ever.
+/// Idle time before TCP keepalive probes, as with Redis' `tcp-keepalive`. Without them a dead
+/// client would hold its connection forever.
 const KEEP_ALIVE: Duration = Duration::from_secs(300);
 
-/// File descriptors beside those of clients: the store's, the journal's, and some to spare.
+/// File descriptors reserved for the store and the journal, with a margin.
 const OTHER_FILES: u64 = 1024;
 
 /// `client-query-buffer-limit`, as in Redis.
 /// At the bound: the client is closed.
 pub(crate) const QUERY_BUFFER_BYTES_MAX: usize = 1 << 30;
 
-/// What one client may leave unread, unless memory is short.
-/// At the bound: it is closed if it takes nothing for 2 s.
+/// Unread reply bytes per client; lower if memory is short.
+/// At the bound: the client is closed if it reads nothing for 2 s.
 const UNREAD_BYTES_MAX: usize = 1 << 30;
 
-/// Milliseconds since some moment, by which scripts are ended that take too long.
+/// Returns monotonic milliseconds, for script timeouts.
 fn watch_ms() -> u64 {
     static STARTED: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
     STARTED.get_or_init(Instant::now).elapsed().as_millis() as u64
 }
 
-/// Ends the process when a part of it cannot go on.
+/// Ends the process after an unrecoverable error.
 #[derive(Clone)]
 pub(crate) struct Fatal;
 
 impl Fatal {
-    /// Says why and ends the process at once: nothing that was not acknowledged may be any more.
+    /// Logs `reason` and exits immediately, so that nothing more is acknowledged.
     pub(crate) fn stop(&self, reason: &str) {
         tracing::error!("{reason}; the node is exiting: restart it to recover from disk");
         let reason = printable(reason);
@@ -106,8 +106,8 @@ impl Fatal {
     }
 }
 
-/// Ends the process when any of its threads or tasks panics, in every build: a node that lacks a
-/// part must not go on to answer.
+/// Aborts on any panic, in every build profile: a node that has lost a thread or task must not keep
+/// serving.
 fn abort_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
@@ -156,7 +156,7 @@ fn run(args: &ServeArgs, export_cluster: ExportCluster) -> Result<(), ServeError
     let node = Node::start(&config, &dir, membership, http, (shown, brought), export_cluster)?;
     announce(&config, &dir, &node, started);
     if let Some(parent) = parent {
-        // Whoever else is on this machine has no right to the data.
+        // Other local users must not reach the data.
         drop(listener);
         node.inboxes.send(0, Input::Trusted(parent));
         loop {
@@ -166,7 +166,7 @@ fn run(args: &ServeArgs, export_cluster: ExportCluster) -> Result<(), ServeError
     node.wait(listener)
 }
 
-/// Has the process end, at once, with the one that started it. Returns the connection with that one.
+/// Makes this process exit with its parent. Returns the connection to the parent.
 fn end_with_parent() -> Result<std::net::TcpStream, ServeError> {
     use std::os::{fd::AsFd as _, unix::process::parent_id};
     let socket = std::io::stdin().as_fd().try_clone_to_owned().map_err(ServeError::Thread)?;
@@ -183,7 +183,7 @@ fn end_with_parent() -> Result<std::net::TcpStream, ServeError> {
     Ok(socket)
 }
 
-/// What a node belongs to when it starts.
+/// A node's membership at startup.
 #[expect(clippy::large_enum_variant, reason = "one instance per process")]
 enum Membership {
     None,
@@ -191,7 +191,7 @@ enum Membership {
     Joined(membership::Start),
 }
 
-/// A cluster of fixed nodes, and where the others connect.
+/// A static cluster and this node's peer listener.
 struct Fixed {
     cluster: Cluster,
     listener: TcpListener,
@@ -222,7 +222,7 @@ impl Fixed {
             tls,
             calls: None,
         };
-        // Nobody changes it.
+        // The roster never changes.
         let places = self.cluster.peers.into_iter().map(|(node, place)| (node, vec![place]));
         let (_, roster) = tokio::sync::watch::channel(Arc::new(places.collect()));
         peers::Links::new(own, self.listener, roster, around.clone()).map_err(ServeError::Thread)
@@ -233,7 +233,7 @@ fn listen_http(address: SocketAddr) -> Result<TcpListener, ServeError> {
     TcpListener::bind(address).map_err(|source| ServeError::ListenHttp { address, source })
 }
 
-/// Has the system look for clients that vanished without a word.
+/// Enables TCP keepalive to detect dead clients.
 fn keep_alive(stream: &tokio::net::TcpStream) -> rustix::io::Result<()> {
     use rustix::net::sockopt::{
         set_socket_keepalive, set_tcp_keepcnt, set_tcp_keepidle, set_tcp_keepintvl,
@@ -253,9 +253,9 @@ struct Node {
     journal: queue::Writer<journal::Request>,
     store: Sender<store::Request>,
     workers: Vec<JoinHandle<()>>,
-    /// Those of the journal and the store, in this order.
+    /// The journal and store threads, in this order.
     storing: Vec<JoinHandle<()>>,
-    /// The cluster in lines of text; empty for a node that stands alone.
+    /// The banner's cluster lines; empty for a standalone node.
     cluster: String,
     memory: Memory,
     keys: u64,
@@ -276,8 +276,8 @@ impl Node {
     ) -> Result<Self, ServeError> {
         let memory = config.memory();
         let node_config = Arc::new(node_config(config, &memory, dir)?);
-        // In a thread that ends: what it allocates is the workers' to use again. Memory of a
-        // thread that lives on and allocates no more would be lost to them.
+        // Recover in a temporary thread, so that the workers can reuse its memory. A live thread
+        // would keep its heap to itself.
         let found = std::thread::scope(|scope| {
             let read = || Found::read(dir, &node_config, memory.cache_bytes());
             scope.spawn(read).join().expect("a panic ends the process")
@@ -298,14 +298,14 @@ impl Node {
         });
         let (reader, stretches) = channel::<(WorkerId, ReadAhead)>();
         let (readers, tables) = (inboxes.clone(), Arc::clone(&found.store));
-        // It ends with the process: it changes nothing.
+        // Never joined: it only reads.
         spawn("ahead".into(), move || store::read_ahead(&stretches, &readers, &tables))?;
         let shown = shown.map(Arc::new);
         let renewed = shown.iter().map(|shown| shown.files());
         let renewed: Vec<_> = renewed.chain(brought.iter().filter_map(Tls::files)).collect();
         if !renewed.is_empty() {
             let observed = Arc::clone(&observed);
-            // It ends with the process.
+            // Never joined.
             spawn("renewal".into(), move || renewal::watch(&renewed, &observed))?;
         }
         let outlets = event_loop::Outlets {
@@ -372,7 +372,7 @@ impl Node {
             postponed: BTreeSet::new(),
             unreadable: BTreeSet::new(),
         };
-        // It ends with the process: a compaction may be cut short at any point.
+        // Never joined: a compaction is safe to interrupt.
         spawn("tidy".into(), move || thread.run())?;
         let thread = store::StoreThread {
             store: found.store,
@@ -397,7 +397,7 @@ impl Node {
             export_cluster,
             state: redis_sync::State::default(),
         };
-        // It ends with the process: a file that is not complete has another name.
+        // Never joined: an incomplete file has a temporary name.
         spawn("exchange".into(), move || thread.run())?;
         let (status_queries, message_batches) = watch::message_batches();
         let around = peers::Around { clock, inboxes, outboxes, observed, status_queries };
@@ -417,7 +417,7 @@ impl Node {
             joined,
         )?;
         let links = fixed.or(links);
-        // A lone worker runs the links itself, which spares both a thread's wake for each message batch.
+        // A single worker runs the links itself, which saves a thread wake-up per message batch.
         let (of_worker, of_thread) =
             if node_config.workers == 1 { (links, None) } else { (None, links) };
         node.start_workers(
@@ -429,9 +429,9 @@ impl Node {
             (of_worker, shortcut),
         )?;
         of_thread.map_or(Ok(()), peers::Links::start)?;
-        // It ends with the process: what it does is on disk before it counts.
+        // Never joined: its changes are durable before they take effect.
         spawn("member".into(), move || thread.run())?;
-        // Before the page is served, which has the same users.
+        // Set the password before serving the dashboard, which has the same users.
         if let Some(password) = &config.password {
             first_password::apply(password, &node.inboxes)?;
             node.is_open = false;
@@ -443,13 +443,13 @@ impl Node {
         if let Some(listener) = http {
             runtime.spawn(http::serve(listener, Arc::clone(&watch), shown));
         }
-        // It ends with the process.
+        // Never joined.
         spawn("http".into(), move || runtime.block_on(watch.run(message_batches)))?;
         Ok(node)
     }
 
-    /// Starts a thread a worker; each replays its shards' logs before it serves. The first gets
-    /// what a lone one does itself.
+    /// Starts the worker threads and waits until they have replayed their logs. `links` and
+    /// `shortcut` are set only for a single worker.
     fn start_workers(
         &mut self,
         config: &Arc<quorate_node::Config>,
@@ -474,16 +474,16 @@ impl Node {
                 };
                 let (runtime, worker) = match start() {
                     Ok(started) => started,
-                    // Whoever waits for this one ends the process.
+                    // The main thread reports the error and exits.
                     Err(error) => return ready.send(Err(error)).unwrap_or_default(),
                 };
                 let (keys, is_open) = (worker.keys(), worker.needs_no_password());
-                // Nobody waits any more only if the process is ending.
+                // Sending fails only if the process is exiting.
                 let ready = move || drop(ready.send(Ok((keys, is_open))));
                 if let Some(links) = links {
                     runtime.spawn_local(links.run());
                 }
-                // As a task, so that a turn ends behind the clients that are ready, however many.
+                // Run as a task, so that the end of a turn is scheduled after all ready clients.
                 let run = event_loop::run(id, worker, clock, outlets, (inbox, shortcut), ready);
                 runtime.block_on(runtime.spawn_local(run)).expect("a panic ends the process");
             };
@@ -493,13 +493,13 @@ impl Node {
         for worker in replayed {
             let (keys, is_open) = worker?;
             self.keys += keys;
-            // Only one of them may know the users yet.
+            // So far only one worker may know the users.
             self.is_open &= is_open;
         }
         Ok(())
     }
 
-    /// Accepts clients until a signal asks to stop, then stops in order.
+    /// Accepts clients until asked to stop, then shuts down cleanly.
     fn wait(mut self, listener: TcpListener) -> Result<(), ServeError> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -527,7 +527,7 @@ impl Node {
         Ok(())
     }
 
-    /// Hands new connections to the workers in turn, until a signal or a client asks to stop.
+    /// Distributes connections to the workers round-robin, until a signal or `SHUTDOWN`.
     async fn accept_until_stop(&self, listener: TcpListener) -> std::io::Result<&'static str> {
         listener.set_nonblocking(true)?;
         let listener = tokio::net::TcpListener::from_std(listener)?;
@@ -542,8 +542,7 @@ impl Node {
             };
             match accepted {
                 Ok((stream, _)) if self.connected.load(Ordering::Relaxed) >= CLIENTS_MAX => {
-                    // A client that does not read it learns less, that is all. A fresh socket takes
-                    // it at once, though the runtime does not know yet that it is writable.
+                    // Best effort. A new socket is writable even though tokio does not know it yet.
                     if let Ok(mut stream) = stream.into_std() {
                         let _ = stream.write(b"-ERR max number of clients reached\r\n");
                     }
@@ -555,7 +554,7 @@ impl Node {
                     }
                 }
                 Ok((stream, _)) => {
-                    // A socket without it still works, only slower.
+                    // Failure only costs performance.
                     let _ = stream.set_nodelay(true);
                     let _ = keep_alive(&stream);
                     if let Ok(stream) = stream.into_std() {
@@ -578,8 +577,8 @@ fn node_config(
     memory: &Memory,
     dir: &DataDir,
 ) -> Result<quorate_node::Config, ServeError> {
-    // A replica that forgets in a crash what it has acknowledged must not vote as if it had not:
-    // until the log tells these replicas apart, a cluster keeps the stronger promise.
+    // A replica that can lose acknowledged writes in a crash must not vote. The log cannot identify
+    // such replicas, so a cluster always syncs.
     let in_cluster = dir.identity.cluster.is_some() || dir.belongs.is_some();
     let durability = |d| match d {
         Durability::Relaxed if !in_cluster => quorate_node::Durability::Relaxed,
@@ -659,8 +658,7 @@ fn node_config(
     })
 }
 
-/// Where clients reach this node, for other nodes to tell: a node that listens on every address of
-/// its machine is reached where other nodes reach it.
+/// Returns the client address to advertise. A wildcard listener uses the host of its peer address.
 fn client_address(config: &Config) -> Result<String, ServeError> {
     let cluster = config.cluster().map_err(ServeError::Config)?;
     let peer = cluster.as_ref().and_then(|cluster| cluster.peers.get(&cluster.node));
@@ -684,14 +682,14 @@ pub(crate) fn spawn(
     thread.spawn(run).map_err(ServeError::Thread)
 }
 
-/// Whether this process was started to outlive its terminal, as `nohup` does. Listening for the signal
-/// would undo that, so it is left alone where the system does not tell.
+/// Whether SIGHUP is ignored, as under `nohup`. A handler would undo that, so this returns true if
+/// it is unknown.
 fn is_hangup_ignored() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     ignores_hangup(&status).unwrap_or(true)
 }
 
-/// The same from `/proc/self/status`: a mask whose lowest bit is signal 1, SIGHUP.
+/// Parses the `SigIgn` mask of `/proc/self/status`, whose lowest bit is SIGHUP.
 fn ignores_hangup(status: &str) -> Option<bool> {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
     Some(u64::from_str_radix(mask.trim(), 16).ok()? & 1 == 1)
@@ -710,7 +708,7 @@ fn allow_files() {
     }
 }
 
-/// Tells the user what runs and what to do next.
+/// Prints the startup banner.
 fn announce(config: &Config, dir: &DataDir, node: &Node, started: Instant) {
     let durability = describe_durability(config.durability, node.cluster.is_empty());
     let mut out = std::io::stdout().lock();
@@ -742,7 +740,7 @@ fn announce(config: &Config, dir: &DataDir, node: &Node, started: Instant) {
     }
 }
 
-/// Where the page is, or how to get one.
+/// Formats the banner's dashboard lines.
 fn introduce_http(config: &Config) -> String {
     let Some(address) = config.http else {
         return "  page        off; --http 9121 serves the dashboard at http://127.0.0.1:9121/\n".into();
@@ -754,7 +752,7 @@ fn introduce_http(config: &Config) -> String {
     )
 }
 
-/// What to say of a node that other machines can reach and that asks nobody for a password.
+/// Returns a warning if other machines can connect without a password.
 fn exposure(listen: SocketAddr, is_open: bool) -> Option<String> {
     (is_open && !listen.ip().is_loopback()).then(|| {
         format!(
@@ -765,7 +763,7 @@ fn exposure(listen: SocketAddr, is_open: bool) -> Option<String> {
     })
 }
 
-/// A node of a cluster, in lines of the same form.
+/// Formats the banner's lines for a static cluster.
 fn introduce(cluster: &Cluster) -> String {
     let mut text = format!("  node        {} of cluster '{}'\n", cluster.node, cluster.name);
     for (at, (node, address)) in cluster.peers.iter().enumerate() {
@@ -780,7 +778,7 @@ fn introduce(cluster: &Cluster) -> String {
     text
 }
 
-/// The same of a node of a cluster that nodes join and leave.
+/// Formats the banner's lines for a member of a cluster with a map.
 fn introduce_member(start: &membership::Start) -> String {
     let Belongs { node, map, .. } = &start.belongs;
     let own = &start.own;

@@ -1,5 +1,5 @@
-//! What happens to shards, in the node's log: one line for all shards to which the same happened
-//! within a second, so that a node with thousands of them can be read too.
+//! Logs shard events. Identical events within a second share one line, so the log stays readable
+//! with thousands of shards.
 
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// For how long events gather before they are told.
+/// How long events are batched.
 pub(crate) const GATHER: Duration = Duration::from_secs(1);
 
 /// How many ranges of shards a line names.
@@ -17,18 +17,18 @@ const RANGES_MAX: usize = 16;
 
 type Gathered = BTreeMap<(ShardEventKind, Option<NodeId>), BTreeSet<ShardId>>;
 
-/// The events of all workers that are not told yet.
+/// The pending events of all workers.
 #[derive(Default)]
 pub(crate) struct ShardEvents(Mutex<Gathered>);
 
 impl ShardEvents {
-    /// Notes an event; true if it is the first one, so that somebody must [`tell`](Self::tell) of
-    /// it after [`GATHER`].
+    /// Records an event. Returns true for the first of a batch; the caller must then call
+    /// [`tell`](Self::tell) after [`GATHER`].
     pub(crate) fn note(&self, event: ShardEvent) -> bool {
         let mut gathered = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_first = gathered.is_empty();
-        // At a start nobody is in reach until the first links are made, a moment later.
-        // Nor is the first copy of a new shard, between the cluster map that lists it and its opening.
+        // Suppress brief outages: peers are unreachable until the first links are up, and a new
+        // shard's first replica is in the map before it opens.
         let undone = match event.kind {
             ShardEventKind::MajorityReached => Some(ShardEventKind::MajorityLost),
             ShardEventKind::ReplicaReached => Some(ShardEventKind::CopiesLost),
@@ -43,7 +43,7 @@ impl ShardEvents {
         is_first
     }
 
-    /// Writes what has gathered to the log.
+    /// Logs the pending events.
     pub(crate) fn tell(&self) {
         let gathered = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
         for ((kind, peer), shards) in gathered.into_iter().filter(|(_, shards)| !shards.is_empty())
@@ -59,7 +59,7 @@ impl ShardEvents {
     }
 }
 
-/// `0-3,7`, and no more than can be read.
+/// Formats shards as `0-3,7`, truncated to [`RANGES_MAX`] ranges.
 fn ranges(shards: &BTreeSet<ShardId>) -> String {
     let mut ranges: Vec<(ShardId, ShardId)> = Vec::new();
     for &shard in shards {

@@ -1,4 +1,4 @@
-//! What the data directory holds when a node starts.
+//! Opens and recovers the journal and the store at startup.
 
 use crate::damage;
 use crate::datadir::DataDir;
@@ -10,15 +10,15 @@ use quorate_storage::store::{Store, StoreError, StoreOptions};
 use std::path::Path;
 use std::sync::Arc;
 
-/// The journal's segments: small enough that zeroing one holds up writes for milliseconds only.
-/// At the bound: the next one.
+/// Size of a journal segment; zeroing one delays writes by only milliseconds.
+/// At the bound: a new segment starts.
 const SEGMENT_BYTES: u64 = 16 << 20;
 
-/// Segments kept to be used again; as many as the journal has when it is long.
-/// At the bound: further ones are removed.
+/// Journal segments kept for reuse, enough for a full journal.
+/// At the bound: further ones are deleted.
 pub(crate) const SEGMENTS_PREPARED: usize = 16;
 
-/// What the data directory holds, ready for the threads.
+/// The recovered contents of the data directory.
 pub(crate) struct Found {
     pub(crate) store: Arc<Store>,
     pub(crate) journal: Journal<FileDisk>,
@@ -73,14 +73,14 @@ fn read_journal(
 ) -> Result<(Journal<FileDisk>, Recovered), ServeError> {
     damage::finish(dir)?;
     let shards = damage::shards(dir, config)?;
-    // A node that never ran has nothing to remember.
+    // A node that never ran has lost nothing.
     let is_first_start = dir.is_new && dir.identity.replaced_at == 0;
     let has_begun = !is_first_start && !shards.is_empty();
     if has_begun && damage::lacks_journal(dir)? {
         if start.has_peers() {
             damage::begin_lost(dir, start, &shards)?;
         } else if dir.belongs.is_some() || !damage::tables(dir)?.is_empty() {
-            // Nothing says whether the tables are of use, and what they lack was acknowledged too.
+            // The tables cannot be validated, and may lack acknowledged writes.
             return Err(ServeError::NoJournal(dir.journal()));
         }
     }

@@ -1,9 +1,8 @@
-//! The thread that writes flushes to the store, the one that tidies up behind it, and the one that
-//! reads ahead.
+//! The flush, compaction and read-ahead threads.
 //!
-//! What is written and persisted when is decided in `quorate_drivers::store`. Compactions take seconds
-//! where flushes take milliseconds, so they have a thread of their own. Nobody waits for them, so that
-//! thread steps back when workers need the processor, and begins none that may not fit the disk.
+//! `quorate_drivers::store` decides when to write and persist. Compactions take seconds and flushes
+//! milliseconds, so compaction has its own thread. It runs at a lower priority than the workers,
+//! and starts no compaction that might not fit on the disk.
 
 use crate::inbox::{Inboxes, Input};
 use crate::serve::Fatal;
@@ -20,34 +19,34 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
-/// How long shards that could not be compacted for want of room wait for another attempt.
+/// Retry interval for compactions that lacked disk space.
 const COMPACT_RETRY: Duration = Duration::from_secs(1);
 
-/// When nobody had a table read ahead for so long, the cache of blocks is emptied.
+/// Time without read-ahead requests after which the block cache is emptied.
 const READING_OVER: Duration = Duration::from_secs(1);
 
-/// How nice the thread is that compacts. Where workers need all cores, one of these gives it about
-/// a quarter of its time.
+/// Nice value of the compaction thread: about a quarter of a core that it shares with a busy
+/// worker.
 #[cfg(target_os = "linux")]
 const COMPACT_NICE: i32 = 5;
 
 pub(crate) struct StoreThread {
     pub(crate) store: Arc<Store>,
-    /// Its time begins with `started`.
+    /// The driver's time is relative to `started`.
     pub(crate) driver: StoreDriver,
     pub(crate) started: Instant,
     pub(crate) requests: Receiver<Request>,
     pub(crate) inboxes: Inboxes,
     pub(crate) journal: queue::Writer<journal::Request>,
     pub(crate) fatal: Fatal,
-    /// Told which shards may have something to tidy up.
+    /// Shards that may need compaction.
     pub(crate) untidy: Sender<ShardId>,
 }
 
-/// Reads stretches of tables before workers go through them.
+/// Prefetches table ranges for the workers.
 ///
-/// Workers keep asking while any shard is not in memory. When they have stopped, as they do soon after
-/// a start, the cache is full of blocks that nobody needs again.
+/// Requests continue while any shard is not in memory. Once they stop, usually soon after startup,
+/// the cached blocks are no longer needed.
 pub(crate) fn read_ahead(
     stretches: &Receiver<(WorkerId, ReadAhead)>,
     inboxes: &Inboxes,
@@ -70,7 +69,7 @@ pub(crate) fn read_ahead(
     }
 }
 
-/// Lets other threads go before the calling one, if the system has niceness for each thread.
+/// Lowers the calling thread's priority, where the system supports that.
 fn step_back() {
     #[cfg(target_os = "linux")]
     {
@@ -88,21 +87,21 @@ pub(crate) struct TidyThread {
     pub(crate) tidied: Sender<Request>,
     pub(crate) inboxes: Inboxes,
     pub(crate) fatal: Fatal,
-    /// Shards for whose compaction there was no room.
+    /// Shards whose compaction is waiting for disk space.
     pub(crate) postponed: BTreeSet<ShardId>,
-    /// Shards that could not be read to be compacted, which was said.
+    /// Shards whose corruption has already been logged.
     pub(crate) unreadable: BTreeSet<ShardId>,
 }
 
 impl TidyThread {
-    /// Serves until nobody can ask any more.
+    /// Serves requests until the channel closes.
     pub(crate) fn run(mut self) {
         step_back();
         loop {
             let wait = if self.postponed.is_empty() { Duration::MAX } else { COMPACT_RETRY };
             match self.untidy.recv_timeout(wait) {
                 Ok(shard) => {
-                    // Some may have been named again and again meanwhile.
+                    // Deduplicate the queued requests.
                     let others: BTreeSet<ShardId> = self.untidy.try_iter().collect();
                     self.tidy(shard);
                     others.into_iter().for_each(|shard| self.tidy(shard));
@@ -117,7 +116,7 @@ impl TidyThread {
         }
     }
 
-    /// Does what is to be done for a shard, as far as there is room.
+    /// Compacts a shard as far as disk space allows.
     fn tidy(&mut self, shard: ShardId) {
         let has_room = loop {
             match self.tidy_some(shard) {
@@ -139,7 +138,7 @@ impl TidyThread {
                             "the table of a shard cannot be compacted: {error}. Check the disk"
                         );
                     }
-                    // Where others have the data as well, it is fetched from them.
+                    // The worker rebuilds the replica from its peers, if it has any.
                     self.inboxes.send(home(shard, self.inboxes.len()), Input::TableDamaged(shard));
                     break true;
                 }
@@ -155,7 +154,7 @@ impl TidyThread {
 
     fn tidy_some(&self, shard: ShardId) -> Result<bool, StoreError> {
         let needed_bytes = self.store.maintain_bytes(shard);
-        // What removes something goes first, and needs nothing.
+        // Deletions run first and need no space.
         if needed_bytes > 0 && self.store.free_bytes()? < needed_bytes {
             return Err(StoreError::Full { path: PathBuf::new(), needed_bytes });
         }
@@ -235,7 +234,7 @@ impl StoreThread {
 
     fn pass_on(&self, notice: Notice) {
         let send = |shard, input| self.inboxes.send(home(shard, self.inboxes.len()), input);
-        // The journal's thread and the one that compacts are gone only if the node is stopping.
+        // Sending to the journal and compaction threads fails only during shutdown.
         match notice {
             Notice::Flushed { shard, mark } => send(shard, Input::Flushed(shard, mark)),
             Notice::Opened(shard) => {

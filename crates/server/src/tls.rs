@@ -1,20 +1,20 @@
-//! Who speaks: certificates of nodes, and TLS 1.3 between them.
+//! Node certificates and TLS 1.3 between peers.
 //!
-//! A cluster that nodes join has an *authority* of its own. Whoever founds the cluster draws its
-//! key; the cluster map keeps it, so that every node can let others in. A node has a key that never
-//! leaves it, and a certificate of the authority that says which node it is:
+//! Every cluster but a static one has its own certificate authority (CA). The founder generates the
+//! CA key and the cluster map stores it, so any node can admit others. Each node has a private key
+//! that never leaves it, and a certificate that names its id:
 //!
 //! ```text
-//! dialler    checks that the other end is the node it wants
-//! accepts    lets anybody connect, as a newcomer has no certificate yet; what a connection is for,
-//!            a link or a call, is committed in the handshake, and a link needs a certificate of the
+//! dialler    verifies that the peer is the intended node
+//! acceptor   allows anonymous connections, since a joining node has no certificate; ALPN
+//!            selects a link or a call, and a link requires the certificate of the
 //!            node that its hello names
-//! newcomer   knows the authority by the fingerprint in its token, and says nothing before that fits
+//! newcomer   sends nothing until the CA matches the fingerprint in its token
 //! ```
 //!
-//! These certificates do not expire: a node that is not in the cluster map is turned away, whatever
-//! it shows. With certificates that the operator brought every one that their authority signed is a
-//! node's, whatever its name. `tls/issued.rs` follows a rotation of the cluster's own authority.
+//! These certificates do not expire: a node outside the cluster map is rejected regardless of its
+//! certificate. With an operator's CA, every certificate that it signed is accepted, whatever its
+//! name. `tls/issued.rs` handles rotation of the cluster's own CA.
 
 mod issued;
 
@@ -42,20 +42,20 @@ use rustls::{
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// What a connection is for.
+/// The ALPN protocol names.
 const LINK: &[u8] = b"quorate-link/1";
 const CALL: &[u8] = b"quorate-call/1";
 
-/// Bytes of an authority's fingerprint in a token: nobody finds another certificate with the same.
+/// Bytes of the CA fingerprint in a token; enough to resist second preimages.
 pub(crate) const FINGERPRINT_BYTES: usize = 16;
 
-/// What signs the certificates of a cluster.
+/// A cluster's certificate authority.
 pub(crate) struct Authority {
     certificate: CertificateDer<'static>,
     key: Vec<u8>,
 }
 
-/// What a node shows, and its own key.
+/// A node's certificate and private key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Pass {
     pub(crate) certificate: Vec<u8>,
@@ -76,7 +76,7 @@ impl PublicKeyData for PublicKey {
 }
 
 impl Authority {
-    /// A new one.
+    /// Generates a key and a self-signed certificate.
     pub(crate) fn new() -> Result<Self, TlsError> {
         let key = KeyPair::generate_for(&PKCS_ED25519)?;
         let certificate = Self::params().self_signed(&key)?.der().clone();
@@ -92,7 +92,7 @@ impl Authority {
         params
     }
 
-    /// As the cluster map keeps it.
+    /// Encodes the CA for the cluster map.
     pub(crate) fn to_secrets(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         put_bytes(&mut bytes, &self.certificate);
@@ -100,7 +100,7 @@ impl Authority {
         bytes
     }
 
-    /// What [`Authority::to_secrets`] made.
+    /// Decodes the output of [`Authority::to_secrets`].
     pub(crate) fn from_secrets(bytes: &[u8]) -> Result<Self, TlsError> {
         let mut reader = Reader::new(bytes);
         let parts = reader.bytes().zip(reader.bytes());
@@ -108,7 +108,7 @@ impl Authority {
         Ok(Self { certificate: certificate.to_vec().into(), key: key.to_vec() })
     }
 
-    /// A certificate for the node that has the key to `public_key`.
+    /// Issues a certificate that binds `node` to `public_key`.
     pub(crate) fn issue(&self, node: NodeId, public_key: &[u8]) -> Result<Vec<u8>, TlsError> {
         let key = PrivatePkcs8KeyDer::from(self.key.clone()).into();
         let key = KeyPair::from_der_and_sign_algo(&key, &PKCS_ED25519)?;
@@ -120,7 +120,7 @@ impl Authority {
         Ok(params.signed_by(&PublicKey(public_key.to_vec()), &issuer)?.der().to_vec())
     }
 
-    /// What newcomers know it by.
+    /// Returns the fingerprint used in join tokens.
     pub(crate) fn fingerprint(&self) -> Vec<u8> {
         fingerprint(&self.certificate)
     }
@@ -139,7 +139,7 @@ impl Pass {
     }
 }
 
-/// A new key, and its public half.
+/// Generates a key pair, as (private, public).
 pub(crate) fn new_key() -> Result<(Vec<u8>, Vec<u8>), TlsError> {
     let key = KeyPair::generate_for(&PKCS_ED25519)?;
     Ok((key.serialize_der(), key.public_key_raw().to_vec()))
@@ -154,7 +154,7 @@ fn fingerprint(certificate: &[u8]) -> Vec<u8> {
     hash(certificate)[..FINGERPRINT_BYTES].to_vec()
 }
 
-/// What a certificate calls a node.
+/// Returns a node's name in certificates.
 fn name_of(node: NodeId) -> String {
     format!("n{node}.quorate")
 }
@@ -179,16 +179,16 @@ fn is_signed_by(certificate: &CertificateDer<'_>, authority: &CertificateDer<'_>
     verify().is_ok()
 }
 
-/// How this node speaks to the others of its cluster.
+/// This node's TLS configuration for peers.
 #[derive(Clone)]
 pub(crate) enum Tls {
-    /// Certificates say which node has them.
+    /// Cluster-issued certificates, which name their node.
     Issued(Arc<Issued>),
-    /// Those of the operator, who may renew them.
+    /// Operator-supplied certificates, which are reloaded on change.
     Brought(Arc<Renewed<Ends>>),
 }
 
-/// This node's end of each kind of connection.
+/// The rustls configuration for each kind of connection.
 pub(crate) struct Ends {
     server: Arc<ServerConfig>,
     link: Arc<ClientConfig>,
@@ -196,12 +196,12 @@ pub(crate) struct Ends {
 }
 
 impl Tls {
-    /// With the certificates that the cluster itself issues.
+    /// Uses cluster-issued certificates.
     pub(crate) fn issued(map: &ClusterMap, pass: &Pass) -> Result<Self, TlsError> {
         Issued::new(map, pass).map(Arc::new).map(Self::Issued)
     }
 
-    /// With certificate, key and authority in PEM files.
+    /// Uses the operator's certificate, key and CA files.
     pub(crate) fn brought(files: [&Path; 3]) -> Result<Self, TlsError> {
         let files = files.map(Path::to_owned);
         let make = {
@@ -212,7 +212,7 @@ impl Tls {
         Ok(Self::Brought(Arc::new(renewed)))
     }
 
-    /// What has to be renewed with its files, if anything.
+    /// Returns the handle that reloads the operator's files, if any.
     pub(crate) fn files(&self) -> Option<Arc<dyn Renewable>> {
         match self {
             Self::Issued(_) => None,
@@ -233,23 +233,23 @@ impl Tls {
         }
     }
 
-    /// The end of a connection that somebody made.
+    /// Starts TLS on an accepted connection.
     pub(crate) fn accept(&self) -> Result<Connection, Error> {
         ServerConnection::new(Arc::clone(&self.ends().server)).map(Connection::Server)
     }
 
-    /// The end of a connection made for a link with a node.
+    /// Starts TLS for a link to `node`.
     pub(crate) fn dial(&self, node: NodeId) -> Result<Connection, Error> {
         let config = Arc::clone(&self.ends().link);
         ClientConnection::new(config, server_name(node)).map(Connection::Client)
     }
 
-    /// The end of a connection made for a call.
+    /// Starts TLS for a call.
     pub(crate) fn call(&self) -> Result<ClientConnection, Error> {
         ClientConnection::new(Arc::clone(&self.ends().call), server_name(0))
     }
 
-    /// Whether a connection, its handshake done, is with this node.
+    /// Whether an established connection's certificate is valid for `node`.
     pub(crate) fn is_with(&self, connection: &Connection, node: NodeId) -> bool {
         let Some([certificate, ..]) = connection.peer_certificates() else { return false };
         match self {
@@ -261,7 +261,7 @@ impl Tls {
 }
 
 impl Ends {
-    /// With certificate, key and authority in PEM files.
+    /// Loads the certificate, key and CA from PEM files.
     fn read([certificate, key, ca]: &[PathBuf; 3]) -> Result<Self, TlsError> {
         let (chain, roots) =
             (certificates::own_chain(certificate)?, certificates::authorities(ca)?);
@@ -286,7 +286,7 @@ impl Ends {
             .with_client_cert_verifier(verifier.allow_unauthenticated().build()?)
             .with_single_cert(chain.to_vec(), key.clone_key())?;
         server.alpn_protocols = vec![LINK.to_vec(), CALL.to_vec()];
-        // Links last: there is nothing to resume.
+        // Links are long-lived, so they need no session resumption.
         server.send_tls13_tickets = 0;
         let client = |protocol: &[u8], is_named| -> Result<_, TlsError> {
             let builder = client_builder(&provider)?;
@@ -309,13 +309,12 @@ impl Ends {
     }
 }
 
-/// Whether a connection, its handshake done, was made for a call.
+/// Whether an established connection is for a call.
 pub(crate) fn is_call(connection: &Connection) -> bool {
     connection.alpn_protocol() == Some(CALL)
 }
 
-/// The end of a connection of a newcomer, who knows the authority of the cluster by its fingerprint
-/// only and has no certificate.
+/// Starts TLS for a joining node, which has only the CA's fingerprint and no certificate.
 pub(crate) fn newcomer(fingerprint: &[u8]) -> Result<ClientConnection, TlsError> {
     let provider = provider();
     let trust = Trust::Fingerprint(fingerprint.to_vec());
@@ -444,7 +443,7 @@ mod tests {
         let (mut client, mut server) = (one.dial(2).unwrap(), two.accept().unwrap());
         shake(&mut client, &mut server).unwrap();
         assert!(two.is_with(&server, 1) && !two.is_with(&server, 3) && !is_call(&server));
-        // It is another node than the one that was dialled.
+        // The peer is not the dialled node.
         let (mut client, mut server) = (one.dial(3).unwrap(), two.accept().unwrap());
         assert!(shake(&mut client, &mut server).is_err());
         // A node of another cluster.

@@ -1,15 +1,15 @@
-//! What a client's socket has not taken yet.
+//! A client's output buffer.
 
 use std::collections::VecDeque;
 
-/// Parts are put together up to this size.
+/// Small writes are coalesced up to this size.
 const PART_BYTES: usize = 64 << 10;
 
-/// Bytes in their order, in parts, so that taking some costs nothing for the others.
+/// A chunked byte queue, so that consuming bytes never moves the rest.
 #[derive(Default)]
 pub(crate) struct Unsent {
     parts: VecDeque<Vec<u8>>,
-    /// How much of the first part is taken.
+    /// Consumed bytes of the first chunk.
     taken: usize,
     bytes: usize,
 }
@@ -31,12 +31,12 @@ impl Unsent {
         }
     }
 
-    /// What comes next, or a part of it.
+    /// Returns the rest of the first chunk.
     pub(crate) fn first(&self) -> &[u8] {
         self.parts.front().map_or(&[], |part| &part[self.taken..])
     }
 
-    /// Drops so many bytes of [`Unsent::first`].
+    /// Consumes `bytes` bytes of [`Unsent::first`].
     pub(crate) fn take(&mut self, bytes: usize) {
         self.taken += bytes;
         self.bytes -= bytes;

@@ -1,14 +1,14 @@
-//! How this node is, and the others, for whoever looks.
+//! Collects the status of this node and its peers for the HTTP endpoints.
 //!
-//! A status is a snapshot of all workers, taken between their turns; it is kept for a moment
-//! ([`FRESH`]), so that however often somebody asks, the workers are asked seldom.
+//! A status is a snapshot of all workers, taken between turns. It is cached for [`FRESH`], so
+//! frequent requests do not load the workers.
 //!
-//! Every node records its own last minutes, with or without `--http`, and tells them to any other node
-//! that asks over their link. Only a node whose page is open asks. So the page needs no way to the
-//! other nodes but the links, and no password for them.
+//! Every node records its last few minutes, even without `--http`, and serves them to peers over
+//! the links. A node queries its peers only while its dashboard is open. The dashboard therefore
+//! needs no other connections or passwords.
 //!
 //! ```text
-//! question   JSON of a cursor: how far the one who asks has the record
+//! question   JSON of a cursor: how much of the history the requester has
 //! answer     JSON of a report
 //! ```
 
@@ -25,35 +25,34 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior, timeout, timeout_at};
 
-/// How long a worker may take to answer. A turn takes milliseconds; one that takes this long has
-/// all its clients wait.
+/// Timeout for a worker's response. A healthy turn takes milliseconds.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
 
-/// For how long a snapshot is told again.
-/// At the bound: the workers are asked anew.
+/// Age of a cached status.
+/// At the bound: the workers are queried again.
 const FRESH: Duration = Duration::from_millis(100);
 
-/// For how long a view is shown again, so that more viewers cost the other nodes nothing more.
-/// At the bound: the other nodes are asked anew.
+/// Age of a cached dashboard view, shared by all viewers.
+/// At the bound: the peers are queried again.
 const VIEW_FRESH: Duration = Duration::from_millis(700);
 
-/// How long a view waits for the reports of nodes that this one has a link with.
-/// At the bound: a node's last report stands in if it is of late, else the node is shown as silent.
+/// Time that a dashboard view waits for peers' reports.
+/// At the bound: a recent report is reused, or the node is shown as silent.
 const REPORT_PATIENCE: Duration = Duration::from_millis(900);
 
-/// A report that came so long ago is of late.
+/// Maximum age of a reused report.
 const REPORT_LASTS: Duration = Duration::from_millis(1_900);
 
-/// Questions and answers of other nodes that wait to be looked at.
-/// At the bound: dropped; the next view asks again.
+/// Queued status messages from peers.
+/// At the bound: they are dropped, and the next view retries.
 const MESSAGE_BATCHES_MAX: usize = 256;
 
 const RECORD_EVERY: Duration = Duration::from_secs(1);
 
-/// Where the links put what other nodes ask and answer.
+/// Carries status messages from the links.
 pub(crate) type MessageBatches = mpsc::Sender<(NodeId, StatusQuery)>;
 
-/// The way from the links to [`Watch::run`].
+/// Creates the channel from the links to [`Watch::run`].
 pub(crate) fn message_batches() -> (MessageBatches, mpsc::Receiver<(NodeId, StatusQuery)>) {
     mpsc::channel(MESSAGE_BATCHES_MAX)
 }
@@ -72,7 +71,7 @@ pub(crate) struct Watch {
 #[derive(Default)]
 struct Views {
     observer: Observer,
-    /// The last one, and when it was made.
+    /// The cached view and its creation time.
     last: Option<(Instant, Arc<View>)>,
 }
 
@@ -88,14 +87,14 @@ impl Watch {
         }
     }
 
-    /// Keeps the record and hears the other nodes; never ends.
+    /// Records history and handles peers' status messages forever.
     pub(crate) async fn run(&self, mut message_batches: mpsc::Receiver<(NodeId, StatusQuery)>) {
         let record = async {
             let mut ticks = tokio::time::interval(RECORD_EVERY);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 ticks.tick().await;
-                // Not kept: whoever asks after a pause is told what is, not what was just before.
+                // Bypass the cache, so that the first request after a pause gets a fresh status.
                 if let Ok(status) = self.take_snapshot(Instant::now() + ANSWER_PATIENCE).await {
                     locked(&self.recorder).note(&status);
                 }
@@ -109,7 +108,7 @@ impl Watch {
         tokio::join!(record, hear);
     }
 
-    /// What makes no sense is dropped: its sender is shown as silent.
+    /// Handles a status message. A malformed one is dropped, so its sender appears silent.
     async fn hear(&self, from: NodeId, message_batch: StatusQuery) -> Option<()> {
         match message_batch {
             StatusQuery::Question(body) => {
@@ -126,7 +125,7 @@ impl Watch {
         Some(())
     }
 
-    /// How the node is, or which worker does not answer.
+    /// Returns the node's status, or an error that names the unresponsive worker.
     pub(crate) async fn status(&self) -> Result<Arc<NodeStatus>, String> {
         let deadline = Instant::now() + ANSWER_PATIENCE;
         let mut last = self.snapshot.lock().await;
@@ -135,7 +134,7 @@ impl Watch {
         {
             return Ok(Arc::clone(status));
         }
-        // Who waited for a snapshot that failed does not wait as long again.
+        // Time spent waiting for another caller's snapshot counts towards the deadline.
         let status = Arc::new(self.take_snapshot(deadline.max(Instant::now() + FRESH)).await?);
         *last = Some((Instant::now(), Arc::clone(&status)));
         Ok(status)
@@ -164,7 +163,7 @@ impl Watch {
         Ok(status.expect("a node has a worker"))
     }
 
-    /// The number of the node when it last told; 0 before.
+    /// Returns the node id in the last snapshot, or 0 if there is none.
     pub(crate) async fn node(&self) -> NodeId {
         self.snapshot.lock().await.as_ref().map_or(0, |(_, status)| status.node)
     }
@@ -174,7 +173,7 @@ impl Watch {
         self.around.clock.now().mono
     }
 
-    /// Whether somebody may see how the cluster is.
+    /// Checks whether `who` may see the dashboard.
     pub(crate) async fn admission(&self, who: Option<Credentials>) -> Result<Admission, String> {
         let (sender, receiver) = oneshot::channel();
         self.around.inboxes.send(0, Input::Admission(who, sender));

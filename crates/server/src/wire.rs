@@ -1,4 +1,4 @@
-//! A connection with another node: bytes as the socket takes and gives them, in TLS or plain.
+//! A non-blocking byte stream to a peer, over TLS or plain TCP.
 
 use crate::tls::{self, Tls};
 use quorate_base::ids::NodeId;
@@ -7,32 +7,32 @@ use std::io::{ErrorKind, IoSlice, Read as _, Write};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 
-/// What one read takes from a socket at most.
+/// Bytes per socket read.
 const READ_BYTES: usize = 256 << 10;
 
-/// Bytes that are sealed before the socket takes them.
+/// Encrypted bytes buffered for a peer's socket.
 /// At the bound: the rest waits.
 const SEALED_BYTES_MAX: usize = 1 << 20;
 
-/// See the module.
+/// A connection to a peer.
 pub(crate) struct Wire {
     stream: TcpStream,
     tls: Option<Box<Sealed>>,
 }
 
-/// A connection in TLS.
+/// A connection's TLS state.
 struct Sealed {
     tls: Tls,
     connection: Connection,
-    /// What the socket gave, and what of it was not opened yet.
+    /// Received ciphertext; `from..until` is not decrypted yet.
     incoming: Box<[u8]>,
     from: usize,
     until: usize,
-    /// Something opened may wait to be read.
+    /// Buffered input may be ready to read.
     is_readable: bool,
 }
 
-/// A socket as something to write to.
+/// Adapts a tokio socket to `Write`.
 struct Socket<'a>(&'a TcpStream);
 
 impl Write for Socket<'_> {
@@ -49,8 +49,8 @@ impl Write for Socket<'_> {
     }
 }
 
-/// Reads what a socket has. A read that leaves room in `buffer` has emptied it: the runtime is told so,
-/// which spares the next read a system call that would find nothing.
+/// Reads without blocking. A short read has drained the socket, so it clears tokio's readiness,
+/// which saves a system call.
 fn read_socket(stream: &TcpStream, buffer: &mut [u8]) -> std::io::Result<usize> {
     let mut short = None;
     let read = stream.try_io(Interest::READABLE, || match stream.try_read(buffer)? {
@@ -64,7 +64,7 @@ fn read_socket(stream: &TcpStream, buffer: &mut [u8]) -> std::io::Result<usize> 
 }
 
 impl Wire {
-    /// A connection that this node made for a link with `node`.
+    /// Performs the handshake on a connection dialled to `node`.
     pub(crate) async fn dial(
         stream: TcpStream,
         tls: Option<&Tls>,
@@ -74,7 +74,7 @@ impl Wire {
         Self::new(stream, tls, connection.map_err(std::io::Error::other)?).await
     }
 
-    /// A connection that somebody made.
+    /// Performs the handshake on an accepted connection.
     pub(crate) async fn accept(stream: TcpStream, tls: Option<&Tls>) -> std::io::Result<Self> {
         let connection = tls.map(Tls::accept).transpose();
         Self::new(stream, tls, connection.map_err(std::io::Error::other)?).await
@@ -85,7 +85,7 @@ impl Wire {
         tls: Option<&Tls>,
         connection: Option<Connection>,
     ) -> std::io::Result<Self> {
-        // A socket without it still works, only slower.
+        // Failure only costs performance.
         let _ = stream.set_nodelay(true);
         let sealed = |(tls, mut connection): (&Tls, Connection)| {
             connection.set_buffer_limit(Some(SEALED_BYTES_MAX));
@@ -106,7 +106,7 @@ impl Wire {
     async fn shake_hands(&mut self) -> std::io::Result<()> {
         let Self { stream, tls: Some(sealed) } = self else { return Ok(()) };
         loop {
-            // Also the last word, by which the other end learns why it is refused.
+            // This also sends any alert that explains a rejection to the peer.
             let flushed = sealed.flush(stream)?;
             if !sealed.connection.is_handshaking() {
                 return Ok(());
@@ -128,12 +128,12 @@ impl Wire {
         }
     }
 
-    /// Whether it was made for a call.
+    /// Whether the connection is for a call.
     pub(crate) fn is_call(&self) -> bool {
         self.tls.as_ref().is_some_and(|sealed| tls::is_call(&sealed.connection))
     }
 
-    /// Whether the other end may say that it is this node; in plain text anybody may.
+    /// Whether the peer may claim to be `node`. Always true in plain text.
     pub(crate) fn may_be(&self, node: NodeId) -> bool {
         self.tls.as_ref().is_none_or(|sealed| sealed.tls.is_with(&sealed.connection, node))
     }
@@ -148,7 +148,6 @@ impl Wire {
         self.stream.peer_addr().map_or_else(|_| "?".into(), |address| address.to_string())
     }
 
-    /// Ends when there may be something to read.
     pub(crate) async fn readable(&self) -> std::io::Result<()> {
         if self.tls.as_ref().is_some_and(|sealed| sealed.is_readable) {
             return Ok(());
@@ -156,12 +155,11 @@ impl Wire {
         self.stream.readable().await
     }
 
-    /// Ends when something may be written.
     pub(crate) async fn writable(&self) -> std::io::Result<()> {
         self.stream.writable().await
     }
 
-    /// Reads what is there; 0 at the end, `WouldBlock` if there is nothing now.
+    /// Reads without blocking. Returns 0 at EOF, and `WouldBlock` if no data is ready.
     pub(crate) fn try_read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         let Some(sealed) = &mut self.tls else { return read_socket(&self.stream, buffer) };
         loop {
@@ -175,7 +173,7 @@ impl Wire {
         }
     }
 
-    /// Writes what is taken now, or `WouldBlock`. What was taken may need [`Wire::flush`].
+    /// Writes without blocking. Accepted bytes may stay buffered until [`Wire::flush`].
     pub(crate) fn try_write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         let Some(sealed) = &mut self.tls else { return self.stream.try_write(bytes) };
         if !sealed.flush(&self.stream)? {
@@ -186,12 +184,12 @@ impl Wire {
         Ok(taken)
     }
 
-    /// Hands on what was taken; false if the socket does not take all of it now.
+    /// Writes buffered output. Returns false if the socket would block.
     pub(crate) fn flush(&mut self) -> std::io::Result<bool> {
         self.tls.as_mut().map_or(Ok(true), |sealed| sealed.flush(&self.stream))
     }
 
-    /// Whether something that was taken waits for the socket.
+    /// Whether any output is buffered.
     pub(crate) fn has_unsent(&self) -> bool {
         self.tls.as_ref().is_some_and(|sealed| sealed.connection.wants_write())
     }
@@ -228,7 +226,7 @@ impl Wire {
 }
 
 impl Sealed {
-    /// Writes what is sealed; false if the socket does not take all of it now.
+    /// Writes buffered ciphertext. Returns false if the socket would block.
     fn flush(&mut self, stream: &TcpStream) -> std::io::Result<bool> {
         while self.connection.wants_write() {
             match self.connection.write_tls(&mut Socket(stream)) {
@@ -240,7 +238,7 @@ impl Sealed {
         Ok(true)
     }
 
-    /// Opens a part of what came; 0 at the end. What was opened before must have been read.
+    /// Decrypts some input, and returns 0 at EOF. Earlier plaintext must have been read.
     fn open(&mut self, stream: &TcpStream) -> std::io::Result<usize> {
         if self.from == self.until {
             self.is_readable = false;

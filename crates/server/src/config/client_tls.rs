@@ -1,9 +1,9 @@
-//! Settings of TLS with clients.
+//! Client TLS settings.
 
 use clap::Args;
 use std::path::PathBuf;
 
-/// The settings as they are given: flags, the environment, and the table `[tls]`.
+/// Raw settings from flags, the environment and the `[tls]` table.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct TlsSettings {
     /// PEM certificate that enables TLS on the client port
@@ -23,22 +23,22 @@ pub(crate) struct TlsSettings {
     pub(super) ca: Option<PathBuf>,
 }
 
-/// The PEM files of TLS with clients.
+/// Validated client TLS settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClientTls {
     pub(crate) cert: PathBuf,
     pub(crate) key: PathBuf,
-    /// Who signs the certificates that clients must show, if they must.
+    /// The CA of client certificates, if they are required.
     pub(crate) ca: Option<PathBuf>,
-    /// Clients that speak plain text are turned away.
+    /// Reject plain-text clients.
     pub(crate) only: bool,
 }
 
 impl ClientTls {
-    /// What `settings` ask for, if anything.
+    /// Validates `settings`; `None` if TLS is off.
     pub(crate) fn new(settings: &TlsSettings) -> Result<Option<Self>, String> {
         match settings.clone() {
-            // Whoever need not speak TLS need not show anything.
+            // A CA implies TLS only, since plain text would bypass the certificate check.
             TlsSettings { cert: Some(cert), key: Some(key), ca, only } => {
                 Ok(Some(Self { cert, key, only: only || ca.is_some(), ca }))
             }

@@ -1,18 +1,16 @@
-//! Settings of a cluster: who its nodes are, and which of them this one is.
+//! Settings of a static cluster and of peer connections.
 
 use quorate_base::ids::NodeId;
 use quorate_client::address::{self, Address, LOOPBACK};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// The most nodes of a cluster: each holds a replica of every shard, and each write waits for
-/// more than half of them.
+/// Nodes in a static cluster. Each replicates every shard, and each write waits for a majority.
 const NODES_MAX: usize = 9;
 
-/// The name of a cluster that was given none.
 const DEFAULT_NAME: &str = "quorate";
 
-/// The settings as they are written: the table `[cluster]`.
+/// Raw settings of the `[cluster]` table.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClusterSettings {
     pub(crate) name: String,
@@ -20,14 +18,14 @@ pub(crate) struct ClusterSettings {
     /// `ID=HOST:PORT` of every node, separated by commas.
     pub(crate) peers: String,
     pub(crate) peer_listen: String,
-    /// PEM files: what this node shows the others, its key, and who signs what they show.
+    /// PEM files for peer TLS: certificate, key and CA.
     pub(crate) peer_cert: PathBuf,
     pub(crate) peer_key: PathBuf,
     pub(crate) peer_ca: PathBuf,
 }
 
 impl ClusterSettings {
-    /// The files of certificates that the operator brought, in this order; all or none.
+    /// Returns the certificate, key and CA files. Fails unless all or none are set.
     pub(crate) fn certificates(&self) -> Result<Option<[&Path; 3]>, String> {
         let files = [&self.peer_cert, &self.peer_key, &self.peer_ca].map(PathBuf::as_path);
         match files.iter().filter(|file| file.as_os_str().is_empty()).count() {
@@ -39,20 +37,20 @@ impl ClusterSettings {
     }
 }
 
-/// A cluster and this node's place in it, checked.
+/// The validated settings of a static cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
     pub(crate) name: String,
     /// This node.
     pub(crate) node: NodeId,
-    /// `HOST:PORT` where this node waits for others.
+    /// `HOST:PORT` on which this node listens for peers.
     pub(crate) listen: String,
-    /// `HOST:PORT` where each node waits for others, this one included.
+    /// The peer address of every node, including this one.
     pub peers: BTreeMap<NodeId, String>,
 }
 
 impl Cluster {
-    /// The cluster that `settings` describe; `None` for a node that stands alone.
+    /// Validates `settings`; `None` if they describe no static cluster.
     pub(crate) fn new(settings: &ClusterSettings) -> Result<Option<Self>, String> {
         // White space separates peers, except around their `=`.
         let peers = settings.peers.split('=').map(str::trim).collect::<Vec<_>>().join("=");
@@ -103,7 +101,7 @@ impl Cluster {
         self.peers.keys().copied().collect()
     }
 
-    /// What is worth saying about a cluster that works.
+    /// Returns a warning if the number of nodes is even.
     pub(crate) fn warning(&self) -> Option<String> {
         let nodes = self.peers.len();
         let spare = (nodes - 1) / 2;
@@ -141,7 +139,7 @@ fn parse_peers(peers: &[&str]) -> Result<BTreeMap<NodeId, String>, String> {
     Ok(map)
 }
 
-/// Where this node waits for others: a port alone is one of all addresses.
+/// Parses `peer_listen`. A bare port binds all interfaces.
 pub(super) fn peer_listen(text: &str) -> Option<String> {
     let address = Address::parse(text).ok()?;
     Some(address.or("0.0.0.0", address.port?))

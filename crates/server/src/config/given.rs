@@ -1,7 +1,7 @@
-//! What was given for each setting, and where: a flag, the environment, or a line of the file.
+//! The raw value of each setting and its source: a flag, a variable or a line of the file.
 //!
-//! All of it is text until the setting says what it expects, so that every place may spell a value
-//! as people do, and a value that is wrong is named with its place.
+//! Values stay text until a setting parses them, so that all sources accept the same spellings and
+//! errors can name the source.
 
 use super::redis_conf;
 use quorate_client::environment::{unquoted, without_line_end};
@@ -46,10 +46,9 @@ const SETTINGS: [(&str, &str, &str); 31] = [
     ("tls.only", "--tls-only", "QUORATE_TLS_ONLY"),
 ];
 
-/// How the names of all variables begin.
 const PREFIX: &str = "QUORATE_";
 
-/// Variables that are no settings of the file.
+/// Known variables that have no counterpart in the file.
 const OTHER_VARIABLES: [&str; 12] = [
     "QUORATE_CONFIG",
     "QUORATE_JOIN",
@@ -78,7 +77,7 @@ const INEFFECTIVE_VARIABLES: [(&str, &str); 9] = [
     ("QUORATE_KEY", "QUORATE_TLS_CERT"),
 ];
 
-/// What a `[[space]]` has.
+/// The keys of a `[[space]]`.
 const OF_SPACE: [&str; 9] = [
     "name",
     "prefix",
@@ -91,10 +90,10 @@ const OF_SPACE: [&str; 9] = [
     "split_transactions",
 ];
 
-/// From here on two names are taken for one that was misspelt (Jaro and Winkler's measure).
+/// Jaro-Winkler similarity from which a name counts as a misspelling.
 const ALIKE: f64 = 0.88;
 
-/// A value as it was written.
+/// A raw value and its source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Given {
     text: String,
@@ -117,13 +116,13 @@ impl fmt::Display for Place {
     }
 }
 
-/// Values by the names of their settings.
+/// Raw values by setting name.
 #[derive(Debug, Default)]
 pub(super) struct Values(BTreeMap<&'static str, Given>);
 
 impl Values {
-    /// The value of a setting, if one was given and is not empty; an error that says what is
-    /// `expected` if `parse` cannot read it.
+    /// Parses a setting; `None` if it is unset or empty. If `parse` fails, the error quotes
+    /// `expected`.
     pub(super) fn get<T>(
         &self,
         setting: &'static str,
@@ -138,7 +137,7 @@ impl Values {
         }
     }
 
-    /// A value that may be any text.
+    /// Returns a setting's raw text.
     pub(super) fn text(&self, setting: &'static str) -> Option<String> {
         self.0.get(setting).map(|given| given.text.clone())
     }
@@ -150,19 +149,19 @@ impl Values {
     }
 }
 
-/// Everything that was given.
+/// The merged values of all sources.
 #[derive(Debug, Default)]
 pub(super) struct Settings {
     pub(super) values: Values,
-    /// The spaces of the file, each with where it begins.
+    /// Each `[[space]]` with its location in the file.
     pub(super) spaces: Vec<(String, Values)>,
-    /// What was probably meant otherwise.
+    /// Probable mistakes.
     pub(super) warnings: Vec<String>,
 }
 
 impl Settings {
-    /// Puts together the file, the environment and the flags, the later ones winning. `flags` go by
-    /// the names of settings.
+    /// Merges the file, the environment and the flags, in rising precedence. `flags` are keyed by
+    /// setting name.
     pub(super) fn read(
         file: Option<&Path>,
         environment: impl IntoIterator<Item = (String, String)>,
@@ -212,7 +211,7 @@ impl Settings {
 
     fn read_variable(&mut self, variable: &str, text: &str) {
         if let Some((setting, _, name)) = SETTINGS.iter().find(|(.., name)| *name == variable) {
-            // Files of variables for containers are often written with quotes, which stay.
+            // Container env files often quote values, and the quotes are passed through.
             let text =
                 if *setting == "requirepass" { without_line_end(text) } else { unquoted(text) };
             return self.values.give(setting, text.into(), Place::Variable(name));
@@ -222,7 +221,7 @@ impl Settings {
             return;
         }
         let known = SETTINGS.iter().map(|(.., name)| *name).chain(OTHER_VARIABLES);
-        // Others are no mistake: Kubernetes sets some for each service.
+        // Warn only about near misses: Kubernetes sets variables named after each service.
         if let Some(meant) = closest(own, known.filter_map(|name| name.strip_prefix(PREFIX))) {
             self.warnings
                 .push(format!("{variable} is not a setting; did you mean {PREFIX}{meant}?"));
@@ -230,7 +229,7 @@ impl Settings {
     }
 
     fn read_file(&mut self, file: &str, text: &str) -> Result<(), String> {
-        // TOML has no line ends of a carriage return alone, which some editors write.
+        // TOML rejects bare CR line ends, which some editors write.
         let text = &if text.contains('\n') { text.to_owned() } else { text.replace('\r', "\n") };
         let line = |at: usize| Place::Line {
             file: file.to_owned(),
@@ -308,7 +307,7 @@ impl Settings {
     }
 }
 
-/// A file's text. Editors on Windows put a mark in front of it, or write UTF-16.
+/// Reads a text file, accepting the byte order marks and UTF-16 that Windows editors write.
 fn text_of(path: &Path) -> Result<String, String> {
     let file = path.display();
     if path.is_dir() {
@@ -337,7 +336,7 @@ fn text_of(path: &Path) -> Result<String, String> {
     text.ok_or_else(|| format!("{file} is not valid UTF-8; save it in that encoding"))
 }
 
-/// A value of the file as text: numbers may have quotes, texts of digits need none.
+/// Converts a TOML value to text, so that quotes around numbers are optional.
 fn text_of_value(at: &Place, name: &str, value: &Spanned<DeValue<'_>>) -> Result<String, String> {
     let plain = |value: &DeValue<'_>| match value {
         DeValue::String(text) => Some(text.to_string()),
@@ -384,7 +383,7 @@ fn closest(name: &str, known: impl Iterator<Item = &'static str>) -> Option<&'st
         .map(|(_, known)| known)
 }
 
-/// What people most often forget in a line of TOML.
+/// Returns a hint for common TOML mistakes in the line at offset `at`.
 fn hint(text: &str, at: usize, names_quotes: bool) -> &'static str {
     let from = text[..at.min(text.len())].rfind('\n').map_or(0, |newline| newline + 1);
     let line = text[from..].lines().next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What a node says of itself to the others of a cluster that it joins or begins.
+//! Builds this node's entry in the cluster map.
 
 use super::Config;
 use quorate_base::ids::NodeId;
@@ -6,17 +6,17 @@ use quorate_client::address::{self, Address};
 use quorate_node::cluster::Member;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
-/// Nodes wait for each other on the port of clients plus this, unless told otherwise.
+/// The default peer port is the client port plus this offset.
 pub(crate) const PEER_PORT_OFFSET: u16 = 1_000;
 
-/// The share of data of a node relative to others; a gateway has none.
+/// A node's relative share of the data. Gateways have weight 0.
 const WEIGHT: u32 = 100;
 
-/// An address for documentation: the way there is the way to the network.
+/// A documentation address (RFC 5737), used to look up the default route.
 const FAR_AWAY: &str = "192.0.2.1:9";
 
 impl Config {
-    /// `ADDR:PORT` where this node waits for others, where nodes come and go.
+    /// Returns the address on which to listen for peers, except in a static cluster.
     pub(crate) fn peer_listen(&self) -> Result<SocketAddr, String> {
         let text = &self.cluster_settings.peer_listen;
         if !text.is_empty() {
@@ -33,8 +33,8 @@ impl Config {
         Ok(SocketAddr::new(any.expect("an address"), port))
     }
 
-    /// The node as the others are to know it. `known` is what they know already, `way` the address
-    /// of this machine on the way to one of them.
+    /// Builds this node's map entry. `known` is its current entry, and `way` is the local address
+    /// of the route to a peer.
     pub(crate) fn member(
         &self,
         directory: NodeId,
@@ -72,7 +72,7 @@ impl Config {
         })
     }
 
-    /// `HOST:PORT` where the others reach this node.
+    /// Returns the `HOST:PORT` at which peers reach this node.
     fn advertised(
         &self,
         listen: SocketAddr,
@@ -92,13 +92,13 @@ impl Config {
             return Ok(own.to_string());
         }
         let known = known.and_then(|known| known.peer_address.rsplit_once(':'));
-        // A name was given once; an address counts as long as it is this machine's.
+        // Keep a host name, which was configured earlier. Keep an IP address while it is local.
         let is_here = |host: &str| {
             let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
             ip.map_or(true, |ip| UdpSocket::bind((ip, 0)).is_ok())
         };
         Ok(match (known, way) {
-            // Without a way the network is not up yet.
+            // No route means that the network is not up yet.
             (Some((host, _)), way) if way.is_none() || is_here(host) => format!("{host}:{port}"),
             (_, Some(ip)) => SocketAddr::new(ip, port).to_string(),
             (_, None) => SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port).to_string(),
@@ -106,7 +106,7 @@ impl Config {
     }
 }
 
-/// The address of this machine on the way to the network; no packet is sent.
+/// Returns the local address of the default route. Sends no packet.
 fn way_out() -> Option<IpAddr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect(FAR_AWAY).ok()?;

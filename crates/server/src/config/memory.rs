@@ -1,14 +1,13 @@
-//! How much memory this process may use: the machine's, or less where a container or a service has a
-//! limit.
+//! The process's memory limit: physical memory, or a container's or service's lower limit.
 //!
-//! Such a limit belongs to a *control group*, and a process is bound by those of all groups around
-//! its own. Where they are mounted, and which part of them can be seen there, the kernel says:
+//! A process is bound by the limits of its control group (cgroup) and all its ancestors. The kernel
+//! reports where the hierarchy is mounted and which subtree is visible:
 //!
 //! ```text
 //! /proc/self/cgroup      0::/system.slice/quorate.service       version 2
 //!                        4:memory:/docker/9f2c                  version 1
 //! /proc/self/mountinfo   33 24 0:30 /docker/9f2c /sys/fs/cgroup/memory ro - cgroup cgroup rw,memory
-//!                                   └ this group is seen at └ this place
+//!                                   └ root group └ mount point
 //! ```
 
 use std::fmt;
@@ -17,13 +16,13 @@ use std::path::{Component, Path, PathBuf};
 /// The smallest budget for data.
 pub(crate) const BYTES_MIN: u64 = 16 << 20;
 
-/// What a busy node takes besides its data, about.
+/// Approximate memory overhead of a busy node.
 const OTHER_BYTES: u64 = 256 << 20;
 
-/// Of all that the process may use, one part in so many is for each of the things that serve the data.
+/// The block cache and the flush buffer each get the memory limit divided by this.
 const SERVING_PART: u64 = 32;
 
-/// What the node does with the memory that it may use.
+/// The node's memory budgets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Memory {
     allowed: Allowed,
@@ -36,7 +35,8 @@ impl Memory {
         Self { allowed: Allowed::read(), set }
     }
 
-    /// Bytes for data: half of all, but for what else the node needs where that is little.
+    /// Returns the budget for data. The default is half of the limit, or less if the limit is
+    /// small.
     pub(crate) fn data_bytes(&self) -> u64 {
         let all = self.allowed.bytes;
         let rest = all.saturating_sub(OTHER_BYTES);
@@ -48,7 +48,7 @@ impl Memory {
         usize::try_from(self.allowed.bytes / 4).unwrap_or(usize::MAX)
     }
 
-    /// Bytes of the tables' blocks that are cached.
+    /// Size of the block cache.
     pub(crate) fn cache_bytes(&self) -> u64 {
         (self.allowed.bytes / SERVING_PART).clamp(4 << 20, 64 << 20)
     }
@@ -70,17 +70,16 @@ impl fmt::Display for Memory {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Allowed {
     bytes: u64,
-    /// The file that sets a limit; none if it is all that the machine has.
+    /// The cgroup file that sets the limit; `None` for physical memory.
     limit: Option<PathBuf>,
 }
 
 impl Allowed {
-    /// As the kernel says.
     fn read() -> Self {
         Self::read_below(Path::new("/"))
     }
 
-    /// The same of a file tree that begins elsewhere.
+    /// Reads the limit from the proc and cgroup files under `root`.
     fn read_below(root: &Path) -> Self {
         let machine = Self { bytes: machine_bytes(root), limit: None };
         let text = |path| std::fs::read_to_string(root.join(path)).unwrap_or_default();
@@ -89,7 +88,7 @@ impl Allowed {
             let group = mount.version.group(&groups);
             group.map_or(Vec::new(), |group| mount.limits(root, group))
         });
-        // The first of equal ones is the machine.
+        // Physical memory wins a tie.
         std::iter::once(machine).chain(limits).min_by_key(|allowed| allowed.bytes).expect("one")
     }
 }
@@ -124,8 +123,8 @@ impl Version {
         })
     }
 
-    /// What a group may use is the least that these files say. Beyond `memory.high` it gets no further
-    /// without being held up.
+    /// Returns the files whose minimum is a group's limit. Above `memory.high` a group is
+    /// throttled.
     fn files(self) -> &'static [&'static str] {
         match self {
             Self::One => &["memory.limit_in_bytes", "memory.stat"],
@@ -134,17 +133,17 @@ impl Version {
     }
 }
 
-/// Where control groups are seen.
+/// A cgroup mount.
 #[derive(Debug, PartialEq, Eq)]
 struct Mount {
     version: Version,
-    /// The group at the top.
+    /// The group at the mount's root.
     top: PathBuf,
     place: PathBuf,
 }
 
 impl Mount {
-    /// From a line of `/proc/self/mountinfo`, if it is one of groups with limits on memory.
+    /// Parses a line of `/proc/self/mountinfo`; `None` unless it is a memory cgroup mount.
     fn parse(line: &str) -> Option<Self> {
         let (mount, file_system) = line.split_once(" - ")?;
         let mut file_system = file_system.split(' ');
@@ -157,9 +156,9 @@ impl Mount {
         Some(Self { version, top: mount.next()?, place: mount.next()? })
     }
 
-    /// The limits of a group and of all around it that can be seen here.
+    /// Returns the limits of a group and its visible ancestors.
     fn limits(&self, root: &Path, group: &str) -> Vec<Allowed> {
-        // In a container the group may be named as the machine sees it, and be the top here.
+        // In a container, the group may have its host path and yet be the mount's root.
         let below = Path::new(group).strip_prefix(&self.top).unwrap_or(Path::new(""));
         let is_inside = below.components().all(|part| matches!(part, Component::Normal(_)));
         let below = if is_inside { below } else { Path::new("") };
@@ -174,20 +173,20 @@ impl Mount {
     }
 }
 
-/// The limit in the text of a file: a number alone, or that of all groups around, which counts those
-/// that cannot be seen. `max` is none.
+/// Parses a bare number or the hierarchical limit, which covers invisible ancestors. `max` yields
+/// `None`.
 fn stated_limit(text: &str) -> Option<u64> {
     let all = text.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
     all.unwrap_or(text).trim().parse().ok()
 }
 
-/// A path as the kernel writes it: `\040` is a space.
+/// Decodes the kernel's path escapes, such as `\040` for a space.
 fn unescaped(text: &str) -> PathBuf {
     let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
     escapes.iter().fold(text.to_owned(), |text, (code, char)| text.replace(code, char)).into()
 }
 
-/// The memory of the machine; 2 GiB where the kernel does not say.
+/// Returns the physical memory, or 2 GiB if it is unknown.
 fn machine_bytes(root: &Path) -> u64 {
     let text = std::fs::read_to_string(root.join("proc/meminfo")).unwrap_or_default();
     let kilobytes = text.lines().find_map(|line| {
@@ -204,7 +203,7 @@ mod tests {
     const V2: &str = "30 23 0:26 / /sys/fs/cgroup rw,nosuid - cgroup2 cgroup2 rw,nsdelegate\n";
     const UNLIMITED: &str = "9223372036854771712\n";
 
-    /// What a process of this group finds, with these files beside a machine of 16 GiB.
+    /// Returns the limit of `group` on a 16 GiB machine with these files.
     fn allowed(group: &str, mounts: &str, files: &[(&str, &str)]) -> (u64, String) {
         let root = tempfile::tempdir().unwrap();
         let proc = [
@@ -263,7 +262,7 @@ mod tests {
     #[test]
     fn a_container_sees_its_own_group_at_the_top() {
         let files = [("sys/fs/cgroup/memory.max", "209715200\n")];
-        // With a namespace of its own; started into another group; and with the machine's names.
+        // A cgroup namespace; a process outside its namespace's root; host paths.
         for (group, top) in [("/", "/"), ("/../other", "/"), ("/docker/9f", "/docker/9f")] {
             let mount = V2.replace("0:26 / ", &format!("0:26 {top} "));
             assert_eq!(allowed(&format!("0::{group}\n"), &mount, &files).0, 200, "{group}");

@@ -6,14 +6,14 @@ use std::fmt;
 use std::io::Read as _;
 use std::path::Path;
 
-/// The longest file with a password.
-/// At the bound: the start is refused.
+/// Size of a password file.
+/// At the bound: the node does not start.
 const PASSWORD_FILE_BYTES_MAX: u64 = 4 << 10;
 
 /// A password, of which only the digest is kept.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Password {
-    /// Its SHA-256 in hexadecimal digits, as ACL rules have it.
+    /// SHA-256 in hexadecimal, as in ACL rules.
     pub(crate) digest: String,
 }
 
@@ -24,7 +24,7 @@ impl fmt::Debug for Password {
 }
 
 impl Password {
-    /// The password that the settings give, if any.
+    /// Returns the configured password, if any.
     pub(super) fn read(values: &Values) -> Result<Option<Self>, String> {
         match (values.text("requirepass"), values.text("requirepass_file")) {
             (None, None) => Ok(None),

@@ -1,10 +1,10 @@
-//! Recognises a `redis.conf`, and says what it sets in the words of our own file.
+//! Recognises a `redis.conf` and suggests the equivalent Quorate settings.
 
 use quorate_base::units;
 use quorate_data::eviction::Eviction;
 use std::fmt::Write as _;
 
-/// Directives by which such a file is known.
+/// Directives that identify a `redis.conf`.
 const KNOWN: [&str; 12] = [
     "port",
     "bind",
@@ -20,7 +20,7 @@ const KNOWN: [&str; 12] = [
     "cluster-enabled",
 ];
 
-/// What to write instead; `None` if the text is no configuration of Redis.
+/// Returns the equivalent settings; `None` if `text` is not a Redis configuration.
 pub(super) fn translate(text: &str) -> Option<String> {
     let lines =
         text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
@@ -32,7 +32,7 @@ pub(super) fn translate(text: &str) -> Option<String> {
     if has_equals || !words.iter().any(|(name, _)| KNOWN.contains(&&**name)) {
         return None;
     }
-    // The last one counts.
+    // The last occurrence wins.
     let value =
         |name: &str| words.iter().rev().find(|(known, _)| known == name).map(|(_, value)| *value);
     let mut out = String::from("The equivalent Quorate settings are:\n");

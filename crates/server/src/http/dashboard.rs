@@ -1,8 +1,8 @@
-//! The page of a node, and its login.
+//! The dashboard's routes and login.
 //!
-//! Whoever would be answered `QUORATE STATUS` as a client may see the page. A session only remembers
-//! how its user logged in, and that is checked again with every request: it ends as soon as the user
-//! is removed, disabled, or loses that password or that right.
+//! Any user who may run `QUORATE STATUS` may see the dashboard. A session stores only credentials,
+//! which every request checks again. It therefore ends as soon as its user is removed or disabled,
+//! or loses the password or the permission.
 
 use crate::watch::{Watch, locked};
 use axum::extract::{DefaultBodyLimit, Request, State};
@@ -19,13 +19,12 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
-/// The body of a login: a name and a password.
-/// At the bound: 413.
+/// Size of a login request's body.
+/// At the bound: HTTP 413.
 const LOGIN_BYTES_MAX: usize = 4 << 10;
 
 struct Page {
     watch: Arc<Watch>,
-    /// Where it is served.
     address: SocketAddr,
     sessions: Mutex<Sessions>,
     attempts: Mutex<Attempts>,
@@ -39,16 +38,16 @@ struct Login {
 
 #[derive(Serialize)]
 struct Shown<'a> {
-    /// Who is logged in, if that was needed.
+    /// The logged-in user, if any.
     user: Option<&'a str>,
     #[serde(flatten)]
     view: &'a View,
 }
 
-/// Why not, for people.
+/// An HTTP error and its message.
 type Refusal = (StatusCode, String);
 
-/// `is_tls_only`: plain text is sent to `https://`.
+/// Builds the routes. With `is_tls_only`, plain HTTP is redirected to `https://`.
 pub(super) fn router(watch: Arc<Watch>, address: SocketAddr, is_tls_only: bool) -> Router {
     let page = Page { watch, address, sessions: Mutex::default(), attempts: Mutex::default() };
     let api = Router::new()
@@ -118,7 +117,7 @@ async fn log_in(
         let text = "This user may not see the status. It needs the rule +quorate|status.\n";
         return Err((StatusCode::FORBIDDEN, text.into()));
     }
-    // Else a foreign name could get around that check by logging in as a user without a password.
+    // Otherwise a login as a passwordless user would bypass the `Host` check.
     if page.address.ip().is_loopback()
         && page.watch.admission(None).await.map_err(unavailable)? == Admission::Admitted
     {
@@ -148,7 +147,8 @@ fn unavailable(why: String) -> Refusal {
 }
 
 impl Page {
-    /// Browsers keep cookies by host, so nodes on one machine name theirs after their ports.
+    /// Returns the cookie's name. It includes the port, because browsers scope cookies by host
+    /// only.
     fn cookie(&self, caller: Caller) -> String {
         format!("{}quorate-{}", if caller.has_tls { "__Host-" } else { "" }, self.address.port())
     }

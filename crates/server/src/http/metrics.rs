@@ -1,7 +1,7 @@
-//! The snapshot of a node in Prometheus' text format (version 0.0.4).
+//! A node's status in the Prometheus text format (version 0.0.4).
 //!
-//! Names begin with `quorate_`, units are base units, and labels take few values: spaces, peers,
-//! roles and states. There is nothing for a single shard, key, client or command.
+//! Names begin with `quorate_` and use base units. Labels have low cardinality: spaces, peers,
+//! roles and states, but never shards, keys, clients or commands.
 
 mod eventual;
 
@@ -16,7 +16,7 @@ use std::fmt::{Display, Write as _};
 /// Bounds of histograms: powers of two, from 32 microseconds to 16.8 seconds.
 const BOUNDS: std::ops::RangeInclusive<u32> = 5..=24;
 
-/// The text for a node.
+/// Renders all metrics.
 pub(super) fn text(status: &NodeStatus) -> String {
     let mut out = Metrics(String::with_capacity(16 << 10));
     about(status, &mut out);
@@ -40,7 +40,7 @@ pub(super) fn text(status: &NodeStatus) -> String {
     out.0
 }
 
-/// Metrics that are put together, family by family.
+/// The output buffer.
 struct Metrics(String);
 
 impl Metrics {
@@ -116,7 +116,7 @@ fn backup(backup: &BackupStatus, out: &mut Metrics) {
         ("backup_until_seconds", "Time up to which the backup is complete", backup.until_ms),
         ("backup_verified_seconds", "When a backup was last verified", backup.verified_ms),
     ];
-    // Without a backup there is none of them, so that no alert takes it for an old one.
+    // Omit these without a backup, so that staleness alerts do not fire.
     for (name, help, time) in times.into_iter().filter(|(.., time)| *time > 0) {
         out.gauge(name, &format!("{help}, since the Unix epoch."), time as f64 / 1e3);
     }

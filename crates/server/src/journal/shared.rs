@@ -1,17 +1,16 @@
-//! The journal as its thread and a lone worker share it.
+//! Shares the journal between its thread and a node's only worker.
 //!
-//! A frame that goes through the journal's thread wakes that thread, and once it is durable the
-//! worker: on a quick disk that takes as long as writing it. So a worker that is the only one of its
-//! node appends a frame by itself, while
+//! Going through the journal thread costs two wake-ups, which on a fast disk take as long as the
+//! write. A single worker therefore appends a frame directly if:
 //!
-//! - the turn asked for nothing else but messages to other nodes: no answer that is ready waits, and
-//!   no table is given what the journal lacks;
-//! - nothing that it handed to the thread is on its way, so that frames stay in order;
-//! - the frame has few records and bytes: while a long one is written, others could be served;
-//! - the thread does not use the journal, and the disk has been quick lately.
+//! - the turn's only other effects are peer messages, so no ready reply is delayed and no table
+//!   gets ahead of the journal;
+//! - none of its frames is queued for the thread, so frames stay in order;
+//! - the frame is small, since a long write would block other clients;
+//! - the thread is not using the journal, and recent appends were fast.
 //!
-//! The thread does everything else: frames that nobody waits for, a full disk, marks, trimming,
-//! segments to come. It sleeps when there is nothing to do, and is told when that has changed.
+//! The thread handles everything else: unawaited frames, a full disk, end marks, trimming and
+//! segment preallocation. It sleeps when idle, and a direct append wakes it.
 
 use super::Request;
 use crate::observed::Observed;
@@ -25,14 +24,14 @@ use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::{Duration, Instant};
 
-/// A longer frame takes longer to write than it takes to wake the thread.
-/// At the bound: the journal's thread appends it.
+/// Size of a frame that a worker appends directly.
+/// At the bound: the journal thread appends it.
 const FRAME_BYTES_MAX: usize = 64 << 10;
 
-/// A worker waits for a disk itself whose appends take no longer than this, in microseconds.
+/// Highest append latency, in microseconds, at which a worker appends directly.
 const QUICK_US: u64 = 250;
 
-/// See the module.
+/// The journal and the state that coordinates its two writers.
 #[derive(Debug)]
 pub(crate) struct SharedJournal {
     journal: Mutex<Journal<FileDisk>>,
@@ -40,7 +39,7 @@ pub(crate) struct SharedJournal {
     used: AtomicBool,
     /// The thread has marked the end of the journal and sleeps. Changes under the lock.
     resting: AtomicBool,
-    /// How long a synced append takes: an average in which the last one has an eighth.
+    /// Moving average of synced append latency; the newest sample weighs 1/8.
     append_us: AtomicU64,
 }
 
@@ -58,7 +57,7 @@ impl SharedJournal {
         self.journal.lock().expect("a panic ends the process")
     }
 
-    /// For the thread: its driver uses the journal.
+    /// Runs the journal thread's driver with the journal locked.
     pub(super) fn drive<T>(
         &self,
         now: Micros,
@@ -74,7 +73,7 @@ impl SharedJournal {
         done
     }
 
-    /// A synced append took so long.
+    /// Records the latency of a synced append.
     pub(super) fn took(&self, time: Duration) {
         let us = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         let before = self.append_us.load(Relaxed);
@@ -82,7 +81,7 @@ impl SharedJournal {
     }
 }
 
-/// A lone worker's way to the journal past the thread.
+/// A single worker's direct access to the journal.
 pub(crate) struct Shortcut {
     pub(crate) shared: Arc<SharedJournal>,
     pub(crate) requests: queue::Writer<Request>,
@@ -90,8 +89,8 @@ pub(crate) struct Shortcut {
 }
 
 impl Shortcut {
-    /// Appends a frame that somebody waits for, if that is best done here and now; says whether it
-    /// was. The caller has nothing on its way to the thread.
+    /// Appends an awaited frame, or returns false if the thread should. The caller must have no
+    /// frame queued for the thread.
     pub(crate) fn append(&self, frame: &Frame) -> Result<bool, JournalError> {
         let quick = self.shared.append_us.load(Relaxed) <= QUICK_US;
         let is_short = frame.records.len() <= RECORDS_FEW && frame_bytes(frame) <= FRAME_BYTES_MAX;
@@ -105,7 +104,7 @@ impl Shortcut {
         };
         let began = Instant::now();
         match journal.append(&frame.records, true) {
-            // Nothing was written. The thread waits for room, and tells everybody.
+            // Nothing was written. The thread waits for free space and notifies the workers.
             Err(JournalError::Full { .. }) => return Ok(false),
             done => done?,
         }
@@ -115,7 +114,7 @@ impl Shortcut {
         self.shared.took(began.elapsed());
         self.observed.appended(frame_bytes(frame), Some(began.elapsed()));
         if was_resting {
-            // If the thread has ended, so has the node.
+            // Sending fails only during shutdown.
             let _ = self.requests.send(Request::Used);
         }
         Ok(true)
@@ -144,7 +143,7 @@ mod tests {
         let entries = recovered.shards.values().map(|shard| shard.entries.len()).sum();
         let (requests, reader) = queue::queue(Request::is_awaited);
         let shared = Arc::new(SharedJournal::new(journal));
-        // The disk of whoever runs this may be slow.
+        // The test machine's disk may be slow.
         shared.append_us.store(0, Relaxed);
         (Shortcut { shared, requests, observed: Arc::default() }, reader, entries)
     }

@@ -1,16 +1,16 @@
-//! Nodes that have no link find each other again.
+//! Lets nodes without a link rediscover each other.
 //!
-//! Of two nodes the one with the lower id dials the other, at the address that its cluster map has.
-//! That fails for good when the other has moved, was removed, or is too new for that map. So each node
-//! calls (`call.rs`) those that it has no link with, now and then:
+//! The node with the lower id dials the address in its cluster map. That fails permanently if the
+//! peer has moved, was removed, or is not in that map yet. So each node periodically calls
+//! (`call.rs`) the peers that it has no link with:
 //!
 //! ```text
-//!  here: I am node 3, at this address    it is noted      the other dials that from now on
-//!                                        not known        this node tells what it knows:
-//!  map: the cluster is like this          it is noted      the other has learned of this node
-//!                                        removed          this node ends
-//!                                        linked           with another process of this node: one of
-//!                                                         the two runs on a copy of its directory
+//! call   answer      consequence
+//! Here   Noted       the peer dials the announced address
+//!        Refused     the peer does not know this node, which then sends Map
+//!        Removed     this node exits
+//!        Elsewhere   two processes claim this node's id; one runs on a copied directory
+//! Map    Noted       the peer has learned of this node
 //! ```
 
 use super::Request;
@@ -25,20 +25,20 @@ use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
-/// How often a node says where it is: until somebody has heard it, and from then on.
+/// Intervals between announcements, before and after a peer has accepted one.
 const FIRST: Duration = Duration::from_millis(500);
 const LATER: Duration = Duration::from_secs(5);
 
-/// A node that has just lost a link may hear that it is linked; not so often in turn.
+/// Consecutive `Elsewhere` answers before a warning. A few are normal just after a link breaks.
 const ELSEWHERE_MAX: u32 = 5;
 
-/// See the module.
+/// The thread that announces this node's address.
 pub(super) struct Here {
     pub(super) node: NodeId,
     pub(super) cluster: u64,
     /// The identity of its data directory.
     pub(super) directory: u64,
-    /// Where this node waits for others.
+    /// This node's peer address.
     pub(super) address: String,
     pub(super) config: Arc<Config>,
     pub(super) tls: Tls,
@@ -56,7 +56,7 @@ impl Here {
             let others = places.iter().filter(|(node, _)| **node != self.node);
             let (linked, silent): (Vec<_>, Vec<_>) =
                 others.partition(|(node, _)| self.observed.is_linked(**node));
-            // Nodes that it knows may all be gone: whoever let it in knows others.
+            // All known peers may be gone, so also try the `--join` address.
             let guide = self.config.join.as_ref().filter(|_| linked.is_empty());
             let mut is_heard = !linked.is_empty();
             let mut other = None;
@@ -82,7 +82,7 @@ impl Here {
         }
     }
 
-    /// Tells a node where this one is; what it says to that.
+    /// Announces this node to `address` and returns the answer.
     fn call(&self, address: &str) -> Option<Answer> {
         let here = Call::Here {
             node: self.node,
@@ -98,7 +98,7 @@ impl Here {
             answer = self.ask(address, &Call::Map { node: self.node, map: Box::new(map) });
         }
         if matches!(answer, Some(Answer::Removed)) {
-            // If its thread has ended, so has the node.
+            // Sending fails only during shutdown.
             let _ = self.membership.send(Request::Removed);
         }
         answer
@@ -110,7 +110,7 @@ impl Here {
         self.tls.unless_changed(|| call::ask(stream, self.tls.call().ok()?, call).ok())
     }
 
-    /// The cluster map as it is known here.
+    /// Fetches the cluster map from the membership thread.
     fn map(&self) -> Option<ClusterMap> {
         let (sender, map) = channel();
         self.membership.send(Request::Tell(sender)).ok()?;

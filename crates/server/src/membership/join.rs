@@ -1,4 +1,4 @@
-//! A node that has nothing yet joins a cluster: before anything else of it runs.
+//! Joins an empty node to a cluster, before its threads start.
 
 use super::{SECRET_BYTES, Start, unhex};
 use crate::call::{self, Answer, Call};
@@ -13,20 +13,20 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
 
-/// How long the node that lets this one in may be out of reach: it may be starting, too.
+/// How long to retry the `--join` address, whose node may still be starting.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// How long a server may take for a PING.
 const PING_PATIENCE: Duration = Duration::from_secs(2);
 
-/// Where nodes wait for each other unless told otherwise.
+/// The default peer port.
 const PEER_PORT: u16 = 6379 + PEER_PORT_OFFSET;
 
-/// How long to wait before it is asked again.
+/// Pause between attempts.
 const AGAIN: Duration = Duration::from_millis(500);
 
-/// What a node of a cluster that nodes join and leave starts with: what its directory says, or what
-/// it learns by joining. `None` for any other node.
+/// Returns a member's startup state, from its directory or by joining. `None` if the node is
+/// standalone.
 pub(crate) fn join(
     config: &Config,
     dir: &mut DataDir,
@@ -90,7 +90,7 @@ fn listen(config: &Config) -> Result<TcpListener, ServeError> {
         .map_err(|source| ServeError::ListenPeers { address: address.to_string(), source })
 }
 
-/// Asks a node of the cluster to let this one in.
+/// Sends the join call, with retries.
 fn ask(
     config: &Config,
     dir: &DataDir,
@@ -113,7 +113,7 @@ fn ask(
         };
         let answer = match call::connect(address) {
             Ok(stream) => {
-                // This machine is known by the address that it has on the way there.
+                // Advertise the local address of this connection.
                 let way = stream.local_addr().ok().map(|own| own.ip());
                 let candidate = config.member(dir.identity.node, None, way);
                 let call = Call::Join {
@@ -156,7 +156,7 @@ fn ask(
     }
 }
 
-/// `HOST:PORT`, of which people leave out the port.
+/// Appends the default peer port if `address` has none.
 fn with_port(address: &str) -> String {
     let has_port = address.rsplit_once(':').is_some_and(|(host, port)| {
         port.parse::<u16>().is_ok() && (!host.contains(':') || host.ends_with(']'))
@@ -168,15 +168,15 @@ fn with_port(address: &str) -> String {
     }
 }
 
-/// Where a node waits for others, most likely, whose clients connect to `address`.
+/// Guesses a node's peer address from its client address.
 fn peer_address(address: &str) -> String {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     let port = port.parse::<u16>().ok().and_then(|port| port.checked_add(PEER_PORT_OFFSET));
     format!("{host}:{}", port.unwrap_or(PEER_PORT))
 }
 
-/// Whether a call failed because the port is for clients: it speaks the protocol of Redis, which has
-/// nothing to say to the beginning of a handshake, or wants another kind of TLS.
+/// Whether a call failed because `address` is a client port, which ignores or rejects a peer
+/// handshake.
 fn is_for_clients(address: &str, error: &std::io::Error) -> bool {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     let is_refused = matches!(
@@ -198,7 +198,7 @@ fn answers_clients(address: &str) -> std::io::Result<bool> {
     Ok(matches!(first, [b'+' | b'-']))
 }
 
-/// Whether the certificate at the other end is of another authority.
+/// Whether the peer's certificate failed verification.
 fn is_stranger(error: &std::io::Error) -> bool {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     matches!(inner, Some(rustls::Error::InvalidCertificate(_)))

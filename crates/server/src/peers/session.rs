@@ -1,4 +1,4 @@
-//! One connection with another node: a session of a link over a socket.
+//! A session: one connection of a link to a peer.
 
 use super::{Outbox, Shared, Stranger};
 use crate::tls::{LinkTrust, Tls};
@@ -16,10 +16,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, Sleep};
 
-/// What one read takes from a socket at most.
+/// Bytes per socket read.
 const READ_BYTES: usize = 256 << 10;
 
-/// Reads of one socket before the others have their turn.
+/// Reads of one socket before yielding.
 const READS_MAX: usize = 8;
 
 /// Frames are gathered up to this many bytes for one write.
@@ -28,13 +28,13 @@ const GATHER_BYTES: usize = 1 << 20;
 /// How often the round trip to the other node is measured.
 const PING_MS: Millis = 1_000;
 
-/// This end looks after the link so much later than it should when it was busy.
+/// A wake-up later than this means that this node was stalled.
 const LATE_MS: Millis = 50;
 
-/// A node that was removed from the cluster keeps its link for so long, in which it is told.
+/// Grace period in which a removed node keeps its link, to learn of its removal.
 const REMOVED_MS: Millis = 3_000;
 
-/// Why there is no link, or none any more.
+/// Why a link failed or broke.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Broken {
     #[error("{0}")]
@@ -72,7 +72,7 @@ pub(super) enum Broken {
 }
 
 impl Broken {
-    /// Whether it also happens where nothing is wrong, and ends by itself then.
+    /// Whether the error can occur transiently in a healthy cluster.
     pub(super) fn may_pass(&self) -> bool {
         use TurnedAway::{ThemTwice, UsTwice};
         matches!(self, Self::Stranger(ThemTwice { .. } | UsTwice { .. }))
@@ -84,11 +84,10 @@ pub(super) struct Session<'a> {
     shared: &'a Shared,
     wire: Wire,
     link: Link,
-    /// The other node made the connection and is not known yet.
+    /// Set while an accepted connection's peer is unidentified.
     stranger: Option<Stranger<'a>>,
-    /// From when frames pass until it is up, and how long that may take.
+    /// The exchange of process identities in progress, and its deadline.
     greeting: Option<(Greeting, Millis)>,
-    /// Once it is up.
     up: Option<Up>,
     /// Frames to write, and how much of them is written.
     out: Vec<u8>,
@@ -96,7 +95,7 @@ pub(super) struct Session<'a> {
     events: Vec<LinkEvent>,
     /// When the round trip is measured next.
     ping_at: Millis,
-    /// Until when this end need not look after it, if nothing comes.
+    /// The next scheduled wake-up.
     rests_until: Millis,
 }
 
@@ -112,7 +111,7 @@ struct Up {
 }
 
 impl<'a> Session<'a> {
-    /// A session over a connection that this node made to `expected`, or that a stranger made.
+    /// Creates a session. `expected` is the dialled node, or the guard of an accepted connection.
     pub(super) fn new(
         shared: &'a Shared,
         wire: Wire,
@@ -141,7 +140,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Who says to be at the other end.
+    /// Returns the node id that the peer claims.
     pub(super) fn peer(&self) -> Option<NodeId> {
         self.link.peer()
     }
@@ -157,7 +156,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Tells the workers that it is over; whether it had been up.
+    /// Ends the session and notifies the workers. Returns whether it had been up.
     pub(super) fn end(self, broken: &Broken) -> bool {
         let Some(Up { node, session, outbox, .. }) = self.up else { return false };
         tracing::warn!("the link with node {node} broke: {broken}");
@@ -165,15 +164,15 @@ impl<'a> Session<'a> {
             self.shared.observed.not_linked(node, &broken.to_string());
         }
         self.shared.on_down(node, session, &outbox);
-        // It may have taken what should wake a later session.
+        // This session may have consumed its successor's wake-up.
         outbox.wake.notify_one();
         true
     }
 
-    /// Writes what waits, then waits for whatever comes first.
+    /// Writes pending output, then waits for the next event.
     async fn turn(&mut self, buffer: &mut [u8], mut timer: Pin<&mut Sleep>) -> Result<(), Broken> {
         let now = self.now();
-        // Silence at the other end means nothing while this end does not listen, or did not.
+        // Do not count the peer's silence while this node was not reading.
         let deaf = self.shared.inboxes.peers_must_wait();
         if deaf || now > self.rests_until + LATE_MS {
             self.link.hold(now);
@@ -187,7 +186,8 @@ impl<'a> Session<'a> {
         self.write()?;
         let unsent = self.written < self.out.len() || self.wire.has_unsent();
         self.rests_until = self.link.next_deadline().max(now);
-        // Nearly every turn puts the deadline off, and to wake too early costs less than to follow it.
+        // Nearly every turn postpones the deadline, and waking early is cheaper than resetting the
+        // timer.
         let due = Instant::now() + Duration::from_millis(self.rests_until - now);
         if timer.is_elapsed() || due < timer.deadline() {
             timer.as_mut().reset(due);
@@ -247,7 +247,7 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Writes as much as the socket takes.
+    /// Writes until the socket would block.
     fn write(&mut self) -> Result<(), Broken> {
         while self.written < self.out.len() {
             match self.wire.try_write(&self.out[self.written..]) {
@@ -265,7 +265,7 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Reads for a while; whether there may be more.
+    /// Reads up to [`READS_MAX`] times. Returns whether more input may be waiting.
     fn read(&mut self, buffer: &mut [u8]) -> Result<bool, Broken> {
         for _ in 0..READS_MAX {
             let bytes = match self.wire.try_read(buffer) {
@@ -277,7 +277,7 @@ impl<'a> Session<'a> {
             };
             let now = self.now();
             let received = self.link.received(now, &buffer[..bytes], &mut self.events);
-            // What came before an error is good.
+            // Frames that preceded an error are valid.
             self.deliver()?;
             received?;
             self.check_peer()?;
@@ -288,7 +288,7 @@ impl<'a> Session<'a> {
         Ok(true)
     }
 
-    /// Turns a node away, before it is answered, that has forgotten what it agreed to.
+    /// Rejects a peer that lost its data directory, before replying to it.
     fn check_peer(&self) -> Result<(), Broken> {
         let peer = self.link.peer().zip(self.link.peer_incarnation());
         match peer.filter(|_| self.up.is_none()) {
@@ -314,14 +314,14 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Frames pass from now on; which process of that node is it?
+    /// Starts the exchange of process identities after the link handshake.
     fn greet(&mut self, node: NodeId) -> Result<(), Broken> {
-        // Who was dialled is a peer; who came must be one, with a lower id.
+        // An accepted connection must come from a member with a lower id.
         let is_peer = node < self.shared.own.node && self.shared.is_listed(node);
         if self.stranger.is_some() && !(is_peer && self.wire.may_be(node)) {
             return Err(LinkError::Node { expected: None, found: node }.into());
         }
-        // It may have come with the hello.
+        // The first frame may have arrived in the same read as the hello.
         self.check_peer()?;
         let now = self.now();
         let starts = self.shared.own.known.starts();
@@ -348,7 +348,7 @@ impl<'a> Session<'a> {
                 self.on_message_batch(message_batch)
             }
             Err(turned_away) => {
-                // The other end is to hear it, too.
+                // Flush, so that the peer learns of the rejection too.
                 self.write()?;
                 Err(turned_away.into())
             }
@@ -396,7 +396,7 @@ impl<'a> Session<'a> {
             return if is_valid { Ok(()) } else { Err(Broken::Untrusted) };
         }
         if let Some(message_batch) = StatusQuery::decode(message_batch) {
-            // Who is not answered asks again.
+            // If the queue is full, the peer asks again.
             let _ = self.shared.status_queries.try_send((node, message_batch));
             return Ok(());
         }
@@ -416,7 +416,7 @@ impl<'a> Session<'a> {
     }
 }
 
-/// Ends when the outbox got something.
+/// Waits for the outbox's wake-up.
 async fn woken(outbox: Option<&Outbox>) {
     match outbox {
         Some(outbox) => outbox.wake.notified().await,

@@ -1,10 +1,10 @@
-//! Has the node execute the commands of another server, many at once, and keeps count of how far it is.
+//! Applies a source's commands to this node in batches, and tracks the applied offset.
 //!
-//! Commands go to the node in *rounds*: the next one begins once all of the last are decided. A cluster may
-//! refuse some for a while, or not know whether it has executed them; then it is asked, and those that were
-//! not executed are sent again before anything that follows. A round is so short, and so soon in the node,
-//! that later commands of a slot hardly ever execute when earlier ones do not. If they do, or if something
-//! stays undecided, all must be taken over anew.
+//! Commands are sent in *rounds*, and a round starts only once every outcome of the previous one is
+//! known. A cluster may reject a command temporarily or reply `UNKNOWN`. The applier then queries
+//! the outcome and resends unexecuted commands before any later ones. Rounds are short, so commands
+//! of one slot are very rarely reordered. If they are, or if an outcome stays unknown, a full sync
+//! is needed.
 
 mod cross_shard;
 
@@ -19,31 +19,30 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Commands of a round in a cluster, whose nodes take in about a thousand of a client at once; and bytes
-/// of any round.
+/// Commands per round in a cluster (about one client's pipeline limit), and bytes per round.
 /// At the bound: the rest waits for the next round.
 const ROUND_COMMANDS_MAX: usize = 1_000;
 const ROUND_BYTES_MAX: usize = 4 << 20;
 
-/// Commands that wait for their round, and their bytes.
-/// At the bound: the other server is not read on.
+/// Queued commands from the source, and their bytes.
+/// At the bound: reading from the source pauses.
 const WAITING_MAX: usize = 100_000;
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
-/// So much fits into a socket that nobody reads from.
+/// Bytes that fit in a socket's buffer without blocking.
 const SOCKET_BYTES: usize = 32 << 10;
 
-/// How long commands are repeated of which none is executed.
-/// At the bound: all is taken over anew.
+/// Time spent retrying without progress.
+/// At the bound: a full sync starts.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How long to wait before that.
+/// Pause between retries.
 const REPEAT_PAUSE: Duration = Duration::from_millis(100);
 
-/// What could not be taken over is named in the log so often.
+/// Skipped items that are logged individually.
 const NAMED_MAX: u64 = 50;
 
-/// Errors that say that a command was not executed, and may be later.
+/// Errors of commands that were not executed and can be retried.
 const FOR_NOW: [&[u8]; 4] =
     [b"NOQUORUM", b"TRYAGAIN", b"LOADING", b"EVENTUAL The write was not executed"];
 
@@ -57,11 +56,11 @@ const CROSS_SHARD: [&[u8]; 2] = [b"CROSSSLOT", b"EVENTUAL This MOVE"];
 /// The bytes of each word that name a command in the log.
 const DESCRIBED_BYTES: usize = 100;
 
-/// Errors after which what follows must not be executed either: all of it comes again.
+/// Errors that stop the stream and force a full sync.
 const FATAL: [&[u8]; 5] =
     [b"ERR The node is shutting down", b"MISCONF", b"OOM", b"READONLY", b"ERR the store failed"];
 
-/// See the module.
+/// Queues commands for the thread that applies them.
 pub(super) struct Applier {
     socket: TcpStream,
     queue: Arc<Queue>,
@@ -69,16 +68,15 @@ pub(super) struct Applier {
     rounds: Option<JoinHandle<()>>,
 }
 
-/// A command of the other server.
+/// A command from the source.
 #[derive(Debug, Default)]
 pub(super) struct Command {
-    /// For people: what it is about.
+    /// A description for the log.
     pub(super) about: Vec<u8>,
-    /// As it is sent; empty if the node need not know of it.
+    /// The encoded command; empty if it only advances the offset.
     pub(super) bytes: Vec<u8>,
-    /// Which database it is about.
     pub(super) database: u64,
-    /// How far the stream is once it was executed.
+    /// The replication offset after this command.
     pub(super) reached: Option<u64>,
     /// It writes a key that no other command writes before [`Applier::drain`].
     pub(super) is_copy: bool,
@@ -91,7 +89,7 @@ impl Command {
         Self { about: Self::describe(words), bytes, database, ..Self::default() }
     }
 
-    /// Its name and first argument.
+    /// Returns the command's name and first argument.
     pub(super) fn describe(words: &[&[u8]]) -> Vec<u8> {
         let word =
             |at: usize| words.get(at).map_or(&[][..], |it| &it[..it.len().min(DESCRIBED_BYTES)]);
@@ -99,7 +97,7 @@ impl Command {
     }
 }
 
-/// What both ends know.
+/// State shared between the reading and the applying thread.
 #[derive(Default)]
 pub(super) struct Queue {
     state: Mutex<State>,
@@ -112,13 +110,13 @@ struct State {
     waiting_bytes: usize,
     /// A round is under way.
     is_busy: bool,
-    /// Nothing is repeated any more.
+    /// Retries are disabled.
     is_hurried: bool,
     ended: bool,
-    /// Up to where everything was executed.
+    /// The applied offset.
     applied: u64,
     left_out: u64,
-    /// Why nothing more can be executed.
+    /// The error that stopped the applier.
     failed: Option<String>,
 }
 
@@ -131,24 +129,24 @@ impl Queue {
         self.changed.wait(state).expect("no holder of this lock panics")
     }
 
-    /// Up to where everything was executed, and how much could not be.
+    /// Returns the applied offset and the number of skipped items.
     pub(super) fn progress(&self) -> (u64, u64) {
         let state = self.state();
         (state.applied, state.left_out)
     }
 
-    /// Why nothing more can be executed.
+    /// Returns the error that stopped the applier, if any.
     pub(super) fn failure(&self) -> Option<String> {
         self.state().failed.clone()
     }
 
-    /// Somebody waits for the end: what the node does not execute now is given up.
+    /// Disables retries, so that stopping does not wait for them.
     pub(super) fn hurry(&self) {
         self.state().is_hurried = true;
         self.changed.notify_all();
     }
 
-    /// Notes that something is not taken over.
+    /// Counts and logs a skipped item.
     pub(super) fn leave_out(&self, about: &[u8], why: &str) {
         let mut state = self.state();
         state.left_out += 1;
@@ -160,7 +158,7 @@ impl Queue {
         }
     }
 
-    /// Waits a moment before something is repeated; false if nothing is any more.
+    /// Waits before a retry. Returns false if retries are disabled.
     fn pause(&self) -> bool {
         let state = self.state();
         let waits = |state: &mut State| !state.is_hurried && !state.ended;
@@ -200,7 +198,7 @@ impl Applier {
         (state.applied, state.left_out) = (0, 0);
     }
 
-    /// Hands in a command.
+    /// Queues a command, blocking while the queue is full.
     pub(super) fn push(&mut self, command: Command) -> Result<(), String> {
         let mut state = self.queue.state();
         let is_full = |state: &State| {
@@ -222,7 +220,7 @@ impl Applier {
         Ok(())
     }
 
-    /// The stream begins there.
+    /// Sets the stream's initial offset.
     pub(super) fn begin_at(&mut self, applied: u64) {
         self.queue.state().applied = applied;
     }
@@ -246,22 +244,22 @@ impl Drop for Applier {
     }
 }
 
-/// What became of a command.
+/// The outcome of a command.
 enum Fate {
-    /// It was executed, perhaps with an error.
+    /// Executed, possibly with an error.
     Executed(Option<Vec<u8>>),
-    /// It was not, and will not be before it is sent again.
+    /// Not executed, and safe to resend.
     NotExecuted(String),
 }
 
-/// The thread that has the node execute them.
+/// The thread that applies commands.
 struct Rounds {
     node: Trusted,
     queue: Arc<Queue>,
     target: Arc<Target>,
     /// The database of the connection, if that is certain.
     selected: Option<u64>,
-    /// Databases that were selected before: a cluster may have to make one first.
+    /// Databases selected before. A cluster may have to create one on first use.
     known: BTreeSet<u64>,
 }
 
@@ -287,7 +285,7 @@ impl Rounds {
         }
     }
 
-    /// The commands of the next round; none if there will be no more.
+    /// Waits for the next round's commands; `None` once the applier is dropped.
     fn next(&self) -> Option<(Vec<Command>, Vec<Order>)> {
         let mut state = self.queue.state();
         while state.waiting.is_empty() && !state.ended {
@@ -297,7 +295,7 @@ impl Rounds {
             return None;
         }
         let (mut commands, mut orders, mut bytes) = (Vec::new(), Vec::new(), 0);
-        // Alone a node repeats nothing, and each round costs a sync.
+        // A standalone node needs no retries, and each round costs a sync.
         let commands_max = if self.target.in_cluster { ROUND_COMMANDS_MAX } else { WAITING_MAX };
         while commands.len() < commands_max && bytes < ROUND_BYTES_MAX {
             let Some(next) = state.waiting.front() else { break };
@@ -403,7 +401,7 @@ impl Rounds {
         })
     }
 
-    /// Sends some of the commands, and finds out what became of each.
+    /// Sends the commands at the indexes `which`, and resolves their outcomes.
     fn send(&mut self, commands: &[Command], which: &[usize]) -> Result<Vec<Fate>, String> {
         for &at in which {
             self.make_known(commands[at].database)?;
@@ -417,7 +415,7 @@ impl Rounds {
             }
             selects.push(selects_first);
             out.extend_from_slice(bytes);
-            // What a transaction selects counts only if it is executed.
+            // A `SELECT` inside a transaction applies only if the transaction executes.
             self.selected = Some(*database).filter(|_| !ends_transaction(bytes));
         }
         let mut socket = self.node.socket.try_clone().map_err(|error| error.to_string())?;
@@ -425,7 +423,7 @@ impl Rounds {
         socket.write_all(now).map_err(|error| error.to_string())?;
         let replies = std::thread::scope(|scope| {
             if !later.is_empty() {
-                // The node may want to be rid of replies before it reads on.
+                // The node may stop reading until its replies are consumed.
                 scope.spawn(move || socket.write_all(later));
             }
             let replies = self.replies(&selects);
@@ -458,7 +456,8 @@ impl Rounds {
         reply.map(read).map_err(|error| format!("the node ended the connection: {error}"))
     }
 
-    /// Selects a database for the first time, by itself: if that fails, nothing may follow.
+    /// Selects a new database in a separate round trip, so that no command follows a failed
+    /// `SELECT`.
     fn make_known(&mut self, database: u64) -> Result<(), String> {
         if self.known.contains(&database) { Ok(()) } else { self.select(database) }
     }
@@ -470,7 +469,7 @@ impl Rounds {
         Ok(())
     }
 
-    /// Asks the node until it does not answer with an error.
+    /// Retries a command until `read` accepts the reply.
     fn ask<T>(
         &mut self,
         words: &[impl AsRef<[u8]>],
@@ -491,7 +490,7 @@ impl Rounds {
         }
     }
 
-    /// What an error says of the command that it answers.
+    /// Resolves a command's outcome from its error reply.
     fn decide(&mut self, error: Vec<u8>, is_copy: bool) -> Result<Fate, String> {
         let text = String::from_utf8_lossy(&error).into_owned();
         let is = |kinds: &[&[u8]]| is_any(&error, kinds);
@@ -505,10 +504,10 @@ impl Rounds {
         if !is_unknown {
             return Ok(Fate::Executed(Some(error)));
         }
-        // Even what may be repeated: the node sees to it that the first one does not come late.
+        // Query even idempotent commands: this stops the first attempt from executing late.
         let id = text.split(' ').nth(1).unwrap_or_default();
         let outcome = |reply: &[u8]| match reply.strip_prefix(b"*2\r\n$8\r\nEXECUTED\r\n") {
-            // If that is UNKNOWN, it was too long to keep.
+            // A nested UNKNOWN means that the reply was too long to retain.
             Some(reply) => Ok(Some(Fate::Executed(
                 error_in(reply).filter(|error| !error.starts_with(b"UNKNOWN")),
             ))),
@@ -531,7 +530,7 @@ fn ends_transaction(command: &[u8]) -> bool {
         && command.to_ascii_uppercase().ends_with(b"EXEC\r\n")
 }
 
-/// The first error in a reply: that to a transaction may have several.
+/// Returns the first error in a reply. An `EXEC` reply may have several.
 fn error_in(mut reply: &[u8]) -> Option<Vec<u8>> {
     if !matches!(reply.first(), Some(b'-' | b'!' | b'*')) {
         return None;

@@ -1,4 +1,4 @@
-//! Writes the data of one moment as an RDB file. It gets its name only once it is complete and on disk.
+//! Writes a point-in-time RDB file, which gets its final name only once it is durable.
 
 use super::trusted::Trusted;
 use crate::inbox::Inboxes;
@@ -16,39 +16,39 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The directory in which the data of a cluster is put together.
+/// The scratch directory for a cluster's export.
 const SCRATCH_NAME: &str = "rdb.tmp";
 
-/// How much is written at once.
+/// Bytes per write.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Room on the disk that a file leaves to the node, which refuses writes with less than a quarter of it.
-/// At the bound: the file is given up.
+/// Free disk space that an RDB file must leave: four times the node's reserve.
+/// At the bound: the save fails.
 const ROOM_BYTES_MIN: u64 = 4 * DISK_RESERVE_BYTES;
 
 pub(super) struct File {
     pub(super) dir: PathBuf,
-    /// It is to stay.
+    /// Keep the file as `dump.rdb`.
     pub(super) keeps: bool,
     pub(super) content: Content,
 }
 
 /// Where the keys of a file come from.
 pub(super) enum Content {
-    /// The tables of all shards, as of one moment, by database.
+    /// A consistent cut of all tables, sorted by database.
     Tables(Vec<CutTable>),
-    /// A backup of the cluster, which is made and restored for it.
+    /// A temporary backup of the cluster.
     Cluster,
 }
 
-/// A file that is complete.
+/// A completed file.
 pub(crate) struct Written {
     pub(super) file: Arc<fs::File>,
     pub(super) bytes: u64,
     pub(super) keys: u64,
 }
 
-/// The node whose file it is.
+/// The save thread's handles to the node.
 pub(super) struct Saver {
     pub(super) inboxes: Inboxes,
     pub(super) observed: Arc<Observed>,
@@ -68,9 +68,9 @@ impl Host for Saver {
     }
 }
 
-/// Removes what a process has left that ended while it wrote the file of a cluster.
+/// Removes the scratch directory of an interrupted export.
 pub(super) fn remove_scratch(dir: &Path) {
-    // Mostly there is none. What cannot be removed is reported when it is in the way.
+    // It rarely exists. If removal fails, the next export reports the error.
     let _ = fs::remove_dir_all(dir.join(SCRATCH_NAME));
 }
 
@@ -111,7 +111,7 @@ impl File {
         let failed = |error| format!("cannot write {}: {error}", path.display());
         let mut file = rdb_file::create(path).map_err(failed)?;
         if !self.keeps {
-            // It lives as long as it is open.
+            // The unlinked file lives while it is open.
             fs::remove_file(path).map_err(failed)?;
         }
         let mut bytes = 0;
@@ -154,7 +154,7 @@ fn of_tables(
     Ok(keys)
 }
 
-/// The code of all libraries of functions.
+/// Returns the source code of all function libraries.
 fn libraries(inboxes: &Inboxes) -> Result<Vec<Vec<u8>>, String> {
     match Trusted::connect(inboxes)?.ask(&["FUNCTION", "DUMP"])? {
         Value::Bulk(payload) => read_libraries(&payload).map_err(|error| error.to_string()),
@@ -178,7 +178,7 @@ mod tests {
         vec![CutTable { shard: 0, database: 0, inside: 0, table: Box::new(table) }]
     }
 
-    /// A node that has room on its disk, or not.
+    /// A host with a fixed result for the disk space check.
     struct Disk(Result<(), String>);
 
     impl Host for Disk {

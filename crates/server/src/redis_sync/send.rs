@@ -1,5 +1,5 @@
-//! Whoever asks as a replica would (`SYNC`, `PSYNC`) gets all data as an RDB file, and then signs of life:
-//! this node leads no Redis server, so nothing follows.
+//! Serves `SYNC` and `PSYNC`: an RDB file, then only heartbeats, since Quorate streams no changes
+//! to Redis replicas.
 
 use crate::client_tls::Speech;
 use std::fs::File;
@@ -9,29 +9,29 @@ use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// How much is sent at once.
+/// Bytes per write.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// How long a receiver may take for that.
-/// At the bound: it is given up.
+/// Time for a receiver to accept one chunk of an RDB file.
+/// At the bound: it is disconnected.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How often it gets a sign of life afterwards.
+/// Heartbeat interval after the transfer.
 const PING_PAUSE: Duration = Duration::from_secs(10);
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
-/// A client whose connection is ours.
+/// A client connection borrowed from its worker.
 pub(crate) struct Receiver {
     pub(crate) socket: TcpStream,
     pub(crate) speech: Speech,
-    /// It wants to know of which data.
+    /// The client expects a replication id (`PSYNC`).
     pub(crate) names: bool,
-    /// The worker closes the connection when this is gone.
+    /// Dropping this makes the worker close the connection.
     pub(crate) over: oneshot::Sender<()>,
 }
 
 impl Receiver {
-    /// Tells what is to come; none if it has left.
+    /// Prepares the socket and announces the full sync; `None` if the client has disconnected.
     pub(super) fn greet(mut self, id: &str) -> Option<Self> {
         let is_ready = self.socket.set_nonblocking(false).is_ok()
             && self.socket.set_write_timeout(Some(PATIENCE)).is_ok()
@@ -40,7 +40,7 @@ impl Receiver {
         (is_ready && self.say(greeting.as_bytes())).then_some(self)
     }
 
-    /// A sign of life while it waits; false if it has left.
+    /// Sends a heartbeat. Returns false if the client has disconnected.
     pub(super) fn is_patient(&mut self) -> bool {
         self.say(b"\n")
     }
@@ -55,7 +55,7 @@ impl Receiver {
         sealed.and_then(|bytes| self.socket.write_all(&bytes)).is_ok()
     }
 
-    /// Sends a file, then signs of life until it leaves.
+    /// Sends a file, then heartbeats until the client disconnects.
     pub(super) fn serve(mut self, file: &File, bytes: u64) {
         let mut piece = vec![0; PIECE_BYTES];
         let mut at = 0;

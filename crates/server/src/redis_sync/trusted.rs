@@ -1,5 +1,5 @@
-//! A connection of the process with itself, as a client that the node trusts: whatever commands can do
-//! needs no second way into the workers, and a node that is behind does not read on.
+//! A trusted client connection from the process to itself. It reuses the command path into the
+//! workers, including its backpressure.
 
 use crate::inbox::{Inboxes, Input};
 use quorate_client::dial::socket_pair;
@@ -7,7 +7,6 @@ use quorate_resp::{ReplyDecoder, Value, write_request};
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
 
-/// How much is read at once.
 const READ_BYTES: usize = 64 << 10;
 
 pub(crate) struct Trusted {
@@ -23,7 +22,7 @@ impl Trusted {
         Ok(Self { socket, replies: ReplyDecoder::default(), buffer: vec![0; READ_BYTES] })
     }
 
-    /// With another end than a node.
+    /// Wraps a socket connected to a mock node.
     #[cfg(test)]
     pub(super) fn with(socket: TcpStream) -> Self {
         Self { socket, replies: ReplyDecoder::default(), buffer: vec![0; READ_BYTES] }
@@ -36,7 +35,7 @@ impl Trusted {
         Ok(ours)
     }
 
-    /// The next reply.
+    /// Reads the next reply.
     pub(super) fn receive(&mut self) -> std::io::Result<Value> {
         loop {
             if let Some(reply) = self.replies.next_value().map_err(std::io::Error::other)? {
@@ -49,7 +48,7 @@ impl Trusted {
         }
     }
 
-    /// The same as its bytes.
+    /// Reads the next reply without decoding it.
     pub(super) fn receive_bytes(&mut self) -> std::io::Result<&[u8]> {
         while !self.replies.has_next().map_err(std::io::Error::other)? {
             match self.socket.read(&mut self.buffer)? {

@@ -1,7 +1,7 @@
 //! The metrics of eventual spaces.
 //!
-//! All are gauges. Conflicts and comparisons are counted by copies, which come and go with their counts:
-//! Prometheus would take a sum that falls for a counter that has begun anew.
+//! All are gauges. Conflicts and comparisons are counted per replica, so their sums drop when a
+//! replica leaves, which Prometheus would read as a counter reset.
 
 use super::Metrics;
 use quorate_base::ids::NodeId;
@@ -10,10 +10,10 @@ use quorate_node::status::{EventualStatus, NodeStatus, PeerReplicaStatus};
 use std::collections::BTreeMap;
 use std::ops::Add;
 
-/// The copies of a node by the names of their spaces, with the eventual spaces of which it has none.
+/// This node's replicas by space name, including eventual spaces with no local replica.
 type Spaces<'a> = BTreeMap<&'a str, Vec<&'a EventualStatus>>;
 
-/// How the figures of two shards become one.
+/// Aggregates the values of two shards.
 type Join = fn(f64, f64) -> f64;
 
 pub(super) fn all(status: &NodeStatus, out: &mut Metrics) {

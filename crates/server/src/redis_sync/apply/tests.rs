@@ -2,7 +2,7 @@ use super::*;
 use std::io::Read as _;
 use std::net::TcpListener;
 
-/// An applier, and what stands for its node.
+/// Returns an applier and the socket that mocks its node.
 fn pair(in_cluster: bool) -> (Applier, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let ours = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
@@ -17,7 +17,7 @@ fn command(line: &str, reached: u64) -> Command {
     Command { about: line.into(), bytes, reached: Some(reached), ..Command::default() }
 }
 
-/// The node gets these commands, and says this.
+/// Asserts that the node receives `lines`, then sends `replies`.
 #[track_caller]
 fn expect(node: &mut TcpStream, lines: &[&str], replies: &str) {
     let wanted: Vec<u8> = lines.iter().flat_map(|line| command(line, 0).bytes).collect();
@@ -27,9 +27,9 @@ fn expect(node: &mut TcpStream, lines: &[&str], replies: &str) {
     node.write_all(replies.replace('|', "\r\n").as_bytes()).unwrap();
 }
 
-/// Hands in commands that make one round.
+/// Queues commands so that they form one round.
 fn push(applier: &mut Applier, node: &mut TcpStream, lines: &[&str]) {
-    // While this one is under way the others come.
+    // The others accumulate while this command is in flight.
     applier.push(command("INCR first", 1)).unwrap();
     expect(node, &["SELECT 0"], "+OK|");
     expect(node, &["INCR first"], "");
@@ -54,7 +54,7 @@ fn what_was_not_executed_is_sent_again_in_its_order() {
     expect(&mut node, &["QUORATE OUTCOME 1-a-1"], "-NOQUORUM no|");
     expect(&mut node, &["QUORATE OUTCOME 1-a-1"], "*1|$12|NOT-EXECUTED|");
     expect(&mut node, &["QUORATE OUTCOME 2-a-1"], "*2|$8|EXECUTED|:1|");
-    // What comes meanwhile waits.
+    // A later command waits for the retries.
     applier.push(command("INCR b", 6)).unwrap();
     expect(&mut node, &["INCR a", "INCR a"], ":1|-TRYAGAIN no|");
     expect(&mut node, &["INCR a"], ":2|");

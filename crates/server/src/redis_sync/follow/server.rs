@@ -9,7 +9,6 @@ use std::time::Duration;
 /// How long connecting may take.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
 
-/// How much is read at once.
 const READ_BYTES: usize = 256 << 10;
 
 pub(super) struct Server {
@@ -69,7 +68,7 @@ impl Server {
         self.socket.write_all(&request).map_err(|error| error.to_string())
     }
 
-    /// The next line that is not empty: those are signs of life.
+    /// Reads the next line, skipping the empty lines sent as heartbeats.
     pub(super) fn line(&mut self) -> Result<String, String> {
         loop {
             let rest = &self.buffer[self.at..];
@@ -91,14 +90,14 @@ impl Server {
         }
     }
 
-    /// Takes what was read and not used.
+    /// Takes the unconsumed bytes from the buffer.
     pub(super) fn rest(&mut self) -> Vec<u8> {
         let rest = self.buffer.split_off(self.at);
         (self.buffer, self.at) = (Vec::new(), 0);
         rest
     }
 
-    /// What comes next; [`Server::rest`] was taken before.
+    /// Reads from the socket, overwriting the buffer. Call [`Server::rest`] first.
     pub(super) fn read(&mut self) -> Result<&[u8], String> {
         self.buffer.resize(READ_BYTES, 0);
         let read = self.socket.read(&mut self.buffer);
