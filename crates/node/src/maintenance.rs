@@ -169,7 +169,7 @@ impl Worker {
             self.sweep();
         }
         if interval_over || self.maintenance.has_loaded_much(&self.config) {
-            self.maintainer().keep_to_memory();
+            self.maintainer().enforce_memory_budget();
         }
         if interval_over {
             self.maintainer().sample();
@@ -187,9 +187,13 @@ impl Worker {
     /// Whether expired keys may be removed. On a full disk, expiry frees space, so it continues
     /// while the reserve lasts.
     fn may_expire(&self) -> bool {
-        let has_room = !self.disk.is_full || !self.disk.reserve_used && !self.journal.is_behind();
+        let has_space = !self.disk.is_full || !self.disk.reserve_used && !self.journal.is_behind();
         let is_own = self.redis_sync.source().is_none();
-        has_room && is_own && !self.disk.throttled && self.clients.pause.is_none() && !self.stopping
+        has_space
+            && is_own
+            && !self.disk.throttled
+            && self.clients.pause.is_none()
+            && !self.stopping
     }
 
     /// Removes keys that have expired.
@@ -551,7 +555,7 @@ impl Maintainer<'_> {
     // --- memory ------------------------------------------------------------------------------
 
     /// Unloads the coldest shards until memory is within budget.
-    fn keep_to_memory(&mut self) {
+    fn enforce_memory_budget(&mut self) {
         let mut excess =
             self.shards.memory_bytes().saturating_sub(self.config.worker_memory_bytes());
         (self.maintenance.excess, self.maintenance.loaded_bytes) = (excess > 0, 0);
@@ -643,17 +647,17 @@ impl Maintainer<'_> {
     /// use are worth loading.
     fn load(&mut self) {
         let count = self.shards.len();
-        let room =
+        let headroom =
             (self.config.worker_memory_bytes() / 10 * 9).checked_sub(self.shards.memory_bytes());
-        let Some(room) = room.filter(|_| !self.stopping) else { return };
+        let Some(headroom) = headroom.filter(|_| !self.stopping) else { return };
         for step in 0..count {
             let shard = (self.maintenance.loading + step) % count;
             if !self.shards.is_free(shard as ShardId) || !self.shards.is_serving(shard as ShardId) {
                 continue;
             }
             let keyspace = self.shards.db.shard(shard as ShardId);
-            let has_room = keyspace.missing_bytes().is_none_or(|bytes| bytes <= room);
-            let Some(from) = keyspace.loads_from().filter(|_| has_room) else { continue };
+            let has_space = keyspace.missing_bytes().is_none_or(|bytes| bytes <= headroom);
+            let Some(from) = keyspace.loads_from().filter(|_| has_space) else { continue };
             self.maintenance.loading = shard;
             if self.read_until(shard as ShardId, Reader::Load, &from).is_some() {
                 // A read error is reported to the next command that needs the data.

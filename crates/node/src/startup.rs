@@ -1,21 +1,20 @@
-//! What a node begins with when it starts: of which shards it has replicas, and what their logs
-//! take for granted.
+//! Determines which replicas a node starts with, and the initial members of their logs.
 //!
 //! ```text
 //! node                         has a replica of              first members of a log
 //! ─────────────────────────────────────────────────────────────────────────────────────────────
-//! stands alone                 every shard                   itself
-//! of fixed nodes               every shard                   all nodes
+//! standalone                   every shard                   itself
+//! in a static cluster          every shard                   all nodes
 //! with a map of version 0      every shard                   itself
-//! with a later map             each that its journal has     the record in the journal says; a
-//!                              a state of                    replica need not be a member
+//! with a later map             every shard with state in     as recorded in the journal; a
+//!                              the journal                   replica need not be a member
 //! ```
 //!
-//! The map has version 0 until the first node of a cluster has founded the meta group: until then
-//! nobody else can have data of it, and what has no state and no table has never been written to.
-//! From then on the journal decides. A replica that left has a tombstone there, one that begins has
-//! its state there before it answers anybody: so a replica that the journal does not know is bound
-//! by nothing, and what is left of its table goes.
+//! The map has version 0 until the first node has founded the meta group. Until then no other node
+//! can hold data, and a shard without state or table has never been written. From then on the
+//! journal is authoritative: a removed replica leaves a tombstone there, and a new one persists its
+//! state before it replies to any peer. So a replica that is absent from the journal has made no
+//! promises, and any remains of its table are deleted.
 
 use crate::cluster::{SpaceKind, elections};
 use crate::config::{Config, Durability};
@@ -25,7 +24,7 @@ use quorate_log::{
     ElectionRule, Engine, LocalLog, Log, Opening, ReplicaName, RestoreError, Restored,
 };
 
-/// The id of a node that stands alone.
+/// The id of a standalone node.
 const ALONE: NodeId = 1;
 
 impl Config {
@@ -35,13 +34,14 @@ impl Config {
         map.is_some_and(|map| map.version == 0)
     }
 
-    /// Whether the node has a replica of a shard when it starts, if its journal `has_state` of it.
+    /// Whether the node starts with a replica of a shard, given whether the journal has state for
+    /// it.
     pub fn starts_with(&self, has_state: bool) -> bool {
         let is_dynamic = self.cluster.as_ref().is_some_and(|cluster| cluster.map.is_some());
         !is_dynamic || has_state || self.is_founding()
     }
 
-    /// The log of a replica that the node starts with.
+    /// Opens a replica's log at startup.
     pub fn open_log(
         &self,
         shard: ShardId,
@@ -87,7 +87,7 @@ impl Config {
         Opening { engine, elections, shard, node, voters, may_join, seed }.open(restored)
     }
 
-    /// The kind of a shard's space; the meta group is as a strong one.
+    /// Returns the kind of a shard's space; the meta group is strong.
     pub fn kind_of(&self, shard: ShardId) -> SpaceKind {
         let space = self.map.space_of_shard(shard);
         space.map_or(SpaceKind::Strong, |space| self.spaces[usize::from(space.id)].kind)
@@ -102,7 +102,7 @@ impl Config {
         }
     }
 
-    /// What the space of a shard promises; for the meta group's, that every change is on disk.
+    /// Returns the durability of a shard's space; the meta group's is always `sync`.
     pub fn durability_of(&self, shard: ShardId) -> Durability {
         let space = self.map.space_of_shard(shard);
         space.map_or(Durability::Sync, |space| self.spaces[space.id as usize].durability)

@@ -1,4 +1,4 @@
-//! Counters of one worker, for INFO and for whoever watches the node.
+//! Per-worker counters for INFO and monitoring.
 
 pub(crate) mod calls;
 pub(crate) mod metrics;
@@ -7,10 +7,10 @@ pub(crate) mod spikes;
 use crate::histogram::Histogram;
 use quorate_base::Millis;
 
-/// What happened of late is what happened in the last one or two periods of this length.
+/// Recent rates cover the last one to two periods of this length.
 const RECENT_MS: Millis = 5_000;
 
-/// What a worker has counted since it started or since `CONFIG RESETSTAT`, and what it has now.
+/// A worker's counters since startup or `CONFIG RESETSTAT`, and its gauges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// Commands received.
@@ -27,45 +27,45 @@ pub struct Stats {
     pub expired: u64,
     /// Keys that were removed because their space was full.
     pub evicted: u64,
-    /// Keys that commands which only read have looked up and found.
+    /// Key lookups by read-only commands that found the key.
     pub keys_found: u64,
-    /// The same of keys that do not exist.
+    /// Key lookups by read-only commands that missed.
     pub keys_missed: u64,
-    /// The most memory that data took, as looked at now and then.
+    /// The sampled peak of data memory.
     pub memory_peak_bytes: u64,
-    /// How long clients waited for their replies: from the turn that read a command to the one
-    /// that let its reply go. Commands that wait for a key to change are not in it.
+    /// Latency from the turn that read a command to the turn that released its reply, excluding
+    /// commands that blocked.
     pub latency: Histogram,
     /// Commands blocked now.
     pub blocked: u64,
-    /// What else there is now; filled in when it is asked for.
+    /// Gauges, filled in on request.
     pub now: Gauges,
 }
 
-/// What a worker has at the moment.
+/// A worker's instantaneous values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gauges {
     /// Clients connected.
     pub clients: u64,
     /// Clients that have subscriptions.
     pub subscribers: u64,
-    /// Clients that keep values, and the keys that are remembered for them.
+    /// Clients with tracking enabled, and the keys tracked for them.
     pub tracking: (u64, u64),
     /// Clients that watch keys.
     pub watching: u64,
     /// Keys of each space by its id, expired ones included until they are removed.
     pub keys: Vec<u64>,
-    /// Keys in memory that expire, in the same way.
+    /// In-memory keys with a TTL, by space id.
     pub keys_with_expiry: Vec<u64>,
-    /// About how many bytes these keys take, on disk or in memory, as far as that is known.
+    /// Estimated bytes of data on disk or in memory, by space id.
     pub key_bytes: Vec<u64>,
     /// Bytes of memory that data takes.
     pub memory_bytes: u64,
-    /// Bytes of memory that scripts take, and what is kept to run them.
+    /// Bytes used by cached scripts and the Lua engine.
     pub script_bytes: u64,
-    /// Bytes of output that clients have not taken.
+    /// Bytes of output that clients have not read.
     pub unsent_bytes: u64,
-    /// Shards that are here.
+    /// Shards on this worker.
     pub shards: u64,
     /// Shards that are wholly in memory.
     pub resident_shards: u64,
@@ -73,7 +73,7 @@ pub struct Gauges {
     pub flushing_shards: u64,
     /// Bytes that the next flushes would write.
     pub dirty_bytes: u64,
-    /// Frames on their way to the journal.
+    /// Journal frames not yet acknowledged.
     pub frames_in_flight: u64,
     /// Their bytes.
     pub bytes_in_flight: u64,
@@ -126,7 +126,7 @@ fn add_each(all: &mut Vec<u64>, other: &[u64]) {
     all.iter_mut().zip(other).for_each(|(sum, number)| *sum += number);
 }
 
-/// Counters as they were a while ago.
+/// Two earlier samples of the counters, for computing rates.
 #[derive(Debug, Default)]
 pub(crate) struct Recent {
     next: Millis,
@@ -134,29 +134,29 @@ pub(crate) struct Recent {
     newer: (Millis, Stats),
 }
 
-/// What happened of late.
+/// Rates over the last few seconds.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Rates {
-    /// Commands each second.
+    /// Commands per second.
     pub commands: f64,
-    /// Error replies each second.
+    /// Error replies per second.
     pub errors: f64,
-    /// Bytes from clients each second.
+    /// Bytes received per second.
     pub input_bytes: f64,
-    /// Bytes to clients each second.
+    /// Bytes sent per second.
     pub output_bytes: f64,
     /// See [`Stats::latency`].
     pub latency: Histogram,
 }
 
 impl Recent {
-    /// Begins anew, as the counters do.
+    /// Clears the samples when the counters are reset.
     pub(crate) fn reset(&mut self, now: Millis) {
         let none = || (now, Stats::default());
         *self = Self { next: now + RECENT_MS, older: none(), newer: none() };
     }
 
-    /// Keeps the counters of now if it is time to; true if it was.
+    /// Samples the counters if a period has passed, and returns whether it did.
     #[inline]
     pub(crate) fn look(&mut self, now: Millis, stats: &Stats) -> bool {
         let is_time = now >= self.next;
@@ -176,7 +176,7 @@ impl Recent {
         }
     }
 
-    /// What happened since the older ones.
+    /// Returns the rates since the older sample.
     pub(crate) fn rates(&self, now: Millis, stats: &Stats) -> Rates {
         let (since, old) = &self.older;
         let seconds = now.saturating_sub(*since).max(1) as f64 / 1_000.0;
@@ -192,7 +192,7 @@ impl Recent {
 }
 
 impl Rates {
-    /// Adds those of another worker.
+    /// Adds another worker's rates.
     pub fn add(&mut self, other: &Self) {
         self.commands += other.commands;
         self.errors += other.errors;

@@ -1,17 +1,16 @@
-//! Users and what they may do, in the words of Redis' ACL rules.
+//! Users and their permissions, as Redis ACL rules.
 //!
-//! All nodes agree on them (`kept.rs`). A user is kept as the rules that make it, as `ACL LIST`
-//! shows them: a release that knows more commands or categories reads what an older one wrote, and
-//! the other way round. Passwords are kept as their SHA-256, and do not leave the node that was
-//! told them.
+//! Users are replicated to all nodes (`cluster/definitions.rs`). Each is stored as the rules that
+//! `ACL LIST` shows, so releases with different commands or categories can read each other's data.
+//! Passwords are stored as SHA-256 hashes; the plaintext never leaves the node that received it.
 //!
 //! ```text
 //! users    count varint × ( name │ rule … │ "" )          names and rules with a varint length
 //! change   1 │ name │ rule …                               rules for one user, who may be new
-//!          2 │ name …                                      these are no more
+//!          2 │ name …                                      users to delete
 //! ```
 //!
-//! How a command is checked against them is in `rights.rs`.
+//! `rights.rs` checks commands against these rules.
 
 pub(crate) mod rights;
 
@@ -20,10 +19,10 @@ use ring::digest::SHA256;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Who every connection is at first.
+/// The initial user of every connection.
 pub(crate) const DEFAULT: &[u8] = b"default";
 
-/// Bytes that all users have together: every node keeps them.
+/// Total encoded bytes of all users, which every node stores.
 /// At the bound: an error reply.
 const USERS_BYTES_MAX: usize = 1 << 20;
 
@@ -34,31 +33,30 @@ const DIGEST_LEN: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Users(BTreeMap<Vec<u8>, Arc<User>>);
 
-/// A user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct User {
     pub(crate) name: Vec<u8>,
-    /// Nobody can log in as one that is not.
+    /// A disabled user cannot log in.
     pub(crate) enabled: bool,
     /// Any password will do.
     pub(crate) any_password: bool,
-    /// Of the passwords, in hexadecimal digits.
+    /// Password hashes, in hexadecimal.
     pub(crate) digests: Vec<String>,
-    /// It may do what any of them allows. The first is what rules outside parentheses say.
+    /// A command is allowed if any selector allows it. The first holds the rules outside
+    /// parentheses.
     pub(crate) selectors: Vec<Selector>,
 }
 
-/// Which commands, on which keys and channels.
+/// Permissions for a set of commands, keys and channels.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Selector {
-    /// Those with `*` alone mean all.
     pub(crate) keys: Vec<KeyPattern>,
     pub(crate) channels: Vec<Vec<u8>>,
-    /// Later ones count more. What none of them names is forbidden.
+    /// The last matching rule wins; the default is to deny.
     pub(crate) commands: Vec<CommandRule>,
 }
 
-/// Keys, and what may be done with them.
+/// A key pattern with its access mode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KeyPattern {
     pub(crate) pattern: Vec<u8>,
@@ -73,33 +71,33 @@ pub(crate) struct CommandRule {
     pub(crate) what: String,
 }
 
-/// A change of the users; it counts once it is committed.
+/// A change to the users, effective once committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     Set(Vec<u8>, Vec<Vec<u8>>),
     Remove(Vec<Vec<u8>>),
 }
 
-/// Whom somebody outside a connection claims to be. It can be kept: the password is not in it.
+/// A login from outside a client connection. Holds the password's hash, not the plaintext.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
     user: String,
     digest: String,
 }
 
-/// Whether somebody may see how the node is.
+/// The result of checking access to the node's status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// Yes.
+    /// Access is granted.
     Admitted,
-    /// No user who is enabled has this name and this password.
+    /// The user is unknown or disabled, or the password is wrong.
     WrongPassword,
     /// The user may not execute `QUORATE STATUS`.
     Forbidden,
 }
 
 impl Credentials {
-    /// Those of a user with this password.
+    /// Creates credentials, hashing the password.
     pub fn new(user: &str, password: &str) -> Self {
         Self { user: user.to_owned(), digest: digest(password.as_bytes()) }
     }
@@ -128,7 +126,7 @@ impl Default for Users {
 }
 
 impl Users {
-    /// Nobody can log in: what is kept of them cannot be read.
+    /// Returns users that admit no login, for when the stored ones cannot be decoded.
     pub(crate) fn unknown() -> Self {
         Self([(DEFAULT.to_vec(), Arc::new(User::new(DEFAULT)))].into())
     }
@@ -216,7 +214,7 @@ impl Change {
 }
 
 impl Users {
-    /// A user as it would be with these rules.
+    /// Returns a copy of the user, or a new one, with these rules applied.
     pub(crate) fn changed(&self, name: &[u8], rules: &[Vec<u8>]) -> Result<User, String> {
         let mut user = self.get(name).map_or_else(|| User::new(name), |user| User::clone(user));
         for rule in rules {
@@ -232,12 +230,12 @@ impl Users {
 const SYNTAX: &str = "Syntax error";
 
 impl User {
-    /// One that may do nothing, and cannot log in.
+    /// Creates a disabled user without permissions.
     fn new(name: &[u8]) -> Self {
         Self { name: name.to_vec(), selectors: vec![Selector::default()], ..Self::default() }
     }
 
-    /// Whether somebody with this password is this user.
+    /// Whether the user can log in with this password.
     pub(crate) fn accepts(&self, password: &[u8]) -> bool {
         self.enabled && (self.any_password || self.digests.contains(&digest(password)))
     }
@@ -257,7 +255,7 @@ impl User {
         match (rule.to_ascii_lowercase().as_slice(), rule) {
             (b"on", _) => self.enabled = true,
             (b"off", _) => self.enabled = false,
-            // Every value that comes in is checked anyway.
+            // Payloads are always validated.
             (b"sanitize-payload" | b"skip-sanitize-payload", _) => {}
             (b"nopass", _) => (self.any_password, self.digests) = (true, Vec::new()),
             (b"resetpass", _) => (self.any_password, self.digests) = (false, Vec::new()),
@@ -293,12 +291,12 @@ impl User {
         Ok(())
     }
 
-    /// The rules that make it out of a new user.
+    /// Returns the rules that recreate this user.
     pub(crate) fn rules(&self) -> Vec<Vec<u8>> {
         let mut rules: Vec<Vec<u8>> =
             self.flags().iter().map(|flag| flag.as_bytes().to_vec()).collect();
         rules.extend(self.digests.iter().map(|digest| format!("#{digest}").into_bytes()));
-        let (first, others) = self.selectors.split_first().expect("there is always one");
+        let (first, others) = self.selectors.split_first().expect("every user has a root selector");
         rules.extend(first.rules());
         rules.extend(
             others.iter().map(|other| [b"(", &other.rules().join(&b' ')[..], b")"].concat()),
@@ -306,7 +304,7 @@ impl User {
         rules
     }
 
-    /// What it is, in Redis' words.
+    /// Returns the flags that `ACL GETUSER` shows.
     pub(crate) fn flags(&self) -> Vec<&'static str> {
         let mut flags = vec![if self.enabled { "on" } else { "off" }];
         flags.extend(self.any_password.then_some("nopass"));
@@ -383,14 +381,14 @@ impl Selector {
         Ok(())
     }
 
-    /// What the rule says counts from now on, so earlier ones about the same are not kept.
+    /// Adds a command rule and drops the earlier ones that it overrides.
     fn add_command(&mut self, allow: bool, what: &str) {
         let is_within = |rule: &CommandRule| {
             let sub = rule.what.strip_prefix(what).is_some_and(|rest| rest.starts_with('|'));
             what == "@all" || rule.what == what || sub
         };
         self.commands.retain(|rule| !is_within(rule));
-        // One rule alone decides on all, and may say it already.
+        // Skip the rule if a lone `@all` rule, or the default, already implies it.
         let all = match &self.commands[..] {
             [] => Some(false),
             [rule] if rule.what == "@all" => Some(rule.allow),
@@ -423,7 +421,7 @@ impl Selector {
 }
 
 impl KeyPattern {
-    /// Whether these are all keys, for whatever there is to do.
+    /// Whether this grants read and write access to all keys.
     pub(crate) fn is_all(&self) -> bool {
         self.pattern == b"*" && self.read && self.write
     }
@@ -485,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_that_makes_no_sense_changes_nothing() {
+    fn an_invalid_rule_changes_nothing() {
         let mut users = Users::default();
         for (line, why) in [
             ("on foo", "modifier 'foo': Syntax error"),

@@ -238,7 +238,8 @@ impl Worker {
 
     /// Returns the backlog batches that the archiver's version vector (`context`) does not cover.
     fn unshared_answer(&mut self, shard: ShardId, context: &[u8]) -> Result<Vec<u8>, String> {
-        let has = VersionVector::decode(&mut Bytes::new(context)).ok_or("malformed version vector")?;
+        let has =
+            VersionVector::decode(&mut Bytes::new(context)).ok_or("malformed version vector")?;
         let (log, commit) = (&self.shards[shard].log, self.shards.commits[shard as usize]);
         let copy = log.copy().ok_or("the shard does not belong to an eventual space")?.id;
         let keyspace = self.shards.db.shard(shard);
@@ -273,7 +274,7 @@ impl Worker {
     }
 
     /// Describes a standalone node or static cluster from its configuration.
-    pub(crate) fn about_fixed(&self) -> About {
+    pub(crate) fn about_without_map(&self) -> About {
         let map = self.shards.db.map();
         let spaces = map.spaces().iter().filter(|space| space.database() == 0);
         let spaces = spaces.map(|space| SpaceAbout {

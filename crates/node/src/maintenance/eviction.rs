@@ -245,7 +245,7 @@ impl Worker {
                 .insert(shard, (limit.eviction, goal.saturating_add(incoming)));
         }
         if !self.maintenance.sizes.is_reported(&own, &led, |space| limit(space).bytes) {
-            self.tell_sizes(own, &led);
+            self.report_sizes(own, &led);
         }
     }
 
@@ -254,7 +254,7 @@ impl Worker {
         if space.database() > 0 { self.shards.default_space().id } else { space.id }
     }
 
-    fn tell_sizes(&mut self, own: ShardSizes, led: &[Led]) {
+    fn report_sizes(&mut self, own: ShardSizes, led: &[Led]) {
         let (worker, report) = (self.id, SizeReport::ByShard(own.clone()));
         self.turn.broadcast(&self.topology, &|| Message::Sizes {
             node: 0,

@@ -50,7 +50,7 @@ pub(crate) enum Reader {
 
 /// The key range that is prefetched for a reader and not yet scanned.
 #[derive(Debug, Default)]
-struct Way {
+struct Window {
     /// The start of the window, and of the last prefetch.
     from: Vec<u8>,
     last: Vec<u8>,
@@ -67,10 +67,10 @@ pub(crate) type Until = Option<Vec<u8>>;
 #[derive(Debug, Default)]
 pub(crate) struct Ahead {
     last_ticket: u64,
-    ways: BTreeMap<(ShardId, Reader), Way>,
+    windows: BTreeMap<(ShardId, Reader), Window>,
 }
 
-impl Way {
+impl Window {
     /// Whether the window is probably still cached, or being read.
     fn is_fresh(&self, now: Millis) -> bool {
         self.asked.is_some() || self.until.as_ref().is_some_and(|(_, at)| now < at + FRESH_MS)
@@ -105,21 +105,23 @@ impl Way {
 impl Ahead {
     /// Whether a reader waits for the disk.
     pub(crate) fn is_waiting(&self, shard: ShardId, reader: Reader) -> bool {
-        self.ways.get(&(shard, reader)).is_some_and(|way| way.asked.is_some())
+        self.windows.get(&(shard, reader)).is_some_and(|window| window.asked.is_some())
     }
 }
 
 impl Worker {
     pub(crate) fn on_read_ahead(&mut self, WasRead { ticket, stretch }: WasRead) {
-        let mut ways = self.maintenance.ahead.ways.iter_mut();
-        let Some((&(shard, reader), way)) = ways.find(|(_, way)| way.asked == Some(ticket)) else {
+        let mut windows = self.maintenance.ahead.windows.iter_mut();
+        let Some((&(shard, reader), window)) =
+            windows.find(|(_, window)| window.asked == Some(ticket))
+        else {
             return;
         };
-        (way.until, way.asked) = (Some((stretch.until.clone(), self.turn.now.mono)), None);
+        (window.until, window.asked) = (Some((stretch.until.clone(), self.turn.now.mono)), None);
         match reader {
             Reader::Sample => {
                 // Only a read yields a sample, so the next one must not count as read already.
-                self.maintenance.ahead.ways.remove(&(shard, reader));
+                self.maintenance.ahead.windows.remove(&(shard, reader));
                 if self.shards.db.get(shard).is_some() {
                     self.shards.db.shard(shard).note_sample(&stretch);
                 }
@@ -148,17 +150,17 @@ impl Maintainer<'_> {
         from: &[u8],
     ) -> Option<Until> {
         let now = self.turn.now.mono;
-        self.maintenance.ahead.ways.retain(|_, way| way.is_fresh(now));
-        let way = self.maintenance.ahead.ways.entry((shard, reader)).or_default();
-        let until = way.pass(from);
+        self.maintenance.ahead.windows.retain(|_, window| window.is_fresh(now));
+        let window = self.maintenance.ahead.windows.entry((shard, reader)).or_default();
+        let until = window.pass(from);
         if until.is_some() && reader == Reader::Sweep {
             // A sweep is slow: the next range would leave the cache before it is needed.
             return until;
         }
-        if let Some(from) = way.next(from, until.as_ref()) {
+        if let Some(from) = window.next(from, until.as_ref()) {
             self.maintenance.ahead.last_ticket += 1;
             let ticket = self.maintenance.ahead.last_ticket;
-            (way.last, way.asked) = (from.clone(), Some(ticket));
+            (window.last, window.asked) = (from.clone(), Some(ticket));
             let (table, pairs) = match reader {
                 Reader::Snapshot(peer) => {
                     let pairs = SNAPSHOT_LOADS * self.config.load_pairs;
@@ -189,32 +191,32 @@ mod tests {
     }
 
     /// Completes the pending prefetch.
-    fn read(way: &mut Way, until: Option<&str>) {
-        (way.until, way.asked) = (Some((until.map(key), 0)), None);
+    fn read(window: &mut Window, until: Option<&str>) {
+        (window.until, window.asked) = (Some((until.map(key), 0)), None);
     }
 
     #[test]
     fn the_next_stretch_is_read_while_one_is_gone_through() {
-        let mut way = Way::default();
-        let go = |way: &mut Way, from: &str| {
-            let until = way.pass(from.as_bytes());
-            let next = way.next(from.as_bytes(), until.as_ref());
+        let mut window = Window::default();
+        let go = |window: &mut Window, from: &str| {
+            let until = window.pass(from.as_bytes());
+            let next = window.next(from.as_bytes(), until.as_ref());
             if let Some(next) = &next {
-                (way.last, way.asked) = (next.clone(), Some(1));
+                (window.last, window.asked) = (next.clone(), Some(1));
             }
             (until, next)
         };
-        assert_eq!(go(&mut way, "a"), (None, Some(key("a"))));
-        assert_eq!(go(&mut way, "a"), (None, None), "it is being read");
-        read(&mut way, Some("c"));
-        assert_eq!(go(&mut way, "a"), (Some(Some(key("c"))), Some(key("c"))));
-        assert_eq!(go(&mut way, "b"), (Some(Some(key("c"))), None));
-        assert_eq!(go(&mut way, "c"), (None, None), "the disk is slower than the reader");
-        read(&mut way, Some("e"));
-        assert_eq!(go(&mut way, "b"), (Some(Some(key("e"))), None), "one is enough");
-        assert_eq!(go(&mut way, "d"), (Some(Some(key("e"))), Some(key("e"))));
-        read(&mut way, None);
-        assert_eq!(go(&mut way, "z"), (Some(None), None));
-        assert_eq!(go(&mut way, ""), (None, Some(key(""))), "round again");
+        assert_eq!(go(&mut window, "a"), (None, Some(key("a"))));
+        assert_eq!(go(&mut window, "a"), (None, None), "it is being read");
+        read(&mut window, Some("c"));
+        assert_eq!(go(&mut window, "a"), (Some(Some(key("c"))), Some(key("c"))));
+        assert_eq!(go(&mut window, "b"), (Some(Some(key("c"))), None));
+        assert_eq!(go(&mut window, "c"), (None, None), "the disk is slower than the reader");
+        read(&mut window, Some("e"));
+        assert_eq!(go(&mut window, "b"), (Some(Some(key("e"))), None), "one is enough");
+        assert_eq!(go(&mut window, "d"), (Some(Some(key("e"))), Some(key("e"))));
+        read(&mut window, None);
+        assert_eq!(go(&mut window, "z"), (Some(None), None));
+        assert_eq!(go(&mut window, ""), (None, Some(key(""))), "round again");
     }
 }

@@ -101,7 +101,8 @@ impl Worker {
     pub(crate) fn on_follower_gone(&mut self, node: NodeId) {
         let server = self.redis_sync.authority.server.as_ref();
         if let (0, Some(server)) = (self.id, server.filter(|server| server.node == node)) {
-            let why = format!("node {node} is unreachable, and it held the cluster's connection to");
+            let why =
+                format!("node {node} is unreachable, and it held the cluster's connection to");
             self.turn.effects.push(Effect::Notice(ended(&why, server)));
         }
         self.on_source(node, &SourceFacts::default());
@@ -230,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_shows_one_moment() {
+    fn a_cut_is_consistent_across_shards() {
         for seed in 0..30 {
             let mut node = Node::new(3);
             node.shuffle = Some(Prng::new(seed));
@@ -287,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn the_outside_keeps_its_rights_when_users_change() {
+    fn the_runtime_keeps_its_rights_when_users_change() {
         let mut node = Node::new(1);
         let (client, outside) = (node.client(), node.client());
         node.turn(0, vec![Event::Trusted { conn: outside }]);
@@ -331,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_ask_the_outside_to_follow_and_to_save() {
+    fn replicaof_and_save_go_to_the_runtime() {
         let mut node = Node::new(1);
         let client = node.client();
         node.check(client, "REPLICAOF NO ONE", "+OK|");

@@ -39,10 +39,8 @@ const COMMANDS: &[Spec] = &[
         .doc("script numkeys [key...] [arg...]", "Runs a read-only Lua script."),
     script("evalsha", WRITES | flag::BY_SHA)
         .doc("sha1 numkeys [key...] [arg...]", "Runs a cached Lua script."),
-    script("evalsha_ro", READS | flag::BY_SHA).doc(
-        "sha1 numkeys [key...] [arg...]",
-        "Runs a cached read-only Lua script.",
-    ),
+    script("evalsha_ro", READS | flag::BY_SHA)
+        .doc("sha1 numkeys [key...] [arg...]", "Runs a cached read-only Lua script."),
     script("fcall", WRITES | flag::FUNCTION)
         .doc("function numkeys [key...] [arg...]", "Calls a function."),
     script("fcall_ro", READS | flag::FUNCTION)
@@ -118,8 +116,8 @@ fn load(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-const EXISTS: ServerSpec =
-    command("exists", -3, flag::NOSCRIPT, exists).doc("sha1...", "Checks whether scripts are cached.");
+const EXISTS: ServerSpec = command("exists", -3, flag::NOSCRIPT, exists)
+    .doc("sha1...", "Checks whether scripts are cached.");
 
 fn exists(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let known: Vec<bool> = args[2..]
@@ -146,11 +144,11 @@ fn flush(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     worker.ask(conn, &Question::FlushScripts);
 }
 
-const FUNCTION_KILL: ServerSpec = command("kill", 2, flag::NOSCRIPT | flag::ALLOW_BUSY, kill)
-    .doc("", "Always replies NOTBUSY.");
+const FUNCTION_KILL: ServerSpec =
+    command("kill", 2, flag::NOSCRIPT | flag::ALLOW_BUSY, kill).doc("", "Always replies NOTBUSY.");
 
-const KILL: ServerSpec = command("kill", 2, flag::NOSCRIPT | flag::ALLOW_BUSY, kill)
-    .doc("", "Always replies NOTBUSY.");
+const KILL: ServerSpec =
+    command("kill", 2, flag::NOSCRIPT | flag::ALLOW_BUSY, kill).doc("", "Always replies NOTBUSY.");
 
 /// No script is ever running while this worker executes another command.
 fn kill(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
@@ -294,8 +292,8 @@ fn stats(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     reply.int(functions as i64);
 }
 
-const FUNCTION_DUMP: ServerSpec =
-    command("dump", 2, flag::NOSCRIPT, dump).doc("", "Serializes all libraries for FUNCTION RESTORE.");
+const FUNCTION_DUMP: ServerSpec = command("dump", 2, flag::NOSCRIPT, dump)
+    .doc("", "Serializes all libraries for FUNCTION RESTORE.");
 
 fn dump(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     let codes =

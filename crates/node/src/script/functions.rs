@@ -183,7 +183,7 @@ impl Worker {
         rollout::confirm_known(self);
     }
 
-    fn tell_functions(&mut self, known: &Known) {
+    fn broadcast_definitions(&mut self, known: &Known) {
         self.follow_functions(known);
         let own = self.id;
         for worker in (0..self.config.workers).filter(|worker| *worker != own) {
@@ -205,7 +205,7 @@ impl Worker {
             // Written by a newer release. Safe to ignore, since a static cluster has no users.
             return;
         }
-        self.tell_functions(&Known::read((0, index), bytes));
+        self.broadcast_definitions(&Known::read((0, index), bytes));
     }
 
     /// Installs the definitions from a cluster map.
@@ -238,14 +238,14 @@ impl Worker {
     /// Formats the [`Since`] argument of a forwarded call.
     pub(super) fn since(&self, version: Version) -> String {
         let mut since = show_version(version);
-        if self.tells_numbers() {
+        if self.sends_numbers() {
             since = since + ":" + &self.databases.numbers.show();
         }
         since
     }
 
     /// Whether forwarded scripts carry the database numbering.
-    pub(super) fn tells_numbers(&self) -> bool {
+    pub(super) fn sends_numbers(&self) -> bool {
         self.topology.is_dynamic() && self.topology.has_level(NUMBERS_LEVEL)
     }
 
@@ -264,7 +264,8 @@ impl Worker {
         let since = spec.is(flag::INTERNAL).then(|| Since::parse(args[1])).flatten();
         let Some(name) = since.and_then(|since| since.user) else { return Ok(None) };
         let user = self.functions.known.definitions.users.get(name).cloned();
-        let user = user.ok_or(Error::text("ERR The user who called the script has been deleted"))?;
+        let user =
+            user.ok_or(Error::text("ERR The user who called the script has been deleted"))?;
         Ok(Some(self.authenticator().rights_of(&user)))
     }
 
@@ -402,9 +403,7 @@ impl Worker {
             && !self.topology.is_dynamic()
             && matches!(change, Change::Users(_))
         {
-            return conn.error(
-                "ERR A static cluster (--peers) does not support users",
-            );
+            return conn.error("ERR A static cluster (--peers) does not support users");
         }
         if self.shards.db.map().meta().is_some() {
             return self.ask_meta(conn, crate::cluster::Change::Functions(bytes), true);

@@ -160,7 +160,7 @@ fn a_script_that_is_ended_leaves_nothing() {
 }
 
 #[test]
-fn who_watches_a_key_does_not_see_what_was_taken_back() {
+fn a_rollback_is_invisible_to_watch() {
     let mut bench = Bench::new();
     for key in KEYS {
         let endless = "redis.call('SET', KEYS[1], 1) while true do end";

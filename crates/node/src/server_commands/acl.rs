@@ -31,11 +31,9 @@ const SUBS: &[ServerSpec] = &[
     GETUSER,
     Spec::help(help),
     LIST,
-    command("load", 2, ADMIN, no_file)
-        .doc("", "Not supported: there is no ACL file."),
+    command("load", 2, ADMIN, no_file).doc("", "Not supported: there is no ACL file."),
     log::LOG,
-    command("save", 2, ADMIN, no_file)
-        .doc("", "Not supported: there is no ACL file."),
+    command("save", 2, ADMIN, no_file).doc("", "Not supported: there is no ACL file."),
     SETUSER,
     USERS,
     command("whoami", 2, USER, |_, conn, _| who(conn))
@@ -267,8 +265,8 @@ fn dry_run(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-const GENPASS: ServerSpec =
-    command("genpass", -2, USER | flag::NO_MULTI, draw_password).doc("[bits]", "Generates a random password.");
+const GENPASS: ServerSpec = command("genpass", -2, USER | flag::NO_MULTI, draw_password)
+    .doc("[bits]", "Generates a random password.");
 
 /// Asks the runtime for a password, because the worker's PRNG is predictable.
 fn draw_password(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {

@@ -20,7 +20,7 @@ mod tests {
     use crate::testing::Node;
 
     #[test]
-    fn what_is_not_there_says_so() {
+    fn the_module_list_is_empty() {
         let mut node = Node::new(1);
         let client = node.client();
         node.check(client, "MODULE LIST", "*0|");

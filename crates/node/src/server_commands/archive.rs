@@ -36,7 +36,7 @@ pub(super) fn archive(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
                 worker.ask_for_archive(conn, meta, &[b"about", shard.as_bytes()]);
             }
             None => {
-                let about = worker.about_fixed().encode();
+                let about = worker.about_without_map().encode();
                 conn.reply().bulk(&about);
             }
         },

@@ -90,8 +90,8 @@ fn setname(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-const SETINFO: ServerSpec =
-    command("setinfo", 4, ANY, setinfo).doc("LIB-NAME|LIB-VER value", "Sets the client library's name or version.");
+const SETINFO: ServerSpec = command("setinfo", 4, ANY, setinfo)
+    .doc("LIB-NAME|LIB-VER value", "Sets the client library's name or version.");
 
 fn setinfo(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let (name, field) = match args[2] {
@@ -347,8 +347,8 @@ impl Worker {
 
 // --- UNBLOCK ---------------------------------------------------------------------------------
 
-const UNBLOCK: ServerSpec = command("unblock", -3, ADMIN, unblock)
-    .doc("id [TIMEOUT|ERROR]", "Unblocks a blocked client.");
+const UNBLOCK: ServerSpec =
+    command("unblock", -3, ADMIN, unblock).doc("id [TIMEOUT|ERROR]", "Unblocks a blocked client.");
 
 fn unblock(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let with_error = match &args[3..] {

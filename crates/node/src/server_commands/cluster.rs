@@ -32,16 +32,16 @@ const CHANGES: u32 = LOOKS | flag::NO_ASYNC_LOADING;
 /// The commands of Redis Cluster.
 pub(crate) const COMMANDS: &[ServerSpec] = &[
     CLUSTER,
-    command("asking", 1, flag::FAST, |worker, conn, _| understands(worker, conn, Redirects::All))
+    command("asking", 1, flag::FAST, |worker, conn, _| set_redirects(worker, conn, Redirects::All))
         .categories(&["connection"])
         .doc("", "Enables redirects for this connection."),
     command("readonly", 1, ANY | flag::FAST, |worker, conn, _| {
-        understands(worker, conn, Redirects::Writes);
+        set_redirects(worker, conn, Redirects::Writes);
     })
     .categories(&["connection"])
     .doc("", "Disables redirects for this connection's reads."),
     command("readwrite", 1, ANY | flag::FAST, |worker, conn, _| {
-        understands(worker, conn, Redirects::All);
+        set_redirects(worker, conn, Redirects::All);
     })
     .categories(&["connection"])
     .doc("", "Ends READONLY."),
@@ -58,34 +58,33 @@ const CLUSTER: ServerSpec =
 const DISABLED: &str = "ERR This instance has cluster support disabled";
 
 /// The error for commands that reconfigure a Redis Cluster manually.
-const ARRANGED: &str = "ERR This cluster manages its nodes, slots and leaders automatically. \
+const UNSUPPORTED: &str = "ERR This cluster manages its nodes, slots and leaders automatically. \
      Add nodes with `quorate serve --join`; remove them with `quorate node drain` and `remove`";
 
 const SUBS: &[ServerSpec] = &[
-    command("addslots", -3, CHANGES, arranged)
+    command("addslots", -3, CHANGES, unsupported)
         .doc("slot...", "Not supported: slots are assigned automatically."),
-    command("addslotsrange", -4, CHANGES, arranged)
+    command("addslotsrange", -4, CHANGES, unsupported)
         .doc("(start end)...", "Not supported: slots are assigned automatically."),
-    command("bumpepoch", 2, CHANGES, arranged)
-        .doc("", "Not supported: there are no epochs."),
+    command("bumpepoch", 2, CHANGES, unsupported).doc("", "Not supported: there are no epochs."),
     COUNT_FAILURE_REPORTS,
     COUNTKEYSINSLOT,
-    command("delslots", -3, CHANGES, arranged)
+    command("delslots", -3, CHANGES, unsupported)
         .doc("slot...", "Not supported: slots are assigned automatically."),
-    command("delslotsrange", -4, CHANGES, arranged)
+    command("delslotsrange", -4, CHANGES, unsupported)
         .doc("(start end)...", "Not supported: slots are assigned automatically."),
-    command("failover", -2, CHANGES, arranged)
+    command("failover", -2, CHANGES, unsupported)
         .doc("[FORCE|TAKEOVER]", "Not supported: failover is automatic."),
-    command("flushslots", 2, CHANGES, arranged).doc("", "Not supported: slots are assigned automatically."),
-    command("forget", 3, CHANGES, arranged)
-        .doc("node", "Not supported: use QUORATE NODE."),
+    command("flushslots", 2, CHANGES, unsupported)
+        .doc("", "Not supported: slots are assigned automatically."),
+    command("forget", 3, CHANGES, unsupported).doc("node", "Not supported: use QUORATE NODE."),
     GETKEYSINSLOT,
     Spec::help(help),
     INFO,
     command("keyslot", 3, SEES, |_, conn, args| conn.reply().int(i64::from(slot_of(args[2]))))
         .doc("key", "Returns the hash slot of a key."),
     LINKS,
-    command("meet", -4, CHANGES, arranged)
+    command("meet", -4, CHANGES, unsupported)
         .doc("ip port", "Not supported: use quorate serve --join."),
     command("myid", 2, SEES, |worker, conn, _| {
         conn.reply().bulk(name(worker.links.node).as_bytes());
@@ -94,27 +93,27 @@ const SUBS: &[ServerSpec] = &[
     MYSHARDID,
     NODES,
     command("replicas", 3, LOOKS, replicas).doc("node", "Shows the replicas of a master."),
-    command("replicate", 3, CHANGES, arranged)
+    command("replicate", 3, CHANGES, unsupported)
         .doc("node", "Not supported: replicas are placed automatically."),
-    command("reset", -2, LOOKS | flag::NOSCRIPT, arranged)
+    command("reset", -2, LOOKS | flag::NOSCRIPT, unsupported)
         .doc("[HARD|SOFT]", "Not supported: use QUORATE NODE."),
     command("saveconfig", 2, CHANGES, |_, conn, _| conn.reply().ok())
         .doc("", "Does nothing: the configuration is always durable."),
-    command("set-config-epoch", 3, CHANGES, arranged)
+    command("set-config-epoch", 3, CHANGES, unsupported)
         .doc("epoch", "Not supported: there are no epochs."),
-    command("setslot", -4, CHANGES, arranged)
+    command("setslot", -4, CHANGES, unsupported)
         .doc("slot action [node]", "Not supported: slots are assigned automatically."),
     SHARDS,
     command("slaves", 3, LOOKS, replicas).doc("node", "Shows the replicas of a master."),
     SHOW_SLOTS,
 ];
 
-fn arranged(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
-    conn.error(ARRANGED);
+fn unsupported(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+    conn.error(UNSUPPORTED);
 }
 
 /// Records that the client understands redirects.
-fn understands(worker: &mut Worker, conn: &mut Conn, redirects: Redirects) {
+fn set_redirects(worker: &mut Worker, conn: &mut Conn, redirects: Redirects) {
     if !worker.topology.in_cluster() {
         return conn.error(DISABLED);
     }
@@ -125,7 +124,7 @@ fn understands(worker: &mut Worker, conn: &mut Conn, redirects: Redirects) {
 }
 
 /// Enables redirects for a client that reads the slot map.
-fn learns(worker: &mut Worker, conn: &mut Conn) {
+fn note_slot_map_read(worker: &mut Worker, conn: &mut Conn) {
     worker.notifier().note_map_reader(&conn.peer);
     // The slots are those of database 0.
     if conn.redirects == Redirects::Never && conn.selected.number == 0 {
@@ -140,7 +139,7 @@ type Range = (u16, u16);
 
 /// A node as presented to Redis Cluster clients.
 #[derive(Debug, Default)]
-struct Seen {
+struct NodeView {
     /// Host and port for clients, if known.
     address: Option<(String, u16)>,
     /// The slots that it leads, ascending, with adjacent ranges merged.
@@ -156,14 +155,14 @@ fn name(node: NodeId) -> String {
 }
 
 /// Builds the Redis Cluster view of all nodes.
-fn look(worker: &Worker, conn: &Conn) -> BTreeMap<NodeId, Seen> {
+fn cluster_view(worker: &Worker, conn: &Conn) -> BTreeMap<NodeId, NodeView> {
     let own = worker.links.node;
     let see = |&node: &NodeId| {
         let up = node == own || worker.links.is_up(node);
         let address = worker.client_address(node, conn);
-        (node, Seen { address, up, ..Seen::default() })
+        (node, NodeView { address, up, ..NodeView::default() })
     };
-    let mut all: BTreeMap<NodeId, Seen> = worker.links.nodes.iter().map(see).collect();
+    let mut all: BTreeMap<NodeId, NodeView> = worker.links.nodes.iter().map(see).collect();
     let space = worker.shards.default_space();
     let mut copies = Vec::new();
     let mut first = 0;
@@ -184,17 +183,17 @@ fn look(worker: &Worker, conn: &Conn) -> BTreeMap<NodeId, Seen> {
     let leads: Vec<NodeId> =
         all.iter().filter(|(_, seen)| !seen.slots.is_empty()).map(|(node, _)| *node).collect();
     for (node, seen) in all.iter_mut().filter(|(node, _)| !leads.contains(node)) {
-        let has_copy = |&&(shard, _): &&(_, NodeId)| {
+        let has_replica = |&&(shard, _): &&(_, NodeId)| {
             let route = worker.cluster.routes.get(&shard);
             route.is_some_and(|r| r.replicas.is_empty() || r.replicas.contains(node))
         };
-        seen.master = copies.iter().find(has_copy).map(|&(_, leader)| leader);
+        seen.master = copies.iter().find(has_replica).map(|&(_, leader)| leader);
     }
     all
 }
 
 /// Returns the nodes shown as replicas of `master`.
-fn copies_of(all: &BTreeMap<NodeId, Seen>, master: NodeId) -> Vec<(NodeId, &Seen)> {
+fn replicas_of(all: &BTreeMap<NodeId, NodeView>, master: NodeId) -> Vec<(NodeId, &NodeView)> {
     let copies = all.iter().filter(|(_, seen)| seen.master == Some(master));
     copies.map(|(node, seen)| (*node, seen)).collect()
 }
@@ -203,8 +202,8 @@ const SHOW_SLOTS: ServerSpec =
     command("slots", 2, SEES, slots).doc("", "Shows which node leads which slots.");
 
 fn slots(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
-    learns(worker, conn);
-    let all = look(worker, conn);
+    note_slot_map_read(worker, conn);
+    let all = cluster_view(worker, conn);
     let mut ranges: Vec<(Range, NodeId)> = Vec::new();
     for (node, seen) in &all {
         ranges.extend(seen.slots.iter().map(|range| (*range, *node)));
@@ -217,7 +216,7 @@ fn slots(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     reply.array(ranges.len());
     for ((first, last), leader) in ranges {
         let mut nodes = vec![(leader, &all[&leader])];
-        nodes.extend(copies_of(&all, leader).into_iter().filter(|(_, s)| s.up || is_alone));
+        nodes.extend(replicas_of(&all, leader).into_iter().filter(|(_, s)| s.up || is_alone));
         nodes.retain(|(node, seen)| seen.address.is_some() || *node == leader);
         reply.array(2 + nodes.len());
         reply.int(i64::from(first));
@@ -237,8 +236,8 @@ const SHARDS: ServerSpec =
     command("shards", 2, SEES, shards).doc("", "Shows the masters with their slots and replicas.");
 
 fn shards(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
-    learns(worker, conn);
-    let all = look(worker, conn);
+    note_slot_map_read(worker, conn);
+    let all = cluster_view(worker, conn);
     let masters: Vec<_> = all.iter().filter(|(_, seen)| seen.master.is_none()).collect();
     let mut reply = conn.reply();
     reply.array(masters.len());
@@ -251,7 +250,7 @@ fn shards(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
             reply.int(i64::from(*last));
         }
         let mut nodes = vec![(master, seen)];
-        nodes.extend(copies_of(&all, master));
+        nodes.extend(replicas_of(&all, master));
         reply.bulk(b"nodes");
         reply.array(nodes.len());
         nodes.into_iter().for_each(|(node, seen)| describe(&mut reply, node, seen));
@@ -259,7 +258,7 @@ fn shards(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 }
 
 /// A node in the reply to CLUSTER SHARDS.
-fn describe(reply: &mut Reply<'_>, node: NodeId, seen: &Seen) {
+fn describe(reply: &mut Reply<'_>, node: NodeId, seen: &NodeView) {
     let (host, port) = seen.address.clone().unwrap_or_default();
     reply.map(7);
     reply.bulk(b"id");
@@ -280,7 +279,7 @@ fn describe(reply: &mut Reply<'_>, node: NodeId, seen: &Seen) {
 
 /// A node in the reply to CLUSTER NODES:
 /// `id host:port@port flags master ping pong epoch link slots`.
-fn line(worker: &Worker, node: NodeId, seen: &Seen) -> String {
+fn line(worker: &Worker, node: NodeId, seen: &NodeView) -> String {
     let (host, port) = seen.address.clone().unwrap_or_default();
     let mut flags = vec![if seen.master.is_some() { "slave" } else { "master" }];
     if node == worker.links.node {
@@ -310,22 +309,22 @@ const NODES: ServerSpec =
     command("nodes", 2, SEES, nodes).doc("", "Describes each node in a line.");
 
 fn nodes(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
-    learns(worker, conn);
-    let all = look(worker, conn);
+    note_slot_map_read(worker, conn);
+    let all = cluster_view(worker, conn);
     let text: String = all.iter().map(|(node, seen)| line(worker, *node, seen)).collect();
     conn.reply().verbatim("txt", &text);
 }
 
 /// `CLUSTER REPLICAS id`.
 fn replicas(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
-    let all = look(worker, conn);
+    let all = cluster_view(worker, conn);
     match all.iter().find(|(node, _)| name(**node).as_bytes() == args[2]) {
         None => unknown_node(conn, args[2]),
         Some((_, seen)) if seen.master.is_some() => {
             conn.error("ERR The specified node is not a master");
         }
         Some((&master, _)) => {
-            let copies = copies_of(&all, master);
+            let copies = replicas_of(&all, master);
             let mut reply = conn.reply();
             reply.array(copies.len());
             for (node, seen) in copies {
@@ -350,12 +349,12 @@ fn count_reports(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-const MYSHARDID: ServerSpec =
-    command("myshardid", 2, SEES, my_shard).doc("", "Returns the id of this node's master, or its own.");
+const MYSHARDID: ServerSpec = command("myshardid", 2, SEES, my_shard)
+    .doc("", "Returns the id of this node's master, or its own.");
 
 fn my_shard(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     let own = worker.links.node;
-    let master = look(worker, conn).get(&own).and_then(|seen| seen.master);
+    let master = cluster_view(worker, conn).get(&own).and_then(|seen| seen.master);
     conn.reply().bulk(name(master.unwrap_or(own)).as_bytes());
 }
 
@@ -363,7 +362,7 @@ const INFO: ServerSpec =
     command("info", 2, SEES, info).doc("", "Reports whether every slot has a leader.");
 
 fn info(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
-    let all = look(worker, conn);
+    let all = cluster_view(worker, conn);
     let space = worker.shards.default_space();
     let led = (0..SLOTS).filter(|slot| worker.route_to(space.shard_at(*slot)).is_some()).count();
     let masters = all.values().filter(|seen| !seen.slots.is_empty()).count();

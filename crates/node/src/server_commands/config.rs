@@ -470,8 +470,8 @@ fn appendfsync(worker: &Worker, text: &[u8]) -> Result<String, String> {
     Ok(word)
 }
 
-const REWRITE: ServerSpec =
-    command("rewrite", 2, ADMIN, rewrite).doc("", "Not supported: the server never writes its configuration file.");
+const REWRITE: ServerSpec = command("rewrite", 2, ADMIN, rewrite)
+    .doc("", "Not supported: the server never writes its configuration file.");
 
 /// The configuration file is the operator's: what `CONFIG SET` changed lasts until a restart.
 fn rewrite(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {

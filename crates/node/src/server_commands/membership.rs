@@ -72,7 +72,10 @@ pub(super) fn cluster(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         }
         [word, size] if is_word(verb, "set") && is_word(word, "shard-size") => match bytes(size) {
             Some(bytes) => worker.ask_meta(conn, Change::SetShardBytes(bytes), false),
-            None => conn.error(&format!("ERR invalid shard-size '{}': expected a size of at least 1 MiB, DEFAULT or OFF", readable(size))),
+            None => conn.error(&format!(
+                "ERR invalid shard-size '{}': expected a size of at least 1 MiB, DEFAULT or OFF",
+                readable(size)
+            )),
         },
         [word, load] if is_word(verb, "set") && is_word(word, "shard-load") => {
             let number = quorate_data::parse::integer(load).and_then(|n| u64::try_from(n).ok());
@@ -81,7 +84,8 @@ pub(super) fn cluster(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
                 Some(load) => worker.ask_meta(conn, Change::SetShardLoad(load), false),
                 None => conn.error(&format!(
                     "ERR invalid shard-load '{}': expected at least {SHARD_LOAD_MIN} requests \
-                     per second, DEFAULT or OFF", readable(load)
+                     per second, DEFAULT or OFF",
+                    readable(load)
                 )),
             }
         }
@@ -131,8 +135,9 @@ pub(super) fn node(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     } else if is_word(verb, "forget") {
         Change::Forget { node }
     } else {
-        return conn
-            .error("ERR QUORATE NODE expects DRAIN, UNDRAIN, REMOVE or FORGET, followed by a node");
+        return conn.error(
+            "ERR QUORATE NODE expects DRAIN, UNDRAIN, REMOVE or FORGET, followed by a node",
+        );
     };
     worker.log_request(conn, args);
     worker.ask_meta(conn, change, false);
@@ -217,7 +222,7 @@ fn init(worker: &mut Worker, conn: &mut Conn, name: &str) {
              one that nodes can join",
         );
     }
-    ask_outside(worker, conn, Control::Init { name: name.to_owned() });
+    ask_runtime(worker, conn, Control::Init { name: name.to_owned() });
 }
 
 fn token(worker: &mut Worker, conn: &mut Conn, lasts: Millis) {
@@ -227,11 +232,11 @@ fn token(worker: &mut Worker, conn: &mut Conn, lasts: Millis) {
     if worker.topology.in_cluster() && !worker.topology.is_dynamic() {
         return conn.error(NO_MAP);
     }
-    ask_outside(worker, conn, Control::Token { lasts });
+    ask_runtime(worker, conn, Control::Token { lasts });
 }
 
 /// Parks the client until the runtime replies.
-fn ask_outside(worker: &mut Worker, conn: &mut Conn, control: Control) {
+fn ask_runtime(worker: &mut Worker, conn: &mut Conn, control: Control) {
     let slot = conn.output.reserve(0);
     conn.parked = Some(Parked::Slot(slot));
     worker.turn.effects.push(Effect::Control { conn: conn.id, slot, control });

@@ -118,7 +118,7 @@ mod tests {
     use crate::testing::Node;
 
     #[test]
-    fn a_node_tells_what_takes_its_memory() {
+    fn a_node_reports_its_memory_usage() {
         let mut node = Node::new(4);
         let client = node.client();
         for n in 0..10 {

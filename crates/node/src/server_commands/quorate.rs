@@ -23,29 +23,41 @@ const LATER: u32 = ANY | flag::NO_MULTI;
 const ADMIN: u32 = LATER | flag::ADMIN;
 
 const SUBS: &[ServerSpec] = &[
-    command("after", -3, LATER, super::eventual::after)
-        .categories(&["connection"])
-        .doc("token [timeout]", "Waits until reads of eventual spaces on this node reflect a QUORATE SEEN token."),
-    command("archive", -3, ADMIN, super::archive::archive)
-        .doc("action [arg...]", "Serves tables and logs to the archiver (quorate backup); for internal use."),
-    command("cluster", -3, ADMIN, cluster)
-        .doc("action [arg...]", "Creates a cluster, issues join tokens, changes cluster \
-             settings, explains shard placement or rotates the certificate authority."),
-    command("conflicts", 3, ADMIN, super::eventual::conflicts)
-        .doc("space", "Lists recent values that lost a last-writer-wins conflict in an eventual space."),
+    command("after", -3, LATER, super::eventual::after).categories(&["connection"]).doc(
+        "token [timeout]",
+        "Waits until reads of eventual spaces on this node reflect a QUORATE SEEN token.",
+    ),
+    command("archive", -3, ADMIN, super::archive::archive).doc(
+        "action [arg...]",
+        "Serves tables and logs to the archiver (quorate backup); for internal use.",
+    ),
+    command("cluster", -3, ADMIN, cluster).doc(
+        "action [arg...]",
+        "Creates a cluster, issues join tokens, changes cluster \
+             settings, explains shard placement or rotates the certificate authority.",
+    ),
+    command("conflicts", 3, ADMIN, super::eventual::conflicts).doc(
+        "space",
+        "Lists recent values that lost a last-writer-wins conflict in an eventual space.",
+    ),
     CROSSSLOT,
     HELP,
-    command("node", 4, ADMIN, super::membership::node)
-        .doc("DRAIN|UNDRAIN|REMOVE|FORGET node", "Drains a node, cancels a drain, or removes a node from the cluster."),
+    command("node", 4, ADMIN, super::membership::node).doc(
+        "DRAIN|UNDRAIN|REMOVE|FORGET node",
+        "Drains a node, cancels a drain, or removes a node from the cluster.",
+    ),
     command("outcome", 3, LATER, |worker, conn, args| worker.ask_outcome(conn, args[2]))
         .categories(&["connection"])
         .doc("id", "Reports whether a command that returned UNKNOWN was executed."),
-    command("recover", -3, ADMIN, super::membership::recover)
-        .doc("action [arg...]", "Restarts a shard that has permanently lost its quorum; may lose acknowledged writes."),
-    command("seen", 2, LATER, Worker::make_token)
-        .categories(&["connection"])
-        .doc("", "Returns a token for QUORATE AFTER that covers this connection's reads and \
-             writes in eventual spaces."),
+    command("recover", -3, ADMIN, super::membership::recover).doc(
+        "action [arg...]",
+        "Restarts a shard that has permanently lost its quorum; may lose acknowledged writes.",
+    ),
+    command("seen", 2, LATER, Worker::make_token).categories(&["connection"]).doc(
+        "",
+        "Returns a token for QUORATE AFTER that covers this connection's reads and \
+             writes in eventual spaces.",
+    ),
     command("shards", 2, ANY, |worker, conn, _| worker.ask(conn, &Question::Replicas))
         .doc("", "Lists this node's replicas with their leader, term, commit index and state."),
     command("space", -3, ADMIN, super::spaces::space)
@@ -65,9 +77,11 @@ fn cluster(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-const CROSSSLOT: ServerSpec = command("crossslot", 3, ANY, cross_slot)
-    .categories(&["connection"])
-    .doc("ALLOW|REFUSE", "Allows or rejects commands whose keys span hash slots, for this connection.");
+const CROSSSLOT: ServerSpec =
+    command("crossslot", 3, ANY, cross_slot).categories(&["connection"]).doc(
+        "ALLOW|REFUSE",
+        "Allows or rejects commands whose keys span hash slots, for this connection.",
+    );
 
 /// `QUORATE CROSSSLOT REFUSE|ALLOW`.
 fn cross_slot(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -85,10 +99,7 @@ const HELP: ServerSpec = command("help", 2, ANY, show_help)
 
 fn show_help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     let lines = [
-        (
-            "AFTER <token> [<milliseconds>]",
-            "Wait until reads on this node reflect a SEEN token.",
-        ),
+        ("AFTER <token> [<milliseconds>]", "Wait until reads on this node reflect a SEEN token."),
         (
             "ARCHIVE ABOUT | MOMENT <time> | LOG ... | TABLE ...",
             "Serve tables and logs to quorate backup; for internal use.",

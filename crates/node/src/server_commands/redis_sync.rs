@@ -54,7 +54,7 @@ fn replicaof(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
             None => conn.reply().ok(),
             Some(source) => {
                 let missing = source.missing();
-                ask_outside(worker, conn, SyncTask::Unfollow { force, missing });
+                ask_runtime(worker, conn, SyncTask::Unfollow { force, missing });
             }
         };
     }
@@ -71,7 +71,7 @@ fn replicaof(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
     worker.log_request(conn, args);
     let source = Source { host: host.to_owned(), port, replaces };
-    ask_outside(worker, conn, SyncTask::Follow(source));
+    ask_runtime(worker, conn, SyncTask::Follow(source));
 }
 
 const ROLE: ServerSpec = command("role", 1, QUICK | flag::NOSCRIPT, role)
@@ -115,7 +115,7 @@ fn bgsave(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 fn save(worker: &mut Worker, conn: &mut Conn, waits: bool) {
-    ask_outside(worker, conn, SyncTask::Save { waits });
+    ask_runtime(worker, conn, SyncTask::Save { waits });
 }
 
 /// Passes the connection to the runtime, which sends the RDB file.
@@ -147,7 +147,7 @@ fn databases(worker: &Worker, conn: &mut Conn) {
 }
 
 /// Parks the client until the runtime replies.
-fn ask_outside(worker: &mut Worker, conn: &mut Conn, task: SyncTask) {
+fn ask_runtime(worker: &mut Worker, conn: &mut Conn, task: SyncTask) {
     let slot = conn.output.reserve(0);
     conn.parked = Some(Parked::Slot(slot));
     worker.turn.effects.push(Effect::RedisSync { conn: conn.id, slot, task });

@@ -186,7 +186,7 @@ mod tests {
     use crate::testing::Node;
 
     #[test]
-    fn replies_to_those_who_want_to_be_safe() {
+    fn wait_role_and_time_reply_on_a_standalone_node() {
         let mut node = Node::new(2);
         let client = node.client();
         node.check(client, "ROLE", "*3|$6|master|:0|*0|");

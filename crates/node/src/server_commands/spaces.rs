@@ -87,7 +87,8 @@ fn options_of(words: &[&[u8]]) -> Result<Options, String> {
             options.elections =
                 Some(elections::named(value).ok_or("ERR CONSENSUS must be raft or paxos")?);
         } else if is_word(word, "consistency") {
-            let kind = SpaceKind::named(value).ok_or("ERR CONSISTENCY must be strong or eventual")?;
+            let kind =
+                SpaceKind::named(value).ok_or("ERR CONSISTENCY must be strong or eventual")?;
             options.consistency.kind = Some(kind);
         } else if is_word(word, "unsafe-commands") {
             options.consistency.allows_unsafe = Some(is_allowed("UNSAFE-COMMANDS", value)?);
@@ -97,14 +98,18 @@ fn options_of(words: &[&[u8]]) -> Result<Options, String> {
         } else if is_word(word, "maxsize") {
             let bytes = if is_word(value, "off") { Some(0) } else { size(value) };
             let bytes = bytes.and_then(|bytes| u64::try_from(bytes).ok());
-            options.size.bytes = Some(bytes.ok_or("ERR MAXSIZE must be a size, such as 200mb, or OFF")?);
+            options.size.bytes =
+                Some(bytes.ok_or("ERR MAXSIZE must be a size, such as 200mb, or OFF")?);
         } else if is_word(word, "eviction") {
             let names: Vec<&str> = Eviction::names().collect();
             let policy = Eviction::named(value);
-            options.size.eviction =
-                Some(policy.ok_or_else(|| format!("ERR EVICTION must be one of {}", names.join(", ")))?);
+            options.size.eviction = Some(
+                policy
+                    .ok_or_else(|| format!("ERR EVICTION must be one of {}", names.join(", ")))?,
+            );
         } else if is_word(word, "regions") {
-            let text = std::str::from_utf8(value).map_err(|_| "ERR REGIONS must be a list of names")?;
+            let text =
+                std::str::from_utf8(value).map_err(|_| "ERR REGIONS must be a list of names")?;
             let names =
                 regions::parse(text).map_err(|why| format!("ERR invalid REGIONS: {why}"))?;
             options.regions = Some(names);

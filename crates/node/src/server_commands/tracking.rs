@@ -32,7 +32,8 @@ fn tracking(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
                 return conn.error(text);
             }
             if !worker.topology.has_level(EVENTS_LEVEL) {
-                return conn.error("ERR CLIENT TRACKING is not available before all nodes are upgraded");
+                return conn
+                    .error("ERR CLIENT TRACKING is not available before all nodes are upgraded");
             }
             let (worker_id, client) = (worker.id, conn.id);
             worker

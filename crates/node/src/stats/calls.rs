@@ -1,9 +1,8 @@
-//! How often commands executed, how long that took, and which took long: `INFO commandstats`,
-//! `SLOWLOG`.
+//! Per-command call counts and timing, for `INFO commandstats` and `SLOWLOG`.
 //!
-//! A command does not know the time; every step is told it. So it is known how long a step took,
-//! which executes what one client sent at once. Its commands share that time, and if it was longer
-//! than usual, that was the heaviest of them.
+//! The clock is read per step, not per command. A step executes one batch of a client's input, and
+//! its commands share its duration equally. If a step takes longer than usual, the excess is
+//! attributed to its heaviest command.
 //!
 //! ```text
 //!  step, at 5.000 s     GET a      GET b      KEYS *     3 commands, KEYS is the heaviest
@@ -16,45 +15,45 @@ use quorate_data::command::flag;
 use quorate_data::database;
 use std::collections::BTreeMap;
 
-/// Kinds of errors that are told apart, as in Redis: scripts may invent some.
+/// Distinct error prefixes counted, as in Redis; scripts can invent new ones.
 /// At the bound: further ones count only in the total.
 const ERROR_KINDS_MAX: usize = 128;
 
-/// Arguments of a slow command that are kept, as in Redis.
-/// At the bound: the last one says how many more there were.
+/// Arguments in a slow log entry, as in Redis.
+/// At the bound: the last one gives the number omitted.
 const SLOW_ARGS_MAX: usize = 32;
 
-/// Bytes of such an argument that are kept, as in Redis.
-/// At the bound: it says how many more there were.
+/// Bytes of an argument in the slow log, as in Redis.
+/// At the bound: the remaining bytes are only counted.
 const SLOW_ARG_BYTES_MAX: usize = 128;
 
-/// In a shorter step nobody asks which command was slow.
+/// A shorter step is attributed entirely to its heaviest command.
 const LONG_STEP_US: u64 = 1_000;
 
-/// Rows that are found at once.
+/// The size of the row lookup cache.
 const NEAR: usize = 64;
 
-/// What was counted of all commands.
+/// The counters of all commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CallCounts {
-    /// Those that were called.
+    /// One row per command that has been called.
     pub commands: Vec<CommandCalls>,
     /// Error replies by their first word.
     pub errors: BTreeMap<String, u64>,
 }
 
-/// What was counted of one command.
+/// The counters of one command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CommandCalls {
     /// Its name.
     pub name: &'static str,
-    /// The name of the subcommand, or nothing.
+    /// The subcommand's name; empty if there is none.
     pub sub: &'static str,
     /// How often it executed.
     pub calls: u64,
-    /// How often it was refused before it could.
+    /// Calls rejected before execution.
     pub rejected: u64,
-    /// How often it answered with an error.
+    /// Calls that returned an error.
     pub failed: u64,
     /// How long it took.
     pub took: Histogram,
@@ -86,25 +85,24 @@ impl CallCounts {
 }
 
 impl CommandCalls {
-    /// As in INFO: `config|get`.
+    /// Returns the name as in INFO, such as `config|get`.
     pub fn full_name(&self) -> String {
         if self.sub.is_empty() { self.name.into() } else { format!("{}|{}", self.name, self.sub) }
     }
 }
 
-/// A command that executes: what is noted of it.
+/// One executed command.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Called<'a> {
     pub(crate) name: &'static str,
     pub(crate) sub: &'static str,
     pub(crate) flags: u32,
     pub(crate) args: &'a [&'a [u8]],
-    /// The first argument that nobody may see.
+    /// The first argument to redact.
     pub(crate) secret_from: Option<usize>,
     pub(crate) failed: bool,
     /// Bytes of its reply.
     pub(crate) reply_bytes: usize,
-    /// Whose it is, if that is known here.
     pub(crate) caller: Option<Caller>,
 }
 
@@ -125,66 +123,66 @@ impl Called<'_> {
     }
 }
 
-/// What one worker counts.
+/// A worker's command statistics and step timer.
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
     pub(crate) counts: CallCounts,
-    /// Where commands were found last, by their names' addresses.
+    /// A cache of row indexes, hashed by the address of the command's name.
     near: Vec<usize>,
-    /// When the step under way began.
+    /// When the current step began.
     began_us: u64,
-    /// Its commands, as rows and how many in a row.
+    /// The step's commands, run-length encoded as row and count.
     step: Vec<(usize, u64)>,
     step_calls: u64,
-    /// What could not be shared out.
+    /// The remainder from dividing the last step's duration.
     rest_us: u64,
     heaviest: Heaviest,
-    /// How long the last step took that executed something, and whether that seldom takes long.
+    /// The duration of the last step's heaviest command, and whether it is a `fast` command.
     pub(crate) last_step: Option<(u64, bool)>,
 }
 
-/// The heaviest command of the step under way, in buffers that are used again.
+/// The heaviest command of the current step, in reused buffers.
 #[derive(Debug, Default)]
 struct Heaviest {
     weight: u64,
     row: usize,
     flags: u32,
     caller: Option<Caller>,
-    /// The beginnings of its arguments, one behind the other.
+    /// Its truncated arguments, concatenated.
     bytes: Vec<u8>,
-    /// How many bytes each has there, and in truth.
+    /// The stored and the original length of each argument.
     lens: Vec<(usize, usize)>,
     args: usize,
 }
 
-/// A command that took long.
+/// A slow log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlowCommand {
-    /// Unique in the node; newer ones have greater ones.
+    /// Unique within the node, and increasing on each worker.
     pub id: u64,
     /// When it ended, in seconds since the Unix epoch.
     pub at: u64,
-    /// How long it took.
+    /// The duration in microseconds.
     pub us: u64,
-    /// What it was, perhaps shortened.
+    /// The arguments, possibly truncated.
     pub args: Vec<Vec<u8>>,
     /// The address of its client.
     pub peer: String,
-    /// What that calls itself.
+    /// The client's name.
     pub name: Vec<u8>,
 }
 
-/// Whose command it is.
+/// The origin of a command.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Caller {
-    /// Whoever gets its reply.
+    /// The recipient of its reply.
     Owner(Owner),
-    /// The client of this worker.
+    /// A client of the given worker.
     Client(WorkerId, ConnId),
 }
 
 impl Calls {
-    /// A command has executed.
+    /// Counts an executed command.
     #[inline]
     pub(crate) fn called(&mut self, called: &Called<'_>) {
         let row = self.find(called.name, called.sub);
@@ -203,13 +201,13 @@ impl Calls {
         }
     }
 
-    /// A command was refused.
+    /// Counts a rejected command.
     pub(crate) fn rejected(&mut self, name: &'static str, sub: &'static str) {
         let row = self.find(name, sub);
         self.counts.commands[row].rejected += 1;
     }
 
-    /// An error was replied, without the sign for it.
+    /// Counts an error reply, given without the leading `-`.
     pub(crate) fn error(&mut self, text: &[u8]) {
         let end = text.iter().take(ERROR_KINDS_MAX).position(|byte| b" \r\n".contains(byte));
         let kind = String::from_utf8_lossy(&text[..end.unwrap_or(0)]);
@@ -235,8 +233,8 @@ impl Calls {
         self.near[at]
     }
 
-    /// The time is told: what has executed since the last time took so long. Returns the slow
-    /// command and whose it is, if it took at least `slow_us`; less than 0 is never slow.
+    /// Ends the current step at `now_us`. Returns its heaviest command and the caller if it took at
+    /// least `slow_us`; a negative threshold disables this.
     #[inline]
     pub(crate) fn tell_time(
         &mut self,
@@ -282,7 +280,6 @@ impl Calls {
         took_us.saturating_sub(all_us.saturating_sub(usual_us(self.heaviest.row)))
     }
 
-    /// Begins anew.
     pub(crate) fn reset(&mut self) {
         *self = Self { began_us: self.began_us, ..Self::default() };
     }
@@ -323,7 +320,7 @@ impl Heaviest {
     }
 }
 
-/// What stands for an argument that nobody may see.
+/// The replacement for a secret argument.
 pub(crate) const REDACTED: &[u8] = b"(redacted)";
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    /// Counts an error reply; its text is without the sign for it.
+    /// Counts an error reply, given without the leading `-`.
     pub(crate) fn count_error(&mut self, text: &[u8]) {
         self.stats.errors += 1;
         self.calls.error(text);

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// Spikes of each event that are remembered, as in Redis.
-/// At the bound: the oldest ones are forgotten.
+/// Latency spikes remembered per event, as in Redis.
+/// At the bound: the oldest are dropped.
 const SAMPLES_MAX: usize = 160;
 
 /// What Redis calls commands that take constant or logarithmic time.
@@ -20,17 +20,17 @@ pub struct Spikes(BTreeMap<&'static str, Event>);
 pub struct Event {
     /// The longest ever, in milliseconds.
     pub max_ms: u64,
-    /// Seconds since the Unix epoch, ascending, and the longest of each in milliseconds.
+    /// Unix seconds, ascending, each with its longest spike in milliseconds.
     pub samples: VecDeque<(u64, u64)>,
 }
 
 impl Spikes {
-    /// A command took so long.
+    /// Records a spike of `ms` at Unix second `at`.
     pub(crate) fn note(&mut self, fast: bool, at: u64, ms: u64) {
         self.0.entry(if fast { FAST } else { OTHER }).or_default().note(at, ms);
     }
 
-    /// Adds those of another worker.
+    /// Merges another worker's spikes.
     pub fn add(&mut self, other: &Self) {
         for (name, theirs) in &other.0 {
             let ours = self.0.entry(name).or_default();
@@ -46,7 +46,7 @@ impl Spikes {
         self.0.iter().map(|(name, event)| (*name, event))
     }
 
-    /// Forgets these events, or all if none is named, and returns them.
+    /// Removes and returns the named events, or all if `names` is empty.
     pub(crate) fn take(&mut self, names: &[Vec<u8>]) -> Self {
         let is_named = |name: &&'static str, _: &mut Event| {
             names.is_empty() || names.iter().any(|n| n.eq_ignore_ascii_case(name.as_bytes()))

@@ -1,7 +1,7 @@
-//! How one node asks another how it is, for its page. The outside writes and reads the bodies.
+//! Status queries between nodes, for the dashboard. The runtime encodes and decodes the bodies.
 //!
 //! ```text
-//! message batch     one message for worker 0, which a worker drops, as those of older releases do:
+//! batch      one message for worker 0; workers ignore it, also in older releases
 //! question   41 │ body
 //! answer     42 │ body
 //! ```
@@ -12,17 +12,17 @@ use quorate_base::codec::Reader;
 const QUESTION: u8 = 41;
 const ANSWER: u8 = 42;
 
-/// Such a message batch, with its body.
+/// A status message with its body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StatusQuery {
-    /// How are you?
+    /// A request for the peer's status.
     Question(Vec<u8>),
-    /// Like this.
+    /// The peer's reply.
     Answer(Vec<u8>),
 }
 
 impl StatusQuery {
-    /// As it goes over a link.
+    /// Encodes the message as a batch.
     pub fn encode(&self) -> Vec<u8> {
         let (kind, body) = match self {
             Self::Question(body) => (QUESTION, body),
@@ -33,7 +33,7 @@ impl StatusQuery {
         message_batch
     }
 
-    /// `None` if the message batch is something else.
+    /// Decodes a batch; `None` if it is not a status message.
     pub fn decode(message_batch: &[u8]) -> Option<Self> {
         match next(&mut Reader::new(message_batch))? {
             (Address::Worker(0), [QUESTION, body @ ..]) => Some(Self::Question(body.to_vec())),

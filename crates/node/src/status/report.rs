@@ -1,9 +1,8 @@
-//! What a node tells of itself, as everybody sees it: the reply to `QUORATE STATUS`, the JSON of
-//! `GET /status`, and what `quorate status`, `quorate top` and `/metrics` are made of.
+//! A node's status report: the reply to `QUORATE STATUS`, the JSON of `GET /status`, and the input
+//! of `quorate status`, `quorate top` and `/metrics`.
 //!
-//! These types are the one description of its fields; docs/monitoring.md explains them. Names are
-//! added and never change their meaning. A reader skips what it does not know, and everything has a
-//! default for what an older node leaves out.
+//! These types are the schema; docs/monitoring.md explains it. Fields may be added but never change
+//! meaning. Readers skip unknown fields and use defaults for those that an older node omits.
 
 use crate::cluster::replica_sets::EventualState;
 use crate::histogram::Histogram;
@@ -11,22 +10,22 @@ use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId, SpaceId, Term};
 use serde::{Deserialize, Serialize};
 
-/// Raised when something changes that is not an addition.
+/// Incremented on any change other than an addition.
 pub(super) const FORMAT: u64 = 1;
 
 /// A node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeStatus {
-    /// The version of this shape.
+    /// The schema version.
     pub format: u64,
-    /// 0 if it stands alone.
+    /// The node id; 0 if standalone.
     pub node: NodeId,
     /// The version of Quorate.
     pub version: String,
-    /// Another one at each start.
+    /// Regenerated at each start.
     pub run_id: String,
-    /// `ADDR:PORT` where clients connect, as it was told to listen.
+    /// The `ADDR:PORT` on which it listens for clients.
     pub client_address: String,
     /// Its data directory.
     pub data_dir: String,
@@ -42,23 +41,23 @@ pub struct NodeStatus {
     pub stopping: bool,
     /// It reaches more than half of the nodes, itself included.
     pub quorum: bool,
-    /// Backups, as far as told since the nodes started.
+    /// Backup progress reported since the nodes started.
     pub backup: BackupStatus,
-    /// Commands of its clients wait (`CLIENT PAUSE`).
+    /// The active `CLIENT PAUSE`.
     pub pause: Option<PauseStatus>,
-    /// The server that it follows, or its cluster (`REPLICAOF`).
+    /// The server that the node or its cluster follows (`REPLICAOF`).
     pub following: Option<FollowingStatus>,
-    /// What reads rest on: `lease` or `majority`.
+    /// How reads confirm leadership: `lease` or `majority`.
     pub reads: String,
-    /// The cluster map, where nodes come and go.
+    /// The cluster map; `None` if standalone or in a static cluster.
     pub cluster: Option<ClusterStatus>,
     /// The other nodes, and the links to them.
     pub peers: Vec<PeerStatus>,
     /// The spaces, ascending by id.
     pub spaces: Vec<SpaceStatus>,
-    /// The shards that are here, ascending.
+    /// The local replicas, ascending by shard.
     pub shards: Vec<ShardStatus>,
-    /// What clients do.
+    /// Client activity.
     pub load: LoadStatus,
     /// Memory.
     pub memory: MemoryStatus,
@@ -66,49 +65,49 @@ pub struct NodeStatus {
     pub journal: JournalStatus,
     /// The disk.
     pub disk: DiskStatus,
-    /// The certificates that the operator brought.
+    /// Operator-supplied certificates.
     pub certificates: Vec<CertificateStatus>,
-    /// Paths that the node's code seldom takes, and has: elections, repairs, repeated requests.
+    /// Rare code paths that have been taken: elections, repairs, retries.
     pub rare_paths: Vec<RarePathStatus>,
     /// The cluster rejects this process, because it knows another one of the same node.
     pub turned_away: bool,
 }
 
-/// What `quorate backup` has told the nodes.
+/// Progress reported by `quorate backup`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BackupStatus {
-    /// Up to when a backup has everything; 0 if nobody has said so.
+    /// The time up to which the backup is complete; 0 if not reported.
     pub until_ms: Millis,
-    /// When a backup was last verified; 0 if nobody has said so.
+    /// When a backup was last verified; 0 if not reported.
     pub verified_ms: Millis,
 }
 
-/// A path that the code seldom takes.
+/// The counter of a rare code path.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RarePathStatus {
-    /// In a few words.
+    /// The path's name.
     pub path: String,
     /// How often since the node started.
     pub count: u64,
 }
 
-/// Commands of a node's clients wait, because somebody asked for it.
+/// A pause of client commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PauseStatus {
     /// All commands wait, not only those that may write.
     pub all: bool,
-    /// Since when, by the wall clock.
+    /// The wall-clock start time.
     pub since_ms: Millis,
-    /// When it ends by itself, by the wall clock.
+    /// The wall-clock expiry time.
     pub until_ms: Millis,
-    /// Clients that wait for that.
+    /// Clients that are currently held.
     pub clients: u64,
 }
 
-/// Another server whose changes are taken over. Clients cannot write meanwhile.
+/// The Redis server being replicated from. Client writes are rejected meanwhile.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FollowingStatus {
@@ -116,9 +115,9 @@ pub struct FollowingStatus {
     pub host: String,
     /// Its port.
     pub port: u16,
-    /// By which node a cluster follows it; 0 if the node stands alone.
+    /// The node that holds the connection; 0 if standalone.
     pub node: NodeId,
-    /// Told by that node: it was started again, and does not follow any more.
+    /// Set by that node if it has restarted and no longer follows.
     pub ended: bool,
 }
 
@@ -126,37 +125,37 @@ pub struct FollowingStatus {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClusterStatus {
-    /// What people call the cluster.
+    /// The cluster's name.
     pub name: String,
     /// Grows with each change of the map.
     pub version: u64,
-    /// What all nodes can do.
+    /// The cluster's feature level.
     pub level: u32,
-    /// How many nodes decide on the map, as far as known.
+    /// The known number of voters in the meta group.
     pub voters: usize,
     /// How many shards there are.
     pub shards: usize,
     /// The nodes by id.
     pub nodes: Vec<MemberStatus>,
-    /// Slots on their way from one shard to another.
+    /// Migrations in progress.
     pub moves: Vec<MoveStatus>,
-    /// Those of the shards that are eventual, ascending.
+    /// The eventual shards, ascending.
     pub eventual: Vec<EventualShardStatus>,
     /// When shards are split, and replicas replaced.
     pub limits: LimitsStatus,
-    /// Where replicas are, at the node that leads the meta group, once it knows.
+    /// Replica placement; only the meta group's leader reports it, once it is known.
     pub placement: Option<PlacementStatus>,
 }
 
-/// What whoever decides where replicas live knows of them.
+/// The scheduler's view of replica placement.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PlacementStatus {
-    /// The version of the cluster map for which that was decided last.
+    /// The map version of the last plan.
     pub version: u64,
-    /// How many each node has, ascending; without those that have none.
+    /// Replica counts, ascending by node; nodes without replicas are omitted.
     pub copies: Vec<ReplicaSetStatus>,
-    /// Those that have to leave a node, and that no other can take.
+    /// Replicas that must move but have no target.
     pub stuck: Vec<StuckStatus>,
 }
 
@@ -164,27 +163,27 @@ pub struct PlacementStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReplicaSetStatus {
-    /// Which node.
+    /// The node id.
     pub node: NodeId,
-    /// Of how many shards, the meta group's included.
+    /// The number of replicas, including the meta group's.
     pub copies: usize,
 }
 
-/// Replicas that have to leave a node and cannot, until somebody changes something.
+/// Replicas that must leave a node but cannot without operator action.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StuckStatus {
     /// The node.
     pub node: NodeId,
-    /// What their space is called.
+    /// The name of their space.
     pub space: String,
-    /// Where they may go; empty: anywhere.
+    /// The allowed regions; empty means any.
     pub regions: Vec<String>,
     /// How many there are.
     pub copies: usize,
     /// Why they have to leave it.
     pub cause: StuckCause,
-    /// There are other nodes for them, and none of these has room on its disk.
+    /// Eligible nodes exist, but none has enough free disk space.
     pub lacks_room: bool,
 }
 
@@ -192,13 +191,13 @@ pub struct StuckStatus {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum StuckCause {
-    /// It is to be emptied.
+    /// The node is draining.
     Drain,
-    /// It is gone.
+    /// The node is down.
     Gone,
-    /// Their space may not be in its region.
+    /// The node is outside the space's regions.
     Region,
-    /// Something that only newer nodes know.
+    /// A value from a newer release.
     #[default]
     #[serde(other)]
     Unknown,
@@ -208,13 +207,13 @@ pub enum StuckCause {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemberStatus {
-    /// Which one.
+    /// The node id.
     pub node: NodeId,
-    /// What people call it.
+    /// Its name.
     pub name: String,
-    /// Where it is.
+    /// Its region.
     pub region: String,
-    /// Where in its region.
+    /// Its zone within the region.
     pub zone: String,
     /// Where other nodes reach it.
     pub address: String,
@@ -222,27 +221,27 @@ pub struct MemberStatus {
     pub client_address: String,
     /// The version of Quorate.
     pub version: String,
-    /// What it can do.
+    /// The highest feature level that it supports.
     pub level: u32,
     /// It holds no data.
     pub gateway: bool,
-    /// Its data goes to others.
+    /// Its replicas are being moved to other nodes.
     pub draining: bool,
 }
 
-/// Slots on their way from one shard to another.
+/// A migration of slots between shards.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MoveStatus {
-    /// The shard that had them.
+    /// The source shard.
     pub from: ShardId,
-    /// The shard that gets them.
+    /// The target shard.
     pub to: ShardId,
-    /// The first of them.
+    /// The first migrating slot.
     pub first_slot: u16,
-    /// The last of them.
+    /// The last migrating slot.
     pub last_slot: u16,
-    /// The new shard serves them; the old one still tidies up.
+    /// The target serves the slots; the source is still cleaning up.
     pub done: bool,
 }
 
@@ -250,15 +249,15 @@ pub struct MoveStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EventualShardStatus {
-    /// Which one.
+    /// The shard id.
     pub shard: ShardId,
     /// Its space.
     pub space: SpaceId,
-    /// Its copies, the oldest first.
+    /// Its replicas, oldest first.
     pub copies: Vec<ListedReplicaStatus>,
 }
 
-/// A copy in the cluster map.
+/// An eventual replica in the cluster map.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ListedReplicaStatus {
@@ -268,15 +267,15 @@ pub struct ListedReplicaStatus {
     pub state: String,
 }
 
-/// Bounds of a cluster.
+/// The cluster's thresholds for splits and repair.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LimitsStatus {
-    /// A shard with more bytes is split; 0: none is for its size.
+    /// The size above which a shard is split; 0 disables this.
     pub shard_bytes_max: u64,
-    /// A shard with more requests a second is split; 0: none is for its load.
+    /// The requests per second above which a shard is split; 0 disables this.
     pub shard_load_max: u64,
-    /// How long a node must be out of reach before its replicas are replaced.
+    /// How long a node must be unreachable before its replicas are replaced.
     pub repair_after_ms: Millis,
 }
 
@@ -284,13 +283,13 @@ pub struct LimitsStatus {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PeerStatus {
-    /// Which one.
+    /// The node id.
     pub node: NodeId,
     /// There is a link.
     pub up: bool,
-    /// Since when there is one, or none, by the wall clock.
+    /// The wall-clock time when `up` last changed.
     pub since_ms: Millis,
-    /// Where it waits for other nodes.
+    /// Its peer address.
     pub address: Option<String>,
     /// Where clients reach it.
     pub client_address: Option<String>,
@@ -298,9 +297,9 @@ pub struct PeerStatus {
     pub version: Option<String>,
     /// Why there is no link, or why the last one broke.
     pub reason: Option<String>,
-    /// From worker to worker and back, as last measured.
+    /// The last worker-to-worker round trip.
     pub round_trip_us: Option<u64>,
-    /// How many links there were.
+    /// How often the link has been established.
     pub links: Option<u64>,
 }
 
@@ -308,29 +307,29 @@ pub struct PeerStatus {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SpaceStatus {
-    /// By which shards name it; in older releases it is its place in the list.
+    /// The space id. Older releases omit it and use the position in the list.
     pub id: Option<SpaceId>,
     /// Its name.
     pub name: String,
-    /// How its keys begin.
+    /// Its key prefix.
     pub prefix: String,
     /// `sync` or `relaxed`.
     pub durability: String,
-    /// `strong` or `eventual`; older releases have only the first, and do not say it.
+    /// `strong` or `eventual`; empty in older releases, where all spaces are strong.
     pub consistency: String,
     /// `raft` or `paxos`: how its shards elect their leaders.
     pub consensus: String,
     /// How many shards it has.
     pub shards: u64,
-    /// Keys here, copies included, and expired ones until they are removed.
+    /// Keys in all local replicas, including expired keys not yet removed.
     pub keys: u64,
     /// About how many bytes they take, on disk or in memory.
     pub key_bytes: u64,
-    /// What all keys of the space may take, in all nodes together and without copies; 0: no limit.
+    /// The size limit of the whole space, before replication; 0 means none.
     pub key_bytes_max: u64,
-    /// Which keys go beyond that, as `maxmemory-policy` names it.
+    /// The eviction policy, as in `maxmemory-policy`.
     pub eviction: String,
-    /// What this node's clients asked of it, in a cluster.
+    /// Requests from this node's clients; counted only in a cluster.
     pub traffic: TrafficStatus,
 }
 
@@ -338,13 +337,13 @@ pub struct SpaceStatus {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TrafficStatus {
-    /// Those that got their command's own reply.
+    /// Requests that were served, even if the command returned an error.
     pub answered: u64,
-    /// Those that the cluster could not serve: `NOQUORUM`, `UNKNOWN`, a full disk, and the like.
+    /// Requests that the cluster could not serve: `NOQUORUM`, `UNKNOWN`, a full disk, and so on.
     pub refused: u64,
-    /// The writes among the answered ones, without those that wait for a key.
+    /// Served writes, excluding blocking commands.
     pub writes: u64,
-    /// How long these took together.
+    /// The total latency of those writes.
     pub write_us: u64,
 }
 
@@ -352,7 +351,7 @@ pub struct TrafficStatus {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ShardStatus {
-    /// Which one.
+    /// The shard id.
     pub shard: ShardId,
     /// Its space.
     pub space: SpaceId,
@@ -360,11 +359,11 @@ pub struct ShardStatus {
     pub first_slot: u16,
     /// Its last slot.
     pub last_slot: u16,
-    /// What this node is to it.
+    /// The local replica's role.
     pub role: Role,
-    /// What its replica here does.
+    /// The local replica's state.
     pub state: ReplicaState,
-    /// The leader this node knows of; `None` in a node that stands alone.
+    /// The known leader; `None` on a standalone node.
     pub leader: Option<NodeId>,
     /// The log's term.
     pub term: Term,
@@ -374,18 +373,18 @@ pub struct ShardStatus {
     pub committed: Index,
     /// The last entry whose effects are in memory.
     pub applied: Index,
-    /// The last entry whose effects the table has for good.
+    /// The last entry whose effects are durable in the table.
     pub flushed: Index,
-    /// While this replica leads: how far the others are behind.
+    /// On the leader: the lag of each other replica.
     pub lag: Vec<Lag>,
-    /// How many replicas vote; of an eventual shard, how many copies serve.
+    /// The number of voters, or of serving replicas in an eventual shard.
     pub voters: usize,
-    /// Their nodes, in a cluster; older releases do not say.
+    /// The voters' nodes in a cluster; older releases omit them.
     pub voter_nodes: Vec<NodeId>,
-    /// How many should, where nodes come and go: as many as the space asks for, if there are as many
-    /// nodes that may hold data, and in a strong space an odd number.
+    /// The target voter count, if there is a cluster map: the space's replica count, capped by the
+    /// eligible nodes, and odd in a strong space.
     pub voters_wanted: Option<usize>,
-    /// If it is a copy of an eventual shard.
+    /// The details of an eventual replica.
     pub copy: Option<EventualStatus>,
     /// Keys, expired ones included until they are removed.
     pub keys: u64,
@@ -397,87 +396,88 @@ pub struct ShardStatus {
     pub commands: u64,
 }
 
-/// A copy of an eventual shard.
+/// A replica of an eventual shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EventualStatus {
-    /// Its number among the copies of the shard.
+    /// The replica's id within the shard.
     pub id: u16,
     /// `joining`, `serving`, `leaving` or `retired`.
     pub state: String,
-    /// Keys with changes that some copy may not have.
+    /// Keys with changes that are not yet stable.
     pub unsettled_keys: u64,
-    /// The changes that it keeps for others.
+    /// Changes retained for other replicas.
     pub backlog_changes: u64,
-    /// What they take.
+    /// The size of those changes.
     pub backlog_bytes: u64,
-    /// Beyond this those are retired that lack them; at twice as much it refuses writes.
+    /// The backlog size above which lagging replicas are retired; writes are rejected at twice
+    /// this.
     pub backlog_bytes_max: u64,
-    /// Values that it has seen lose to others.
+    /// Values seen to lose a last-writer-wins conflict.
     pub conflicts: u64,
-    /// Comparisons of some keys with other copies since the node started.
+    /// Comparisons of key samples with other replicas since startup.
     pub comparisons: u64,
-    /// Those that found a difference.
+    /// Comparisons that found a difference.
     pub differences: u64,
-    /// The other copies.
+    /// The other replicas.
     pub others: Vec<PeerReplicaStatus>,
 }
 
-/// Another copy, as one copy sees it.
+/// An eventual replica's view of a peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PeerReplicaStatus {
-    /// Its number.
+    /// The replica's id within the shard.
     pub id: u16,
     /// Its node.
     pub node: NodeId,
     /// `joining`, `serving`, `leaving` or `retired`.
     pub state: String,
-    /// Changes go both ways directly.
+    /// The two replicas exchange changes directly.
     pub linked: bool,
     /// Changes that it is not known to have.
     pub lag_changes: u64,
-    /// What they take.
+    /// The size of those changes.
     pub lag_bytes: u64,
-    /// How old the first of them is.
+    /// The age of the oldest of those changes.
     pub lag_ms: Millis,
-    /// How far its clock is ahead, if that is far; else 0.
+    /// How far its clock is ahead, if significantly; otherwise 0.
     pub clock_ahead_ms: Millis,
 }
 
-/// What a node is to a shard.
+/// A replica's role in its shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Its only holder.
+    /// The only replica, on a standalone node.
     Alone,
-    /// Its leader.
+    /// The leader.
     Leader,
-    /// The holder of a replica that follows the leader.
+    /// A follower.
     Follower,
-    /// The holder of a copy of an eventual shard, which has no leader.
+    /// A replica of an eventual shard, which has no leader.
     Copy,
-    /// Something that only newer nodes know.
+    /// A value from a newer release.
     #[default]
     #[serde(other)]
     Unknown,
 }
 
-/// What a replica does.
+/// The lifecycle state of a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ReplicaState {
     /// It leads or follows.
     Serving,
-    /// It reads its state again from its disk.
+    /// It is reloading its state from disk.
     Rebuilding,
-    /// It gets its state from the leader.
+    /// It is installing a snapshot from the leader.
     Installing,
     /// It lost what it once acknowledged, and does not vote until it has caught up.
     Lost,
-    /// Its table cannot be read: it waits for a leader's state.
+    /// Its table is corrupt, and it awaits a snapshot from the leader.
     Damaged,
-    /// Something that only newer nodes know.
+    /// A value from a newer release.
     #[default]
     #[serde(other)]
     Unknown,
@@ -487,15 +487,15 @@ pub enum ReplicaState {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Lag {
-    /// Which node.
+    /// The node id.
     pub node: NodeId,
     /// Entries that it lacks.
     pub entries: u64,
-    /// Its replica does not vote: it is new, and gets what it lacks first.
+    /// The replica is a learner: it does not vote until it has caught up.
     pub learns: bool,
 }
 
-/// What clients do: counters since the start or `CONFIG RESETSTAT`, and rates of late.
+/// Client activity: counters since startup or `CONFIG RESETSTAT`, and recent rates.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LoadStatus {
@@ -517,35 +517,35 @@ pub struct LoadStatus {
     pub input_bytes: u64,
     /// Bytes to clients.
     pub output_bytes: u64,
-    /// Commands each second.
+    /// Commands per second.
     pub commands_per_second: f64,
-    /// Error replies each second.
+    /// Error replies per second.
     pub errors_per_second: f64,
-    /// Bytes from clients each second.
+    /// Bytes received per second.
     pub input_bytes_per_second: f64,
-    /// Bytes to clients each second.
+    /// Bytes sent per second.
     pub output_bytes_per_second: f64,
-    /// From the moment a command was read to the one its reply could leave.
+    /// The time from reading a command to releasing its reply.
     pub latency: Latency,
-    /// The same of late.
+    /// The latency of the last few seconds.
     pub recent_latency: Latency,
 }
 
-/// How long things took.
+/// A latency summary.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Latency {
-    /// How many.
+    /// The number of samples.
     pub count: u64,
-    /// All of them together.
+    /// The sum of all samples.
     pub sum_us: u64,
-    /// What half of them did not exceed.
+    /// The median.
     pub p50_us: Option<u64>,
-    /// What 99% of them did not exceed.
+    /// The 99th percentile.
     pub p99_us: Option<u64>,
-    /// What 99.9% of them did not exceed.
+    /// The 99.9th percentile.
     pub p999_us: Option<u64>,
-    /// All of it, in the node itself.
+    /// The full histogram; available only within the node.
     #[serde(skip)]
     pub histogram: Histogram,
 }
@@ -554,33 +554,33 @@ pub struct Latency {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemoryStatus {
-    /// What data takes.
+    /// Memory used by data.
     pub data_bytes: u64,
-    /// What it may take.
+    /// The memory budget for data.
     pub data_bytes_max: u64,
-    /// Replies that clients have not taken.
+    /// Bytes of replies that clients have not read.
     pub unsent_bytes: u64,
-    /// What the process takes.
+    /// The resident size of the process.
     pub process_bytes: Option<u64>,
     /// Shards that are wholly in memory.
     pub resident_shards: u64,
 }
 
-/// The journal. What only its thread knows is missing in `MULTI`.
+/// The journal. Fields that come from its thread are `None` inside `MULTI`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct JournalStatus {
-    /// Bytes that it takes.
+    /// The current size.
     pub bytes: Option<u64>,
     /// Bytes of entries that were appended since the start.
     pub appended_bytes: Option<u64>,
-    /// Frames on their way to it.
+    /// Frames not yet acknowledged.
     pub frames_in_flight: u64,
     /// Their bytes.
     pub bytes_in_flight: u64,
     /// How long appends with a sync took.
     pub sync_latency: Option<Latency>,
-    /// The same of late.
+    /// The sync latency of the last few seconds.
     pub recent_sync_latency: Option<Latency>,
     /// Entries that a restart would replay.
     pub unflushed_entries: u64,
@@ -590,30 +590,30 @@ pub struct JournalStatus {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DiskStatus {
-    /// Room on it.
+    /// Free space.
     pub free_bytes: Option<u64>,
     /// Writes are refused because it is full.
     pub full: bool,
     /// Writes wait because the tables are far behind the journal.
     pub throttled: bool,
-    /// Changes that no flush has taken yet.
+    /// Bytes of changes that await a flush.
     pub flush_pending_bytes: u64,
 }
 
-/// A certificate that the operator brought.
+/// An operator-supplied certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CertificateStatus {
-    /// To whom it is shown.
+    /// To whom it is presented.
     pub shown_to: String,
-    /// In milliseconds since 1970.
+    /// The expiry time, in Unix milliseconds.
     pub valid_until_ms: Millis,
-    /// That is soon, for a certificate that was valid for so long.
+    /// It expires soon, relative to its lifetime.
     pub runs_out: bool,
 }
 
 impl NodeStatus {
-    /// Shards that nobody leads, as far as this node knows.
+    /// Counts the local shards without a known leader.
     pub fn leaderless(&self) -> usize {
         let is_leaderless = |s: &&ShardStatus| s.role == Role::Follower && s.leader.is_none();
         self.shards.iter().filter(is_leaderless).count()
@@ -624,18 +624,18 @@ impl NodeStatus {
         self.cluster.as_ref().map_or(&[], |cluster| &cluster.eventual)
     }
 
-    /// How many of them have no copy that serves here, or at a node that this one has a link with.
+    /// Counts the eventual shards without a serving replica on this node or a reachable peer.
     pub fn without_copy(&self) -> usize {
-        let is_in_reach = |shard: ShardId, node: NodeId| {
+        let is_reachable = |shard: ShardId, node: NodeId| {
             node == self.node && self.has_whole(shard)
                 || self.peers.iter().any(|peer| peer.node == node && peer.up)
         };
         let is_served =
-            |it: &&EventualShardStatus| it.servers().any(|node| is_in_reach(it.shard, node));
+            |it: &&EventualShardStatus| it.servers().any(|node| is_reachable(it.shard, node));
         self.eventual_shards().iter().filter(|shard| !is_served(shard)).count()
     }
 
-    /// Whether it has a replica of this shard that can serve.
+    /// Whether the node has a serving replica of `shard`.
     pub fn has_whole(&self, shard: ShardId) -> bool {
         let at = self.shards.binary_search_by_key(&shard, |own| own.shard);
         at.is_ok_and(|at| self.shards[at].state == ReplicaState::Serving)
@@ -650,7 +650,7 @@ impl NodeStatus {
 }
 
 impl PeerReplicaStatus {
-    /// Whether it has its data and is waited for: only then does its lag mean something.
+    /// Whether the replica is serving or leaving; only then is its lag meaningful.
     pub fn serves(&self) -> bool {
         [EventualState::Serving, EventualState::Leaving]
             .iter()
@@ -659,10 +659,10 @@ impl PeerReplicaStatus {
 }
 
 impl Role {
-    /// All that a node may be.
+    /// All known roles.
     pub const ALL: [Self; 4] = [Self::Alone, Self::Leader, Self::Follower, Self::Copy];
 
-    /// In a word.
+    /// Returns the serialized name.
     pub fn name(self) -> &'static str {
         match self {
             Self::Alone => "alone",
@@ -675,11 +675,11 @@ impl Role {
 }
 
 impl ReplicaState {
-    /// All that a replica may do.
+    /// All known states.
     pub const ALL: [Self; 5] =
         [Self::Serving, Self::Rebuilding, Self::Installing, Self::Lost, Self::Damaged];
 
-    /// In a word.
+    /// Returns the serialized name.
     pub fn name(self) -> &'static str {
         match self {
             Self::Serving => "serving",

@@ -21,7 +21,7 @@ fn pass(node: &mut Node, ms: Millis) {
 }
 
 #[test]
-fn a_node_that_stands_alone_tells_of_all_its_shards() {
+fn a_standalone_node_reports_all_its_shards() {
     let mut node = Node::new(2);
     let client = node.client();
     for n in 0..40 {
@@ -41,7 +41,7 @@ fn a_node_that_stands_alone_tells_of_all_its_shards() {
     assert_eq!((status.leaderless(), status.quorum, status.node), (0, true, 0));
 }
 
-/// The value behind a name in a RESP2 map.
+/// Returns a field's value from a RESP2 map.
 fn value<'a>(reply: &'a str, name: &str) -> &'a str {
     let name = format!("|{name}|");
     let at = reply.find(&name).unwrap_or_else(|| panic!("'{name}' is missing: {reply}"));
@@ -49,7 +49,7 @@ fn value<'a>(reply: &'a str, name: &str) -> &'a str {
 }
 
 #[test]
-fn the_reply_has_what_the_outside_sees() {
+fn the_reply_includes_runtime_measurements() {
     let mut node = Node::new(2);
     node.outside.disk_free_bytes = Some(12_345);
     node.outside.journal.bytes = 678;
@@ -61,7 +61,7 @@ fn the_reply_has_what_the_outside_sees() {
     assert_eq!(value(&reply, "bytes"), ":678");
     assert_eq!(value(&reply, "client_address"), "$14");
     assert_eq!(reply.matches("|first_slot|").count(), 8);
-    // Within a transaction nothing can be waited for, the outside no more than other workers.
+    // A transaction cannot wait for the runtime or for other workers.
     node.run(client, "MULTI");
     node.run(client, "QUORATE STATUS");
     let reply = node.run(client, "EXEC");
@@ -81,7 +81,7 @@ fn a_command_lasts_until_its_reply_may_leave() {
     node.sync();
     let seen = latency(&node);
     assert_eq!((seen.count(), seen.sum_us()), (3, 24_000));
-    // What is answered in the turn in which it came took no time that a turn could see.
+    // A reply within the same turn has zero measured latency.
     node.feed(client, b"PING\r\nPING\r\n");
     let seen = latency(&node);
     assert_eq!((seen.count(), seen.sum_us()), (5, 24_000));
@@ -103,7 +103,7 @@ fn a_client_that_sends_on_is_timed_batch_by_batch() {
     assert_eq!((seen.count(), seen.sum_us()), (1, 20_000));
     pass(&mut node, 10);
     node.sync();
-    // The rest is taken for as old as its first.
+    // The remaining commands are timed from the oldest of them.
     let seen = latency(&node);
     assert_eq!((seen.count(), seen.sum_us()), (4, 20_000 + 3 * 20_000));
     assert_eq!(node.text(client), "+OK|+OK|+OK|+OK|");
@@ -158,7 +158,7 @@ fn three() -> (Cluster, usize, ConnId) {
 }
 
 #[test]
-fn nodes_tell_each_other_where_their_clients_connect() {
+fn nodes_exchange_client_addresses() {
     let (mut cluster, leader, client) = three();
     let peers = status_of(&cluster.nodes[leader]).peers;
     assert_eq!(peers.len(), 2);
@@ -172,7 +172,7 @@ fn nodes_tell_each_other_where_their_clients_connect() {
     for node in 1..=3 {
         assert!(reply.contains(&format!("|client_address|$10|host{node}:6379|")), "{reply}");
     }
-    // A node that is away keeps its address, and its link says since when.
+    // An unreachable node keeps its address, and its link reports when it went down.
     let away = (leader + 1) % 3;
     cluster.advance(100);
     cluster.isolate(away, true);
@@ -186,7 +186,7 @@ fn nodes_tell_each_other_where_their_clients_connect() {
 }
 
 #[test]
-fn a_leader_tells_how_far_the_copies_are() {
+fn a_leader_reports_replica_lag() {
     let (mut cluster, leader, client) = three();
     let away = (leader + 1) % 3;
     cluster.isolate(away, true);
@@ -204,7 +204,7 @@ fn a_leader_tells_how_far_the_copies_are() {
     assert_eq!(lag((leader + 2) % 3), 0, "{shard:?}");
     let follower = status_of(&cluster.nodes[away]).shards.remove(0);
     assert_eq!((follower.role, follower.lag), (Role::Follower, vec![]));
-    // A node that hears no leader knows none after a while.
+    // A partitioned node eventually forgets its leaders.
     cluster.advance(2_000);
     assert_eq!(status_of(&cluster.nodes[away]).leaderless(), 2);
     cluster.isolate(away, false);

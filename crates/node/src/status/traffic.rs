@@ -1,9 +1,9 @@
-//! What became of the requests that a node's own clients made to each space, counted by the gateways.
+//! Per-space outcomes of requests from this node's clients, counted by the gateways.
 
 use super::TrafficStatus;
 use quorate_base::SpaceId;
 
-/// How the replies begin by which the cluster, and not the command, says no.
+/// Prefixes of errors that come from the cluster rather than from the command.
 const REFUSALS: [&[u8]; 6] =
     [b"-NOQUORUM", b"-UNKNOWN", b"-TRYAGAIN", b"-MISCONF", b"-OOM", b"-READONLY"];
 
@@ -12,7 +12,7 @@ const REFUSALS: [&[u8]; 6] =
 pub struct Traffic(Vec<TrafficStatus>);
 
 impl Traffic {
-    /// Counts a reply, and how long it took if it is that to a write.
+    /// Counts a reply, with its latency if it is for a write.
     #[inline]
     pub(crate) fn count(&mut self, space: SpaceId, reply: &[u8], write_us: Option<u64>) {
         let counted = self.at(usize::from(space));

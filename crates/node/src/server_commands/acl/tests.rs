@@ -118,7 +118,7 @@ fn what_happens_to_a_key_decides_which_permission_it_needs() {
 }
 
 #[test]
-fn who_must_log_in_can_do_nothing_else_before() {
+fn an_unauthenticated_client_can_only_log_in() {
     let mut node = Node::new(2);
     let (admin, early) = (node.client(), node.client());
     node.check(admin, "CONFIG SET requirepass secret", "+OK|");
@@ -145,7 +145,7 @@ fn who_must_log_in_can_do_nothing_else_before() {
 }
 
 #[test]
-fn rules_that_change_count_at_once_and_who_is_no_more_is_gone() {
+fn rule_changes_apply_immediately_and_deleted_users_are_disconnected() {
     let mut node = Node::new(2);
     let clients: Vec<_> = (0..4).map(|_| node.client()).collect();
     node.check(clients[0], "ACL SETUSER a on nopass allkeys allcommands allchannels", "+OK|");
@@ -185,7 +185,7 @@ fn a_script_that_was_queued_or_held_is_still_its_users() {
 }
 
 #[test]
-fn who_waits_for_what_it_may_not_have_any_more_is_disconnected() {
+fn a_blocked_client_that_loses_permission_is_disconnected() {
     let mut node = Node::new(2);
     let (admin, client) = (node.client(), node.client());
     node.check(admin, "ACL SETUSER a on nopass ~* +@all", "+OK|");
@@ -216,7 +216,7 @@ fn users_are_kept() {
 }
 
 #[test]
-fn rules_that_make_no_sense_are_refused() {
+fn invalid_rules_are_rejected() {
     let mut node = Node::new(1);
     let client = node.client();
     for (line, error) in [

@@ -48,7 +48,7 @@ fn shown(cluster: &mut Cluster, at: usize, client: u64) -> Vec<String> {
 }
 
 #[test]
-fn a_node_that_stands_alone_is_in_no_cluster() {
+fn a_standalone_node_has_cluster_support_disabled() {
     let mut node = Node::new(1);
     let client = node.client();
     for line in ["CLUSTER INFO", "CLUSTER SLOTS", "CLUSTER HELP", "READONLY", "ASKING"] {
@@ -127,7 +127,7 @@ fn slots_and_shards_have_redis_shapes() {
 }
 
 #[test]
-fn only_who_knows_redirects_gets_them() {
+fn only_cluster_aware_clients_are_redirected() {
     let (mut cluster, clients) = three();
     let names: Vec<String> = (0..20).map(|n| format!("k{n}")).collect();
     for (at, &client) in clients.iter().enumerate() {
@@ -174,7 +174,7 @@ fn only_who_knows_redirects_gets_them() {
 }
 
 #[test]
-fn only_who_asks_for_it_gets_the_limit_of_redis_cluster() {
+fn crossslot_errors_are_opt_in() {
     const REFUSED: &str = "-CROSSSLOT Keys in request don't hash to the same slot|";
     let (mut cluster, clients) = three();
     let client = clients[0];
