@@ -1,4 +1,4 @@
-//! Addresses as people write them: the one grammar of every flag, variable and setting.
+//! The address grammar shared by every flag, variable and setting.
 //!
 //! `HOST:PORT`, `[::1]:PORT`, `HOST`, `PORT` and `:PORT`, also in quotes or as a URL such as
 //! `redis://HOST:PORT`. The caller supplies the part that is left out, or refuses the address.
@@ -6,7 +6,7 @@
 use crate::environment::unquoted;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
 
-/// The host of a port alone, unless a setting says otherwise.
+/// The default host of an address that is only a port.
 pub const LOOPBACK: &str = "127.0.0.1";
 
 /// Where clients connect by default.
@@ -14,10 +14,10 @@ pub const CLIENT_PORT: u16 = 6379;
 
 const EXPECTED: &str = "expected HOST:PORT, such as 127.0.0.1:6379";
 
-/// A well-formed address. Whether its host exists shows when it is used.
+/// A well-formed, unresolved address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
-    /// A name or an IP address; one of IPv6 is in brackets.
+    /// A host name or IP address, in brackets for IPv6.
     pub host: Option<String>,
     /// The port, if one was written.
     pub port: Option<u16>,
@@ -51,7 +51,7 @@ impl Address {
         Ok(Self { host, port, wants_tls })
     }
 
-    /// `HOST:PORT`, with these for the parts that were left out.
+    /// Returns `HOST:PORT`, using the arguments for missing parts.
     pub fn or(&self, host: &str, port: u16) -> String {
         format!("{}:{}", self.host.as_deref().unwrap_or(host), self.port.unwrap_or(port))
     }
@@ -74,7 +74,7 @@ pub fn to_listen(text: &str, default_host: IpAddr) -> Option<SocketAddr> {
     let Address { host, port, .. } = Address::parse(text).ok().filter(|it| !it.wants_tls)?;
     let Some(host) = host else { return Some(SocketAddr::new(default_host, port?)) };
     let addresses: Vec<_> = format!("{host}:{}", port?).to_socket_addrs().ok()?.collect();
-    // Names of this machine often have both kinds; clients try IPv4 first.
+    // Local names often resolve to both families; clients try IPv4 first.
     addresses.iter().find(|address| address.is_ipv4()).or(addresses.first()).copied()
 }
 

@@ -1,4 +1,4 @@
-//! Certificates and keys in PEM files, and the cryptography of all TLS here.
+//! Loads certificates and keys from PEM files, and selects the TLS crypto provider.
 
 use quorate_base::Millis;
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Why a connection in TLS cannot be had.
+/// An error in setting up TLS.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// Issuing a certificate failed.
@@ -62,15 +62,15 @@ pub enum TlsError {
     NoAuthority,
 }
 
-/// What encrypts and signs.
+/// Returns the crypto provider for all TLS connections.
 pub fn provider() -> Arc<CryptoProvider> {
-    // It agrees on keys as everybody did until lately, and a quantum computer could find them. The
-    // other provider wants cmake, and takes longer to build than all of ours.
+    // ring has no post-quantum key exchange, but the alternative needs cmake and takes longer to
+    // build than all our crates.
     #[expect(deprecated)]
     Arc::new(crypto::ring::default_provider())
 }
 
-/// The certificates in a file, at least one.
+/// Loads a non-empty certificate chain.
 pub fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let failed = |error| TlsError::File(path.display().to_string(), error);
     let all = CertificateDer::pem_file_iter(path).map_err(failed)?;
@@ -78,23 +78,23 @@ pub fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     if all.is_empty() { Err(failed(pem::Error::NoItemsFound)) } else { Ok(all) }
 }
 
-/// The same of certificates that this end shows.
+/// Loads the chain that this endpoint presents, rejecting an X.509 version 1 leaf.
 pub fn own_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let chain = chain(path)?;
     match ParsedCertificate::try_from(&chain[0]) {
         Err(error) if is_version_1(&error) => Err(TlsError::Version(path.to_owned())),
-        // What else is wrong is said by whoever uses it.
+        // rustls reports other defects when the chain is used.
         _ => Ok(chain),
     }
 }
 
-/// Whether a certificate was refused because it is of a version without extensions.
+/// Returns whether a certificate was rejected for its X.509 version.
 pub fn is_version_1(error: &Error) -> bool {
     let Error::InvalidCertificate(CertificateError::Other(error)) = error else { return false };
     error.to_string().contains("UnsupportedCertVersion")
 }
 
-/// When certificates are valid, in milliseconds since 1970.
+/// A validity period, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
     /// The start of the period, in Unix time.
@@ -103,7 +103,7 @@ pub struct Validity {
     pub until: Millis,
 }
 
-/// When all of a chain are valid; `None` if one makes no sense.
+/// Returns the period in which the whole chain is valid, or `None` if it is malformed.
 pub fn validity(chain: &[CertificateDer<'_>]) -> Option<Validity> {
     let each = chain.iter().map(validity_of).collect::<Option<Vec<_>>>()?;
     let from = each.iter().map(|one| one.from).max()?;
@@ -113,7 +113,7 @@ pub fn validity(chain: &[CertificateDer<'_>]) -> Option<Validity> {
 fn validity_of(certificate: &CertificateDer<'_>) -> Option<Validity> {
     let certificate = ParsedCertificate::try_from(certificate).ok()?;
     let ms = |time: UnixTime| time.as_secs().saturating_mul(1_000);
-    // Who looks for its authority first looks at the time.
+    // Verification checks the time before the issuer, so its errors reveal both bounds.
     let from = match judge(&certificate, 0) {
         Some(CertificateError::NotValidYetContext { not_before, .. }) => ms(not_before),
         _ => 0,
@@ -125,7 +125,7 @@ fn validity_of(certificate: &CertificateDer<'_>) -> Option<Validity> {
     Some(Validity { from, until })
 }
 
-/// What is wrong with a server's certificate at a time, besides that nobody is trusted to sign it.
+/// Verifies a server certificate at a Unix time, with no trusted CA, and returns the first error.
 fn judge(certificate: &ParsedCertificate<'_>, seconds: u64) -> Option<CertificateError> {
     let (time, roots) = (at(seconds), RootCertStore::empty());
     let algorithms = provider().signature_verification_algorithms.all;
@@ -141,14 +141,14 @@ fn at(seconds: u64) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_secs(seconds))
 }
 
-/// Refuses a node's certificate that it could show only when it is dialled, or only when it dials.
+/// Rejects a node certificate that is not valid for both client and server authentication.
 pub fn check_purposes(
     path: &Path,
     chain: &[CertificateDer<'_>],
     verifier: &dyn ClientCertVerifier,
 ) -> Result<(), TlsError> {
     let Some(validity) = validity(&chain[..1]) else { return Ok(()) };
-    // A clock may be wrong, and a certificate that has expired may be renewed.
+    // Ignore the current time: the clock may be wrong, and an expired certificate may be renewed.
     let seconds = validity.from.div_ceil(1_000);
     let is_purpose = |error: &CertificateError| {
         matches!(
@@ -168,13 +168,13 @@ pub fn check_purposes(
     Ok(())
 }
 
-/// The key in a file.
+/// Loads a private key.
 pub fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     PrivateKeyDer::from_pem_file(path)
         .map_err(|error| TlsError::File(path.display().to_string(), error))
 }
 
-/// The authorities in a file, at least one.
+/// Loads one or more CA certificates.
 pub fn authorities(path: &Path) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for certificate in chain(path)? {
@@ -183,10 +183,10 @@ pub fn authorities(path: &Path) -> Result<RootCertStore, TlsError> {
     Ok(roots)
 }
 
-/// The authorities that this machine trusts; none if it does not say which.
+/// Loads the system's trusted CAs, if any.
 pub(crate) fn trusted_here() -> RootCertStore {
     let mut roots = RootCertStore::empty();
-    // One that makes no sense is of no use to anybody, and the others still are.
+    // Skip malformed certificates; the rest are still usable.
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     roots
 }
@@ -215,7 +215,7 @@ Zj8G\n\
         let path = dir.path().join("v1.pem");
         std::fs::write(&path, VERSION_1).unwrap();
         assert!(own_chain(&path).unwrap_err().to_string().contains("X.509 version 1"));
-        // An authority may be of that version.
+        // A version 1 CA certificate is accepted.
         assert!(!authorities(&path).unwrap().is_empty());
     }
 
@@ -238,7 +238,7 @@ Zj8G\n\
             (vec![client], Some("for clients only")),
         ] {
             let mut params = CertificateParams::new(["node".to_owned()]).unwrap();
-            // Long ago, which is not what is asked here.
+            // Expiry must not affect the purpose check.
             params.not_before = rcgen::date_time_ymd(1999, 12, 31);
             params.not_after = rcgen::date_time_ymd(2000, 1, 1);
             params.extended_key_usages = purposes;

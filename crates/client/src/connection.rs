@@ -1,4 +1,4 @@
-//! One question to one node, over RESP3.
+//! Blocking RESP3 connections to a node.
 
 use crate::args::{At, Secured};
 use crate::certificates::{self, TlsError};
@@ -13,25 +13,25 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a node may take to accept a connection, and then between two parts of its answer.
+/// Timeouts for connecting, and for each read of a reply.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(1);
 const ANSWER_PATIENCE: Duration = Duration::from_secs(3);
 
-/// How it is said of a node that hangs.
+/// The start of the reason given for a node that hangs.
 const ACCEPTED: &str = "it accepted the connection";
 /// The start of the reason given for a port that answers in another protocol, such as HTTP.
 pub(crate) const NOT_RESP: &str = "the port does not speak the Redis protocol";
 
-/// The longest answer, and how much of it is read at once.
+/// The longest reply, and the size of one read.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 const READ_BYTES: usize = 64 << 10;
 
-/// Why a node says nothing of itself.
+/// Why a node's status is unavailable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Silence {
     /// The reason, worded for the user.
     pub why: String,
-    /// Somebody runs there, and does not want to tell.
+    /// A server is running at the address, but did not provide a status.
     pub refuses: bool,
 }
 
@@ -41,7 +41,7 @@ impl std::fmt::Display for Silence {
     }
 }
 
-/// What the node at `address` (`HOST:PORT`) says of itself.
+/// Fetches the status of the node at `address` (`HOST:PORT`).
 pub(crate) fn ask(at: &At, address: &str) -> Result<Value, Silence> {
     let socket = connect(address).map_err(|why| Silence { why, refuses: false })?;
     let reply = speak(at, address, socket, &["QUORATE", "STATUS"], ANSWER_PATIENCE);
@@ -62,7 +62,7 @@ pub(crate) fn ask(at: &At, address: &str) -> Result<Value, Silence> {
     Err(Silence { why, refuses })
 }
 
-/// What the first of the nodes `at` that answers replies to a command.
+/// Sends a command to each node of `at` until one replies.
 pub fn ask_any(at: &At, args: &[&str], patience: Duration) -> Result<Value, String> {
     let mut failed = Vec::new();
     for node in &at.nodes {
@@ -74,8 +74,8 @@ pub fn ask_any(at: &At, args: &[&str], patience: Duration) -> Result<Value, Stri
     Err(format!("{}; name a node that runs with --at HOST:PORT", failed.join("; ")))
 }
 
-/// What the node at `address` replies to a command, an error being the inner one; or why there is
-/// no reply.
+/// Sends a command to the node at `address`. The outer error is a connection failure, and the inner
+/// one an error reply.
 pub fn command(
     at: &At,
     address: &str,
@@ -116,7 +116,7 @@ fn converse(
     read(&mut stream, &mut replies).map_err(failed)
 }
 
-/// What a connection begins with.
+/// Encodes `HELLO`, with credentials if they are set.
 fn greeting() -> Vec<u8> {
     let login = login();
     let mut hello = vec!["HELLO", "3"];
@@ -126,7 +126,7 @@ fn greeting() -> Vec<u8> {
     greeting
 }
 
-/// Whether the node lets this client in, by its reply to the greeting.
+/// Checks the reply to `HELLO`.
 fn welcome(reply: Result<Value, String>) -> Result<(), String> {
     match reply {
         Ok(_) => Ok(()),
@@ -142,7 +142,7 @@ fn welcome(reply: Result<Value, String>) -> Result<(), String> {
     }
 }
 
-/// What a connection is, with and without TLS.
+/// A TCP or TLS stream.
 trait Stream: Read + Write + Send {}
 
 impl<S: Read + Write + Send> Stream for S {}
@@ -155,7 +155,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// Connects to the first of the nodes `at` that answers, which may take so long for each reply.
+    /// Connects to the first node of `at` that answers, with a timeout for each reply.
     pub fn open(at: &At, patience: Duration) -> Result<Self, String> {
         let mut failed = Vec::new();
         for node in &at.nodes {
@@ -167,7 +167,7 @@ impl Session {
         Err(format!("{}; name a node that runs with --at HOST:PORT", failed.join("; ")))
     }
 
-    /// Connects to the node at `address`, in the way that `at` says.
+    /// Connects to `address` with the TLS options of `at`.
     pub fn connect(at: &At, address: &str, patience: Duration) -> Result<Self, String> {
         let socket = connect(address)?;
         let timeout = Some(ANSWER_PATIENCE.max(patience));
@@ -186,7 +186,7 @@ impl Session {
         Ok(session)
     }
 
-    /// On a connection that needs neither TLS nor a login.
+    /// Wraps a socket that needs neither TLS nor a login.
     pub fn over(socket: TcpStream, patience: Duration) -> Result<Self, String> {
         socket.set_read_timeout(Some(patience)).map_err(|error| error.to_string())?;
         let replies = ReplyDecoder::new(ANSWER_BYTES_MAX);
@@ -199,20 +199,20 @@ impl Session {
         sent.map_err(|error| trouble(&error, self.patience))
     }
 
-    /// The next reply as it is, for those that are no text.
+    /// Reads the next reply, preserving binary data.
     pub fn receive_value(&mut self) -> Result<Reply, String> {
         let reply = read_value(&mut self.stream, &mut self.replies);
         reply.map_err(|error| trouble(&error, self.patience))
     }
 
-    /// The next reply; an error reply is the inner error.
+    /// Reads the next reply as JSON; an error reply is the inner error.
     pub fn receive(&mut self) -> Result<Result<Value, String>, String> {
         let reply = read(&mut self.stream, &mut self.replies);
         reply.map_err(|error| trouble(&error, self.patience))
     }
 }
 
-/// The user and the password to log in with. They are no options: others could see these.
+/// Reads the user and password from the environment. Flags would expose them in the process list.
 fn login() -> Option<(String, String)> {
     let password = std::env::var("QUORATE_PASSWORD").ok()?;
     let password = environment::without_line_end(&password).to_owned();
@@ -234,7 +234,7 @@ fn connect(address: &str) -> Result<TcpStream, String> {
     })
 }
 
-/// The beginning of a connection in TLS with the node at `address`, if that is wanted.
+/// Creates the TLS state for `address`, if TLS is enabled.
 fn tls(at: &At, address: &str) -> Result<Option<ClientConnection>, String> {
     let Secured { tls, cacert, cert, key } = &at.secured;
     if !tls && cacert.is_none() && cert.is_none() {
@@ -261,7 +261,7 @@ fn tls(at: &At, address: &str) -> Result<Option<ClientConnection>, String> {
     connection().map(Some).map_err(|error| error.to_string())
 }
 
-/// Why there is no answer.
+/// Describes an I/O error for the user.
 fn trouble(error: &Error, patience: Duration) -> String {
     use rustls::{AlertDescription, CertificateError, Error as Tls};
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<Tls>());
@@ -316,7 +316,7 @@ fn read_value(stream: &mut impl Read, replies: &mut ReplyDecoder) -> Result<Repl
     }
 }
 
-/// The JSON of a reply, or the first error in it.
+/// Converts a reply to JSON, or returns the first error in it.
 fn to_json(reply: Reply) -> Result<Value, String> {
     let text = |key: Value| match key {
         Value::String(text) => text,

@@ -1,8 +1,7 @@
-//! Connects to a `HOST:PORT`: every address of a name gets its chance, side by side.
+//! Connects to a `HOST:PORT` by racing its addresses (Happy Eyeballs).
 //!
-//! A name may have addresses that nobody answers at, as one of IPv6 behind a firewall that drops it,
-//! and the first of several name servers may be down. So each step has a time of its own, and an
-//! address need not fail before the next one is tried (RFC 8305, 5).
+//! An address may be unreachable, as when a firewall drops IPv6, and the first name server may be
+//! down. So each step has its own timeout, and connection attempts overlap (RFC 8305, section 5).
 
 use std::io::{Error, ErrorKind};
 use std::net::SocketAddr;
@@ -10,24 +9,23 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::task::{JoinHandle, JoinSet};
 
-/// How long finding the addresses of a name may take: the usual resolver goes to the next name server
-/// after five seconds.
-/// At the bound: the look-up has failed, and is tried again.
+/// Duration of a DNS lookup; resolvers usually try the next name server after five seconds.
+/// At the bound: the lookup fails and is retried.
 const LOOK_UP_PATIENCE: Duration = Duration::from_secs(12);
 
-/// How long one address may take, at least, before the next one is tried beside it (RFC 8305, 8).
+/// The delay before the next address is tried in parallel (RFC 8305, section 8).
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// Addresses of a name that are tried.
-/// At the bound: the others are left out.
+/// Addresses tried per host name.
+/// At the bound: the rest are ignored.
 const ADDRESSES_MAX: usize = 16;
 
-/// A `HOST:PORT` that is connected to again and again.
+/// A `HOST:PORT` with cached addresses, for repeated connections.
 pub struct Name {
     text: String,
-    /// Its addresses as last known.
+    /// The result of the last successful lookup.
     found: Vec<SocketAddr>,
-    /// Looks them up again.
+    /// The lookup in progress.
     asking: Option<JoinHandle<std::io::Result<Vec<SocketAddr>>>>,
 }
 
@@ -42,7 +40,7 @@ impl Name {
         &self.text
     }
 
-    /// Its addresses; those from before, if name servers are slow or do not answer.
+    /// Resolves the name, falling back to the cached addresses if DNS is slow or fails.
     pub async fn addresses(&mut self) -> std::io::Result<&[SocketAddr]> {
         let text = &self.text;
         let ask = || tokio::spawn(look_up(text.clone()));
@@ -60,7 +58,7 @@ impl Name {
     }
 }
 
-/// The addresses of a `HOST:PORT`, those of either family in turn.
+/// Resolves a `HOST:PORT`, alternating between address families.
 async fn look_up(name: String) -> std::io::Result<Vec<SocketAddr>> {
     let found = tokio::time::timeout(LOOK_UP_PATIENCE, tokio::net::lookup_host(name)).await;
     let addresses = match found {
@@ -73,7 +71,7 @@ async fn look_up(name: String) -> std::io::Result<Vec<SocketAddr>> {
     if addresses.is_empty() { Err(Error::other("its name has no address")) } else { Ok(addresses) }
 }
 
-/// Connects to one of these addresses, each of which may take so long.
+/// Connects to the first address that accepts. The timeout applies to each attempt.
 pub async fn connect(addresses: &[SocketAddr], patience: Duration) -> std::io::Result<TcpStream> {
     let mut waiting = addresses.iter().copied();
     let mut trying = JoinSet::new();
@@ -91,7 +89,7 @@ pub async fn connect(addresses: &[SocketAddr], patience: Duration) -> std::io::R
         };
         match next {
             Some(Ok(Ok(stream))) => return Ok(stream),
-            // What is said is what was wrong with the first one.
+            // Report the first failure.
             Some(Ok(Err(error))) => failed = failed.or(Some(error)),
             Some(Err(error)) => return Err(Error::other(error)),
             None => return Err(failed.unwrap_or_else(|| Error::other("there is no address"))),
@@ -99,21 +97,21 @@ pub async fn connect(addresses: &[SocketAddr], patience: Duration) -> std::io::R
     }
 }
 
-/// The same for a thread that may wait, from the name on.
+/// Resolves `name` and connects to it, blocking the thread.
 pub fn connect_now(name: &str, patience: Duration) -> std::io::Result<std::net::TcpStream> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let stream = runtime.block_on(async {
         let addresses = look_up(name.to_owned()).await?;
         connect(&addresses, patience).await?.into_std()
     });
-    // It does not wait for name servers that do not answer.
+    // Do not wait for a lookup that hangs.
     runtime.shutdown_background();
     let stream = stream?;
     stream.set_nonblocking(false)?;
     Ok(stream)
 }
 
-/// Puts addresses of both families in turn, as each may be out of reach as a whole.
+/// Interleaves IPv4 and IPv6 addresses, since a whole family may be unreachable.
 fn in_turn(found: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let is_six = found.first().is_some_and(SocketAddr::is_ipv6);
     let (mut first, mut second): (Vec<_>, Vec<_>) =
@@ -128,11 +126,11 @@ fn in_turn(found: Vec<SocketAddr>) -> Vec<SocketAddr> {
     all
 }
 
-/// Both ends of a new connection on this machine.
+/// Returns both ends of a new loopback connection.
 pub fn socket_pair() -> std::io::Result<(std::net::TcpStream, std::net::TcpStream)> {
     let listener = std::net::TcpListener::bind((std::net::Ipv4Addr::LOCALHOST, 0))?;
     let ours = std::net::TcpStream::connect(listener.local_addr()?)?;
-    // Somebody else may have found that port.
+    // Another process may connect to the port first.
     let theirs = loop {
         let (stream, peer) = listener.accept()?;
         if peer == ours.local_addr()? {
@@ -173,7 +171,7 @@ mod tests {
 
     #[test]
     fn an_address_where_nobody_answers_does_not_hold_up_the_next() {
-        // Its queue of connections is full, so that further ones get no answer, as if dropped.
+        // With a full accept queue, further connection attempts are silently dropped.
         let (deaf, _held) = deaf();
         let open = TcpListener::bind("127.0.0.1:0").unwrap();
         let addresses = [deaf, open.local_addr().unwrap()];

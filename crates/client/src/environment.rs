@@ -1,16 +1,16 @@
-//! Values that reach the program without a shell: from files of variables, service units and the
-//! configuration. They may still have their quotes, a carriage return, or a `~`.
+//! Cleans up values that no shell has processed. Those from environment files, service units and
+//! the configuration may still have quotes, a carriage return or a `~`.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
-/// The value of a variable without white space and quotes around it; `None` if that leaves nothing.
+/// Returns a variable's trimmed, unquoted value, or `None` if that is empty.
 pub fn variable(name: impl AsRef<OsStr>) -> Option<String> {
     let text = std::env::var_os(name)?;
     Some(unquoted(&text.to_string_lossy()).to_owned()).filter(|text| !text.is_empty())
 }
 
-/// The text without white space and one pair of quotes around it.
+/// Strips surrounding white space and one pair of quotes.
 pub fn unquoted(text: &str) -> &str {
     let text = text.trim();
     let inner =
@@ -18,13 +18,13 @@ pub fn unquoted(text: &str) -> &str {
     inner.unwrap_or(text)
 }
 
-/// The text without its line end. That is all a password loses: quotes and spaces may be part of it.
+/// Strips only the line ending, since a password may contain quotes and spaces.
 pub fn without_line_end(text: &str) -> &str {
     text.trim_end_matches(['\r', '\n'])
 }
 
-/// The path that was meant: unquoted, and with the home directory for a leading `~`. A path that
-/// exists as it is written stays, because an earlier release may have put data there.
+/// Unquotes a path and expands a leading `~`. A path that exists as written is unchanged, because
+/// an earlier release may have put data there.
 pub fn path(written: PathBuf) -> Result<PathBuf, String> {
     path_with_home(written, std::env::home_dir().as_deref())
 }

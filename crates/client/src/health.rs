@@ -1,11 +1,11 @@
-//! Whether what the nodes say is healthy, and what to do if it is not: a function of a survey alone.
+//! Derives problems and advice from a survey, as a pure function.
 //!
 //! ```text
-//! reachability.rs    nodes that do not answer, shards without a leader, links, addresses
-//! nodes.rs    what a node says of itself
-//! source.rs   a server that the cluster followed
-//! replicas.rs   replicas that are missing, behind, or cannot leave a node
-//! eventual.rs copies of eventual shards: out of reach, far apart, retired; clocks
+//! reachability.rs  unreachable nodes, leaderless shards, links, addresses
+//! nodes.rs         problems that a node reports about itself
+//! source.rs        interrupted replication from a Redis server
+//! replicas.rs      missing, lagging and unmovable replicas
+//! eventual.rs      unreachable, lagging and retired eventual replicas; clock skew
 //! ```
 
 mod eventual;
@@ -26,37 +26,38 @@ use quorate_base::ids::NodeId;
 pub use replicas::kept_from_leaving;
 use serde::Serialize;
 
-/// How bad it is.
+/// The severity of a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Health {
     /// Nothing is wrong.
     Healthy,
-    /// Everything is served, with less safety or speed than it should be.
+    /// All data is served, but with reduced redundancy or speed.
     Degraded,
     /// Something is not served.
     Down,
 }
 
-/// Something that is wrong.
+/// A problem and its remedy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(into = "Told")]
 pub struct Problem {
     /// The severity.
     pub health: Health,
-    /// The nodes that have it, ascending; none if it is the cluster's.
+    /// The affected nodes, ascending; empty for a cluster-wide problem.
     pub nodes: Vec<NodeId>,
-    /// What.
+    /// The description. The dashboard may cut it at the first colon.
     pub what: String,
-    /// For how long, if that is known.
+    /// How long the problem has lasted, if known.
     pub for_ms: Option<Millis>,
-    /// What to do; the commands for it follow.
+    /// The remedy. Advice to run `quorate recover` follows a semicolon, where the dashboard cuts
+    /// it.
     pub advice: String,
-    /// In the order in which the advice speaks of them; none if no command does it.
+    /// Commands that carry out the advice, in its order.
     pub commands: Vec<String>,
 }
 
-/// A problem as programs read it.
+/// The JSON form of a problem.
 #[derive(Serialize)]
 struct Told {
     health: Health,
@@ -88,7 +89,7 @@ impl Health {
 
 impl Problem {
     fn new(health: Health, nodes: &[NodeId], what: String, advice: impl Into<String>) -> Self {
-        // A node that stands alone has no number.
+        // Node 0 is a standalone node, which has no number.
         let nodes = nodes.iter().copied().filter(|node| *node != 0).collect();
         Self { health, nodes, what, for_ms: None, advice: advice.into(), commands: Vec::new() }
     }
@@ -102,14 +103,14 @@ impl Problem {
         self
     }
 
-    /// What is wrong, and for how long.
+    /// Returns the description with the duration.
     pub fn title(&self) -> String {
         let lasting = self.for_ms.filter(|ms| *ms >= 1_000);
         let lasting = lasting.map_or(String::new(), |ms| format!(" (for {})", age(ms)));
         format!("{}{lasting}", self.what)
     }
 
-    /// What to do in one line, with the commands.
+    /// Returns the advice and its commands on one line.
     pub fn whole_advice(&self) -> String {
         match &self.commands[..] {
             [] => self.advice.clone(),
@@ -117,7 +118,7 @@ impl Problem {
         }
     }
 
-    /// Has the commands that are ours speak to the nodes as this one did.
+    /// Appends the connection flags of `at` to the suggested `quorate` commands.
     pub fn ask_as(&mut self, at: &At) {
         let flags = at.flags();
         let own = self.commands.iter_mut().filter(|command| {
@@ -127,7 +128,7 @@ impl Problem {
     }
 }
 
-/// What is wrong: first what is not served, and of that first what may be the reason for the rest.
+/// Returns all problems, the most severe first, and likely causes before their effects.
 pub fn problems(survey: &Survey) -> Vec<Problem> {
     let mut found = Vec::new();
     reachability::find(survey, &mut found);
@@ -139,13 +140,13 @@ pub fn problems(survey: &Survey) -> Vec<Problem> {
     found
 }
 
-/// Whether a shard is not served for no reason that would last: it may just begin, or get another leader.
+/// Returns whether a shard is unserved for a probably transient reason: startup or an election.
 pub fn may_pass(survey: &Survey) -> bool {
     survey.answers().all(|facts| facts.quorum)
         && (reachability::lacks_leaders(survey) || eventual::unserved(survey).is_some())
 }
 
-/// The worst of it.
+/// Returns the highest severity.
 pub fn health(problems: &[Problem]) -> Health {
     problems.iter().map(|problem| problem.health).max().unwrap_or(Health::Healthy)
 }

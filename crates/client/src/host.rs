@@ -4,9 +4,9 @@ use std::net::TcpStream;
 
 /// A node in which an archiver runs.
 pub trait Host {
-    /// A connection with it that needs no password.
+    /// Opens a connection to the node that needs no password.
     fn connect(&self) -> Result<TcpStream, String>;
 
-    /// An error if nothing more may be written to its disk.
+    /// Fails if the node's disk has too little free space.
     fn check_room(&self) -> Result<(), String>;
 }

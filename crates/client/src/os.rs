@@ -3,15 +3,15 @@
 use std::fs::File;
 use std::io::Read as _;
 
-/// 64 bits from the operating system.
+/// Returns 64 random bits.
 pub fn random() -> std::io::Result<u64> {
     let mut bytes = [0; 8];
     File::open("/dev/urandom")?.read_exact(&mut bytes)?;
     Ok(u64::from_le_bytes(bytes))
 }
 
-/// Waits for a request to stop; returns its name. A terminal that is closed is one, if it counts: it may
-/// say so more than once, and service managers say it right behind SIGTERM, so it never hurries a stop.
+/// Waits for a stop signal and returns its name. SIGHUP is optional because it must not escalate a
+/// shutdown in progress: terminals may repeat it, and service managers send it right after SIGTERM.
 pub async fn signal(hangup_counts: bool) -> std::io::Result<&'static str> {
     use tokio::signal::unix::{SignalKind, signal};
     let (mut int, mut term) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);

@@ -1,11 +1,10 @@
-//! Printing for people who may not listen any more.
+//! Print macros that ignore write errors.
 //!
-//! The standard macros of these names panic when nobody can be told: on a full disk behind standard
-//! error, a terminal that was closed, or in `quorate status | head`. A node must not end of that, nor a
-//! command leave half done what it was asked for. These take their place in every crate that has
-//! `#[macro_use] extern crate quorate_client`.
+//! The standard macros panic on a full disk, a closed terminal or a broken pipe, which must not
+//! stop a node or interrupt a command. These replace them in every crate that has `#[macro_use]
+//! extern crate quorate_client`.
 
-/// Prints to standard output, if that is possible.
+/// Prints to standard output, ignoring errors.
 #[macro_export]
 macro_rules! print {
     ($($text:tt)*) => {{
@@ -14,14 +13,14 @@ macro_rules! print {
     }};
 }
 
-/// The same, and ends the line.
+/// Prints a line to standard output, ignoring errors.
 #[macro_export]
 macro_rules! println {
     () => { $crate::print!("\n") };
     ($($text:tt)*) => { $crate::print!("{}\n", format_args!($($text)*)) };
 }
 
-/// Prints to standard error, if that is possible.
+/// Prints to standard error, ignoring errors.
 #[macro_export]
 macro_rules! eprint {
     ($($text:tt)*) => {{
@@ -30,7 +29,7 @@ macro_rules! eprint {
     }};
 }
 
-/// The same, and ends the line.
+/// Prints a line to standard error, ignoring errors.
 #[macro_export]
 macro_rules! eprintln {
     ($($text:tt)*) => { $crate::eprint!("{}\n", format_args!($($text)*)) };

@@ -5,7 +5,7 @@ use quorate_base::limits::VALUE_BYTES_MAX;
 use quorate_data::rdb::StoredValue;
 use std::io::Write as _;
 
-/// The longest value that fits one argument of `RESTORE` with what surrounds it.
+/// The longest value that fits in a `RESTORE` argument with its header and trailer.
 pub const STORED_BYTES_MAX: usize = VALUE_BYTES_MAX - 16;
 
 /// The length of the random hexadecimal mark that ends a diskless transfer.
@@ -17,7 +17,7 @@ pub const MEMBER_EXPIRY_FIELD: &[u8] = b"keydb-subexpire-key";
 /// Why [`quorate_data::rdb::Item::ModuleData`] is left out.
 pub const MODULE_DATA: &str = "data that a module keeps outside its keys";
 
-/// Appends the request that creates a key as it was in a file.
+/// Appends the `RESTORE` request for a key from an RDB file.
 pub fn put_restore(
     out: &mut Vec<u8>,
     name: &[u8],

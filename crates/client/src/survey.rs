@@ -1,4 +1,4 @@
-//! All nodes asked, and what they say together.
+//! Collects the status of every node and merges the reports.
 
 pub mod eventual;
 pub mod testing;
@@ -16,35 +16,35 @@ use serde::Deserialize as _;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Rounds of asking nodes that others named.
+/// Rounds of querying newly discovered nodes.
 const ROUNDS_MAX: usize = 3;
 
-/// A node that was asked, or should have been.
+/// The result of querying one node.
 #[derive(Clone, Debug)]
 pub struct Asked {
-    /// Its number; 0 for one that stands alone, or whose number nobody knows.
+    /// The node's number; 0 if it is standalone or the number is unknown.
     pub node: u64,
-    /// `HOST:PORT` where it was asked, if anybody knows.
+    /// The node's client address, if known.
     pub address: Option<String>,
-    /// What it answered, or why it did not.
+    /// The status, or why it is unavailable.
     pub answer: Result<Answer, Silence>,
 }
 
-/// What a node answered.
+/// A node's status reply.
 #[derive(Clone, Debug)]
 pub struct Answer {
     /// The parsed status.
     pub facts: NodeStatus,
-    /// The same with everything it said, if it was asked by a client.
+    /// The complete reply; null unless a client took the survey.
     pub raw: Value,
 }
 
-/// The nodes, ascending.
+/// The status of all nodes, in node order.
 #[derive(Clone, Debug)]
 pub struct Survey {
     /// Every known node, including those that did not answer.
     pub nodes: Vec<Asked>,
-    /// The node that asked the others over its links; none if a client asked them.
+    /// The node that took the survey over its peer links; `None` for a client.
     pub(crate) by: Option<u64>,
 }
 
@@ -56,7 +56,7 @@ impl Asked {
 }
 
 impl Survey {
-    /// Asks the first of the nodes `at` that answers, and all nodes that it and those name.
+    /// Queries the first node of `at` that answers, then every node discovered through it.
     pub fn take(at: &At) -> Self {
         let first = at.nodes.iter().map(|address| ask(at, 0, Some(address.clone())));
         let mut failed = Vec::new();
@@ -85,7 +85,7 @@ impl Survey {
         Self { nodes: nodes.into_values().collect(), by: None }
     }
 
-    /// What a node knows, to which some `others` have told how they are.
+    /// Builds a survey from a node's own status and those that its peers sent.
     pub fn by_node(own: NodeStatus, others: impl Iterator<Item = NodeStatus>) -> Self {
         let silent = |peer: &PeerStatus| {
             let why = match &peer.reason {
@@ -105,50 +105,50 @@ impl Survey {
         Self { nodes: nodes.into_values().collect(), by }
     }
 
-    /// The nodes that answered.
+    /// Returns the statuses of the nodes that answered.
     pub fn answers(&self) -> impl Iterator<Item = &NodeStatus> {
         self.nodes.iter().filter_map(Asked::facts)
     }
 
-    /// Whether these are nodes of a cluster.
+    /// Returns whether the nodes belong to a cluster.
     pub fn is_cluster(&self) -> bool {
         self.answers().any(|facts| facts.node != 0)
     }
 
-    /// The newest cluster map that a node told; none where the nodes are fixed.
+    /// Returns the newest reported cluster map. A static cluster has none.
     pub fn map(&self) -> Option<&ClusterStatus> {
         let maps = self.answers().filter_map(|facts| facts.cluster.as_ref());
         maps.max_by_key(|map| map.version)
     }
 
-    /// The nodes as the newest cluster map has them; none where they are fixed.
+    /// Returns the members in the newest cluster map.
     pub fn members(&self) -> &[MemberStatus] {
         self.map().map_or(&[], |map| &map.nodes)
     }
 
-    /// A node as the cluster map has it.
+    /// Returns a node's entry in the cluster map.
     pub fn member(&self, node: u64) -> Option<&MemberStatus> {
         self.members().iter().find(|member| member.node == node)
     }
 
-    /// What a space is called.
+    /// Returns a space's name, or `?`.
     pub fn space_name(&self, id: SpaceId) -> &str {
         let space = self.answers().next().and_then(|facts| facts.space(id));
         space.map_or("?", |space| &space.name)
     }
 
-    /// What a node says of the link to another one.
+    /// Returns the link to `to` as `from` reports it.
     pub fn link(&self, from: u64, to: u64) -> Option<&PeerStatus> {
         let facts = self.answers().find(|facts| facts.node == from)?;
         facts.peers.iter().find(|peer| peer.node == to)
     }
 
-    /// Whether a node that answered has a link with this one: then it runs.
+    /// Returns whether any node reports a live link to `node`, which shows that it is running.
     pub fn is_linked(&self, node: u64) -> bool {
         self.nodes.iter().any(|other| self.link(other.node, node).is_some_and(|peer| peer.up))
     }
 
-    /// For how long those who answered have had no link with a node, as the first of them says.
+    /// Returns how long a node has been unreachable, according to the first peer that reports it.
     pub(crate) fn absence_ms(&self, node: u64) -> Option<u64> {
         self.answers().find_map(|facts| {
             let peer = facts.peers.iter().find(|peer| peer.node == node && !peer.up)?;
@@ -156,20 +156,20 @@ impl Survey {
         })
     }
 
-    /// Where replicas are, if the node that decides on that answered and knows.
+    /// Returns the replica placement, if the meta group's leader reported it.
     pub(crate) fn placement(&self) -> Option<&PlacementStatus> {
         self.answers().find_map(|facts| facts.cluster.as_ref()?.placement.as_ref())
     }
 
-    /// How many replicas a node has, if that is known.
+    /// Returns a node's replica count, if known.
     pub fn copies_on(&self, node: u64) -> Option<usize> {
         let copies = &self.placement()?.copies;
         let of_node = copies.iter().find(|copies| copies.node == node);
         Some(of_node.map_or(0, |copies| copies.copies))
     }
 
-    /// Every shard as who leads it tells it, ascending, or as somebody else does if nobody that
-    /// answered leads it. An eventual one is told by a copy that serves, if there is one.
+    /// Returns one report per shard, in shard order, preferring the leader's or, for an eventual
+    /// shard, a serving replica's.
     pub fn shards(&self) -> Vec<Led<'_>> {
         let mut shards: BTreeMap<ShardId, Led<'_>> = BTreeMap::new();
         for facts in self.answers() {
@@ -187,7 +187,7 @@ impl Survey {
         shards.into_values().collect()
     }
 
-    /// The leader of a shard, if it answered, or if whoever names it has a link to it.
+    /// Returns a shard's leader if it answered or the reporting node has a link to it.
     fn leader_of(&self, led: &Led<'_>) -> Option<u64> {
         if is_led(led.shard) {
             return Some(led.node);
@@ -197,30 +197,30 @@ impl Survey {
     }
 }
 
-/// A shard, and the node that tells it.
+/// The most authoritative report on a shard.
 #[derive(Clone, Copy, Debug)]
 pub struct Led<'a> {
     /// The node whose report is used.
     pub node: u64,
     /// The shard as that node reports it.
     pub shard: &'a ShardStatus,
-    /// Who serves it; 0 in a node that stands alone. An eventual shard of a cluster has none.
+    /// The leader; 0 on a standalone node. An eventual shard in a cluster has none.
     pub leader: Option<u64>,
 }
 
 impl Led<'_> {
-    /// Whether its copies serve by themselves.
+    /// Returns whether the shard is eventual and so needs no leader.
     pub fn is_eventual(&self) -> bool {
         self.shard.role == Role::Copy
     }
 
-    /// Whether it has a leader, or is eventual and has a copy that serves.
+    /// Returns whether the shard has a leader or a serving eventual replica.
     pub fn is_served(&self, survey: &Survey) -> bool {
         let listed = survey.eventual_shard(self.shard.shard);
         self.leader.is_some() || listed.is_some_and(|listed| survey.has_serving_copy(listed))
     }
 
-    /// How many entries the copy that is farthest behind lacks; in an eventual shard, how many changes.
+    /// Returns the largest replica lag, in log entries or, for an eventual shard, changes.
     pub fn lag(&self, survey: &Survey) -> u64 {
         if !self.is_eventual() {
             return self.shard.lag.iter().map(|lag| lag.entries).max().unwrap_or(0);
@@ -230,14 +230,14 @@ impl Led<'_> {
     }
 }
 
-/// Of those who tell of a shard, the one with the greatest is believed.
+/// Ranks reports on the same shard; the greatest wins.
 fn authority(shard: &ShardStatus) -> (bool, u64, bool) {
     match &shard.copy {
         Some(copy) => {
             (copy.state == EventualState::Serving.name(), 0, shard.state == ReplicaState::Serving)
         }
-        // A leader that was deposed may not know yet; the higher term does. But a candidate that was
-        // cut off stays in a higher term, and has deposed nobody.
+        // A higher term overrides a deposed leader, but only if that term has a leader: a
+        // partitioned candidate has a higher term too.
         None => (is_led(shard) || shard.leader.is_some(), shard.term, is_led(shard)),
     }
 }
@@ -250,7 +250,7 @@ fn has_answered(asked: &Asked) -> bool {
     asked.answer.is_ok()
 }
 
-/// The nodes that somebody named and nobody asked at the address that is known now.
+/// Returns the nodes still to query: new ones, and those whose address has just become known.
 fn wanted(nodes: &BTreeMap<u64, Asked>, host: &str) -> BTreeMap<u64, Option<String>> {
     let mut wanted: BTreeMap<u64, Option<String>> = BTreeMap::new();
     for facts in nodes.values().filter_map(Asked::facts) {
@@ -266,7 +266,7 @@ fn wanted(nodes: &BTreeMap<u64, Asked>, host: &str) -> BTreeMap<u64, Option<Stri
     };
     wanted.retain(|node, address| news(node, address));
     for address in wanted.values_mut().flatten() {
-        // As the node told it; from another machine it is where the first one is.
+        // Replace a wildcard address with the first node's host.
         if let Some(port) = address.strip_prefix("0.0.0.0:").or(address.strip_prefix("[::]:")) {
             *address = format!("{host}:{port}");
         }
@@ -284,7 +284,7 @@ fn ask(at: &At, node: u64, address: Option<String>) -> Asked {
         }),
     };
     let told = answer.as_ref().map_or(node, |answer| answer.facts.node);
-    // Whoever answers under another number than it was named by is not who was meant.
+    // The address belongs to a different node.
     if node != 0 && told != node {
         let answer = Err(silence(format!("node {told} answers there")));
         return Asked { node, address, answer };
@@ -296,7 +296,7 @@ fn silence(why: String) -> Silence {
     Silence { why, refuses: false }
 }
 
-/// The nodes that answered, by number.
+/// Returns the numbers of the nodes that answered.
 pub fn numbers(survey: &Survey) -> BTreeSet<u64> {
     survey.answers().map(|facts| facts.node).collect()
 }
@@ -317,7 +317,7 @@ mod tests {
         let shard = &status.shards[0];
         assert_eq!((shard.role, shard.state), (Role::Unknown, ReplicaState::Unknown));
         assert_eq!((status.node, &*status.space(shard.space).unwrap().name), (7, "default"));
-        // What is written is read again.
+        // The status survives a round trip.
         let written = serde_json::to_value(&status).unwrap();
         assert_eq!(NodeStatus::deserialize(&written).unwrap(), status);
     }
@@ -335,7 +335,7 @@ mod tests {
         let address = |text: &str| Some(text.to_owned());
         let expected = [(2, address("h:7002")), (3, None), (4, address("d:1"))];
         assert_eq!(wanted(&nodes, "h"), expected.clone().into());
-        // A node that nobody could name is asked as soon as somebody can.
+        // A node is queried once its address is known.
         for (node, address) in expected {
             let answer = Err(silence("no".into()));
             nodes.insert(node, Asked { node, address, answer });

@@ -1,8 +1,8 @@
-//! Lines for people: colours, tables, numbers.
+//! Terminal output: colours, tables, wrapping and number formats.
 
 use std::fmt::Write as _;
 
-/// How a piece of text looks.
+/// The style of a span of text.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Style {
     /// The terminal's default.
@@ -33,7 +33,7 @@ impl Style {
     }
 }
 
-/// A line of pieces.
+/// A line of styled spans.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Line(Vec<(Style, String)>);
 
@@ -70,7 +70,7 @@ impl Line {
         self.0.iter().map(|(_, text)| chars(text)).sum()
     }
 
-    /// The line with or without colours, cut to a width.
+    /// Renders the line, truncated to `width`.
     pub fn show(&self, colours: bool, width: usize) -> String {
         let (mut out, mut left) = (String::new(), width);
         for (style, text) in &self.0 {
@@ -88,7 +88,7 @@ impl Line {
     }
 }
 
-/// What nodes say may hold anything, and a terminal obeys control characters.
+/// Blanks control characters, since text from nodes is untrusted.
 fn plain(c: char) -> char {
     if c.is_control() { ' ' } else { c }
 }
@@ -97,12 +97,12 @@ fn plain(c: char) -> char {
 pub type Cell = (Style, String);
 
 /// A cell without a style.
-#[allow(clippy::needless_pass_by_value)] // Numbers and texts alike, as they come.
+#[allow(clippy::needless_pass_by_value)] // Accepts numbers and strings alike.
 pub fn cell(text: impl ToString) -> Cell {
     (Style::Plain, text.to_string())
 }
 
-/// A table: titles that begin with `>` have their column aligned to the right.
+/// Lays out a table. A title that starts with `>` right-aligns its column.
 pub fn table(titles: &[&str], rows: Vec<Vec<Cell>>) -> Vec<Line> {
     let bare = |title: &str| title.trim_start_matches('>').to_owned();
     let width = |at: usize| {
@@ -126,8 +126,7 @@ pub fn table(titles: &[&str], rows: Vec<Vec<Cell>>) -> Vec<Line> {
     std::iter::once(head).chain(rows).map(line).collect()
 }
 
-/// A table that fits a width: columns whose title has a higher number go first, and those with 0
-/// stay.
+/// Lays out a table within `width` by dropping columns, highest rank first. Rank 0 always stays.
 pub fn fitted(titles: &[(&str, u8)], rows: Vec<Vec<Cell>>, width: usize) -> Vec<Line> {
     let lines = table(&titles.iter().map(|(title, _)| *title).collect::<Vec<_>>(), rows.clone());
     let widest = lines.iter().map(Line::width).max().unwrap_or(0);
@@ -199,14 +198,14 @@ pub fn bytes(bytes: u64) -> String {
     scaled(bytes as f64, 1_024.0, &[" B", " KiB", " MiB", " GiB", " TiB", " PiB"])
 }
 
-/// The same in little room: `1.5M`.
+/// Formats bytes compactly: `1.5M`.
 pub fn short_bytes(bytes: u64) -> String {
     scaled(bytes as f64, 1_024.0, &["", "K", "M", "G", "T", "P"])
 }
 
 fn scaled(number: f64, step: f64, units: &[&str]) -> String {
     let (mut value, mut at) = (number, 0);
-    // What would be rounded up to the next unit belongs there.
+    // Use the next unit if rounding would reach it.
     while value >= step - 0.5 && at + 1 < units.len() {
         (value, at) = (value / step, at + 1);
     }

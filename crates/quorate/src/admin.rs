@@ -27,7 +27,7 @@ pub(crate) use spaces::space;
 pub(crate) use status::{node_list, status};
 pub(crate) use top::top;
 
-/// Prints what was done, or why it was not.
+/// Prints a subcommand's result and returns its exit code.
 pub(crate) fn end(result: Result<String, String>) -> std::process::ExitCode {
     match result {
         Ok(text) => {

@@ -97,7 +97,7 @@ Exit code: 0 healthy, 1 unhealthy or unreachable, 2 invalid options.
 
 Colours are off if the output is not a terminal or NO_COLOR is set.";
 
-/// What `quorate status` takes.
+/// The options of `quorate status`.
 #[derive(Debug, Args)]
 #[command(after_help = STATUS_HELP)]
 pub(crate) struct StatusArgs {
@@ -116,7 +116,7 @@ Press q or Esc to quit, and s to sort the shards by load, keys, memory or lag.
 
 Rates cover the last second, and latencies the last five to ten seconds.";
 
-/// What `quorate top` takes.
+/// The options of `quorate top`.
 #[derive(Debug, Args)]
 #[command(after_help = TOP_HELP)]
 pub(crate) struct TopArgs {
@@ -132,7 +132,7 @@ To create a cluster:
 
 The first node keeps its data and its client connections.";
 
-/// What `quorate cluster` takes.
+/// The options of `quorate cluster`.
 #[derive(Debug, Args)]
 #[command(after_help = CLUSTER_HELP)]
 pub(crate) struct ClusterArgs {
@@ -175,7 +175,7 @@ pub(crate) enum ClusterVerb {
     },
 }
 
-/// What `quorate cluster rotate-ca` takes.
+/// The options of `quorate cluster rotate-ca`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RotateCaArgs {
     /// How long to wait: seconds, or a duration such as 5m. A started rotation continues afterwards
@@ -203,7 +203,7 @@ To replace a machine:
 If the old node is dead, omit --wait and repeat the last command until it succeeds. A dead node \
 with replicas of eventual spaces cannot be drained: remove it with `quorate recover`.";
 
-/// What `quorate node` takes.
+/// The options of `quorate node`.
 #[derive(Debug, Args)]
 #[command(after_help = NODE_HELP)]
 pub(crate) struct NodeArgs {
@@ -256,7 +256,7 @@ Examples:
   quorate recover --at host1:6379         # show the plan and ask
   quorate recover --at host1:6379 --yes   # do not ask";
 
-/// What `quorate recover` takes.
+/// The options of `quorate recover`.
 #[derive(Debug, Args)]
 #[command(long_about = RECOVER_ABOUT, after_help = RECOVER_HELP)]
 pub(crate) struct RecoverArgs {
@@ -281,7 +281,7 @@ Examples:
 
 Existing keys stay available while they migrate. See docs/spaces.md.";
 
-/// What `quorate space` takes.
+/// The options of `quorate space`.
 #[derive(Debug, Args)]
 #[command(after_help = SPACE_HELP)]
 pub(crate) struct SpaceArgs {
@@ -387,7 +387,7 @@ Examples:
 
 Exit code: 0 everything imported, 1 failure, 2 invalid options, 3 something was skipped.";
 
-/// What `quorate import` takes.
+/// The options of `quorate import`.
 #[derive(Debug, Args)]
 #[command(after_help = IMPORT_HELP)]
 pub(crate) struct ImportArgs {

@@ -1,13 +1,13 @@
-//! `quorate import`: a node takes over the keys of an RDB file, as any client could write them.
+//! `quorate import`: loads an RDB file into a node with `RESTORE`.
 //!
-//! A file is read twice: first to the end, so that nothing is written if it is damaged or no RDB file,
-//! then key by key. Standard input and pipes can be read only once.
+//! A regular file is read twice, so that nothing is written if it is corrupt. Standard input and
+//! pipes can be read only once.
 //!
 //! ```text
-//! source.rs   the file, and what it is if it is no RDB file
+//! source.rs   reads the input and diagnoses other formats
 //! check.rs    reading without writing
 //! writer.rs   a pipeline of RESTORE to one node
-//! report.rs   what was taken, what was not and why, and how far it is
+//! report.rs   the summary and the progress text
 //! ```
 
 mod check;
@@ -31,7 +31,7 @@ pub(crate) use writer::Writer;
 /// The exit code if something was left out.
 const LEFT_OUT: u8 = 3;
 
-/// Why keys of a database are left out that is not here.
+/// The reason for skipping keys whose database cannot be selected.
 const NO_DATABASE: &str = "there is no such database here, or this user may not SELECT it (import --into 0 puts all keys into one)";
 
 /// `quorate import`.
@@ -83,14 +83,14 @@ fn run(args: &ImportArgs, report: &mut Report) -> Result<(), String> {
     done.and(finished).map_err(|why| format!("{why}. What was written stays; {advice}"))
 }
 
-/// What becomes of the things in a file.
+/// Receives the keys and function libraries of a file.
 trait Sink {
     fn key(&mut self, database: u64, item: &Key<'_>) -> Result<(), String>;
     fn library(&mut self, code: &[u8]) -> Result<(), String>;
     fn report(&mut self) -> &mut Report;
 }
 
-/// A key that is wanted.
+/// A key selected for import.
 struct Key<'a> {
     name: &'a [u8],
     expiry: Option<u64>,
@@ -98,7 +98,7 @@ struct Key<'a> {
     value: quorate_data::rdb::StoredValue<'a>,
 }
 
-/// Reads a file to its end and hands on what is wanted of it.
+/// Reads the whole file and passes the selected items to `sink`.
 fn read(
     args: &ImportArgs,
     source: &mut Source,

@@ -30,7 +30,7 @@ Examples:
 Exit code: 0 all checks passed, 1 a check failed, 2 invalid options or the HTML file cannot be \
 written.";
 
-/// What `quorate lab` takes.
+/// The options of `quorate lab`.
 #[derive(Debug, Args)]
 #[command(long_about = ABOUT, after_help = HELP)]
 pub(crate) struct LabArgs {

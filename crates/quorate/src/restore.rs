@@ -1,12 +1,12 @@
-//! `quorate restore`: a new node with the data of a backup, or some keys of it back into one that runs.
+//! `quorate restore`: restores a backup to a data directory, a running node or an RDB file.
 //!
-//! What is restored is what a power failure of all nodes would have left at a moment. All of it comes to
-//! one node, which settles what was in doubt then as any node does that starts.
+//! The restored state is what a simultaneous power failure of all nodes would have left. One node
+//! receives all of it and resolves in-doubt transactions during normal startup.
 //!
 //! ```text
-//! trial.rs     a node that runs for a while with restored data
-//! walk.rs      goes through its keys
-//! into.rs      writes some of them to a node that runs
+//! trial.rs     a temporary node that serves restored data
+//! walk.rs      iterates over its keys
+//! into.rs      copies selected keys to a running node
 //! rdb.rs       writes all of them to a file for Redis
 //! ```
 //!
@@ -83,12 +83,12 @@ fn run(args: &RestoreArgs) -> Result<(String, ExitCode), String> {
             eprintln!("{what}");
             into::take_over(&moment, address, args)
         }
-        // Clap has it that one of them is given.
+        // clap's required group leaves only `--check`.
         (None, None) => Ok((try_out(&moment)?, ExitCode::SUCCESS)),
     }
 }
 
-/// Has a node serve the last moment of each cluster that has backups there, for a try; what it found.
+/// Test-restores the latest backup of each cluster in a repository, and returns a summary.
 pub(crate) fn try_last(place: &Place) -> Result<String, String> {
     let moments = Source::open(place, None)?.last()?;
     let found: Result<Vec<String>, String> = moments.iter().map(try_out).collect();
@@ -100,7 +100,7 @@ fn try_out(moment: &Moment) -> Result<String, String> {
     Ok(format!("a node starts with it and serves {keys}: {}", describe(moment, now())))
 }
 
-/// Which moment it is, and how long ago.
+/// Describes a restore point's origin, time and age.
 fn describe(moment: &Moment, now: Millis) -> String {
     let cut = moment.cut();
     let name = match &*cut.about.name {
@@ -110,10 +110,10 @@ fn describe(moment: &Moment, now: Millis) -> String {
     format!("{name} as of {}, {} ago", time::show(cut.time), age(now.saturating_sub(cut.time)))
 }
 
-/// Hears how many further bytes were restored. An error ends the restore.
+/// Receives each increment of restored bytes. An error aborts the restore.
 type Watch<'a> = dyn FnMut(u64) -> Result<(), String> + 'a;
 
-/// Makes a data directory; what it is, and how many keys it has.
+/// Builds a data directory, and returns its description and key count.
 fn restore_to(
     moment: &Moment,
     restoring: Restoring,
@@ -134,7 +134,7 @@ fn restore_to(
     Ok((restored, keys))
 }
 
-/// What to do with a directory that was restored.
+/// Returns instructions for starting the restored node.
 fn what_next(dir: &Path, about: &About, restored: &Restored) -> String {
     let (dir, mut text) = (shell_quote(&dir.to_string_lossy()), String::new());
     let spaces = spaces_file(about);
@@ -164,10 +164,10 @@ fn what_next(dir: &Path, about: &About, restored: &Restored) -> String {
     text
 }
 
-/// The spaces of a node that stands alone, as its configuration has to name them.
+/// Returns the TOML configuration of a standalone node's spaces.
 fn spaces_file(about: &About) -> String {
     let mut text = String::new();
-    // The first one is there without it.
+    // The default space is implicit.
     for space in about.spaces.iter().filter(|space| !space.prefix.is_empty()) {
         let quoted = |text: &str| serde_json::Value::from(text).to_string();
         let prefix = String::from_utf8_lossy(&space.prefix);

@@ -1,4 +1,4 @@
-//! `quorate sim`: simulated clusters of the real node, with faults, until one breaks a promise.
+//! `quorate sim`: runs simulator seeds in parallel until one fails.
 
 use crate::cli::SimArgs;
 use quorate_base::rare::{RarePath, Reached};
@@ -14,10 +14,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-/// Events that are told of a failure; its diagram has more.
+/// Events printed for a failure; its diagram has more.
 const LAST_EVENTS: usize = 15;
 
-/// More shards than this a simulated machine has no time for: their elections alone would fill it.
+/// With more shards, elections alone would saturate a simulated machine.
 const SHARDS_MAX: u32 = 1_000;
 
 /// A week.
@@ -28,16 +28,16 @@ const MINUTES_MAX: f64 = 10_080.0;
 struct Shared {
     next: AtomicU64,
     done: AtomicU64,
-    /// The hash over everything that happened in the last seed.
+    /// The trace hash of the last seed.
     trace: AtomicU64,
     stop: AtomicBool,
     stats: Mutex<Stats>,
     failure: Mutex<Option<Outcome>>,
-    /// A seed that kept its promises and is to be drawn.
+    /// A passing run whose diagram was requested.
     drawn: Mutex<Option<Outcome>>,
 }
 
-/// Runs seeds; the exit code says whether all kept their promises.
+/// Runs `quorate sim`.
 pub(crate) fn sim(args: &SimArgs) -> ExitCode {
     let options = match options(args) {
         Ok(options) => options,
@@ -128,7 +128,7 @@ fn options(args: &SimArgs) -> Result<Options, String> {
     if args.shards.is_some_and(|shards| !(1..=SHARDS_MAX).contains(&shards)) {
         return Err(format!("a cluster has 1 to {SHARDS_MAX} shards here"));
     }
-    // A run without the faults that somebody asked for would be no proof of anything.
+    // A run that cannot inject the requested faults would prove nothing.
     let nodes = args.nodes.unwrap_or(most);
     if args.faults.is_some()
         && !kinds.iter().all(|kind| kind.can_happen(nodes, grows && !args.eventual))
@@ -235,7 +235,7 @@ fn report(stats: &Stats, seeds: u64, started: Instant) {
     println!();
 }
 
-/// The rare paths of the nodes' code: how often each was reached, and which never.
+/// Prints how often each rare path was reached.
 fn report_rare_paths(reached: &Reached) {
     let missing: Vec<_> = reached.missing().collect();
     let (all, never) = (RarePath::ALL.len(), missing.len());
@@ -252,7 +252,7 @@ fn report_rare_paths(reached: &Reached) {
     }
 }
 
-/// What runs this seed again.
+/// Returns the command that reproduces a seed.
 fn command(args: &SimArgs, seed: u64) -> String {
     let mut command = format!("quorate sim --seed {seed} --seconds {}", args.seconds);
     let options = [
@@ -314,12 +314,12 @@ fn draw(args: &SimArgs, outcome: &Outcome, command: &str) -> bool {
     written.is_ok()
 }
 
-/// Prints a line in colour where there are colours.
+/// Prints a line, in colour on a terminal.
 fn say(colour: &str, text: &str) {
     println!("{}", coloured(colour, text));
 }
 
-/// `text` in colour where there are colours.
+/// Colours `text` if standard output is a terminal.
 fn coloured(colour: &str, text: &str) -> String {
     if std::io::stdout().is_terminal() {
         format!("\x1b[{colour}m{text}\x1b[0m")

@@ -1,4 +1,4 @@
-//! Copies of eventual shards: out of reach, far apart, or retired; and clocks that decide their conflicts.
+//! Problems of eventual shards: unreachable, lagging and retired replicas, and clock skew.
 
 use super::Health::{Degraded, Down};
 use super::{Problem, called};
@@ -10,7 +10,7 @@ use quorate_base::ids::NodeId;
 use quorate_node::cluster::replica_sets::EventualState;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A copy that lacks a change for longer is behind. Under load each always lacks some.
+/// The lag above which a replica is reported. Some lag is normal under load.
 pub const LAG_MS_MAX: Millis = 10_000;
 
 pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
@@ -21,7 +21,7 @@ pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
     found.extend(behind(survey));
 }
 
-/// Shards that no copy serves.
+/// Reports shards with no serving replica.
 pub(super) fn unserved(survey: &Survey) -> Option<Problem> {
     let all = survey.eventual_shards();
     let unserved: Vec<_> = all.iter().filter(|listed| !survey.has_serving_copy(listed)).collect();
@@ -42,7 +42,7 @@ pub(super) fn unserved(survey: &Survey) -> Option<Problem> {
     })
 }
 
-/// Copies that refuse writes.
+/// Reports replicas that reject writes because their backlog is full.
 fn full(survey: &Survey) -> Vec<Problem> {
     let is_full = |told: &Told<'_>| told.copy.refuses_writes();
     let problem = |(node, shards)| {
@@ -115,7 +115,7 @@ fn behind(survey: &Survey) -> Vec<Problem> {
     nodes.into_iter().map(problem).collect()
 }
 
-/// What becomes of the changes that a node lacks.
+/// Returns the advice for a lagging node.
 fn how_it_goes_on(survey: &Survey, node: NodeId) -> String {
     let waits = |told: &Told<'_>| {
         told.others().any(|other| other.node == node && other.lag_changes > 0 && !other.linked)
@@ -133,7 +133,7 @@ fn how_it_goes_on(survey: &Survey, node: NodeId) -> String {
     }
 }
 
-/// How often each node is among these, ascending.
+/// Counts the occurrences of each node, in node order.
 fn tally(nodes: impl Iterator<Item = NodeId>) -> impl Iterator<Item = (NodeId, usize)> {
     let mut counts = BTreeMap::new();
     nodes.for_each(|node| *counts.entry(node).or_default() += 1);

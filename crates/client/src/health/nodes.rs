@@ -1,4 +1,4 @@
-//! What nodes say of themselves.
+//! Problems that a node reports about itself.
 
 use super::Health::{Degraded, Down};
 use super::{Problem, called};
@@ -10,7 +10,7 @@ use quorate_node::cluster::replica_sets::EventualState;
 use quorate_node::status::{CertificateStatus, NodeStatus, PauseStatus, ReplicaState, ShardStatus};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A journal whose syncs take longer is on a slow disk.
+/// The journal sync latency above which a disk is reported as slow.
 const SYNC_US_MAX: u64 = 500_000;
 
 pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
@@ -36,7 +36,7 @@ pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
     }
 }
 
-/// Somebody has the node's clients wait.
+/// Reports an active `CLIENT PAUSE`.
 fn paused(facts: &NodeStatus, pause: &PauseStatus, address: Option<&str>) -> Problem {
     let held = if pause.all { "all commands" } else { "all writes" };
     let name = called(&[facts.node]);
@@ -93,7 +93,7 @@ fn expiring(facts: &NodeStatus, certificate: &CertificateStatus) -> Problem {
     Problem::new(Degraded, &[facts.node], what, advice)
 }
 
-/// The replicas that are new, as their leaders or the cluster map say: by shard and node.
+/// Returns the replicas that are being added, according to their leaders or the cluster map.
 fn being_made(survey: &Survey) -> BTreeSet<(ShardId, NodeId)> {
     let mut new = BTreeSet::new();
     for led in survey.shards() {
@@ -106,7 +106,7 @@ fn being_made(survey: &Survey) -> BTreeSet<(ShardId, NodeId)> {
     new
 }
 
-/// Replicas that do not serve. One that is new has lost nothing.
+/// Reports replicas that are not serving, except those being added.
 fn of_replicas(facts: &NodeStatus, new: &BTreeSet<(ShardId, NodeId)>, found: &mut Vec<Problem>) {
     let is_new = |shard: &ShardStatus| {
         matches!(shard.state, ReplicaState::Lost | ReplicaState::Installing)

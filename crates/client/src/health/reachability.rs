@@ -1,4 +1,4 @@
-//! Whom a survey did not reach, and what nobody serves for that reason.
+//! Unreachable nodes, broken links, and the shards that they leave without a leader.
 
 use super::Health::{Degraded, Down};
 use super::{Problem, called};
@@ -25,12 +25,12 @@ pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
     links(survey, found);
 }
 
-/// Whether some shard has no leader that needs one.
+/// Returns whether a strong shard has no leader.
 pub(super) fn lacks_leaders(survey: &Survey) -> bool {
     unserved(survey, &away(survey)) > 0
 }
 
-/// The nodes that nobody reaches.
+/// Returns the nodes that neither the survey nor any peer can reach.
 fn away(survey: &Survey) -> Vec<NodeId> {
     let is_away = |asked: &&Asked| {
         matches!(&asked.answer, Err(silence) if !silence.refuses) && !survey.is_linked(asked.node)
@@ -38,13 +38,13 @@ fn away(survey: &Survey) -> Vec<NodeId> {
     survey.nodes.iter().filter(is_away).map(|asked| asked.node).collect()
 }
 
-/// How many strong shards have no leader, as far as those know who answer.
+/// Counts the strong shards with no known leader.
 fn unserved(survey: &Survey, away: &[NodeId]) -> usize {
     let mut shards = survey.shards();
     shards.retain(|led| !led.is_eventual());
     let leaderless = shards.iter().filter(|led: &&Led<'_>| led.leader.is_none()).count();
     let all = survey.map().map_or(0, |map| map.shards.saturating_sub(map.eventual.len()));
-    // Somebody who runs and was not asked may have those of which nobody here knows.
+    // A running node that could not be queried may host the unreported shards.
     let runs_unasked = survey.nodes.iter().any(|asked| asked.answer.is_err()) && away.is_empty();
     leaderless + if runs_unasked { 0 } else { all.saturating_sub(shards.len()) }
 }
@@ -94,7 +94,7 @@ fn leaders(survey: &Survey, away: &[NodeId], found: &mut Vec<Problem>) {
     });
 }
 
-/// A node that was asked and said nothing of itself.
+/// Reports a node that returned no status.
 fn silent(survey: &Survey, asked: &Asked, Silence { why, refuses }: &Silence) -> Problem {
     let (node, own) = (asked.node, &[asked.node][..]);
     let address = asked.address.as_deref().map_or(String::new(), |a| format!(" at {a}"));
@@ -154,9 +154,9 @@ fn silent(survey: &Survey, asked: &Asked, Silence { why, refuses }: &Silence) ->
     };
     let remove = format!("quorate node remove {}", shell_quote(&member.name));
     match survey.copies_on(node) {
-        // What changes the cluster needs a majority, too.
+        // Draining and removing also need a majority.
         _ if is_majority_lost => problem("start it again, or look at its log"),
-        // No other node can copy what only this one has, so emptying it would never end.
+        // A drain would never finish: the node may hold unreplicated writes.
         _ if survey.eventual_copies_on(node) > 0 => problem(
             "start it again, or look at its log; if it is gone for good, forget it, and with it the \
              writes to eventual spaces that it had not passed on",
@@ -178,8 +178,7 @@ fn silent(survey: &Survey, asked: &Asked, Silence { why, refuses }: &Silence) ->
 
 // --- addresses -----------------------------------------------------------------------------------
 
-/// Nodes that tell clients an address which leads to the client's own machine, though not all nodes
-/// are on one; with that address.
+/// Returns the nodes that advertise a loopback client address in a multi-machine cluster.
 fn hidden(survey: &Survey) -> BTreeMap<NodeId, String> {
     let (mut hosts, mut told) = (BTreeSet::new(), BTreeMap::new());
     for member in survey.members().iter().filter(|member| !member.gateway) {
@@ -195,7 +194,7 @@ fn hidden(survey: &Survey) -> BTreeMap<NodeId, String> {
     for facts in survey.answers().filter(|facts| facts.node != 0) {
         told.insert(facts.node, facts.client_address.clone());
     }
-    // Whoever is reached at such an address is on the same machine as those who reach it.
+    // A loopback peer address means that the nodes share a machine.
     if hosts.len() < 2 || hosts.iter().any(|host| is_local(host)) {
         return BTreeMap::new();
     }

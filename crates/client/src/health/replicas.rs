@@ -1,4 +1,4 @@
-//! Replicas: too few, too old, or where they should not be.
+//! Missing, lagging and misplaced replicas.
 
 use super::Health::Degraded;
 use super::{Problem, called};
@@ -9,11 +9,10 @@ use quorate_base::text::shell_quote;
 use quorate_node::status::{StuckCause, StuckStatus};
 use std::collections::BTreeMap;
 
-/// A copy that lacks more entries than this of its shard is behind; each is all that one turn
-/// changed in it.
+/// The lag in log entries above which a replica is reported. An entry holds one turn's changes.
 const LAG_ENTRIES_MAX: u64 = 1_000;
 
-/// So many nodes decide on the cluster map, if there are as many.
+/// The size of the meta group, given enough nodes.
 const MAP_VOTERS_MAX: usize = 5;
 
 pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
@@ -24,8 +23,7 @@ pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
     found.extend(behind(survey));
 }
 
-/// What keeps a node from being emptied until somebody does something about it, as the newest
-/// cluster map is.
+/// Returns the problem that blocks a drain until an operator acts, ignoring an outdated plan.
 pub fn kept_from_leaving(survey: &Survey, node: NodeId) -> Option<Problem> {
     if survey.placement()?.version < survey.map()?.version {
         return None;
@@ -34,10 +32,10 @@ pub fn kept_from_leaving(survey: &Survey, node: NodeId) -> Option<Problem> {
     stuck(survey, keeps).into_iter().next()
 }
 
-/// Copies that have to leave their node and that no other node can take.
+/// Reports replicas that must move but have no eligible target.
 fn stuck(survey: &Survey, which: impl Fn(&StuckStatus) -> bool) -> Vec<Problem> {
     let Some(placement) = survey.placement() else { return Vec::new() };
-    // As one, if the same helps all of them.
+    // Group replicas that have the same remedy.
     let mut alike: BTreeMap<_, Vec<&StuckStatus>> = BTreeMap::new();
     for stuck in placement.stuck.iter().filter(|stuck| which(stuck)) {
         let whose = match stuck.cause {

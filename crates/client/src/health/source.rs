@@ -1,4 +1,4 @@
-//! Another server that the cluster follows (`REPLICAOF`), by a node that does so no more.
+//! Detects that the node which ran `REPLICAOF` for the cluster has stopped replicating.
 
 use super::{Health, Problem};
 use crate::survey::Survey;

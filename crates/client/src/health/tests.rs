@@ -20,7 +20,7 @@ fn members() -> Vec<Value> {
     nodes
 }
 
-/// The nodes do not answer, and nobody reaches them.
+/// Makes the `lost` nodes unreachable for the client and their peers.
 fn lose(nodes: &mut [Value], lost: &[usize]) {
     for node in nodes.iter_mut() {
         for peer in node["peers"].as_array_mut().unwrap() {
@@ -59,7 +59,7 @@ fn a_shard_is_not_served_by_a_leader_that_is_gone() {
     lose(&mut nodes, &[1]);
     let (health, said) = said(&survey(&nodes));
     assert_eq!((health, said[0].as_str()), (Health::Down, "1 of 2 shards have no leader"));
-    // One that only this machine cannot reach still leads.
+    // A leader that only the client cannot reach still leads.
     for node in [1, 2] {
         nodes[node]["peers"] = json!([{"node": 1, "up": true}]);
     }
@@ -77,7 +77,7 @@ fn without_a_majority_nothing_is_advised_that_needs_one() {
     let problems = problems(&survey(&nodes));
     assert!(problems[0].advice.starts_with("start nodes 1 and 2 again"), "{problems:?}");
     assert_eq!(commands(&problems), ["quorate recover"]);
-    // Where nodes are fixed there is nothing to recover.
+    // `quorate recover` does not apply to a static cluster.
     let mut nodes = cluster();
     lose(&mut nodes, &[1, 2]);
     nodes[2]["quorum"] = json!(false);
@@ -168,7 +168,7 @@ fn copies_that_cannot_leave_are_named_with_what_helps() {
                 quorate node undrain c";
     let what = "node 3 cannot be emptied: 2 copies can go to no other node";
     assert_eq!(told(stuck("drain", &[], false), true), Some((what.into(), join.into())));
-    // That was planned before it was taken back.
+    // The plan predates the undrain.
     assert_eq!(told(stuck("drain", &[], false), false), None);
     let (what, advice) = told(stuck("drain", &["eu"], true), true).unwrap();
     assert!(what.ends_with("no other node in region eu has room on its disk for 2 copies"));
@@ -197,7 +197,7 @@ fn addresses_that_lead_elsewhere_are_named_with_the_setting() {
     assert_eq!((problem.health, &problem.nodes[..]), (Health::Degraded, &[1, 2, 3][..]));
     assert!(problem.advice.contains("the setting `listen`"), "{problem:?}");
     assert_eq!(problem.commands, ["quorate serve --listen 0.0.0.0:6379"]);
-    // On one machine that is as it should be.
+    // Loopback addresses are fine on a single machine.
     let mut nodes = members();
     for node in &mut nodes {
         node["client_address"] = json!("127.0.0.1:6379");

@@ -1,5 +1,5 @@
-//! What a survey says of eventual shards. These have no leader who would know how all copies stand: the
-//! cluster map lists the copies, and each tells what the others lack of its changes.
+//! Merges reports on eventual shards, which have no leader with a complete view. The cluster map
+//! lists the replicas, and each reports how far the others lag behind it.
 
 use super::Survey;
 use quorate_base::ids::NodeId;
@@ -7,7 +7,7 @@ use quorate_base::{Millis, ShardId};
 use quorate_node::status::{EventualShardStatus, EventualStatus, PeerReplicaStatus, ShardStatus};
 use std::collections::BTreeMap;
 
-/// A copy, as its own node tells it.
+/// An eventual replica as its node reports it.
 #[derive(Clone, Copy, Debug)]
 pub struct Told<'a> {
     /// The node that hosts the replica.
@@ -25,28 +25,29 @@ pub struct Lack {
     pub changes: u64,
     /// Their size.
     pub bytes: u64,
-    /// How old the first of them is.
+    /// The age of the oldest missing change.
     pub age_ms: Millis,
 }
 
 impl Survey {
-    /// The eventual shards as the newest cluster map has them.
+    /// Returns the eventual shards in the newest cluster map.
     pub fn eventual_shards(&self) -> &[EventualShardStatus] {
         self.map().map_or(&[], |map| &map.eventual)
     }
 
-    /// One of them.
+    /// Looks up an eventual shard.
     pub fn eventual_shard(&self, shard: ShardId) -> Option<&EventualShardStatus> {
         let all = self.eventual_shards();
         all.binary_search_by_key(&shard, |listed| listed.shard).ok().map(|at| &all[at])
     }
 
-    /// Of how many of them a node has a copy.
+    /// Counts a node's eventual replicas.
     pub fn eventual_copies_on(&self, node: NodeId) -> usize {
         self.eventual_shards().iter().filter(|listed| listed.is_on(node)).count()
     }
 
-    /// Whether some copy serves: one that says so, or one whose node runs and was not heard.
+    /// Returns whether a replica is serving. One on a running node that did not answer is assumed
+    /// to be.
     pub fn has_serving_copy(&self, listed: &EventualShardStatus) -> bool {
         listed.servers().any(|node| match self.answers().find(|facts| facts.node == node) {
             Some(facts) => facts.has_whole(listed.shard),
@@ -54,7 +55,7 @@ impl Survey {
         })
     }
 
-    /// The copies of all nodes that answered.
+    /// Returns the eventual replicas of all nodes that answered.
     pub fn copies(&self) -> impl Iterator<Item = Told<'_>> {
         self.answers().flat_map(|facts| {
             let shards = facts.shards.iter();
@@ -64,7 +65,7 @@ impl Survey {
         })
     }
 
-    /// For each two nodes with copies of the same shards: what the first has and the second lacks.
+    /// Returns, for each pair of nodes that share shards, how far the second lags behind the first.
     pub fn lack_by_pair(&self) -> BTreeMap<(NodeId, NodeId), Lack> {
         let mut pairs: BTreeMap<_, Lack> = BTreeMap::new();
         for told in self.copies() {
@@ -75,8 +76,8 @@ impl Survey {
         pairs
     }
 
-    /// The most that any other copy has for each copy, by its shard and node. Copies have many changes in
-    /// common, so their figures cannot be added.
+    /// Returns each replica's largest lag behind any peer. The peers' changes overlap, so their
+    /// figures cannot be summed.
     pub fn lack_by_copy(&self) -> BTreeMap<(ShardId, NodeId), Lack> {
         let mut copies: BTreeMap<_, Lack> = BTreeMap::new();
         for told in self.copies() {
@@ -92,7 +93,7 @@ impl Survey {
 }
 
 impl<'a> Told<'a> {
-    /// The other copies that serve.
+    /// Returns the shard's other serving replicas.
     pub fn others(self) -> impl Iterator<Item = &'a PeerReplicaStatus> {
         self.copy.others.iter().filter(|other| other.serves())
     }
@@ -103,7 +104,7 @@ impl Lack {
         Self { changes: other.lag_changes, bytes: other.lag_bytes, age_ms: other.lag_ms }
     }
 
-    /// Adds what is lacking of another shard.
+    /// Adds the lag of another shard.
     pub fn add(&mut self, other: Self) {
         self.changes += other.changes;
         self.bytes += other.bytes;

@@ -6,7 +6,7 @@ use quorate_node::status::NodeStatus;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-/// What the nodes 1, 2, … answered, or in a text why they did not.
+/// Builds a survey from the statuses of nodes 1, 2, …; a string is a reason for not answering.
 pub fn survey(answers: &[Value]) -> Survey {
     let asked = |(node, raw): (u64, &Value)| {
         let answer = match raw.as_str() {
@@ -21,7 +21,7 @@ pub fn survey(answers: &[Value]) -> Survey {
     Survey { nodes: (1..).zip(answers).map(asked).collect(), by: None }
 }
 
-/// Three nodes in order with two shards; the first two lead one each.
+/// Returns three healthy nodes with two shards, led by the first two nodes.
 pub fn cluster() -> Vec<Value> {
     let node = |node: u64| {
         let peers = (1..=3).filter(|peer| *peer != node);
@@ -55,7 +55,7 @@ pub fn cluster() -> Vec<Value> {
     (1..=3).map(node).collect()
 }
 
-/// The same as nodes that have joined, with the eventual shard 2 beside these, which all have.
+/// Extends [`cluster`] with a cluster map and eventual shard 2, replicated on every node.
 pub fn with_eventual() -> Vec<Value> {
     let serving = |node: u64| json!({"id": node, "node": node, "state": "serving", "linked": true});
     let members =

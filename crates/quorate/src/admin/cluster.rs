@@ -1,6 +1,4 @@
-//! `quorate cluster` and `quorate node`: what changes a cluster, asked of one of its nodes.
-//!
-//! They say in RESP what any client could say, and explain the answer.
+//! `quorate cluster` and `quorate node`: wrappers around the `QUORATE` server commands.
 
 use crate::admin::{end, node_list, status, wait_until_empty};
 use crate::cli::{ClusterArgs, ClusterSetting, ClusterVerb, NodeArgs, NodeVerb, StatusArgs};
@@ -12,16 +10,15 @@ use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// How long a change of the cluster may take: a leader may have to be elected for it, and a node
-/// that becomes the first of a cluster writes its tables before.
+/// The timeout for a cluster change, which may need an election or a flush of all tables.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The answer for a moment after `quorate cluster init`, and how soon to ask again.
+/// The transient error just after `quorate cluster init`.
 const BEING_FOUNDED: &str = "TRYAGAIN the cluster is being founded";
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Asks the first of the nodes that answers. Waits for a cluster that is being founded, so that a
-/// script can go on right after `quorate cluster init`.
+/// Sends a command, retrying while the cluster initialises, so that a script can continue right
+/// after `quorate cluster init`.
 fn ask(at: &At, args: &[&str]) -> Result<Value, String> {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -118,7 +115,7 @@ fn token(at: &At, expires: u64) -> Result<String, String> {
     Ok(format!("{whom}\n\n  quorate serve --join {address} --token {token}"))
 }
 
-/// Some seconds as people say it.
+/// Formats seconds in the largest unit that divides them.
 fn time(seconds: u64) -> String {
     let units = [(86_400, "day"), (3_600, "hour"), (60, "minute"), (1, "second")];
     let unit =

@@ -1,4 +1,4 @@
-//! `quorate node drain --wait`: how much a node still holds, until that is nothing.
+//! `quorate node drain --wait`: shows a drain's progress until the node is empty.
 
 use quorate_base::text::{printable_lines, shell_quote};
 use quorate_client::args::At;
@@ -8,16 +8,15 @@ use quorate_client::survey::{Survey, numbers};
 use quorate_client::terminal::count;
 use std::time::Duration;
 
-/// How often somebody who waits is told how far it is.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-/// After so many looks without a change it is asked why.
+/// Polls without progress before the cluster is asked for an explanation.
 const LOOKS_IN_VAIN: u32 = 10;
 
-/// How long the leader of the cluster map may take to say why.
+/// The timeout for that explanation.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Says how many copies a node has left, running or not, until it has none; or why it keeps them.
+/// Prints a node's replica count until it is zero. Fails if the drain cannot finish.
 pub(crate) fn wait_until_empty(at: &At, node: &str) -> Result<String, String> {
     let (mut before, mut in_vain) = (None, 0);
     loop {
@@ -34,7 +33,7 @@ pub(crate) fn wait_until_empty(at: &At, node: &str) -> Result<String, String> {
             let commands = problem.commands.join("\n  ");
             return Err(format!("{}; {}:\n  {commands}", problem.what, problem.advice));
         }
-        // Who decides on that may have changed; older releases never tell.
+        // The count is missing after a meta group election, and on older releases.
         let left = survey.copies_on(id);
         let left =
             if in_vain < LOOKS_IN_VAIN { left } else { left.or_else(|| seen_on(&survey, id)) };
@@ -74,7 +73,7 @@ pub(crate) fn wait_until_empty(at: &At, node: &str) -> Result<String, String> {
     }
 }
 
-/// The shards of which a node has a copy, as their leaders or the cluster map say.
+/// Returns the shards with a replica on `node`, according to their leaders or the cluster map.
 fn on<'a>(survey: &'a Survey, node: u64) -> impl Iterator<Item = u32> + 'a {
     let shards = survey.shards().into_iter();
     let has_copy = move |led: &quorate_client::survey::Led<'_>| {
@@ -86,14 +85,14 @@ fn on<'a>(survey: &'a Survey, node: u64) -> impl Iterator<Item = u32> + 'a {
     shards.filter(has_copy).map(|led| led.shard.shard)
 }
 
-/// How many these are, if all leaders are known.
+/// Counts a node's replicas from the shard reports, if every shard is served.
 fn seen_on(survey: &Survey, node: u64) -> Option<usize> {
     let all = survey.map()?.shards;
     let led = survey.shards().iter().filter(|led| led.is_served(survey)).count();
     (led >= all).then(|| on(survey, node).count())
 }
 
-/// What comes next for one of them.
+/// Explains the placement of one shard that remains on `node`.
 fn explain(at: &At, survey: &Survey, node: u64) -> Option<String> {
     let shard = on(survey, node).next()?.to_string();
     let why = ask_any(at, &["QUORATE", "CLUSTER", "EXPLAIN", &shard], PATIENCE);

@@ -1,8 +1,7 @@
-//! `quorate recover`: a cluster goes on without nodes that are gone for good.
+//! `quorate recover`: restarts shards after the permanent loss of nodes.
 //!
-//! It asks every node that answers what it holds of each shard, says what will be lost, and only
-//! then does it. What the steps are and why they are safe is in the node
-//! (`crates/node/src/membership/recovery.rs`).
+//! Collects the surviving replicas and reports what will be lost before changing anything.
+//! `crates/node/src/membership/recovery.rs` explains the steps and why they are safe.
 
 use super::end;
 use crate::cli::RecoverArgs;
@@ -21,67 +20,67 @@ use std::time::{Duration, Instant};
 /// How long a node may take to answer.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// How long the cluster map may take to have a leader again.
+/// How long to wait for the meta group to elect a leader.
 const ELECTION: Duration = Duration::from_secs(30);
 
-/// How often somebody who must wait asks again.
 const AGAIN: Duration = Duration::from_millis(200);
 
-/// What the user types to go on.
+/// The confirmation that the user must type.
 const CONSENT: &str = "lose it";
 
-/// A node that is there.
+/// A surviving node.
 #[derive(Debug, PartialEq, Eq)]
 struct Left {
     name: String,
     address: String,
-    /// It holds no data, and cannot begin a shard.
+    /// A gateway cannot host a shard.
     gateway: bool,
     /// The version of the cluster map that it knows.
     map: u64,
 }
 
-/// A shard that has no majority, and who has the newest of what is left.
+/// A shard without a majority, and the plan to recover it.
 #[derive(Debug, PartialEq, Eq)]
 struct Stuck {
     shard: u64,
     meta: bool,
-    /// The place in the list of nodes; `None` if no copy is left.
+    /// The index of the survivor with the newest replica, if any.
     from: Option<usize>,
-    /// The node at which it would go on, or begin anew, is outside its regions.
+    /// The shard would restart outside its regions.
     is_outside: bool,
-    /// The node that begins it anew if no copy is left; `None` if no node holds data.
+    /// The survivor that restarts the shard empty if no replica is left; `None` if all are
+    /// gateways.
     founder: Option<usize>,
-    /// An earlier recovery has left it down, and forgotten its nodes.
+    /// An earlier recovery removed the shard's nodes but left it down.
     was_left_down: bool,
 }
 
-/// The eventual shards with copies on nodes that are gone. They need no recovery, but may lose writes.
+/// The eventual shards with replicas on lost nodes. They need no recovery, but may lose writes.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Bereft {
-    /// How many go on with other copies.
+    /// The number of shards with a surviving replica.
     go_on: usize,
-    /// Those that have no other copy with data.
+    /// The shards with no surviving data.
     empty: Vec<u64>,
 }
 
-/// What a node says of a shard.
+/// One node's report on a shard.
 #[derive(Clone, Copy, Debug, Default)]
 struct Copy {
     meta: bool,
     holds: bool,
     quorum: bool,
-    /// A whole copy, then the term of its last entry, then its length.
+    /// Ranks replicas by completeness, last term and last index.
     worth: (bool, u64, u64),
     /// The shard exists and is restricted to some regions.
     is_restricted: bool,
-    /// This node is in none of them.
+    /// The node is outside those regions.
     is_outside: bool,
     /// At least half of the shard's members were forgotten.
     has_lost_members: bool,
 }
 
-/// Recovers, or says why there is nothing to recover.
+/// Runs `quorate recover`.
 pub(crate) fn recover(args: &RecoverArgs) -> ExitCode {
     end(run(args))
 }
@@ -98,7 +97,7 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
                 let gateway = survey.member(asked.node).is_some_and(|member| member.gateway);
                 left.push(Left { name: name(asked.node), address: address.clone(), gateway, map });
             }
-            // It is not gone, and may have the newest copies.
+            // The node is running and may have the newest replicas.
             (Err(silence), _)
                 if asked.node != 0 && (silence.refuses || survey.is_linked(asked.node)) =>
             {
@@ -157,7 +156,7 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
     }
 }
 
-/// What to do about shards that cannot go on inside their regions, if there are any.
+/// Returns advice for shards that cannot restart inside their regions.
 fn staying_down(down: &[Stuck]) -> Option<String> {
     (!down.is_empty()).then(|| {
         format!(
@@ -168,7 +167,7 @@ fn staying_down(down: &[Stuck]) -> Option<String> {
     })
 }
 
-/// What to do about each eventual space that has lost a shard and has no node left in its regions.
+/// Returns advice for each eventual space that has lost a shard and all nodes in its regions.
 fn eventual_spaces_down(at: &At, survey: &Survey, left: &[Left]) -> Result<Vec<String>, String> {
     let empty = find_bereft(survey).empty;
     let lost = survey.eventual_shards().iter().filter(|it| empty.contains(&it.shard.into()));
@@ -201,7 +200,7 @@ fn shard_list<'a>(shards: impl Iterator<Item = &'a Stuck>) -> String {
     format!("{} {}", if shards.len() == 1 { "shard" } else { "shards" }, shards.join(", "))
 }
 
-/// Reads the lines of `QUORATE RECOVER LIST`. Earlier releases say nothing of regions.
+/// Parses `QUORATE RECOVER LIST`. Earlier releases omit the region fields.
 fn read_copies(
     lines: &Value,
     is_member: impl Fn(u64) -> bool,
@@ -228,7 +227,7 @@ fn read_copies(
     lines.iter().map(|line| read(line).ok_or_else(|| format!("invalid answer: {line}"))).collect()
 }
 
-/// The shards without a majority, the cluster map first. `copies` is what each node of `left` says.
+/// Returns the shards without a majority, the meta group first. `copies` is parallel to `left`.
 fn find_stuck(left: &[Left], copies: &[BTreeMap<u64, Copy>]) -> Vec<Stuck> {
     let mut shards: BTreeMap<u64, Vec<(usize, Copy)>> = BTreeMap::new();
     for (at, copies) in copies.iter().enumerate() {
@@ -238,7 +237,7 @@ fn find_stuck(left: &[Left], copies: &[BTreeMap<u64, Copy>]) -> Vec<Stuck> {
     }
     shards.retain(|_, said| !said.iter().any(|(_, copy)| copy.holds && copy.quorum));
     let stuck = shards.into_iter().map(|(shard, said)| {
-        // An older copy inside the regions is not chosen: that would lose writes which still exist.
+        // Recency outranks region: an older replica would lose writes that still exist.
         let holders = said.iter().rev().filter(|(_, copy)| copy.holds);
         let best = holders.max_by_key(|(_, copy)| (copy.worth, !copy.is_outside));
         let with_data = said.iter().filter(|(at, _)| !left[*at].gateway);
@@ -261,7 +260,7 @@ fn find_stuck(left: &[Left], copies: &[BTreeMap<u64, Copy>]) -> Vec<Stuck> {
 fn find_bereft(survey: &Survey) -> Bereft {
     let (left, mut bereft) = (numbers(survey), Bereft::default());
     for listed in survey.eventual_shards() {
-        // A retired copy serves again if it is the last one.
+        // A retired replica serves again if it is the last one.
         let with_data = listed.servers().chain(listed.nodes(EventualState::Retired));
         let (stay, go): (Vec<_>, Vec<_>) = with_data.partition(|node| left.contains(node));
         if stay.is_empty() {
@@ -273,7 +272,7 @@ fn find_bereft(survey: &Survey) -> Bereft {
     bereft
 }
 
-/// What will happen, and what it costs.
+/// Describes the plan and the data that it loses.
 fn forecast(
     left: &[Left],
     gone: &[(String, String)],
@@ -362,7 +361,7 @@ fn carry_out(
         let reply = command(at, &node.address, args, PATIENCE)?;
         reply.map(drop).map_err(|error| format!("{} refuses: {error}", node.name))
     };
-    // Until those who are left have seen that the others are gone, and have elected one of them.
+    // Retry until the survivors have detected the loss and elected a leader.
     let insist = |node: &Left, args: &[&str], passing: &str| -> Result<(), String> {
         let deadline = Instant::now() + ELECTION;
         loop {
@@ -381,7 +380,7 @@ fn carry_out(
         words.extend(stuck.is_outside.then_some("FORCE"));
         insist(node, &words, passing)
     };
-    // One that cannot go on does not keep the others from it, but no node is forgotten before all do.
+    // A failed shard does not stop the others, but no node is forgotten until all succeed.
     let mut failed = Vec::new();
     for stuck in stuck {
         if let Some(from) = stuck.from {
@@ -399,7 +398,7 @@ fn carry_out(
     let anew = |stuck: &&Stuck| stuck.from.is_none();
     let with_data = left.iter().filter(|node| !node.gateway);
     let first = with_data.max_by_key(|node| node.map).ok_or("no node with data is left")?;
-    // Only the cluster map's shard can begin before those that had it are forgotten: that takes it.
+    // Forgetting a node needs the meta group, so it alone restarts empty beforehand.
     for stuck in stuck.iter().filter(anew).filter(|stuck| stuck.meta) {
         restart(first, stuck, "may have a copy")?;
     }
@@ -407,7 +406,7 @@ fn carry_out(
         insist(first, &["QUORATE", "NODE", "FORGET", name], "NOQUORUM")?;
     }
     for stuck in stuck.iter().filter(anew).filter(|stuck| !stuck.meta) {
-        // Each node hears of the new map by itself, and then lets go of those that are gone.
+        // Retry until the node has received the map without the lost nodes.
         restart(stuck.founder.map_or(first, |at| &left[at]), stuck, "forget it first")?;
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! `quorate space`: spaces are shown, made, changed and ended, by asking a node as any client could.
+//! `quorate space`: a wrapper around `QUORATE SPACE`.
 
 use super::end;
 use crate::cli::{SpaceArgs, SpaceOptions, SpaceVerb};
@@ -18,11 +18,11 @@ use std::time::{Duration, Instant};
 /// How long an answer may take: keys may have to be counted, or deleted.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How long a change waits for an earlier one, and between two tries.
+/// How long a change waits for an earlier one, and the pause between retries.
 const SETTLING_PATIENCE: Duration = Duration::from_secs(300);
 const SETTLING_PAUSE: Duration = Duration::from_millis(200);
 
-/// The width of what is shown.
+/// The width at which the list is truncated.
 const WIDTH: usize = 200;
 
 /// `quorate space`.
@@ -73,7 +73,7 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
     end(done.map(|text| text.trim_end().to_owned()))
 }
 
-/// What spaces promise in a cluster, whatever they were given.
+/// Returns a note if the cluster overrides a space's relaxed durability.
 fn promised(args: &SpaceArgs, spaces: &Value) -> &'static str {
     let mut spaces = spaces.as_array().into_iter().flatten();
     let is_relaxed = spaces.any(|space| space["durability"] == "relaxed");
@@ -84,11 +84,11 @@ fn promised(args: &SpaceArgs, spaces: &Value) -> &'static str {
     }
 }
 
-/// What to know of a space that is to have more copies than there are nodes.
+/// Returns warnings if a space needs more nodes than are available.
 fn missing_nodes(args: &SpaceArgs, name: &str, options: &SpaceOptions) -> String {
     let regions = options.regions.as_deref().and_then(|text| regions::parse(text).ok());
     if let Some(regions) = regions.filter(|regions| !regions.is_empty()) {
-        // The change is made, so a question that fails now only costs a warning.
+        // The change has succeeded, so a failed query only loses a warning.
         let replicas = options.replicas.map(u64::from);
         let replicas = replicas.or_else(|| ask(args, &["SHOW", name]).ok()?["replicas"].as_u64());
         let altered = matches!(args.verb, SpaceVerb::Alter { .. }).then_some(name);
@@ -175,7 +175,7 @@ fn ask(args: &SpaceArgs, words: &[&str]) -> Result<Value, String> {
     ask_any(&args.at, &words, PATIENCE)
 }
 
-/// Spaces can be changed once the keys of an earlier change are where they belong.
+/// Sends a change, retrying until earlier migrations have finished.
 fn change(args: &SpaceArgs, words: &[String], done: String) -> Result<String, String> {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let until = Instant::now() + SETTLING_PATIENCE;
@@ -201,7 +201,7 @@ fn change(args: &SpaceArgs, words: &[String], done: String) -> Result<String, St
     }
 }
 
-/// Whether a node has answered with its usage because it does not know the kinds of spaces.
+/// Returns whether the error is the usage text of a release without eventual spaces.
 fn is_too_old(error: &str, words: &[&str]) -> bool {
     let names_kind = matches!(words, ["DROP", _, "KEEP", _])
         || words[2..]
@@ -213,7 +213,7 @@ fn is_too_old(error: &str, words: &[&str]) -> bool {
 
 fn field(space: &Value, name: &str) -> String {
     match &space[name] {
-        // Older releases have no other kind, and do not name it.
+        // Older releases have only strong spaces, and omit the field.
         Value::Null if name == "consistency" => "strong".into(),
         _ if name == "consensus" && is_eventual(space) => "-".into(),
         Value::String(text) => printable(text),
@@ -238,7 +238,7 @@ const TITLES: [&str; 9] = [
     "state",
 ];
 
-/// What most spaces do not have.
+/// Fields that `show` prints and `list` omits.
 const OF_CACHES: [&str; 2] = ["maxsize", "eviction"];
 
 fn list(spaces: &Value) -> String {

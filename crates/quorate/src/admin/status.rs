@@ -1,4 +1,4 @@
-//! `quorate status`: how the nodes are, once.
+//! `quorate status`: a one-time report on the cluster's health.
 
 mod eventual;
 
@@ -15,17 +15,17 @@ use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Raised when something of the JSON shape changes that is not an addition.
+/// The version of the JSON output. Additions do not raise it.
 const FORMAT: u64 = 1;
 
-/// A backup that is older is worth a look.
+/// The age above which a backup is highlighted.
 const BACKUP_OLD_MS: u64 = 36 * 3_600 * 1_000;
 
-/// How long a planned change of leaders takes, and how often to look again for that reason.
+/// The time allowed for a leadership transfer, and how often to survey again for one.
 const HANDOVER: Duration = Duration::from_millis(300);
 const HANDOVER_LOOKS: usize = 3;
 
-/// Shows how the nodes are; says with its exit code whether that is healthy.
+/// Prints the status. The exit code is 0 only if the cluster is healthy.
 pub(crate) fn status(args: &StatusArgs) -> ExitCode {
     let mut survey = Survey::take(&args.at);
     for _ in 0..HANDOVER_LOOKS {
@@ -44,7 +44,7 @@ pub(crate) fn status(args: &StatusArgs) -> ExitCode {
         let colours =
             out.is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
         for line in page(&survey, &problems, args.shards, terminal_width().unwrap_or(usize::MAX)) {
-            // A reader that has left wants nothing more.
+            // The reader has closed the pipe.
             if writeln!(out, "{}", line.show(colours, usize::MAX)).is_err() {
                 break;
             }
@@ -73,7 +73,7 @@ fn json_of(survey: &Survey, problems: &[Problem]) -> Value {
     })
 }
 
-/// The lines for people.
+/// Lays out the report. Suggested commands are not wrapped, so that they can be pasted.
 fn page(survey: &Survey, problems: &[Problem], all_shards: bool, width: usize) -> Vec<Line> {
     let mut page = verdict(survey, problems).wrapped(width);
     for (at, problem) in problems.iter().enumerate() {
@@ -114,7 +114,7 @@ fn page(survey: &Survey, problems: &[Problem], all_shards: bool, width: usize) -
     page
 }
 
-/// How a health looks.
+/// Returns the style and symbol of a severity.
 pub(super) fn look(health: Health) -> (Style, char) {
     match health {
         Health::Healthy => (Style::Good, '●'),
@@ -123,7 +123,7 @@ pub(super) fn look(health: Health) -> (Style, char) {
     }
 }
 
-/// One line that says it all.
+/// Returns the summary line.
 pub(super) fn verdict(survey: &Survey, problems: &[Problem]) -> Line {
     let health = health(problems);
     let (style, sign) = look(health);
@@ -141,7 +141,7 @@ pub(super) fn verdict(survey: &Survey, problems: &[Problem]) -> Line {
     Line::new(style, format!("{sign} {}: {text}", health.name()))
 }
 
-/// A node's number, or what stands for it.
+/// Formats a node's number, or `-` if it has none.
 pub(super) fn number(node: u64) -> String {
     if node == 0 { "-".into() } else { node.to_string() }
 }
@@ -185,7 +185,7 @@ fn nodes(survey: &Survey, width: usize) -> Vec<Line> {
     folded(&titles, survey.nodes.iter().map(row).collect(), width)
 }
 
-/// The nodes of a cluster, as `quorate node list` shows them.
+/// Returns the output of `quorate node list`.
 pub(crate) fn node_list(at: &At) -> Result<String, String> {
     let survey = Survey::take(at);
     if survey.members().is_empty() {
@@ -216,7 +216,7 @@ pub(crate) fn node_list(at: &At) -> Result<String, String> {
     Ok(lines.iter().map(|line| line.show(false, usize::MAX)).collect::<Vec<_>>().join("\n"))
 }
 
-/// What a node is called and where it is; nothing where nodes are fixed.
+/// Returns a node's name, region and zone, if there is a cluster map.
 fn place(survey: &Survey, node: u64) -> Vec<Cell> {
     if survey.members().is_empty() {
         return Vec::new();
@@ -226,7 +226,7 @@ fn place(survey: &Survey, node: u64) -> Vec<Cell> {
     texts.into_iter().map(|text| cell(if text.is_empty() { "-".into() } else { text })).collect()
 }
 
-/// How a node that answered is, in a word.
+/// Returns a node's STATE cell.
 pub(super) fn state(facts: &NodeStatus, member: Option<&MemberStatus>) -> Cell {
     let unwell = facts.shards.iter().any(|shard| shard.state != ReplicaState::Serving);
     let (style, word) = match () {
@@ -243,7 +243,7 @@ pub(super) fn state(facts: &NodeStatus, member: Option<&MemberStatus>) -> Cell {
     (style, word.into())
 }
 
-/// Who reaches whom, and how fast.
+/// Returns the matrix of round-trip times.
 fn links(survey: &Survey, width: usize) -> Vec<Line> {
     let titles: Vec<String> = std::iter::once("FROM".to_owned())
         .chain(survey.nodes.iter().map(|asked| format!(">TO {}", asked.node)))
@@ -306,7 +306,7 @@ fn spaces(survey: &Survey, width: usize) -> Vec<Line> {
     folded(&titles, facts.spaces.iter().map(row).collect(), width)
 }
 
-/// How old the backup is, if anybody has told.
+/// Describes the newest backup that any node knows of.
 fn backup(survey: &Survey) -> Option<Line> {
     let told = survey.answers().map(|facts| (facts.backup, facts.time_ms));
     let (newest, now) = told.max_by_key(|(backup, _)| backup.until_ms)?;
@@ -323,7 +323,7 @@ fn backup(survey: &Survey) -> Option<Line> {
     Some(Line::new(style, format!("everything up to {} ago; {verified}", age(old))))
 }
 
-/// Who serves a shard.
+/// Returns a shard's LEADER cell.
 pub(super) fn leader(led: &Led<'_>, survey: &Survey) -> Cell {
     match led.leader {
         Some(node) => cell(number(node)),
@@ -336,7 +336,7 @@ fn shards(survey: &Survey, width: usize) -> Vec<Line> {
     let lacks = survey.lack_by_copy();
     let row = |led: &Led<'_>| -> Vec<Cell> {
         let shard = led.shard;
-        // Each copy of an eventual shard has a log of its own.
+        // Each replica of an eventual shard has its own log.
         let of_log = |number: u64| if led.is_eventual() { cell("-") } else { cell(number) };
         vec![
             cell(shard.shard),
@@ -371,7 +371,7 @@ fn shards(survey: &Survey, width: usize) -> Vec<Line> {
     folded(&titles, survey.shards().iter().map(row).collect(), width)
 }
 
-/// What each copy lacks, and copies that do not serve.
+/// Lists each follower's lag, and its state unless it is serving.
 fn lag(led: &Led<'_>, survey: &Survey) -> Cell {
     let mut style = Style::Plain;
     let part = |lag: &Lag| {

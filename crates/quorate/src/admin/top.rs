@@ -1,9 +1,7 @@
-//! `quorate top`: how the nodes are, each second.
+//! `quorate top`: a live view of nodes and shards.
 //!
-//! A screen of lines is all there is to draw, so it is drawn without a library (docs/dependencies.md
-//! says which was measured): the terminal is put into raw mode, its alternate screen is used, and both
-//! are undone however this ends. The nodes are asked by a thread of its own, so keys are answered while
-//! a node is not.
+//! It draws plain lines on the alternate screen without a TUI library (see docs/dependencies.md). A
+//! separate thread queries the nodes, so a hung node does not block the keyboard.
 
 mod screen;
 mod view;
@@ -18,13 +16,12 @@ use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant};
 use view::View;
 
-/// How often the nodes are asked.
+/// The interval between surveys.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// How often the screen is looked at for another size while nothing else happens.
+/// How often an idle screen checks for a resize.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
 
-/// What happens while the screen is shown.
 enum Event {
     Surveyed(Survey),
     Keys(Vec<u8>),
@@ -71,7 +68,7 @@ fn show(args: &TopArgs) -> std::io::Result<()> {
     }
 }
 
-/// Starts what brings events; it ends with the process.
+/// Spawns the keyboard, signal and survey threads, which run until the process exits.
 fn start(events: Sender<Event>, at: At) -> std::io::Result<()> {
     let keys = events.clone();
     std::thread::Builder::new().name("keys".into()).spawn(move || {
@@ -105,7 +102,7 @@ fn start(events: Sender<Event>, at: At) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Waits for a signal that asks to end.
+/// Waits for a stop signal.
 async fn signal() -> std::io::Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut int = signal(SignalKind::interrupt())?;

@@ -26,7 +26,7 @@ QUORATE_BACKUP_KEY. Keep a copy elsewhere: the backup is unreadable without the 
 
 Exit code: 0 success, 1 failure, 2 invalid options.";
 
-/// What `quorate backup` takes.
+/// The options of `quorate backup`.
 #[derive(Debug, Args)]
 #[command(long_about = BACKUP_ABOUT, after_help = BACKUP_HELP)]
 pub(crate) struct BackupArgs {

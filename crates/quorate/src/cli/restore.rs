@@ -1,4 +1,4 @@
-//! What `quorate restore` takes.
+//! The options of `quorate restore`.
 
 use clap::Args;
 use quorate_backup::Place;
@@ -31,7 +31,7 @@ Keys that have since expired are not restored.
 
 Exit code: 0 success, 1 failure, 2 invalid options, 3 some keys were skipped.";
 
-/// What `quorate restore` takes.
+/// The options of `quorate restore`.
 #[derive(Debug, Args)]
 #[command(long_about = RESTORE_ABOUT, after_help = RESTORE_HELP)]
 #[command(group(clap::ArgGroup::new("where").required(true).args(["data", "into", "rdb", "list", "check"])))]

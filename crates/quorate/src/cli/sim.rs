@@ -1,4 +1,4 @@
-//! What `quorate sim` takes.
+//! The options of `quorate sim`.
 
 use clap::Args;
 use quorate_base::units::{self, DurationError};
@@ -40,7 +40,7 @@ Examples:
 Exit code: 0 all checks passed, 1 a check failed, 2 invalid options or the diagram of a passing \
 run cannot be written.";
 
-/// What `quorate sim` takes.
+/// The options of `quorate sim`.
 #[derive(Debug, Args)]
 #[command(long_about = SIM_ABOUT, after_help = SIM_HELP)]
 pub(crate) struct SimArgs {

@@ -1,4 +1,4 @@
-//! What was taken, what was not and why; and how far it is.
+//! The summary of imported and skipped keys, and the progress text.
 
 use quorate_client::terminal::{age, bytes, count, short};
 use std::collections::BTreeMap;
@@ -7,30 +7,30 @@ use std::io::{BufWriter, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
-/// Names that are shown for each reason.
-/// At the bound: the others are only counted, and in the file of `--list`.
+/// Skipped keys named per reason.
+/// At the bound: the rest are only counted, and written to `--list`.
 const NAMES_SHOWN_MAX: usize = 20;
 
-/// Different reasons that are told apart.
+/// Distinct reasons for skipping keys.
 /// At the bound: further ones are counted together.
 const REASONS_MAX: usize = 100;
 
-/// What happened.
+/// The outcome of an import.
 #[derive(Default)]
 pub(crate) struct Report {
     pub(super) taken: u64,
     pub(super) libraries: u64,
     pub(super) expired: u64,
-    /// Keys with members that were to expire and do not any more.
+    /// Keys whose members lost their TTLs.
     lasting: u64,
     last_lasting: Vec<u8>,
     left: BTreeMap<String, Left>,
     list: Option<BufWriter<File>>,
-    /// Said where names are missing.
+    /// Appended to a truncated list of names.
     hint: &'static str,
 }
 
-/// What was left out for one reason.
+/// The keys skipped for one reason.
 #[derive(Default)]
 struct Left {
     count: u64,
@@ -38,7 +38,7 @@ struct Left {
 }
 
 impl Report {
-    /// A report that also writes everything left out to a file.
+    /// Creates a report that also writes every skipped key to `list`.
     pub(super) fn new(list: Option<&Path>) -> Result<Self, String> {
         let list = list.map(|path| {
             File::create(path)
@@ -49,13 +49,13 @@ impl Report {
         Ok(Self { list: list.transpose()?, hint, ..Self::default() })
     }
 
-    /// Notes a key that is left out.
+    /// Records a skipped key.
     pub(super) fn leave(&mut self, why: &str, name: &[u8], database: u64) {
         let name = String::from_utf8_lossy(name);
         let name = name.escape_debug();
         let name = if database == 0 { name.to_string() } else { format!("{name} (db {database})") };
         if let Some(list) = &mut self.list {
-            // Whether it can be written shows in the end.
+            // `finish` reports a failing file.
             let _ = writeln!(list, "{name}\t{why}");
         }
         let is_known = self.left.contains_key(why) || self.left.len() < REASONS_MAX;
@@ -67,9 +67,9 @@ impl Report {
         }
     }
 
-    /// Notes that a member of a key does not expire any more.
+    /// Records that a member of `key` lost its TTL.
     pub(super) fn member_expires(&mut self, key: &[u8]) {
-        // They come one after the other.
+        // A key's members are consecutive.
         if !key.is_empty() && self.last_lasting != key {
             self.lasting += 1;
             self.last_lasting = key.to_vec();
@@ -80,18 +80,18 @@ impl Report {
         !self.left.is_empty() || self.lasting > 0
     }
 
-    /// The keys looked at.
+    /// Returns the number of keys processed.
     pub(super) fn seen(&self) -> u64 {
         self.taken + self.expired + self.left.values().map(|left| left.count).sum::<u64>()
     }
 
-    /// Ends the list.
+    /// Flushes the list of skipped keys.
     pub(super) fn finish(&mut self) -> Result<(), String> {
         let done = self.list.as_mut().map_or(Ok(()), std::io::Write::flush);
         done.map_err(|error| format!("the list of what was left out is not complete: {error}"))
     }
 
-    /// The summary; `only_read` if nothing was to be written.
+    /// Returns the summary; `only_read` marks a dry run.
     pub(crate) fn text(&self, only_read: bool) -> String {
         let mut text = format!(
             "{}: {}",

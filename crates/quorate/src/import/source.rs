@@ -1,4 +1,4 @@
-//! The file that is read, and what it is if it is no RDB file.
+//! Reads the input of an import, and diagnoses files in other formats.
 
 use quorate_base::text::shell_quote;
 use quorate_client::rdb::EOF_MARK_BYTES;
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 /// How much is read at once.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// What follows the end of an RDB file is not part of it.
+/// The error for an append-only file with an RDB preamble.
 const TAIL: &str = "after the keys, the file goes on with commands: it is an append-only file \
     of Redis 4 to 6, and its last writes would be missing. Let that server write an RDB file with \
     BGSAVE, and import that";
@@ -23,7 +23,7 @@ pub(super) struct Source {
     input: Box<dyn Read>,
     bytes: Option<u64>,
     piece: Vec<u8>,
-    /// What it begins with.
+    /// The first bytes, for format detection.
     begin: Vec<u8>,
 }
 
@@ -54,7 +54,7 @@ impl Source {
         self.bytes
     }
 
-    /// What follows; empty at the end.
+    /// Returns the next chunk, which is empty at the end.
     pub(super) fn read(&mut self) -> Result<&[u8], String> {
         let len = loop {
             match self.input.read(&mut self.piece) {
@@ -91,7 +91,7 @@ impl Source {
         if is_stdin(&self.path) { "standard input".into() } else { self.path.display().to_string() }
     }
 
-    /// Why it ends too early.
+    /// Describes a truncated file.
     pub(super) fn cut_off(&self, reader: &RdbReader) -> String {
         if self.begin.is_empty() {
             return format!("{} is empty", self.name());
@@ -107,7 +107,7 @@ impl Source {
         )
     }
 
-    /// What is wrong in it.
+    /// Describes a parse error and its remedy.
     pub(super) fn explain(&self, error: &RdbError) -> String {
         let what = match error {
             RdbError::Unknown { .. } => {
@@ -120,7 +120,7 @@ impl Source {
         format!("{}: {error}{what}", self.name())
     }
 
-    /// What it is instead of an RDB file, and what to do.
+    /// Identifies another format by its magic bytes and suggests a remedy.
     pub(super) fn guess(&self) -> String {
         let name = self.name();
         let compressed = |with: &str, tool: &str| {
@@ -153,7 +153,7 @@ impl Source {
     }
 }
 
-/// What to do with a directory.
+/// Returns a hint for a path that is a directory.
 fn inside(path: &Path) -> String {
     let files = std::fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut found: Vec<_> =

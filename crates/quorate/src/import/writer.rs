@@ -1,4 +1,4 @@
-//! Writes keys to a node: many requests are on their way at once.
+//! Writes keys to a node in pipelined batches.
 
 use super::report::Report;
 use super::{Key, NO_DATABASE, Sink};
@@ -11,24 +11,24 @@ use serde_json::Value;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// Requests are sent together once they have so many bytes, or are so many.
+/// A batch is sent when it reaches either size.
 const BATCH_BYTES: usize = 256 << 10;
 const BATCH_REQUESTS: usize = 1_000;
 
-/// What may be on its way without an answer.
-/// At the bound: nothing is sent before the answers have come.
+/// Request bytes in flight.
+/// At the bound: the import waits for replies.
 const UNANSWERED_BYTES_MAX: usize = 32 << 20;
 
-/// How long a node may take for an answer.
-/// At the bound: the import ends.
+/// Wait for a reply.
+/// At the bound: the import fails.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How long a write is repeated that a node cannot execute at the moment, and how often.
-/// At the bound: the import ends.
+/// Time spent retrying transient errors.
+/// At the bound: the import fails.
 const REPEAT_PATIENCE: Duration = Duration::from_secs(60);
 const REPEAT_PAUSE: Duration = Duration::from_millis(200);
 
-/// Errors that pass.
+/// Prefixes of transient errors.
 const PASSING: [&str; 6] = ["TRYAGAIN", "NOQUORUM", "UNKNOWN", "LOADING", "BUSY ", "CLUSTERDOWN"];
 
 /// Errors that the next key would get as well.
@@ -39,17 +39,17 @@ pub(crate) struct Writer<'a> {
     session: Session,
     report: &'a mut Report,
     replace: bool,
-    /// Keys that exist are no reason to complain.
+    /// Do not report existing keys as skipped.
     keep: bool,
     database: u64,
     /// Whether the node has that database.
     has_database: bool,
     next: Batch,
-    /// What was sent, the oldest first.
+    /// Batches awaiting replies, oldest first.
     sent: VecDeque<Batch>,
-    /// How long something has been repeated in vain.
+    /// When the current run of retries began.
     repeating: Option<Instant>,
-    /// The libraries of functions that the node had.
+    /// The node's function libraries before the import.
     libraries: Option<Vec<String>>,
     /// Writing an item of a file failed, so replies may no longer match their requests.
     pub(super) has_failed: bool,
@@ -62,17 +62,17 @@ struct Batch {
 }
 
 struct Request {
-    /// Where it ends in the bytes of its batch.
+    /// The end offset in the batch's bytes.
     end: usize,
-    /// The key; none for a library of functions.
+    /// `None` for a function library.
     key: Option<Vec<u8>>,
     /// An earlier try may have been executed.
     is_repeated: bool,
 }
 
 impl<'a> Writer<'a> {
-    /// Writes to the first of the nodes `at` that answers. Keys that exist there are replaced, or else kept,
-    /// of which the report says something unless `is_silent`.
+    /// Connects to the first node of `at` that answers. Without `replace`, existing keys are kept,
+    /// and reported unless `is_silent`.
     pub(crate) fn open(
         at: &At,
         (replace, is_silent): (bool, bool),
@@ -104,7 +104,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Writes a key as `DUMP` gave it.
+    /// Writes a key from its `DUMP` payload.
     pub(crate) fn restore(
         &mut self,
         database: u64,
@@ -137,14 +137,14 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// The code of the libraries that the node had before the first one came.
+    /// Returns the code of the libraries that the node had before the import.
     fn libraries(&mut self) -> Result<&[String], String> {
         if self.libraries.is_none() {
             self.finish()?;
             let mut request = Vec::new();
             write_request(&mut request, &["FUNCTION", "LIST", "WITHCODE"]);
             self.session.send(&request)?;
-            // Who may not see them learns from FUNCTION LOAD what is there.
+            // Without permission to list them, rely on FUNCTION LOAD to report duplicates.
             let Ok(Value::Array(found)) = self.session.receive()? else { return Ok(&[]) };
             let code = |library: &Value| Some(library["library_code"].as_str()?.to_owned());
             self.libraries = Some(found.iter().filter_map(code).collect());
@@ -152,7 +152,7 @@ impl<'a> Writer<'a> {
         Ok(self.libraries.as_deref().unwrap_or_default())
     }
 
-    /// Ends a request that was written to the next batch.
+    /// Records the request just appended to the batch, and sends the batch if it is full.
     fn push(&mut self, key: Option<Vec<u8>>, is_repeated: bool) -> Result<(), String> {
         let end = self.next.bytes.len();
         self.next.requests.push(Request { end, key, is_repeated });
@@ -160,7 +160,7 @@ impl<'a> Writer<'a> {
             return Ok(());
         }
         self.send()?;
-        // The node works on the newest while the answers to those before are read.
+        // Keep one batch in flight while reading earlier replies.
         while self.sent.len() > 1 || self.unanswered_bytes() > UNANSWERED_BYTES_MAX {
             let Some(batch) = self.sent.pop_front() else { break };
             self.settle(&batch)?;
@@ -180,7 +180,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Reads the answers to a batch. What has to be repeated joins the next one.
+    /// Reads a batch's replies and queues retries in the next batch.
     fn settle(&mut self, batch: &Batch) -> Result<(), String> {
         let (mut from, mut repeats) = (0, false);
         for request in &batch.requests {
@@ -266,7 +266,7 @@ fn is_there(error: &str) -> bool {
     error.starts_with("BUSYKEY") || error.ends_with("already exists")
 }
 
-/// An error as the reason why a key was left out.
+/// Converts an error reply to a reason for the report.
 pub(super) fn reason(error: &str) -> &str {
     if is_there(error) {
         return "exists here, and was kept (--replace overwrites)";

@@ -1,4 +1,4 @@
-//! Keys of a backup, written to a node that runs.
+//! `quorate restore --into`: copies keys from a backup to a running node.
 
 use super::trial::Trial;
 use super::walk::walk;
@@ -22,18 +22,18 @@ const ASK_NUMBERS: [&str; 3] = ["QUORATE", "ARCHIVE", "DATABASES"];
 /// How long the target may take to answer that.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Which keys, and what becomes of their names.
+/// Selects and renames keys.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Wanted {
     /// The database of a space, by its number before any `SWAPDB`; `None` for all databases.
     database: Option<u8>,
     prefix: Vec<u8>,
-    /// Prefixes of spaces within the one that is wanted.
+    /// Prefixes of nested spaces, which are excluded.
     without: Vec<Vec<u8>>,
     rename: Option<Vec<u8>>,
 }
 
-/// Restores a moment for a while and copies keys of it to the first node in the list `address` that answers.
+/// Copies the selected keys from a temporary node to the first node in `address` that answers.
 pub(super) fn take_over(
     moment: &Moment,
     address: &str,
@@ -44,7 +44,7 @@ pub(super) fn take_over(
         secured: args.secured.clone(),
     };
     let mut report = Report::default();
-    // Whoever cannot be reached need not be waited for.
+    // Connect first, so that a wrong address fails before a long restore.
     let mut writer = Writer::open(&at, (args.replace, false), &mut report)?;
     let (trial, mut client) = Trial::start(moment)?;
     let rename = args.rename.as_ref().map(|prefix| prefix.clone().into_bytes());
@@ -60,7 +60,7 @@ pub(super) fn take_over(
         Some(database) => {
             let source = number_of(database, &client.ask(&ASK_NUMBERS)?);
             let source = source.ok_or("the restored node does not list its databases")?;
-            // Older releases do not tell, and the user may lack the permission.
+            // Older releases lack the command, and the user may lack the permission.
             let target = call(&mut Session::open(&at, PATIENCE)?, &ASK_NUMBERS)?;
             vec![(source, number_of(database, &target).unwrap_or(source))]
         }
@@ -98,7 +98,7 @@ fn number_of(database: u8, reply: &Value) -> Option<u8> {
 }
 
 impl Wanted {
-    /// The keys of a space: those that no space within it has.
+    /// Selects the keys of a space, excluding nested spaces.
     fn of_space(spaces: &[(String, Vec<u8>)], name: &str) -> Result<Self, String> {
         let found = spaces.iter().find(|(other, _)| other == name);
         let (_, prefix) = found.ok_or_else(|| {
@@ -119,7 +119,7 @@ impl Wanted {
         })
     }
 
-    /// What SCAN is to look for.
+    /// Returns the `SCAN` pattern for the prefix.
     fn pattern(&self) -> Vec<u8> {
         let mut pattern = Vec::new();
         for &byte in &self.prefix {
@@ -136,7 +136,7 @@ impl Wanted {
         key.starts_with(&self.prefix) && !self.without.iter().any(|prefix| key.starts_with(prefix))
     }
 
-    /// What a key is called where it is written.
+    /// Returns a key's name on the target.
     fn name(&self, key: &[u8]) -> Vec<u8> {
         match &self.rename {
             Some(prefix) => [prefix, &key[self.prefix.len()..]].concat(),

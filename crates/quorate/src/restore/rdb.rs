@@ -1,4 +1,4 @@
-//! All keys of a moment as an RDB file, which Redis 7 and later servers load.
+//! Exports a backup as an RDB file for Redis 7 and later.
 
 use super::trial::{Client, Scratch, Trial};
 use super::walk::walk;
@@ -12,14 +12,14 @@ use quorate_server::rdb_file::Sink;
 use std::io::Write as _;
 use std::path::Path;
 
-/// Bytes that are collected for a write.
+/// The size of the write buffer.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Restores a moment for a while, and writes what a node then has; what was written.
+/// Exports through a temporary node, and returns a summary.
 pub(super) fn write(moment: &Moment, path: &Path) -> Result<String, String> {
     let failed = |error| format!("cannot write {}: {error}", path.display());
     rdb_file::check_replaceable(path).map_err(failed)?;
-    // Whatever is there now is no worse than half a file.
+    // Replace an existing file only with a complete one.
     let unfinished = rdb_file::unfinished(path);
     let mut file = rdb_file::create(&unfinished).map_err(failed)?;
     let written = Trial::start(moment).and_then(|trial| {

@@ -1,5 +1,5 @@
-//! A node that runs for a while on this machine, with restored data. It serves one connection, which
-//! it inherits: others on the machine cannot read the data through it.
+//! A temporary local node with restored data. It serves only one inherited connection, so other
+//! users of the machine cannot read the data through it.
 
 use super::{Watch, restore_to, show_progress, spaces_file};
 use quorate_backup::restore::Moment;
@@ -20,44 +20,43 @@ use std::sync::Mutex;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-/// What it may use of the memory of a machine on which others run: the rest is served from disk.
+/// A small memory limit, since the machine is shared. Data beyond it is served from disk.
 const MEMORY: &str = "512mb";
 
-/// How long it may take to start, and for an answer.
-/// At the bound: it is given up.
+/// Wait for the temporary node to start or reply.
+/// At the bound: the restore fails.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// How soon what has failed is tried again.
 const AGAIN: Duration = Duration::from_millis(20);
 
-/// How often it is started at other ports, because somebody else has taken its own.
-/// At the bound: it is given up.
+/// Attempts to start the temporary node on free ports.
+/// At the bound: the restore fails.
 const ATTEMPTS_MAX: usize = 5;
 
-/// How often a directory is removed into which somebody writes.
-/// At the bound: what is left stays there.
+/// Attempts to remove a directory that is still being written.
+/// At the bound: it is left behind.
 const REMOVALS_MAX: usize = 50;
 
 /// The longest answer, and how much of it is read at once.
 const ANSWER_BYTES_MAX: usize = 1 << 30;
 const READ_BYTES: usize = 64 << 10;
 
-/// See the module. It ends, and its data goes, when this is dropped.
+/// A temporary node. Dropping it kills the process and deletes its data.
 pub(super) struct Trial {
     pub(super) restored: Restored,
-    // In this order.
+    // Drop order: the process must exit before its directory is removed.
     _process: Process,
     _scratch: Scratch,
 }
 
-/// Ends when this is dropped.
+/// A child process that is killed on drop.
 struct Process(Child);
 
-/// A directory that goes when this is dropped.
+/// A directory that is removed on drop.
 pub(crate) struct Scratch(PathBuf);
 
 impl Scratch {
-    /// In the directory for temporary files, which `TMPDIR` names.
+    /// Creates a directory under `TMPDIR`.
     fn temporary() -> Result<Self, String> {
         let number = random().map_err(|error| format!("no random number: {error}"))?;
         let path = std::env::temp_dir().join(format!("quorate-restore-{number:016x}"));
@@ -66,7 +65,7 @@ impl Scratch {
         Self::create(path)
     }
 
-    /// Only this user can look into it.
+    /// Creates a directory that only the current user can read.
     pub(crate) fn create(path: PathBuf) -> Result<Self, String> {
         DirBuilder::new()
             .mode(0o700)
@@ -96,7 +95,7 @@ impl Scratch {
         Ok((Process(command.spawn()?), client))
     }
 
-    /// What the node has said.
+    /// Returns the node's log output.
     fn log(&self) -> String {
         let log = std::fs::read(self.0.join("log")).unwrap_or_default();
         String::from_utf8_lossy(&log).trim().to_owned()
@@ -106,11 +105,11 @@ impl Scratch {
 /// Held from a signal until the program ends.
 static STOPPING: Mutex<()> = Mutex::new(());
 
-/// Has a directory go when somebody stops this program.
+/// Removes a directory and exits when a stop signal arrives.
 fn go_when_stopped(path: PathBuf) -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut stopped = Box::pin(signal(true));
-    // From the first look on it does not miss any.
+    // The first poll installs the signal handlers.
     let first = runtime.block_on(poll_fn(|context| Poll::Ready(stopped.as_mut().poll(context))));
     if let Poll::Ready(done) = first {
         return done.map(drop);
@@ -120,7 +119,7 @@ fn go_when_stopped(path: PathBuf) -> std::io::Result<()> {
             return;
         }
         let _stopping = STOPPING.lock();
-        // Something may be written there at this moment.
+        // The restore may still be creating files.
         for _ in 0..REMOVALS_MAX {
             if std::fs::remove_dir_all(&path).is_ok() || !path.exists() {
                 break;
@@ -134,29 +133,29 @@ fn go_when_stopped(path: PathBuf) -> std::io::Result<()> {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // Work fails when a signal takes its directory away. That is no error to report.
+        // After a signal, block until exit instead of reporting errors caused by the removal.
         let _stopping = STOPPING.lock();
-        // What is left is in a directory for what nobody misses.
+        // Best effort: the directory is temporary.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Nothing of it is to last.
+        // The data is discarded, so no clean shutdown is needed.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
 impl Trial {
-    /// Restores a moment and starts a node with it.
+    /// Restores a backup to a temporary directory and starts a node on it.
     pub(super) fn start(moment: &Moment) -> Result<(Self, Client), String> {
         let mut progress = show_progress(moment.bytes());
         Self::start_in(Scratch::temporary()?, moment, &mut progress)
     }
 
-    /// The same in a directory that is given.
+    /// Restores a backup to `scratch` and starts a node on it.
     pub(super) fn start_in(
         scratch: Scratch,
         moment: &Moment,
@@ -184,7 +183,8 @@ impl Trial {
         Err("other programs take every port that was free".into())
     }
 
-    /// The databases that have keys, and maybe others. In a cluster the first look into one makes shards.
+    /// Returns the databases that may have keys. In a cluster, accessing an unused one would create
+    /// shards.
     pub(super) fn databases(&self) -> Vec<u8> {
         if self.restored.cluster.is_none() {
             return (0..DATABASES).collect();
@@ -194,7 +194,7 @@ impl Trial {
     }
 }
 
-/// Two addresses of this machine that nothing listened on a moment ago.
+/// Returns two loopback addresses that were free when checked.
 fn free_addresses() -> std::io::Result<(SocketAddr, SocketAddr)> {
     let listen = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
     let (first, second) = (listen()?, listen()?);
@@ -205,7 +205,7 @@ fn lost(error: &std::io::Error) -> String {
     format!("the node with the restored data does not answer: {error}")
 }
 
-/// Restores a moment for a while and has a node serve it: how many keys it has.
+/// Restores a backup to a temporary node and counts its keys.
 pub(crate) fn try_out(moment: &Moment) -> Result<u64, String> {
     let (trial, mut client) = Trial::start(moment)?;
     let mut keys = 0;
@@ -216,7 +216,7 @@ pub(crate) fn try_out(moment: &Moment) -> Result<u64, String> {
     Ok(keys)
 }
 
-/// A connection that keeps every byte of the answers.
+/// A binary-safe connection to the temporary node.
 pub(super) struct Client {
     stream: TcpStream,
     replies: ReplyDecoder,
@@ -228,7 +228,7 @@ impl Client {
         self.stream.write_all(requests).map_err(|error| lost(&error))
     }
 
-    /// The next answer.
+    /// Reads the next reply.
     pub(super) fn receive(&mut self) -> Result<Value, String> {
         let mut piece = vec![0; READ_BYTES];
         loop {
@@ -242,13 +242,13 @@ impl Client {
         }
     }
 
-    /// The keys of its database.
+    /// Counts the keys in the selected database.
     pub(super) fn count(&mut self) -> Result<u64, String> {
         let begun = Instant::now();
         loop {
             match self.ask(&["DBSIZE"])? {
                 Value::Int(keys) => return Ok(keys.max(0) as u64),
-                // What was in doubt at that moment is being settled.
+                // The node is still resolving in-doubt transactions.
                 Value::Error(_) if begun.elapsed() < PATIENCE => std::thread::sleep(AGAIN),
                 Value::Error(why) => {
                     return Err(format!("the restored keys cannot be counted: {why}"));
@@ -258,7 +258,7 @@ impl Client {
         }
     }
 
-    /// The answer to one request.
+    /// Sends a request and reads its reply.
     pub(super) fn ask<A: AsRef<[u8]>>(&mut self, request: &[A]) -> Result<Value, String> {
         let mut bytes = Vec::new();
         write_request(&mut bytes, request);

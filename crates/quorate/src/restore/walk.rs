@@ -1,4 +1,4 @@
-//! Goes through the keys of a node that runs with restored data.
+//! Iterates over the keys of a temporary node.
 
 use super::trial::Client;
 use quorate_resp::{Value, write_request};
@@ -6,11 +6,10 @@ use quorate_resp::{Value, write_request};
 /// Keys that are read at once.
 const KEYS: &str = "500";
 
-/// What is done with a key: its name, when it expires in milliseconds since 1970 or 0, and what `DUMP`
-/// says of it.
+/// Receives a key's name, expiry in Unix milliseconds (0 for none) and `DUMP` payload.
 pub(super) type Visit<'a> = dyn FnMut(&[u8], u64, &[u8]) -> Result<(), String> + 'a;
 
-/// Hands the keys of the selected database to `visit` that match a pattern and are wanted.
+/// Visits each key of the selected database that matches `pattern` and `is_wanted`.
 pub(super) fn walk(
     client: &mut Client,
     pattern: &[u8],
@@ -47,7 +46,7 @@ pub(super) fn walk(
             };
             match client.receive()? {
                 Value::Bulk(payload) => visit(key, expiry, &payload)?,
-                // It has expired meanwhile.
+                // The key expired after the scan.
                 Value::Null => {}
                 other => return Err(strange(&other)),
             }

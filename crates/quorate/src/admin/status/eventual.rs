@@ -50,7 +50,8 @@ pub(super) fn spaces(survey: &Survey, width: usize) -> Vec<Line> {
     folded(&titles, spaces.into_iter().map(row).collect(), width)
 }
 
-/// The copies of a shard count much the same things, so of each shard the greatest figure is taken.
+/// Sums a figure over a space. Replicas mostly count the same events, so each shard contributes its
+/// maximum.
 fn sum_of_shards(survey: &Survey, space: SpaceId, of: fn(&EventualStatus) -> u64) -> u64 {
     let mut most: BTreeMap<ShardId, u64> = BTreeMap::new();
     for told in survey.copies().filter(|told| told.shard.space == space) {
@@ -60,7 +61,7 @@ fn sum_of_shards(survey: &Survey, space: SpaceId, of: fn(&EventualStatus) -> u64
     most.values().sum()
 }
 
-/// What each node has that each other one lacks; none if no two have copies of the same shard.
+/// Returns the matrix of replication lag, or `None` if no two nodes share a shard.
 pub(super) fn lag(survey: &Survey, width: usize) -> Option<Vec<Line>> {
     let pairs = survey.lack_by_pair();
     let (from, to): (BTreeSet<NodeId>, BTreeSet<NodeId>) = pairs.keys().copied().unzip();
@@ -85,7 +86,7 @@ pub(super) fn lag(survey: &Survey, width: usize) -> Option<Vec<Line>> {
     (!pairs.is_empty()).then(|| folded(&titles, from.iter().map(row).collect(), width))
 }
 
-/// The copies of a shard, with the changes that each lacks or else with its state.
+/// Lists each replica's lag, or its state if it is not serving.
 pub(super) fn copies(
     listed: &EventualShardStatus,
     lacks: &BTreeMap<(ShardId, NodeId), Lack>,

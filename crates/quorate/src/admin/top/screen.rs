@@ -1,28 +1,28 @@
-//! The terminal: raw mode and the alternate screen, given back however the process ends.
+//! Raw mode and the alternate screen, restored on exit and on panic.
 
 use quorate_client::terminal::Line;
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use std::io::Write as _;
 
-/// The alternate screen without a cursor, and the way back.
+/// Enter and leave the alternate screen, hiding the cursor meanwhile.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l";
 const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
 
-/// Terminals that know it show what is between these at once.
+/// Synchronized output: supporting terminals draw a frame atomically.
 const BEGIN_FRAME: &str = "\x1b[?2026h";
 const END_FRAME: &str = "\x1b[?2026l";
 
-/// The size of a terminal that does not tell it.
+/// The fallback size.
 const SIZE: (usize, usize) = (80, 24);
 
-/// The terminal while it is ours.
+/// Restores the terminal on drop.
 pub(super) struct Screen {
     before: Termios,
     colours: bool,
 }
 
 impl Screen {
-    /// Takes the terminal of this process.
+    /// Enters raw mode and the alternate screen.
     pub(super) fn open() -> std::io::Result<Self> {
         let before = tcgetattr(std::io::stdin())?;
         let report = std::panic::take_hook();
@@ -52,7 +52,7 @@ impl Screen {
         }
     }
 
-    /// Shows these lines and nothing else.
+    /// Replaces the screen's contents.
     pub(super) fn draw(&mut self, lines: &[Line]) -> std::io::Result<()> {
         let (width, height) = self.size();
         let mut frame = format!("{BEGIN_FRAME}\x1b[H");
@@ -77,7 +77,7 @@ impl Drop for Screen {
     }
 }
 
-/// Gives the terminal back as it was.
+/// Restores the terminal's previous state.
 fn leave(before: &Termios) {
     let mut out = std::io::stdout().lock();
     let _ = out.write_all(LEAVE.as_bytes());

@@ -1,4 +1,4 @@
-//! What the screen shows, as lines: a function of two surveys and a size.
+//! Lays out the screen as a pure function of two surveys and a size.
 
 use crate::admin::status::{leader, number, state, verdict};
 use quorate_base::ShardId;
@@ -9,7 +9,7 @@ use quorate_node::status::{Latency, NodeStatus, ShardStatus};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// By what shards are sorted.
+/// The sort order of shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Sort {
     Load,
@@ -31,18 +31,18 @@ impl Sort {
     }
 }
 
-/// What is shown.
+/// The state of the display.
 pub(super) struct View {
     survey: Option<Survey>,
     problems: Vec<Problem>,
-    /// Of each node, and of each shard at it, since the survey before.
+    /// Each node's rates since the previous survey.
     rates: BTreeMap<u64, Rates>,
-    /// The nodes of the survey before.
+    /// The statuses from the previous survey.
     before: BTreeMap<u64, NodeStatus>,
     sort: Sort,
 }
 
-/// Each second, of one node.
+/// One node's rates, per second.
 #[derive(Clone, Debug, Default)]
 struct Rates {
     commands: f64,
@@ -62,7 +62,7 @@ impl View {
         }
     }
 
-    /// Takes what the nodes say now.
+    /// Updates the view with a new survey.
     pub(super) fn take(&mut self, survey: Survey) {
         self.rates.clear();
         for facts in survey.answers() {
@@ -76,10 +76,10 @@ impl View {
         self.survey = Some(survey);
     }
 
-    /// A key, or what a terminal sends for one; false if it ends the show.
+    /// Handles keyboard input. Returns false to quit.
     pub(super) fn press(&mut self, keys: &[u8]) -> bool {
         match keys {
-            // Escape comes alone; what other keys begin with it for has more behind it.
+            // A lone ESC is the Escape key; anything longer is an escape sequence.
             b"\x1b" => return false,
             [b'\x1b', ..] => {}
             keys => {
@@ -116,7 +116,7 @@ impl View {
             lines.push(Line::default());
             lines.extend(self.nodes(survey, width));
             lines.push(Line::default());
-            // What is left but the last line.
+            // Reserve the last line for the footer.
             let left = height.saturating_sub(lines.len() + 1);
             lines.extend(self.shards(survey, width).into_iter().take(left));
         }
@@ -151,7 +151,7 @@ impl View {
     fn nodes(&self, survey: &Survey, width: usize) -> Vec<Line> {
         let led = survey.shards();
         let rows = survey.nodes.iter().map(|asked| self.node(asked, survey, &led)).collect();
-        // The number behind a title: the higher, the sooner it goes when there is no room.
+        // Columns with higher ranks are dropped first on a narrow screen.
         let mut titles = vec![
             (">NODE", 0),
             ("STATE", 0),
@@ -213,7 +213,7 @@ impl View {
             .shards()
             .into_iter()
             .map(|led| {
-                // Commands execute at the leader, or at any copy.
+                // Commands execute on the leader, or on any eventual replica.
                 let executes = |node: u64| led.is_eventual() || led.leader == Some(node);
                 let rates = self.rates.iter().filter(|(node, _)| executes(**node));
                 let rates = rates.filter_map(|(_, rates)| rates.shards.get(&led.shard.shard));
@@ -259,7 +259,7 @@ impl View {
 }
 
 impl Rates {
-    /// Without a time before, as the node itself says they are of late.
+    /// Computes rates from two samples, falling back to the node's own recent rates.
     fn between(before: Option<&NodeStatus>, now: &NodeStatus) -> Self {
         let Some(before) = before else {
             return Self {
@@ -270,7 +270,7 @@ impl Rates {
             };
         };
         let seconds = (now.uptime_ms - before.uptime_ms) as f64 / 1_000.0;
-        // Counters begin anew at CONFIG RESETSTAT.
+        // CONFIG RESETSTAT resets the counters.
         let rate = |now: u64, before: u64| now.saturating_sub(before) as f64 / seconds;
         let old: BTreeMap<ShardId, u64> =
             before.shards.iter().map(|s| (s.shard, s.commands)).collect();
@@ -287,7 +287,7 @@ impl Rates {
     }
 }
 
-/// A journal that waits, or whose syncs are slow, stands out.
+/// Formats the sync latency, highlighted if it is high.
 fn slow(sync: &Latency) -> Cell {
     let style = match sync.p99_us {
         Some(500_000..) => Style::Bad,
@@ -308,7 +308,7 @@ fn link(facts: &NodeStatus, survey: &Survey) -> Cell {
     cell(duration(up.filter_map(|peer| peer.round_trip_us).max()))
 }
 
-/// Memory that data takes; it stands out when little of what it may take is left.
+/// Formats the memory used by data, highlighted above 90% of the limit.
 fn data(facts: &NodeStatus) -> Cell {
     let memory = &facts.memory;
     let full = memory.data_bytes_max > 0 && memory.data_bytes > memory.data_bytes_max / 10 * 9;
@@ -326,7 +326,7 @@ mod tests {
         view.lines(width, height).iter().map(|line| line.show(false, width)).collect()
     }
 
-    /// The same nodes a second later.
+    /// Advances the statuses by one second.
     fn later(mut nodes: Vec<Value>) -> Vec<Value> {
         for node in nodes.iter_mut().filter(|node| node.is_object()) {
             node["uptime_ms"] = json!(61_000);
@@ -397,7 +397,7 @@ SHARD  SPACE    REQ/S  LEADER  LAG  KEYS  DATA  SLOTS
             assert!(view.press(b"s"));
             assert!(foot(&view).ends_with(&format!("(now {now})")), "{}", foot(&view));
         }
-        // Arrows begin with the byte of Escape.
+        // Arrow keys start with ESC.
         assert!(view.press(b"\x1b[A") && view.press(b"x"));
         for end in [&b"q"[..], b"\x1b", b"\x03"] {
             assert!(!view.press(end));
@@ -415,7 +415,7 @@ SHARD  SPACE    REQ/S  LEADER  LAG  KEYS  DATA  SLOTS
         anew[1]["uptime_ms"] = json!(62_000);
         view.take(survey(&anew));
         assert_eq!(view.rates[&1].commands, 7.0);
-        // Another one whose counters were set back is at rest, rather than far below zero.
+        // Reset counters give a rate of zero, not a negative one.
         assert_eq!(view.rates[&2].commands, 0.0);
     }
 }
