@@ -16,7 +16,7 @@ use std::time::Duration;
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// Issuing a certificate failed.
-    #[error("a certificate cannot be made: {0}")]
+    #[error("cannot issue a certificate: {0}")]
     Issue(#[from] rcgen::Error),
     /// rustls rejected a certificate or a key.
     #[error("a certificate or key cannot be used: {0}")]
@@ -39,17 +39,15 @@ pub enum TlsError {
     },
     /// The certificate in this file is not X.509 version 3.
     #[error(
-        "the certificate in {} is of X.509 version 1, which does not say what it is for, and TLS here \
-             takes version 3 only. Have it signed again with extensions: `openssl x509 -req` with \
-             -extfile, or as docs/tls.md shows", .0.display()
+        "the certificate in {} is X.509 version 1, but version 3 is required. Reissue it with \
+         extensions (`openssl x509 -req` with -extfile); see docs/tls.md", .0.display()
     )]
     Version(PathBuf),
     /// A certificate is restricted to one side of a connection.
     #[error(
-        "the certificate in {} is for {only} only, by its extended key usage, and a node is both ends \
-             of links with others. Public authorities sign none for that: leave out --peer-cert, as \
-             nodes that join get certificates by themselves, or sign one with an authority of your \
-             own, as docs/clusters.md shows", path.display()
+        "the certificate in {} is for {only} only (extended key usage), but peer links need \
+         both client and server usage, which public CAs do not issue. Omit --peer-cert, since \
+         joining nodes get certificates automatically, or use your own CA; see docs/clusters.md", path.display()
     )]
     Purpose {
         /// The certificate file.
@@ -58,7 +56,7 @@ pub enum TlsError {
         only: &'static str,
     },
     /// No certificate authority is available.
-    #[error("the cluster map has no authority that signs certificates")]
+    #[error("the cluster map has no certificate authority")]
     NoAuthority,
 }
 
@@ -184,7 +182,7 @@ pub fn authorities(path: &Path) -> Result<RootCertStore, TlsError> {
 }
 
 /// Loads the system's trusted CAs, if any.
-pub(crate) fn trusted_here() -> RootCertStore {
+pub(crate) fn system_roots() -> RootCertStore {
     let mut roots = RootCertStore::empty();
     // Skip malformed certificates; the rest are still usable.
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -220,7 +218,7 @@ Zj8G\n\
     }
 
     #[test]
-    fn a_certificate_tells_until_when_it_is_valid_and_what_for() {
+    fn validity_and_purposes_are_read() {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

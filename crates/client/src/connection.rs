@@ -49,11 +49,11 @@ pub(crate) fn ask(at: &At, address: &str) -> Result<Value, Silence> {
         Ok(Ok(status @ Value::Object(_))) => return Ok(status),
         Ok(Ok(_)) => "invalid answer".into(),
         Ok(Err(error)) if error.starts_with("NOPERM") => {
-            format!("its user may not ask for the status: {error}")
+            format!("the user may not run QUORATE STATUS: {error}")
         }
         Ok(Err(error)) => {
             format!(
-                "it does not know QUORATE STATUS, so it is no Quorate or an older release: {error}"
+                "QUORATE STATUS failed, so the server is an older release or not Quorate: {error}"
             )
         }
         Err(why) => why,
@@ -71,7 +71,7 @@ pub fn ask_any(at: &At, args: &[&str], patience: Duration) -> Result<Value, Stri
             Err(why) => failed.push(format!("no answer from {node}: {why}")),
         }
     }
-    Err(format!("{}; name a node that runs with --at HOST:PORT", failed.join("; ")))
+    Err(format!("{}; specify a running node with --at HOST:PORT", failed.join("; ")))
 }
 
 /// Sends a command to the node at `address`. The outer error is a connection failure, and the inner
@@ -131,14 +131,14 @@ fn welcome(reply: Result<Value, String>) -> Result<(), String> {
     match reply {
         Ok(_) => Ok(()),
         Err(error) if error.starts_with("NOAUTH") || error.starts_with("WRONGPASS") => {
-            Err("it wants another user or password: set QUORATE_PASSWORD, and QUORATE_USER unless \
-                 it is the default one"
+            Err("authentication failed: set QUORATE_PASSWORD, and QUORATE_USER unless you use \
+                 the default user"
                 .into())
         }
         Err(error) if error.contains("only TLS") => {
-            Err("it speaks only TLS with clients: --tls, or --cacert FILE".into())
+            Err("it accepts only TLS: use --tls, or --cacert FILE".into())
         }
-        Err(error) => Err(format!("it refuses: {error}")),
+        Err(error) => Err(format!("it rejected the connection: {error}")),
     }
 }
 
@@ -164,7 +164,7 @@ impl Session {
                 Err(why) => failed.push(format!("no answer from {node}: {why}")),
             }
         }
-        Err(format!("{}; name a node that runs with --at HOST:PORT", failed.join("; ")))
+        Err(format!("{}; specify a running node with --at HOST:PORT", failed.join("; ")))
     }
 
     /// Connects to `address` with the TLS options of `at`.
@@ -242,11 +242,11 @@ fn tls(at: &At, address: &str) -> Result<Option<ClientConnection>, String> {
     }
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
-        .map_err(|_| format!("no certificate can name '{host}'"))?;
+        .map_err(|_| format!("'{host}' is not a valid TLS server name"))?;
     let connection = || -> Result<ClientConnection, TlsError> {
         let roots = match cacert {
             Some(path) => certificates::authorities(path)?,
-            None => certificates::trusted_here(),
+            None => certificates::system_roots(),
         };
         let builder = ClientConfig::builder_with_provider(certificates::provider())
             .with_safe_default_protocol_versions()?
@@ -267,19 +267,18 @@ fn trouble(error: &Error, patience: Duration) -> String {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<Tls>());
     let text = match (cause, error.kind()) {
         (Some(Tls::InvalidCertificate(CertificateError::UnknownIssuer)), _) => {
-            "nobody this machine trusts signed its certificate; --cacert FILE names another \
-             authority"
+            "its certificate is not signed by a trusted CA; specify the CA with --cacert FILE"
         }
         (Some(Tls::AlertReceived(AlertDescription::CertificateRequired)), _) => {
-            "it wants to see a certificate: --cert FILE and --key FILE"
+            "it requires a client certificate: use --cert FILE and --key FILE"
         }
         (Some(Tls::AlertReceived(AlertDescription::HandshakeFailure)), _) => {
-            "it speaks no TLS with clients, unless it is started with --tls-cert"
+            "it does not accept TLS unless it is started with --tls-cert"
         }
         (Some(Tls::InvalidMessage(_)), _) => {
-            "it answers in plain text: it speaks no TLS, or has too many clients"
+            "it replied in plain text: TLS is off, or it has too many clients"
         }
-        (Some(_), _) => return format!("TLS with it fails: {error}"),
+        (Some(_), _) => return format!("TLS failed: {error}"),
         (None, ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
             let seconds = patience.as_secs();
             return format!("{ACCEPTED} but did not answer in {seconds} s");
@@ -361,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn who_speaks_something_else_or_stops_is_told_apart() {
+    fn another_protocol_differs_from_a_truncated_reply() {
         assert_eq!(decode("HTTP/1.1 400 Bad\r\n").unwrap_err().kind(), ErrorKind::InvalidData);
         assert_eq!(decode("$5\r\nab").unwrap_err().kind(), ErrorKind::UnexpectedEof);
     }

@@ -62,7 +62,7 @@ impl Name {
 async fn look_up(name: String) -> std::io::Result<Vec<SocketAddr>> {
     let found = tokio::time::timeout(LOOK_UP_PATIENCE, tokio::net::lookup_host(name)).await;
     let addresses = match found {
-        Ok(Ok(found)) => in_turn(found.collect()),
+        Ok(Ok(found)) => interleave(found.collect()),
         Ok(Err(error)) => {
             return Err(Error::other(format!("its name cannot be resolved: {error}")));
         }
@@ -112,7 +112,7 @@ pub fn connect_now(name: &str, patience: Duration) -> std::io::Result<std::net::
 }
 
 /// Interleaves IPv4 and IPv6 addresses, since a whole family may be unreachable.
-fn in_turn(found: Vec<SocketAddr>) -> Vec<SocketAddr> {
+fn interleave(found: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let is_six = found.first().is_some_and(SocketAddr::is_ipv6);
     let (mut first, mut second): (Vec<_>, Vec<_>) =
         found.into_iter().partition(|address| address.is_ipv6() == is_six);
@@ -151,12 +151,12 @@ mod tests {
     fn the_families_take_turns() {
         let parse = |text: &str| text.split(' ').map(|a| a.parse().unwrap()).collect::<Vec<_>>();
         let found = parse("[::1]:1 [::2]:1 [::3]:1 1.1.1.1:1");
-        assert_eq!(in_turn(found), parse("[::1]:1 1.1.1.1:1 [::2]:1 [::3]:1"));
-        assert_eq!(in_turn(Vec::new()), []);
+        assert_eq!(interleave(found), parse("[::1]:1 1.1.1.1:1 [::2]:1 [::3]:1"));
+        assert_eq!(interleave(Vec::new()), []);
     }
 
     #[test]
-    fn a_name_keeps_its_addresses_while_nobody_tells_them() {
+    fn cached_addresses_survive_a_dns_failure() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             let mut name = Name::new("127.0.0.1:1".into());

@@ -59,7 +59,7 @@ pub struct Problem {
 
 /// The JSON form of a problem.
 #[derive(Serialize)]
-struct Told {
+struct ProblemJson {
     health: Health,
     nodes: Vec<NodeId>,
     what: String,
@@ -68,7 +68,7 @@ struct Told {
     commands: Vec<String>,
 }
 
-impl From<Problem> for Told {
+impl From<Problem> for ProblemJson {
     fn from(problem: Problem) -> Self {
         let r#do = problem.whole_advice();
         let Problem { health, nodes, what, for_ms, commands, .. } = problem;

@@ -89,9 +89,9 @@ impl Survey {
     pub fn by_node(own: NodeStatus, others: impl Iterator<Item = NodeStatus>) -> Self {
         let silent = |peer: &PeerStatus| {
             let why = match &peer.reason {
-                _ if peer.up => "it has a link, and tells nothing over it",
+                _ if peer.up => "its link is up, but it sends no status",
                 Some(reason) => reason,
-                None => "there is no link with it",
+                None => "its link is down",
             };
             (peer.node, Asked { node: peer.node, address: None, answer: Err(silence(why.into())) })
         };
@@ -276,7 +276,7 @@ fn wanted(nodes: &BTreeMap<u64, Asked>, host: &str) -> BTreeMap<u64, Option<Stri
 
 fn ask(at: &At, node: u64, address: Option<String>) -> Asked {
     let answer = match &address {
-        None => Err(silence("no node that answers knows where its clients connect".into())),
+        None => Err(silence("no reachable node knows its client address".into())),
         Some(address) => connection::ask(at, address).and_then(|raw| {
             let facts = NodeStatus::deserialize(&raw)
                 .map_err(|error| silence(format!("invalid answer: {error}")))?;

@@ -32,7 +32,8 @@ pub(crate) use writer::Writer;
 const LEFT_OUT: u8 = 3;
 
 /// The reason for skipping keys whose database cannot be selected.
-const NO_DATABASE: &str = "there is no such database here, or this user may not SELECT it (import --into 0 puts all keys into one)";
+const NO_DATABASE: &str = "the database does not exist, or this user may not SELECT it (import \
+     --into 0 merges all databases)";
 
 /// `quorate import`.
 pub(crate) fn import(args: &ImportArgs) -> ExitCode {
@@ -80,7 +81,7 @@ fn run(args: &ImportArgs, report: &mut Report) -> Result<(), String> {
         true => "run it again with --replace",
         false => "run it again with --keep to continue",
     };
-    done.and(finished).map_err(|why| format!("{why}. What was written stays; {advice}"))
+    done.and(finished).map_err(|why| format!("{why}. Keys already written remain; {advice}"))
 }
 
 /// Receives the keys and function libraries of a file.

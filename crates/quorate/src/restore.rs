@@ -81,7 +81,7 @@ fn run(args: &RestoreArgs) -> Result<(String, ExitCode), String> {
         }
         (None, Some(address)) => {
             eprintln!("{what}");
-            into::take_over(&moment, address, args)
+            into::copy_keys(&moment, address, args)
         }
         // clap's required group leaves only `--check`.
         (None, None) => Ok((try_out(&moment)?, ExitCode::SUCCESS)),
@@ -97,7 +97,7 @@ pub(crate) fn try_last(place: &Place) -> Result<String, String> {
 
 fn try_out(moment: &Moment) -> Result<String, String> {
     let keys = count(trial::try_out(moment)? as usize, "key");
-    Ok(format!("a node starts with it and serves {keys}: {}", describe(moment, now())))
+    Ok(format!("a node restored from the backup serves {keys}: {}", describe(moment, now())))
 }
 
 /// Describes a restore point's origin, time and age.
@@ -141,23 +141,23 @@ fn what_next(dir: &Path, about: &About, restored: &Restored) -> String {
     if restored.cluster.is_some() {
         let _ = write!(
             text,
-            "It is a cluster of its own now, with one node that has everything:\n\n  quorate serve --data \
-             {dir}       starts it\n  quorate cluster token           lets others join, which get copies"
+            "The directory holds a new one-node cluster:\n\n  quorate serve --data {dir}       \
+             starts it\n  quorate cluster token           adds more nodes"
         );
     } else if spaces.is_empty() {
         let _ = write!(text, "Start it:\n\n  quorate serve --data {dir}");
     } else {
         let _ = write!(
             text,
-            "Start it with the configuration of the original, or one that has its spaces:\n\n{spaces}\n  \
+            "Start it with the original configuration, or one with these spaces:\n\n{spaces}\n  \
              quorate serve --data {dir} --config FILE"
         );
     }
     for space in &restored.elsewhere {
         let _ = write!(
             text,
-            "\n\nSpace '{space}' is to be in certain regions only, and is here all the same. Say with \
-             --region where this node is; `quorate space show {}` tells where it should be.",
+            "\n\nSpace '{space}' is restricted to certain regions, but was restored here. Set \
+             this node's region with --region; `quorate space show {}` lists the allowed ones.",
             shell_quote(space)
         );
     }

@@ -70,24 +70,24 @@ pub(crate) fn sim(args: &SimArgs) -> ExitCode {
     });
     progress::clear();
     let done = shared.done.into_inner();
-    let stats = shared.stats.into_inner().expect("no thread panics while it counts");
+    let stats = shared.stats.into_inner().expect("the lock is not poisoned");
     report(&stats, done, started);
     if args.seed.is_some() {
         println!(
-            "  trace        {:016x}: the same seed gives the same\n",
+            "  trace        {:016x}: identical for every run of this seed\n",
             shared.trace.into_inner()
         );
     }
-    match shared.failure.into_inner().expect("no thread panics while it tells") {
+    match shared.failure.into_inner().expect("the lock is not poisoned") {
         Some(outcome) => failed(args, &outcome),
         None => {
-            say("1;32", &format!("Sound: {done} of {done} seeds kept every promise."));
-            match shared.drawn.into_inner().expect("no thread panics meanwhile") {
+            say("1;32", &format!("Sound: {done} of {done} seeds passed all checks."));
+            match shared.drawn.into_inner().expect("the lock is not poisoned") {
                 Some(outcome) if !draw(args, &outcome, &command(args, outcome.seed)) => {
                     return ExitCode::from(2);
                 }
                 None if args.html.is_some() => {
-                    println!("No failure, so no diagram; with --seed N, any run is drawn.");
+                    println!("No failure, so no diagram; use --seed N to draw a passing run.");
                 }
                 _ => {}
             }
@@ -116,17 +116,15 @@ fn options(args: &SimArgs) -> Result<Options, String> {
     };
     let grows = args.grow || args.reshape || args.eventual || load == Some("equivalence");
     if grows && args.copies {
-        return Err(
-            "--copies needs a fixed set of nodes, and this load has a cluster that grows".into()
-        );
+        return Err("--copies needs a static cluster, but this load adds nodes".into());
     }
     let most = quorate_sim::NODES_MAX;
     let least = if grows { 2 } else { 1 };
     if args.nodes.is_some_and(|nodes| !(least..=most).contains(&nodes)) {
-        return Err(format!("such a cluster has {least} to {most} nodes here"));
+        return Err(format!("--nodes must be between {least} and {most} in this mode"));
     }
     if args.shards.is_some_and(|shards| !(1..=SHARDS_MAX).contains(&shards)) {
-        return Err(format!("a cluster has 1 to {SHARDS_MAX} shards here"));
+        return Err(format!("--shards must be between 1 and {SHARDS_MAX}"));
     }
     // A run that cannot inject the requested faults would prove nothing.
     let nodes = args.nodes.unwrap_or(most);
@@ -134,16 +132,16 @@ fn options(args: &SimArgs) -> Result<Options, String> {
         && !kinds.iter().all(|kind| kind.can_happen(nodes, grows && !args.eventual))
     {
         return Err(
-            "partition and network take 2 nodes, targeted takes 3, partial takes 4, and rot takes \
-                    3 that are there from the start, or --eventual: leave out what cannot happen"
+            "a fault in --faults cannot occur in this cluster: partition and network need 2 \
+             nodes, targeted 3, partial 4, and rot 3 in a static cluster or with --eventual"
                 .into(),
         );
     }
     if args.minutes.is_some_and(|minutes| !(minutes > 0.0 && minutes <= MINUTES_MAX)) {
-        return Err(format!("--minutes is a number up to {MINUTES_MAX}"));
+        return Err(format!("--minutes must be positive and at most {MINUTES_MAX}"));
     }
     if args.at.is_some_and(|at| at.is_nan() || at < 0.0) {
-        return Err("--at is a number of seconds".into());
+        return Err("--at must be a non-negative number of seconds".into());
     }
     let defaults = Options::default();
     Ok(Options {
@@ -179,14 +177,14 @@ fn run_seeds(
             return;
         }
         let outcome = run_seed(first + nth, options);
-        shared.stats.lock().expect("no thread panics while it counts").add(&outcome.stats);
+        shared.stats.lock().expect("the lock is not poisoned").add(&outcome.stats);
         shared.done.fetch_add(1, Ordering::Relaxed);
         shared.trace.store(outcome.trace_hash, Ordering::Relaxed);
         if outcome.story.is_some() {
-            *shared.drawn.lock().expect("no thread panics meanwhile") = Some(outcome);
+            *shared.drawn.lock().expect("the lock is not poisoned") = Some(outcome);
         } else if outcome.failure.is_some() {
             shared.stop.store(true, Ordering::Relaxed);
-            let mut failure = shared.failure.lock().expect("no thread panics while it tells");
+            let mut failure = shared.failure.lock().expect("the lock is not poisoned");
             failure.get_or_insert(outcome);
             return;
         }
@@ -197,7 +195,7 @@ fn progress_text(shared: &Shared, count: u64, started: Instant) -> String {
     const WIDTH: u64 = 30;
     let done = shared.done.load(Ordering::Relaxed);
     let filled = (done * WIDTH / count.max(1)) as usize;
-    let simulated = shared.stats.lock().expect("no thread panics while it counts").simulated_us;
+    let simulated = shared.stats.lock().expect("the lock is not poisoned").simulated_us;
     format!(
         "  {}{} {done} of {count} seeds, {:.1} simulated hours, {} s",
         "█".repeat(filled),
@@ -282,15 +280,15 @@ fn failed(args: &SimArgs, outcome: &Outcome) -> ExitCode {
     let failure = outcome.failure.as_ref().expect("the caller has seen one");
     let seed = outcome.seed;
     // `cargo xtask hunt` reads this line.
-    say("1;31", &format!("Seed {seed} breaks a promise: {}", failure.what));
+    say("1;31", &format!("Seed {seed} fails a check: {}", failure.what));
     println!(
-        "\nEnough for it are {} of {} faults: {}",
+        "\nReproduced with {} of {} faults: {}",
         failure.faults.len(),
         failure.faults_planned,
         failure.shrunk_what
     );
     failure.faults.iter().for_each(|fault| println!("  {fault}"));
-    println!("\nThe last events of the run with these:");
+    println!("\nThe last events of that run:");
     failure.last_notes(LAST_EVENTS).for_each(|note| println!("  {note}"));
     let command = command(args, seed);
     draw(args, outcome, &command);

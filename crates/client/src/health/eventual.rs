@@ -27,16 +27,17 @@ pub(super) fn unserved(survey: &Survey) -> Option<Problem> {
     let unserved: Vec<_> = all.iter().filter(|listed| !survey.has_serving_copy(listed)).collect();
     let explain = format!("quorate cluster explain {}", unserved.first()?.shard);
     let of = count(all.len(), "eventual shard");
-    let what = format!("{} of {of} have no copy that serves", unserved.len());
+    let what = format!("{} of {of} have no serving replica", unserved.len());
     let is_silent = |node: &NodeId| survey.answers().all(|facts| facts.node != *node);
     let away: BTreeSet<_> = unserved.iter().flat_map(|it| it.servers()).filter(is_silent).collect();
     Some(if away.is_empty() {
-        let advice = "if it lasts, look at the logs of the nodes that have their copies";
+        let advice = "if this persists, check the logs of the nodes that host their replicas";
         Problem::new(Down, &[], what, advice).run(explain)
     } else {
         let away = called(&Vec::from_iter(away));
         let advice = format!(
-            "start {away} again: one copy is enough; only if all are gone for good, go on without them"
+            "start {away} again: one replica is enough; only if all are permanently lost, \
+             recover without them"
         );
         Problem::new(Down, &[], what, advice).run("quorate recover")
     })
@@ -47,11 +48,11 @@ fn full(survey: &Survey) -> Vec<Problem> {
     let is_full = |told: &Told<'_>| told.copy.refuses_writes();
     let problem = |(node, shards)| {
         let what = format!(
-            "node {node} refuses writes to {}: it keeps as much as it may for other copies",
+            "node {node} refuses writes to {}: its replication backlog is full",
             count(shards, "eventual shard")
         );
-        let advice = "bring it in reach of these copies, or of a majority of the nodes, which retires \
-                      them; or start it with more for the setting `backlog`";
+        let advice = "reconnect it to the other replicas, or to a majority of the nodes, which \
+             retires them; or restart it with a larger `backlog` setting";
         Problem::new(Down, &[node], what, advice)
     };
     tally(survey.copies().filter(is_full).map(|told| told.node)).map(problem).collect()
@@ -72,8 +73,8 @@ fn clocks(survey: &Survey) -> Vec<Problem> {
             age(ms),
             called(&Vec::from_iter(of))
         );
-        let advice = "set the clocks right, and keep them so with NTP; its writes stay ahead until \
-                      the time has come that they carry";
+        let advice = "synchronise the clocks with NTP; its existing writes stay ahead until \
+             real time passes their timestamps";
         Problem::new(Degraded, &[node], what, advice)
     };
     ahead.into_iter().map(problem).collect()
@@ -82,11 +83,11 @@ fn clocks(survey: &Survey) -> Vec<Problem> {
 fn retired(survey: &Survey) -> Vec<Problem> {
     let problem = |(node, copies)| {
         let what = format!(
-            "node {node} has {} of eventual shards: the others keep no changes for it any more",
-            count(copies, "retired copy")
+            "node {node} has {} of eventual shards: the others no longer keep changes for it",
+            count(copies, "retired replica")
         );
-        let advice = "once it is in reach it hands in the writes that only it has, and gets new copies, \
-                      by itself";
+        let advice = "once it is reachable, its unreplicated writes are adopted and its \
+             replicas are rebuilt automatically";
         Problem::new(Degraded, &[node], what, advice)
     };
     let nodes =
@@ -109,26 +110,25 @@ fn behind(survey: &Survey) -> Vec<Problem> {
             bytes(lack.bytes),
             count(shards, "eventual shard")
         );
-        Problem::new(Degraded, &[node], what, how_it_goes_on(survey, node))
-            .lasting(Some(lack.age_ms))
+        Problem::new(Degraded, &[node], what, lag_advice(survey, node)).lasting(Some(lack.age_ms))
     };
     nodes.into_iter().map(problem).collect()
 }
 
 /// Returns the advice for a lagging node.
-fn how_it_goes_on(survey: &Survey, node: NodeId) -> String {
+fn lag_advice(survey: &Survey, node: NodeId) -> String {
     let waits = |told: &Told<'_>| {
         told.others().any(|other| other.node == node && other.lag_changes > 0 && !other.linked)
     };
     match survey.copies().filter(waits).map(|told| told.copy).max_by_key(|it| it.backlog_bytes) {
         Some(fullest) => format!(
-            "they are kept, and merged when it is in reach again; it is retired from a shard that keeps \
-             more than {}, and the fullest keeps {}",
+            "the changes are merged when it reconnects; its replica is retired if a shard's \
+             backlog exceeds {}, and the largest is {}",
             bytes(fullest.backlog_bytes_max),
             bytes(fullest.backlog_bytes)
         ),
-        None => "it catches up by itself; if the number grows, that node, its disk or its links are too \
-                 slow"
+        None => "it catches up automatically; if the lag grows, the node, its disk or its links \
+             are too slow"
             .into(),
     }
 }

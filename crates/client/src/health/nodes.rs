@@ -24,12 +24,12 @@ pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
         found.extend(facts.certificates.iter().filter(|c| c.runs_out).map(|c| expiring(facts, c)));
         if facts.turned_away {
             let what = format!("{} is turned away by the cluster", called(&[facts.node]));
-            let advice = "do not recover from it: stop it, and see its log for what to do";
+            let advice = "do not recover from this node: stop it and follow the advice in its log";
             found.push(Problem::new(Degraded, &[facts.node], what, advice));
         }
         if facts.stopping {
             let what = format!("{} is about to stop", called(&[facts.node]));
-            let advice = "wait until it has, and start it again";
+            let advice = "wait for it to exit, then start it again";
             found.push(Problem::new(Degraded, &[facts.node], what, advice));
         }
         of_replicas(facts, &new, found);
@@ -44,13 +44,13 @@ fn paused(facts: &NodeStatus, pause: &PauseStatus, address: Option<&str>) -> Pro
         0 => String::new(),
         clients => format!("; {} waiting", count(clients as usize, "client")),
     };
-    let what = format!("{name} holds back {held} of its clients, as CLIENT PAUSE told it{waiting}");
+    let what = format!("{name} is blocking {held} because of CLIENT PAUSE{waiting}");
     let left = age(pause.until_ms.saturating_sub(facts.time_ms));
     let at = address.and_then(|address| address.rsplit_once(':'));
     let at = at.map_or(String::new(), |(host, port)| {
         format!(" -h {} -p {port}", host.trim_matches(['[', ']']))
     });
-    Problem::new(Down, &[facts.node], what, format!("it ends by itself in {left}, or at once with"))
+    Problem::new(Down, &[facts.node], what, format!("the pause ends in {left}; to end it now"))
         .lasting(Some(facts.time_ms.saturating_sub(pause.since_ms)))
         .run(format!("redis-cli{at} client unpause"))
 }
@@ -61,16 +61,17 @@ fn of_disk(facts: &NodeStatus, found: &mut Vec<Problem>) {
         found.push(Problem::new(health, &[facts.node], what, advice));
     };
     if facts.disk.full {
-        let what = format!("the disk of {name} is full: writes are refused, reads go on");
-        say(Down, what, "make room in its data directory; writes go on by themselves");
+        let what = format!("the disk of {name} is full: writes are refused, reads still work");
+        say(Down, what, "free up space on its data disk; writes resume automatically");
     }
     if facts.disk.throttled {
-        let what = format!("{name}: writes wait for the tables, the disk is too slow for them");
+        let what =
+            format!("{name}: writes are throttled because the disk cannot keep up with flushes");
         say(Degraded, what, "send fewer writes, or give it a faster disk");
     }
     if has_slow_disk(facts) {
-        let what = format!("{name}: a sync of the journal takes more than half a second");
-        say(Degraded, what, "look after its disk: whatever else writes to it, or the disk itself");
+        let what = format!("{name}: journal syncs take more than half a second");
+        say(Degraded, what, "check its disk for faults and for other heavy writers");
     }
 }
 
@@ -83,13 +84,13 @@ pub fn has_slow_disk(facts: &NodeStatus) -> bool {
 fn expiring(facts: &NodeStatus, certificate: &CertificateStatus) -> Problem {
     let left_ms = certificate.valid_until_ms.saturating_sub(facts.time_ms);
     let left = match left_ms / 86_400_000 {
-        0 if left_ms == 0 => "is not valid any more".to_owned(),
+        0 if left_ms == 0 => "has expired".to_owned(),
         0 | 1 => "is valid for less than two days".to_owned(),
         days => format!("is valid for {days} more days"),
     };
     let (name, shown_to) = (called(&[facts.node]), &certificate.shown_to);
-    let what = format!("{name}: the certificate that {shown_to} are shown {left}");
-    let advice = "put another one in the place of its file; nothing has to be restarted";
+    let what = format!("{name}: the certificate presented to {shown_to} {left}");
+    let advice = "replace the certificate file; no restart is needed";
     Problem::new(Degraded, &[facts.node], what, advice)
 }
 
@@ -118,11 +119,11 @@ fn of_replicas(facts: &NodeStatus, new: &BTreeSet<(ShardId, NodeId)>, found: &mu
     unwell.for_each(|shard| *states.entry(shard.state.name()).or_default() += 1);
     for (state, number) in states {
         let advice = if state == "damaged" {
-            "it waits for another node's copy; look after its disk"
+            "it is waiting for a snapshot from another replica; check its disk"
         } else {
-            "it gets what it lacks by itself; if it lasts, look at its log"
+            "it catches up automatically; if this persists, check its log"
         };
-        let what = format!("{}: {} {state}", called(&[facts.node]), count(number, "copy"));
+        let what = format!("{}: {} {state}", called(&[facts.node]), count(number, "replica"));
         found.push(Problem::new(Degraded, &[facts.node], what, advice));
     }
 }

@@ -58,12 +58,12 @@ fn leaders(survey: &Survey, away: &[NodeId], found: &mut Vec<Problem>) {
     let unserved = unserved(survey, away);
     if unserved == 0 {
         if !cut_off.is_empty() {
-            let what = format!("{} reaches no majority of the nodes", called(&cut_off));
+            let what = format!("{} cannot reach a majority of the nodes", called(&cut_off));
             let advice = if survey.eventual_shards().is_empty() {
-                "look at the links below; its clients get NOQUORUM until it does"
+                "check the links below; meanwhile its clients get NOQUORUM"
             } else {
-                "look at the links below; until it does, its clients get NOQUORUM in strong spaces, \
-                 and eventual ones are served by the copies that it reaches"
+                "check the links below; meanwhile its clients get NOQUORUM in strong spaces, \
+                 and reachable replicas serve eventual spaces"
             };
             found.push(Problem::new(Down, &cut_off, what, advice));
         }
@@ -71,11 +71,12 @@ fn leaders(survey: &Survey, away: &[NodeId], found: &mut Vec<Problem>) {
     }
     let all = survey.shards().len().max(survey.map().map_or(0, |map| map.shards));
     let what = format!("{unserved} of {} have no leader", count(all, "shard"));
-    let again = format!("start {} again, or mend the way there", called(away));
+    let again = format!("start {} again, or repair the network", called(away));
     let may_recover = !survey.members().is_empty();
     found.push(if !away.is_empty() && (away.len() > 1 || !cut_off.is_empty()) {
         if may_recover {
-            let advice = format!("{again}; only if they are gone for good, go on without them");
+            let advice =
+                format!("{again}; only if they are permanently lost, recover without them");
             Problem::new(Down, &[], what, advice).run("quorate recover")
         } else {
             Problem::new(Down, &[], what, again)
@@ -85,11 +86,11 @@ fn leaders(survey: &Survey, away: &[NodeId], found: &mut Vec<Problem>) {
             Down,
             &[],
             what,
-            "the nodes run and do not reach each other: see the links below",
+            "the nodes are running but cannot reach each other: check the links below",
         )
     } else {
-        let last = if away.is_empty() { "look at the logs of the nodes" } else { &again };
-        let advice = format!("an election takes less than a second; if it lasts, {last}");
+        let last = if away.is_empty() { "check the nodes' logs" } else { &again };
+        let advice = format!("an election takes less than a second; if this persists, {last}");
         Problem::new(Down, &[], what, advice)
     });
 }
@@ -106,11 +107,11 @@ fn silent(survey: &Survey, asked: &Asked, Silence { why, refuses }: &Silence) ->
     }
     if *refuses {
         let name = if node == 0 { "a node".into() } else { called(own) };
-        let what = format!("{name} runs{address} and does not tell how it is: {why}");
+        let what = format!("{name} runs{address} but did not report its status: {why}");
         let advice = if why.contains("max number of clients") {
-            "it serves as many clients as it can: let some use other nodes"
+            "it is at its client limit: let some clients use other nodes"
         } else {
-            "ask as somebody whom it answers"
+            "check the credentials and TLS options of this command"
         };
         return Problem::new(Degraded, own, what, advice);
     }
@@ -120,7 +121,7 @@ fn silent(survey: &Survey, asked: &Asked, Silence { why, refuses }: &Silence) ->
             Down,
             own,
             what,
-            "name another node with --at, or start one with `quorate serve`",
+            "specify another node with --at, or start one with `quorate serve`",
         );
     }
     let what = format!("{}{address} does not answer: {why}", called(own));
@@ -130,46 +131,43 @@ fn silent(survey: &Survey, asked: &Asked, Silence { why, refuses }: &Silence) ->
     if survey.is_linked(node) {
         return problem(&match survey.by {
             Some(by) if survey.link(by, node).is_some_and(|peer| peer.up) => {
-                "it hangs, or runs a release that has no page: upgrade it, or look at its log"
+                "it hangs, or runs a release that has no dashboard: upgrade it, or check its log"
                     .into()
             }
             Some(by) => format!(
-                "other nodes have links with it, so it runs: look at the network between it and {}",
+                "other nodes can reach it: check the network between it and {}",
                 called(&[by])
             ),
             None => {
-                "the other nodes have links with it, so it runs: look at the network between you \
-                     and that address"
-                    .into()
+                "other nodes can reach it: check the network between you and that address".into()
             }
         });
     }
     let is_majority_lost = survey.answers().any(|facts| !facts.quorum);
     let Some(member) = survey.member(node) else {
         return problem(if survey.members().is_empty() {
-            "start it again, or look at its log; if its data is lost, start it with --replace"
+            "start it again, or check its log; if its data is lost, start it with --replace"
         } else {
-            "start it again, or look at its log"
+            "start it again, or check its log"
         });
     };
     let remove = format!("quorate node remove {}", shell_quote(&member.name));
     match survey.copies_on(node) {
         // Draining and removing also need a majority.
-        _ if is_majority_lost => problem("start it again, or look at its log"),
+        _ if is_majority_lost => problem("start it again, or check its log"),
         // A drain would never finish: the node may hold unreplicated writes.
         _ if survey.eventual_copies_on(node) > 0 => problem(
-            "start it again, or look at its log; if it is gone for good, forget it, and with it the \
-             writes to eventual spaces that it had not passed on",
+            "start it again, or check its log; if it is permanently lost, remove it and give up \
+             its unreplicated writes to eventual spaces",
         )
         .run("quorate recover"),
-        Some(0) => problem("start it again, or forget it, as others have what it held").run(remove),
-        _ if member.draining => problem("what it held is copied to other nodes; then forget it")
+        Some(0) => problem("start it again, or remove it: it holds no replicas").run(remove),
+        _ if member.draining => problem("wait for its drain to finish, then remove it")
             .run(format!("quorate node drain {} --wait", shell_quote(&member.name)))
             .run(remove),
-        _ if member.gateway => problem("start it again, or forget it").run(remove),
+        _ if member.gateway => problem("start it again, or remove it").run(remove),
         _ => problem(
-            "start it again, or look at its log; if it is gone for good, have what it held copied \
-             to other nodes, and forget it",
+            "start it again, or check its log; if it is permanently lost, drain and remove it",
         )
         .run(format!("quorate node drain {} --wait", shell_quote(&member.name)))
         .run(remove),
@@ -209,14 +207,14 @@ fn addresses(survey: &Survey, hidden: &BTreeMap<NodeId, String>) -> Option<Probl
     let address = hidden.values().next()?;
     let port = address.rsplit_once(':').map_or("6379", |(_, port)| port);
     let what = format!(
-        "clients are told {address} for {}, which leads other machines to themselves",
+        "the client address {address} of {} is unreachable from other machines",
         called(&nodes)
     );
     let unasked = survey.nodes.iter().any(|a| a.answer.is_err() && hidden.contains_key(&a.node));
-    let effect = if unasked { ", and this command cannot ask them all" } else { "" };
+    let effect = if unasked { ", and this command cannot query every node" } else { "" };
     let advice = format!(
-        "other nodes forward commands instead of redirecting clients{effect}: set a password, and \
-         start each with the setting `listen` at an address that clients reach"
+        "other nodes forward commands instead of redirecting clients{effect}: set a password, \
+         and change the setting `listen` on each node to an address that clients can reach"
     );
     let problem = Problem::new(Degraded, &nodes, what, advice);
     Some(problem.run(format!("quorate serve --listen 0.0.0.0:{port}")))
@@ -242,9 +240,9 @@ fn links(survey: &Survey, found: &mut Vec<Problem>) {
             continue;
         }
         let other = survey.link(to, from).and_then(|peer| peer.reason.as_deref());
-        let why = peer.reason.as_deref().or(other).unwrap_or("they do not say why");
+        let why = peer.reason.as_deref().or(other).unwrap_or("no reason reported");
         let what = format!("{} have no link: {why}", called(&pair));
-        let advice = "both answer, so look at the network between their peer addresses";
+        let advice = "both are running: check the network between their peer addresses";
         found.push(Problem::new(Degraded, &pair, what, advice).lasting(survey.absence_ms(to)));
     }
 }

@@ -52,37 +52,37 @@ fn stuck_alike(survey: &Survey, alike: &[&StuckStatus]) -> Option<Problem> {
     let mut nodes: Vec<NodeId> = alike.iter().map(|stuck| stuck.node).collect();
     nodes.dedup();
     let name = called(&nodes);
-    let copies = count(alike.iter().map(|stuck| stuck.copies).sum(), "copy");
+    let copies = count(alike.iter().map(|stuck| stuck.copies).sum(), "replica");
     let there = match &first.regions[..] {
         [] => String::new(),
         regions => format!(" in region {}", regions.join(" or ")),
     };
     let lacks = if first.lacks_room {
-        format!("no other node{there} has room on its disk for {copies}")
+        format!("no other node{there} has enough disk space for {copies}")
     } else {
-        format!("{copies} can go to no other node{there}")
+        format!("no other node{there} can take {copies}")
     };
     let region = first
         .regions
         .first()
         .map_or(String::new(), |r| format!(" with --region {}", shell_quote(r)));
-    let room = if first.lacks_room { "make room there, or " } else { "" };
-    let join = format!("{room}let another node join{region}");
+    let room = if first.lacks_room { "free up disk space, or " } else { "" };
+    let join = format!("{room}add a node{region}");
     let problem = |what: String, advice: String| {
         Problem::new(Degraded, &nodes, what, advice).run("quorate cluster token")
     };
     match first.cause {
         StuckCause::Drain => {
             let member = survey.member(first.node).filter(|member| member.draining)?;
-            let what = format!("{name} cannot be emptied: {lacks}");
-            let problem = problem(what, format!("{join}, or let this one hold data again"));
+            let what = format!("{name} cannot be drained: {lacks}");
+            let problem = problem(what, format!("{join}, or cancel the drain"));
             Some(problem.run(format!("quorate node undrain {}", shell_quote(&member.name))))
         }
         StuckCause::Gone => Some(problem(format!("{name} is gone, and {lacks}"), join)),
         StuckCause::Region => {
             let space = &first.space;
-            let what = format!("space {space} has data on {name}, where it may not be: {lacks}");
-            let problem = problem(what, format!("{join}, or let it be in any region"));
+            let what = format!("space {space} has data on {name}, outside its regions: {lacks}");
+            let problem = problem(what, format!("{join}, or allow any region"));
             Some(problem.run(format!("quorate space alter {} --regions any", shell_quote(space))))
         }
         StuckCause::Unknown => None,
@@ -95,8 +95,8 @@ fn few(survey: &Survey) -> Option<Problem> {
         |led: &&Led<'_>| led.shard.voters_wanted.is_some_and(|wanted| led.shard.voters < wanted);
     let few: Vec<_> = shards.iter().filter(is_few).collect();
     let all = count(shards.len(), "shard");
-    let what = format!("{} of {all} have fewer copies than they should", few.len());
-    let advice = "copies are made by themselves; to see what comes next";
+    let what = format!("{} of {all} are under-replicated", few.len());
+    let advice = "replicas are added automatically; to see the next step";
     let explain = format!("quorate cluster explain {}", few.first()?.shard.shard);
     Some(Problem::new(Degraded, &[], what, advice).run(explain))
 }
@@ -110,8 +110,8 @@ fn forgotten(survey: &Survey) -> Option<Problem> {
         return None;
     }
     let all = count(shards.len(), "shard");
-    let what = format!("{forgotten} of {all} have copies on nodes that are gone for good");
-    let advice = "others are made by themselves once there are nodes for them: let more join";
+    let what = format!("{forgotten} of {all} have replicas on removed nodes");
+    let advice = "add nodes, and the replicas are replaced automatically";
     Some(Problem::new(Degraded, &[], what, advice).run("quorate cluster token"))
 }
 
@@ -122,8 +122,13 @@ fn of_map(survey: &Survey) -> Option<Problem> {
     let maps = survey.answers().filter_map(|facts| facts.cluster.as_ref());
     let known = maps.map(|map| map.voters).max().filter(|voters| *voters > 0);
     let voters = known.filter(|voters| *voters < wanted)?;
-    let what = format!("the cluster map is kept by {}", count(voters, "node"));
-    Some(Problem::new(Degraded, &[], what, format!("it is copied by itself, to {wanted} nodes")))
+    let what = format!("the cluster map is stored on only {}", count(voters, "node"));
+    Some(Problem::new(
+        Degraded,
+        &[],
+        what,
+        format!("it is replicated to {wanted} nodes automatically"),
+    ))
 }
 
 fn behind(survey: &Survey) -> Vec<Problem> {
@@ -140,7 +145,7 @@ fn behind(survey: &Survey) -> Vec<Problem> {
         let shards = count(shards, "shard");
         let what = format!("node {node} is behind in {shards}, by up to {most} entries");
         let advice =
-            "it catches up by itself; if the number grows, that node or its disk is too slow";
+            "it catches up automatically; if the lag grows, the node or its disk is too slow";
         Problem::new(Degraded, &[node], what, advice)
     };
     behind.into_iter().map(problem).collect()

@@ -12,20 +12,22 @@ pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
     let own = survey.answers().find(|facts| facts.node == *node);
     let why = match own {
         Some(facts) if facts.following.as_ref().is_some_and(|following| following.ended) => {
-            "was started again"
+            "has restarted"
         }
-        None if !survey.is_linked(*node) => "is out of reach",
+        None if !survey.is_linked(*node) => "is unreachable",
         _ => return,
     };
     let what = format!(
-        "all writes are refused: the cluster followed {host}:{port} by node {node}, which {why}"
+        "all writes are refused: the cluster replicated {host}:{port} through node {node}, \
+         which {why}"
     );
     let asked = survey.nodes.iter().find(|asked| asked.facts().is_some());
     let at = asked.and_then(|asked| asked.address.as_deref()?.rsplit_once(':'));
     let at = at.map_or(String::new(), |(host, port)| {
         format!(" -h {} -p {port}", host.trim_matches(['[', ']']))
     });
-    let advice = "replace all keys by those of that server again, or let clients write from now on";
+    let advice =
+        "resync from that server, replacing all keys, or stop replicating and accept writes";
     found.push(
         Problem::new(Health::Down, &[*node], what, advice)
             .run(format!("redis-cli{at} replicaof {host} {port} replace"))

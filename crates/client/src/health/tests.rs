@@ -104,7 +104,7 @@ fn a_node_that_is_gone_is_emptied_and_then_forgotten() {
 }
 
 #[test]
-fn a_node_that_refuses_to_tell_is_not_down() {
+fn a_node_that_rejects_the_login_is_not_down() {
     let problems = problems(&survey(&[json!("it wants another user or password")]));
     assert_eq!(health(&problems), Health::Degraded);
     assert!(problems[0].what.contains("runs at host1:6379"), "{problems:?}");
@@ -114,7 +114,7 @@ fn a_node_that_refuses_to_tell_is_not_down() {
 fn a_copy_that_is_being_made_is_no_loss() {
     let mut nodes = cluster();
     nodes[2]["shards"][1]["state"] = json!("lost");
-    assert_eq!(said(&survey(&nodes)).1, ["node 3: 1 copy lost"]);
+    assert_eq!(said(&survey(&nodes)).1, ["node 3: 1 replica lost"]);
     nodes[1]["shards"][1]["lag"] = json!([{"node": 3, "entries": 7, "learns": true}]);
     assert_eq!(said(&survey(&nodes)), (Health::Healthy, vec![]));
 }
@@ -144,7 +144,7 @@ fn a_pause_is_named_with_what_ends_it() {
     assert!(pause.what.contains("all writes") && pause.what.ends_with("2 clients waiting"));
     assert_eq!(
         (pause.for_ms, &*pause.advice),
-        (Some(60_000), "it ends by itself in 10 min, or at once with")
+        (Some(60_000), "the pause ends in 10 min; to end it now")
     );
     assert_eq!(pause.commands, ["redis-cli -h host2 -p 6379 client unpause"]);
 }
@@ -164,19 +164,18 @@ fn copies_that_cannot_leave_are_named_with_what_helps() {
         let problems = problems(&survey(&nodes));
         problems.into_iter().map(|problem| (problem.what.clone(), problem.whole_advice())).next()
     };
-    let join = "let another node join, or let this one hold data again: quorate cluster token; \
-                quorate node undrain c";
-    let what = "node 3 cannot be emptied: 2 copies can go to no other node";
+    let join = "add a node, or cancel the drain: quorate cluster token; quorate node undrain c";
+    let what = "node 3 cannot be drained: no other node can take 2 replicas";
     assert_eq!(told(stuck("drain", &[], false), true), Some((what.into(), join.into())));
     // The plan predates the undrain.
     assert_eq!(told(stuck("drain", &[], false), false), None);
     let (what, advice) = told(stuck("drain", &["eu"], true), true).unwrap();
-    assert!(what.ends_with("no other node in region eu has room on its disk for 2 copies"));
-    assert!(advice.starts_with("make room there, or let another node join with --region eu"));
+    assert!(what.ends_with("no other node in region eu has enough disk space for 2 replicas"));
+    assert!(advice.starts_with("free up disk space, or add a node with --region eu"));
     let (what, advice) = told(stuck("region", &["eu"], false), false).unwrap();
-    assert!(what.starts_with("space people has data on node 3, where it may not be"), "{what}");
+    assert!(what.starts_with("space people has data on node 3, outside its regions"), "{what}");
     assert!(advice.ends_with("; quorate space alter people --regions any"), "{advice}");
-    assert_eq!(told(stuck("whim", &[], false), true), None, "a later release's");
+    assert_eq!(told(stuck("whim", &[], false), true), None, "a cause from a later release");
 }
 
 #[test]
@@ -222,9 +221,9 @@ fn programs_read_the_commands_in_the_advice_and_by_themselves() {
 #[test]
 fn each_trouble_is_named() {
     for (node, pointer, value, health, words) in [
-        (0, "/quorum", json!(false), Health::Down, "node 1 reaches no majority"),
+        (0, "/quorum", json!(false), Health::Down, "node 1 cannot reach a majority"),
         (1, "/disk/full", json!(true), Health::Down, "the disk of node 2 is full"),
-        (1, "/disk/throttled", json!(true), Health::Degraded, "node 2: writes wait"),
+        (1, "/disk/throttled", json!(true), Health::Degraded, "node 2: writes are throttled"),
         (2, "/turned_away", json!(true), Health::Degraded, "node 3 is turned away"),
         (2, "/stopping", json!(true), Health::Degraded, "node 3 is about to stop"),
         (
@@ -232,9 +231,9 @@ fn each_trouble_is_named() {
             "/certificates",
             json!([{"shown_to": "clients", "valid_until_ms": 4 * 86_400_000, "runs_out": true}]),
             Health::Degraded,
-            "node 2: the certificate that clients are shown is valid for 3 more days",
+            "node 2: the certificate presented to clients is valid for 3 more days",
         ),
-        (2, "/shards/1/state", json!("lost"), Health::Degraded, "node 3: 1 copy lost"),
+        (2, "/shards/1/state", json!("lost"), Health::Degraded, "node 3: 1 replica lost"),
         (0, "/peers/0/up", json!(false), Health::Degraded, "nodes 1 and 2 have no link"),
         (
             0,
@@ -248,14 +247,14 @@ fn each_trouble_is_named() {
             "/shards/0/voters_wanted",
             json!(3),
             Health::Degraded,
-            "1 of 2 shards have fewer copies",
+            "1 of 2 shards are under-replicated",
         ),
         (
             1,
             "/journal/recent_sync_latency/p99_us",
             json!(600_000),
             Health::Degraded,
-            "node 2: a sync of the journal takes more",
+            "node 2: journal syncs take more",
         ),
     ] {
         let mut nodes = cluster();
@@ -276,10 +275,10 @@ fn a_cluster_that_nobody_feeds_refuses_writes() {
     let restarted = problems(&survey(&nodes));
     lose(&mut nodes, &[3]);
     let gone = problems(&survey(&nodes));
-    for (problems, why) in [(restarted, "was started again"), (gone, "is out of reach")] {
+    for (problems, why) in [(restarted, "has restarted"), (gone, "is unreachable")] {
         let problem = &problems[0];
         assert_eq!(problem.health, Health::Down);
-        let what = "all writes are refused: the cluster followed old:6379 by node 3, which";
+        let what = "all writes are refused: the cluster replicated old:6379 through node 3, which";
         assert_eq!(problem.what, format!("{what} {why}"));
         let begin = "redis-cli -h host1 -p 6379 replicaof";
         let commands = ["old 6379 replace", "no one"].map(|end| format!("{begin} {end}"));
@@ -307,9 +306,9 @@ fn an_eventual_shard_whose_copies_are_away_is_down() {
     lose(&mut nodes, &[3]);
     let problems = problems(&survey(&nodes));
     let [shard, node] = &problems[..] else { panic!("{problems:?}") };
-    assert_eq!(shard.what, "1 of 1 eventual shard have no copy that serves");
+    assert_eq!(shard.what, "1 of 1 eventual shard have no serving replica");
     assert!(shard.health == Health::Down && shard.advice.starts_with("start node 3 again"));
-    assert_eq!(node.commands, ["quorate recover"], "nobody could empty it");
+    assert_eq!(node.commands, ["quorate recover"], "it cannot be drained");
 }
 
 #[test]
@@ -328,7 +327,7 @@ fn what_waits_for_a_copy_is_counted_once() {
     let problems = lack(45_000);
     let [problem] = &problems[..] else { panic!("{problems:?}") };
     assert_eq!(problem.title(), "node 3 lacks 70 changes (2.0 KiB) of 1 eventual shard (for 45 s)");
-    assert!(problem.advice.ends_with("more than 1.0 MiB, and the fullest keeps 4.0 KiB"));
+    assert!(problem.advice.ends_with("exceeds 1.0 MiB, and the largest is 4.0 KiB"));
 }
 
 #[test]
@@ -350,9 +349,9 @@ fn each_trouble_of_a_copy_is_named() {
             "/cluster/eventual/0/copies/1/state",
             json!("retired"),
             Health::Degraded,
-            "node 2 has 1 retired copy",
+            "node 2 has 1 retired replica",
         ),
-        ("/shards/2/state", json!("damaged"), Health::Degraded, "node 3: 1 copy damaged"),
+        ("/shards/2/state", json!("damaged"), Health::Degraded, "node 3: 1 replica damaged"),
     ] {
         let mut nodes = with_eventual();
         nodes[2]["shards"][2]["copy"]["backlog_bytes"] = json!(0);

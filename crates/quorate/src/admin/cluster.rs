@@ -68,8 +68,7 @@ pub(crate) fn node(args: &NodeArgs) -> ExitCode {
         NodeVerb::List => node_list(&args.at),
         NodeVerb::Drain { node, wait } => {
             let done = format!(
-                "what node '{node}' holds moves to the others; to see what is left: quorate node \
-                 drain {} --wait{}",
+                "draining node '{node}'; to watch the progress: quorate node drain {} --wait{}",
                 shell_quote(node),
                 args.at.flags()
             );
@@ -77,16 +76,16 @@ pub(crate) fn node(args: &NodeArgs) -> ExitCode {
             if *wait { drained.and_then(|_| wait_until_empty(&args.at, node)) } else { drained }
         }
         NodeVerb::Undrain { node } => {
-            change("UNDRAIN", node, format!("node '{node}' holds data again"))
+            change("UNDRAIN", node, format!("node '{node}' can hold data again"))
         }
         NodeVerb::Remove { node } => {
-            change("REMOVE", node, format!("node '{node}' is no part of the cluster any more"))
+            change("REMOVE", node, format!("node '{node}' was removed from the cluster"))
         }
     })
 }
 
 fn founded(_: Value) -> String {
-    "this node is the first of a cluster; `quorate cluster token` lets others join".into()
+    "created a one-node cluster; use `quorate cluster token` to add nodes".into()
 }
 
 fn text(value: Value) -> String {
@@ -109,7 +108,7 @@ fn token(at: &At, expires: u64) -> Result<String, String> {
              `quorate serve --help`). They may join within {time}:"
         )
     } else {
-        format!("On each machine that is to join, within {time}:")
+        format!("Run this on each new machine within {time}:")
     };
     let (address, token) = (shell_quote(address), shell_quote(token));
     Ok(format!("{whom}\n\n  quorate serve --join {address} --token {token}"))

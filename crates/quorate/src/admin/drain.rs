@@ -8,17 +8,17 @@ use quorate_client::survey::{Survey, numbers};
 use quorate_client::terminal::count;
 use std::time::Duration;
 
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Polls without progress before the cluster is asked for an explanation.
-const LOOKS_IN_VAIN: u32 = 10;
+const STALLED_POLLS: u32 = 10;
 
 /// The timeout for that explanation.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Prints a node's replica count until it is zero. Fails if the drain cannot finish.
 pub(crate) fn wait_until_empty(at: &At, node: &str) -> Result<String, String> {
-    let (mut before, mut in_vain) = (None, 0);
+    let (mut before, mut stalled) = (None, 0);
     loop {
         let survey = Survey::take(at);
         let is_meant = |id: u64, name: &str| name == node || id.to_string() == node;
@@ -36,40 +36,40 @@ pub(crate) fn wait_until_empty(at: &At, node: &str) -> Result<String, String> {
         // The count is missing after a meta group election, and on older releases.
         let left = survey.copies_on(id);
         let left =
-            if in_vain < LOOKS_IN_VAIN { left } else { left.or_else(|| seen_on(&survey, id)) };
+            if stalled < STALLED_POLLS { left } else { left.or_else(|| seen_on(&survey, id)) };
         let eventual = survey.eventual_copies_on(id);
         let left = left.map(|left| left.max(eventual));
         let is_away = !numbers(&survey).contains(&id) && !survey.is_linked(id);
         match left {
             Some(left @ 1..) if left == eventual && is_away => {
                 return Err(format!(
-                    "node '{node}' does not answer, and has {} of eventual shards left, which may have \
-                     writes that no other node has; start it again, or give these writes up and forget \
-                     it:\n  quorate recover{}",
-                    count(left, "copy"),
+                    "node '{node}' does not answer and still has {} of eventual shards, \
+                     possibly with unreplicated writes; start it again, or remove it and give up \
+                     those writes:\n  quorate recover{}",
+                    count(left, "replica"),
                     at.flags()
                 ));
             }
             Some(0) => {
                 return Ok(format!(
-                    "node '{node}' holds nothing any more; to forget it: quorate node remove {}{}",
+                    "node '{node}' holds nothing now; to remove it: quorate node remove {}{}",
                     shell_quote(node),
                     at.flags()
                 ));
             }
             Some(left) if before != Some(left) => {
-                println!("{} left", count(left, "copy"));
-                (before, in_vain) = (Some(left), 0);
+                println!("{} left", count(left, "replica"));
+                (before, stalled) = (Some(left), 0);
             }
             _ => {}
         }
-        in_vain += 1;
-        if in_vain == LOOKS_IN_VAIN
+        stalled += 1;
+        if stalled == STALLED_POLLS
             && let Some(why) = explain(at, &survey, id)
         {
             println!("{}", printable_lines(&why));
         }
-        std::thread::sleep(LOOK_AGAIN);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

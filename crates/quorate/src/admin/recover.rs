@@ -23,14 +23,14 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// How long to wait for the meta group to elect a leader.
 const ELECTION: Duration = Duration::from_secs(30);
 
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The confirmation that the user must type.
 const CONSENT: &str = "lose it";
 
 /// A surviving node.
 #[derive(Debug, PartialEq, Eq)]
-struct Left {
+struct Survivor {
     name: String,
     address: String,
     /// A gateway cannot host a shard.
@@ -57,9 +57,9 @@ struct Stuck {
 
 /// The eventual shards with replicas on lost nodes. They need no recovery, but may lose writes.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Bereft {
+struct EventualLoss {
     /// The number of shards with a surviving replica.
-    go_on: usize,
+    surviving: usize,
     /// The shards with no surviving data.
     empty: Vec<u64>,
 }
@@ -95,14 +95,19 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
             (Ok(answer), Some(address)) => {
                 let map = answer.facts.cluster.as_ref().map_or(0, |cluster| cluster.version);
                 let gateway = survey.member(asked.node).is_some_and(|member| member.gateway);
-                left.push(Left { name: name(asked.node), address: address.clone(), gateway, map });
+                left.push(Survivor {
+                    name: name(asked.node),
+                    address: address.clone(),
+                    gateway,
+                    map,
+                });
             }
             // The node is running and may have the newest replicas.
             (Err(silence), _)
                 if asked.node != 0 && (silence.refuses || survey.is_linked(asked.node)) =>
             {
                 return Err(format!(
-                    "{} runs, and must answer before anything is given up: {silence}",
+                    "{} is running and must answer before recovery can start: {silence}",
                     name(asked.node)
                 ));
             }
@@ -112,14 +117,17 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
             (Err(why), address) => {
                 let address = address.as_deref().unwrap_or("?");
                 return Err(format!(
-                    "no answer from {address}: {why}; name a node that runs, --at"
+                    "no answer from {address}: {why}; specify a running node with --at"
                 ));
             }
             _ => {}
         }
     }
     if survey.members().is_empty() {
-        return Err("this is no cluster that nodes join and leave; nothing was changed".into());
+        return Err(
+            "recovery does not apply to a standalone node or static cluster; nothing was changed"
+                .into(),
+        );
     }
     let mut copies = Vec::new();
     for node in &left {
@@ -138,20 +146,21 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
         let nothing = "All nodes answer: there is nothing to recover.";
         return still_down.map_or(Ok(nothing.into()), Err);
     }
-    let bereft = if gone.is_empty() { Bereft::default() } else { find_bereft(&survey) };
-    print!("{}", forecast(&left, &gone, (&stuck, &down), &bereft));
+    let loss = if gone.is_empty() { EventualLoss::default() } else { find_eventual_loss(&survey) };
+    print!("{}", forecast(&left, &gone, (&stuck, &down), &loss));
     if !args.yes && !consents() {
         return Err("nothing was changed".into());
     }
     carry_out(at, &left, &gone, &stuck)?;
     let done = match stuck.len() {
-        0 => format!("{} forgotten", count(gone.len(), "node")),
-        shards => format!("{} without a majority, and now served again", count(shards, "shard")),
+        0 => format!("{} removed", count(gone.len(), "node")),
+        shards => format!("{} recovered and now served again", count(shards, "shard")),
     };
     match still_down {
         Some(rest) => Err(format!("{done}. {rest}")),
         None => Ok(format!(
-            "{done}. Further copies are made by themselves, if there are nodes for them: quorate status"
+            "{done}. Missing replicas are replaced automatically if there are enough nodes: \
+             quorate status"
         )),
     }
 }
@@ -160,16 +169,21 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
 fn staying_down(down: &[Stuck]) -> Option<String> {
     (!down.is_empty()).then(|| {
         format!(
-            "Left down, because they could only go on outside the regions of their space: {}. For \
-             those without a copy, let a node join there and run this again; --force starts them outside",
+            "Left down, because they could only restart outside their space's regions: {}. For \
+             those without a replica, add a node there and run this again; --force starts them \
+             outside",
             shard_list(down.iter())
         )
     })
 }
 
 /// Returns advice for each eventual space that has lost a shard and all nodes in its regions.
-fn eventual_spaces_down(at: &At, survey: &Survey, left: &[Left]) -> Result<Vec<String>, String> {
-    let empty = find_bereft(survey).empty;
+fn eventual_spaces_down(
+    at: &At,
+    survey: &Survey,
+    left: &[Survivor],
+) -> Result<Vec<String>, String> {
+    let empty = find_eventual_loss(survey).empty;
     let lost = survey.eventual_shards().iter().filter(|it| empty.contains(&it.shard.into()));
     let lost: BTreeSet<_> = lost.map(|it| Some(it.space)).collect();
     let spaces = survey.answers().flat_map(|facts| &facts.spaces);
@@ -228,7 +242,7 @@ fn read_copies(
 }
 
 /// Returns the shards without a majority, the meta group first. `copies` is parallel to `left`.
-fn find_stuck(left: &[Left], copies: &[BTreeMap<u64, Copy>]) -> Vec<Stuck> {
+fn find_stuck(left: &[Survivor], copies: &[BTreeMap<u64, Copy>]) -> Vec<Stuck> {
     let mut shards: BTreeMap<u64, Vec<(usize, Copy)>> = BTreeMap::new();
     for (at, copies) in copies.iter().enumerate() {
         for (shard, copy) in copies {
@@ -257,44 +271,47 @@ fn find_stuck(left: &[Left], copies: &[BTreeMap<u64, Copy>]) -> Vec<Stuck> {
     stuck
 }
 
-fn find_bereft(survey: &Survey) -> Bereft {
-    let (left, mut bereft) = (numbers(survey), Bereft::default());
+fn find_eventual_loss(survey: &Survey) -> EventualLoss {
+    let (left, mut loss) = (numbers(survey), EventualLoss::default());
     for listed in survey.eventual_shards() {
         // A retired replica serves again if it is the last one.
         let with_data = listed.servers().chain(listed.nodes(EventualState::Retired));
         let (stay, go): (Vec<_>, Vec<_>) = with_data.partition(|node| left.contains(node));
         if stay.is_empty() {
-            bereft.empty.push(listed.shard.into());
+            loss.empty.push(listed.shard.into());
         } else if !go.is_empty() {
-            bereft.go_on += 1;
+            loss.surviving += 1;
         }
     }
-    bereft
+    loss
 }
 
 /// Describes the plan and the data that it loses.
 fn forecast(
-    left: &[Left],
+    left: &[Survivor],
     gone: &[(String, String)],
     (stuck, down): (&[Stuck], &[Stuck]),
-    bereft: &Bereft,
+    loss: &EventualLoss,
 ) -> String {
     let mut text = String::new();
     if !gone.is_empty() {
-        text += "These nodes do not answer, and will be forgotten for ever:\n";
+        text += "These nodes do not answer and will be removed permanently:\n";
         for (name, why) in gone {
             text += &format!("  {}: {}\n", printable(name), printable(why));
         }
-        text += "If one of them, or its disk, can be brought back, do that instead: it costs nothing.\n\n";
+        text += "If you can bring back one of them, or its disk, do that instead: it loses no \
+             data.\n\n";
     }
     let without_majority = stuck.len() + down.len();
     if without_majority > 0 {
-        text +=
-            &format!("{} without a majority of their copies:\n", count(without_majority, "shard"));
-    } else if *bereft == Bereft::default() {
-        return text + "All shards have a majority of their copies: no data will be lost.\n";
+        text += &format!(
+            "{} without a majority of their replicas:\n",
+            count(without_majority, "shard")
+        );
+    } else if *loss == EventualLoss::default() {
+        return text + "All shards have a majority of their replicas: no data will be lost.\n";
     } else {
-        text += "All strong shards have a majority of their copies, and lose nothing.\n";
+        text += "All strong shards have a majority of their replicas and lose nothing.\n";
     }
     if !down.is_empty() {
         let shards = shard_list(down.iter());
@@ -308,36 +325,40 @@ fn forecast(
         let own: Vec<&Stuck> = stuck.iter().filter(|stuck| stuck.from == Some(at)).collect();
         if !own.is_empty() {
             let map =
-                if own.iter().any(|stuck| stuck.meta) { ", the cluster map's too" } else { "" };
-            text +=
-                &format!("  {} go on with what {} has{map}\n", own.len(), printable(&node.name));
+                if own.iter().any(|stuck| stuck.meta) { ", including the meta group" } else { "" };
+            text += &format!(
+                "  {} will continue from the data on {}{map}\n",
+                own.len(),
+                printable(&node.name)
+            );
         }
     }
     let (maps, empty): (Vec<&Stuck>, Vec<&Stuck>) =
         stuck.iter().chain(down).filter(|stuck| stuck.from.is_none()).partition(|stuck| stuck.meta);
     if !maps.is_empty() {
-        text += "  the cluster map's begins anew, with the map that these nodes know\n";
+        text += "  the meta group restarts from the survivors' cluster map\n";
     }
-    let empty = empty.into_iter().map(|stuck| &stuck.shard).chain(&bereft.empty);
+    let empty = empty.into_iter().map(|stuck| &stuck.shard).chain(&loss.empty);
     let empty: Vec<String> = empty.map(u64::to_string).collect();
     text += "\nWhat will be lost:\n";
     if without_majority > 0 {
-        text += "  acknowledged writes of the last moments that only nodes which are gone had\n";
+        text += "  recent acknowledged writes that only the lost nodes had\n";
     }
-    if bereft.go_on > 0 {
+    if loss.surviving > 0 {
         text += &format!(
-            "  in {}, the writes that these nodes had not passed on: all that they took while cut off\n",
-            count(bereft.go_on, "eventual shard")
+            "  in {}, the writes that these nodes had not replicated, including all accepted \
+             while partitioned\n",
+            count(loss.surviving, "eventual shard")
         );
     }
     if !empty.is_empty() {
         text += &format!(
-            "  EVERYTHING in {} of which no copy is left: {}\n",
+            "  EVERYTHING in {} with no surviving replica: {}\n",
             count(empty.len(), "shard"),
             empty.join(", ")
         );
     }
-    text + "The nodes that are gone must never be started again with their old data.\n"
+    text + "Never restart the removed nodes with their old data.\n"
 }
 
 fn consents() -> bool {
@@ -345,7 +366,7 @@ fn consents() -> bool {
         println!("\nTo do this, run it again with --yes.");
         return false;
     }
-    print!("\nType '{CONSENT}' to go on: ");
+    print!("\nType '{CONSENT}' to continue: ");
     let _ = std::io::stdout().flush();
     let mut line = String::new();
     std::io::stdin().read_line(&mut line).is_ok() && line.trim() == CONSENT
@@ -353,27 +374,27 @@ fn consents() -> bool {
 
 fn carry_out(
     at: &At,
-    left: &[Left],
+    left: &[Survivor],
     gone: &[(String, String)],
     stuck: &[Stuck],
 ) -> Result<(), String> {
-    let say = |node: &Left, args: &[&str]| -> Result<(), String> {
+    let say = |node: &Survivor, args: &[&str]| -> Result<(), String> {
         let reply = command(at, &node.address, args, PATIENCE)?;
         reply.map(drop).map_err(|error| format!("{} refuses: {error}", node.name))
     };
     // Retry until the survivors have detected the loss and elected a leader.
-    let insist = |node: &Left, args: &[&str], passing: &str| -> Result<(), String> {
+    let insist = |node: &Survivor, args: &[&str], passing: &str| -> Result<(), String> {
         let deadline = Instant::now() + ELECTION;
         loop {
             match say(node, args) {
                 Err(why) if why.contains(passing) && Instant::now() < deadline => {
-                    std::thread::sleep(AGAIN);
+                    std::thread::sleep(RETRY_PAUSE);
                 }
                 done => return done,
             }
         }
     };
-    let restart = |node: &Left, stuck: &Stuck, passing: &str| {
+    let restart = |node: &Survivor, stuck: &Stuck, passing: &str| {
         let shard = stuck.shard.to_string();
         let mut words = vec!["QUORATE", "RECOVER", &shard];
         words.extend(stuck.from.is_none().then_some("ANEW"));
@@ -392,20 +413,20 @@ fn carry_out(
         }
     }
     if !failed.is_empty() {
-        failed.push("no node was forgotten: run it again".into());
+        failed.push("no node was removed: run this command again".into());
         return Err(failed.join("\n"));
     }
-    let anew = |stuck: &&Stuck| stuck.from.is_none();
+    let fresh = |stuck: &&Stuck| stuck.from.is_none();
     let with_data = left.iter().filter(|node| !node.gateway);
     let first = with_data.max_by_key(|node| node.map).ok_or("no node with data is left")?;
     // Forgetting a node needs the meta group, so it alone restarts empty beforehand.
-    for stuck in stuck.iter().filter(anew).filter(|stuck| stuck.meta) {
+    for stuck in stuck.iter().filter(fresh).filter(|stuck| stuck.meta) {
         restart(first, stuck, "may have a copy")?;
     }
     for (name, _) in gone {
         insist(first, &["QUORATE", "NODE", "FORGET", name], "NOQUORUM")?;
     }
-    for stuck in stuck.iter().filter(anew).filter(|stuck| !stuck.meta) {
+    for stuck in stuck.iter().filter(fresh).filter(|stuck| !stuck.meta) {
         // Retry until the node has received the map without the lost nodes.
         restart(stuck.founder.map_or(first, |at| &left[at]), stuck, "forget it first")?;
     }
@@ -422,8 +443,8 @@ mod tests {
         read_copies(&json!(lines), |node| node != 9).unwrap()
     }
 
-    fn two_nodes() -> [Left; 2] {
-        ["a", "b"].map(|name| Left {
+    fn two_nodes() -> [Survivor; 2] {
+        ["a", "b"].map(|name| Survivor {
             name: name.into(),
             address: String::new(),
             gateway: false,
@@ -453,7 +474,7 @@ mod tests {
             assert_eq!(stuck.founder, Some(founder));
         }
         let down = find_stuck(&two_nodes(), &[said(0, none)]);
-        let text = forecast(&two_nodes(), &[], (&[], &down), &Bereft::default());
+        let text = forecast(&two_nodes(), &[], (&[], &down), &EventualLoss::default());
         assert!(text.contains("outside their regions: shard 0") && text.contains("EVERYTHING"));
     }
 
@@ -480,10 +501,13 @@ mod tests {
             &left,
             &[("c".into(), "nothing listens there".into())],
             (&stuck, &[]),
-            &Bereft::default(),
+            &EventualLoss::default(),
         );
-        assert!(text.contains("EVERYTHING in 1 shard of which no copy is left: 2"), "{text}");
-        assert!(text.contains("1 go on with what b has, the cluster map's too"), "{text}");
+        assert!(text.contains("EVERYTHING in 1 shard with no surviving replica: 2"), "{text}");
+        assert!(
+            text.contains("1 will continue from the data on b, including the meta group"),
+            "{text}"
+        );
         assert!(read_copies(&json!(["shard=1"]), |_| true).is_err());
     }
 
@@ -494,9 +518,9 @@ mod tests {
         let all = nodes[1]["cluster"]["eventual"].as_array_mut().unwrap();
         all.push(json!({"shard": 5, "copies": copies}));
         nodes[2] = json!("nothing listens there");
-        let bereft = find_bereft(&survey(&nodes));
-        assert_eq!(bereft, Bereft { go_on: 1, empty: vec![5] });
-        let text = forecast(&[], &[], (&[], &[]), &bereft);
+        let loss = find_eventual_loss(&survey(&nodes));
+        assert_eq!(loss, EventualLoss { surviving: 1, empty: vec![5] });
+        let text = forecast(&[], &[], (&[], &[]), &loss);
         assert!(text.contains("in 1 eventual shard, the writes that these nodes"), "{text}");
         assert!(text.contains("EVERYTHING in 1 shard") && !text.contains("no data"), "{text}");
     }

@@ -62,9 +62,9 @@ pub(crate) fn rotate(at: &At, args: &RotateCaArgs) -> Result<String, String> {
         ));
     }
     Ok(format!(
-        "The cluster has a new certificate authority, {}. The old key and all earlier join tokens \
-         admit nobody.\nNodes that joined earlier are still members. Check that you know them all: \
-         quorate node list{}",
+        "The cluster has a new certificate authority, {}. The old key and all earlier join \
+         tokens are now invalid.\nNodes that joined earlier are still members. Check that you \
+         know them all: quorate node list{}",
         status.fingerprint,
         at.flags()
     ))

@@ -40,10 +40,11 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
             words.extend(kind.into_iter().flat_map(|kind| ["CONSISTENCY".into(), kind.into()]));
             words.extend(words_of(options));
             let made =
-                format!("space '{name}' has the keys that begin with '{}'", printable(prefix));
+                format!("created space '{name}' for keys that begin with '{}'", printable(prefix));
             let made = match consistency {
                 Some(Consistency::Eventual) => format!(
-                    "{made}\nit serves on both sides of a cut once `quorate space show {name}` says settled"
+                    "{made}\nit serves on both sides of a partition once `quorate space show \
+                     {name}` says settled"
                 ),
                 _ => made,
             };
@@ -54,12 +55,12 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
             words.extend(words_of(options));
             if words.len() == 2 {
                 return end(Err(
-                    "say what it is to promise: --replicas, --durability, --max-size, --eviction, \
+                    "specify at least one of --replicas, --durability, --max-size, --eviction, \
                      --consensus, --regions, --unsafe-commands, --split-transactions"
                         .into(),
                 ));
             }
-            let changed = change(args, &words, format!("space '{name}' is changed"));
+            let changed = change(args, &words, format!("altered space '{name}'"));
             changed.map(|changed| changed + &missing_nodes(args, name, options))
         }
         SpaceVerb::Drop { name, keep, kept_as, delete } => {
@@ -67,7 +68,7 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
             words.extend(keep.then(|| "KEEP".to_owned()));
             words.extend(kept_as.map(|consistency| consistency.kind().name().to_owned()));
             words.extend(delete.then(|| "DELETE".to_owned()));
-            change(args, &words, format!("space '{name}' ends"))
+            change(args, &words, format!("dropped space '{name}'"))
         }
     };
     end(done.map(|text| text.trim_end().to_owned()))
@@ -103,9 +104,10 @@ fn missing_nodes(args: &SpaceArgs, name: &str, options: &SpaceOptions) -> String
     }
     let mut spaces = survey.answers().flat_map(|facts| &facts.spaces);
     let is_eventual = spaces.any(|space| space.name == name && space.is_eventual());
-    let odd = if is_eventual { "" } else { ", an odd number," };
+    let odd = if is_eventual { "" } else { " (an odd number)" };
     format!(
-        "\n{wanted} copies take as many nodes: with {nodes} there are fewer{odd} until others join"
+        "\n{wanted} replicas need as many nodes, and the cluster has {nodes}: the space has \
+         fewer replicas{odd} until others join"
     )
 }
 
@@ -184,7 +186,7 @@ fn change(args: &SpaceArgs, words: &[String], done: String) -> Result<String, St
         match ask(args, &words) {
             Err(why) if why.starts_with("TRYAGAIN") && Instant::now() < until => {
                 if !told {
-                    eprintln!("waiting until an earlier change of the cluster is complete");
+                    eprintln!("waiting for an earlier cluster change to finish");
                     told = true;
                 }
                 sleep(SETTLING_PAUSE);

@@ -22,17 +22,17 @@ const FORMAT: u64 = 1;
 const BACKUP_OLD_MS: u64 = 36 * 3_600 * 1_000;
 
 /// The time allowed for a leadership transfer, and how often to survey again for one.
-const HANDOVER: Duration = Duration::from_millis(300);
-const HANDOVER_LOOKS: usize = 3;
+const TRANSFER_PAUSE: Duration = Duration::from_millis(300);
+const TRANSFER_RETRIES: usize = 3;
 
 /// Prints the status. The exit code is 0 only if the cluster is healthy.
 pub(crate) fn status(args: &StatusArgs) -> ExitCode {
     let mut survey = Survey::take(&args.at);
-    for _ in 0..HANDOVER_LOOKS {
+    for _ in 0..TRANSFER_RETRIES {
         if !may_pass(&survey) {
             break;
         }
-        std::thread::sleep(HANDOVER);
+        std::thread::sleep(TRANSFER_PAUSE);
         survey = Survey::take(&args.at);
     }
     let mut problems = problems(&survey);
@@ -77,7 +77,7 @@ fn json_of(survey: &Survey, problems: &[Problem]) -> Value {
 fn page(survey: &Survey, problems: &[Problem], all_shards: bool, width: usize) -> Vec<Line> {
     let mut page = verdict(survey, problems).wrapped(width);
     for (at, problem) in problems.iter().enumerate() {
-        let (style, _) = look(problem.health);
+        let (style, _) = appearance(problem.health);
         if at > 0 || problems.len() > 1 {
             page.extend(Line::new(style, format!("  {}", problem.title())).wrapped(width));
         }
@@ -102,7 +102,7 @@ fn page(survey: &Survey, problems: &[Problem], all_shards: bool, width: usize) -
     if !survey.eventual_shards().is_empty() {
         section("Eventual spaces", eventual::spaces(survey, width));
         if let Some(lines) = eventual::lag(survey, width) {
-            section("Eventual copies, changes on their way and the age of the oldest", lines);
+            section("Eventual replication lag: pending changes, age of the oldest", lines);
         }
     }
     if let Some(line) = backup(survey) {
@@ -115,7 +115,7 @@ fn page(survey: &Survey, problems: &[Problem], all_shards: bool, width: usize) -
 }
 
 /// Returns the style and symbol of a severity.
-pub(super) fn look(health: Health) -> (Style, char) {
+pub(super) fn appearance(health: Health) -> (Style, char) {
     match health {
         Health::Healthy => (Style::Good, '●'),
         Health::Degraded => (Style::Warn, '▲'),
@@ -126,11 +126,11 @@ pub(super) fn look(health: Health) -> (Style, char) {
 /// Returns the summary line.
 pub(super) fn verdict(survey: &Survey, problems: &[Problem]) -> Line {
     let health = health(problems);
-    let (style, sign) = look(health);
+    let (style, sign) = appearance(health);
     let text = match problems {
         [] => {
             let (nodes, shards) = (survey.nodes.len(), survey.shards().len());
-            let copies = if nodes > 1 { ", all copies keep up" } else { "" };
+            let copies = if nodes > 1 { ", all replicas up to date" } else { "" };
             format!("{}, {}{copies}", count(nodes, "node"), count(shards, "shard"))
         }
         [one] => one.title(),
@@ -191,8 +191,8 @@ pub(crate) fn node_list(at: &At) -> Result<String, String> {
     if survey.members().is_empty() {
         return Err(match survey.nodes.first().map(|asked| &asked.answer) {
             Some(Err(why)) => format!("no node answers: {why}"),
-            _ => "this node is not of a cluster that nodes join; `quorate cluster token` makes it \
-                  the first of one"
+            _ => "this node is standalone or in a static cluster; `quorate cluster token` turns \
+                 a standalone node into a cluster"
                 .into(),
         });
     }
@@ -210,7 +210,7 @@ pub(crate) fn node_list(at: &At) -> Result<String, String> {
         row.push(cell(asked.address.as_deref().unwrap_or("?")));
         row
     };
-    let titles = [">NODE", "NAME", "REGION", "ZONE", "STATE", ">COPIES", "RELEASE", "ADDRESS"];
+    let titles = [">NODE", "NAME", "REGION", "ZONE", "STATE", ">REPLICAS", "RELEASE", "ADDRESS"];
     let width = terminal_width().unwrap_or(usize::MAX);
     let lines = folded(&titles, survey.nodes.iter().map(row).collect(), width);
     Ok(lines.iter().map(|line| line.show(false, usize::MAX)).collect::<Vec<_>>().join("\n"))
@@ -299,7 +299,7 @@ fn spaces(survey: &Survey, width: usize) -> Vec<Line> {
         "CONSENSUS",
         ">SHARDS",
         ">SERVED",
-        ">MOST LAG",
+        ">MAX LAG",
         ">KEYS",
         ">IN MEMORY",
     ];
@@ -316,7 +316,7 @@ fn backup(survey: &Survey) -> Option<Line> {
     let old = now.saturating_sub(newest.until_ms);
     let verified = survey.answers().map(|facts| facts.backup.verified_ms).max().unwrap_or(0);
     let verified = match verified {
-        0 => "nobody has verified it since the nodes started (quorate backup verify)".into(),
+        0 => "not verified since the nodes started (quorate backup verify)".into(),
         at => format!("verified {} ago", age(now.saturating_sub(at))),
     };
     let style = if old > BACKUP_OLD_MS { Style::Warn } else { Style::Plain };
@@ -363,7 +363,7 @@ fn shards(survey: &Survey, width: usize) -> Vec<Line> {
         ">TERM",
         ">COMMITTED",
         ">APPLIED",
-        "COPIES LACK",
+        "REPLICA LAG",
         ">KEYS",
         ">MEMORY",
         ">REQUESTS",

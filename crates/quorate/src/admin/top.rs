@@ -20,7 +20,7 @@ use view::View;
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// How often an idle screen checks for a resize.
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 enum Event {
     Surveyed(Survey),
@@ -32,9 +32,7 @@ enum Event {
 /// Shows the screen until a key or a signal ends it.
 pub(crate) fn top(args: &TopArgs) -> ExitCode {
     if !std::io::stdout().is_terminal() || !std::io::stdin().is_terminal() {
-        eprintln!(
-            "quorate: top needs a terminal; `quorate status` says it once, --json for programs"
-        );
+        eprintln!("quorate: top needs a terminal; in scripts, use `quorate status --json`");
         return ExitCode::FAILURE;
     }
     match show(args) {
@@ -54,7 +52,7 @@ fn show(args: &TopArgs) -> std::io::Result<()> {
     let mut size = screen.size();
     loop {
         screen.draw(&view.lines(size.0, size.1))?;
-        match events.recv_timeout(LOOK_AGAIN) {
+        match events.recv_timeout(POLL_INTERVAL) {
             Ok(Event::Surveyed(survey)) => view.take(survey),
             Ok(Event::Keys(keys)) => {
                 if !view.press(&keys) {

@@ -45,7 +45,7 @@ impl Report {
                 .map(BufWriter::new)
                 .map_err(|error| format!("cannot write {}: {error}", path.display()))
         });
-        let hint = " (--list FILE has all)";
+        let hint = " (--list FILE lists all)";
         Ok(Self { list: list.transpose()?, hint, ..Self::default() })
     }
 
@@ -88,32 +88,32 @@ impl Report {
     /// Flushes the list of skipped keys.
     pub(super) fn finish(&mut self) -> Result<(), String> {
         let done = self.list.as_mut().map_or(Ok(()), std::io::Write::flush);
-        done.map_err(|error| format!("the list of what was left out is not complete: {error}"))
+        done.map_err(|error| format!("cannot write the list of skipped keys: {error}"))
     }
 
     /// Returns the summary; `only_read` marks a dry run.
     pub(crate) fn text(&self, only_read: bool) -> String {
         let mut text = format!(
             "{}: {}",
-            if only_read { "can be taken over" } else { "taken over" },
+            if only_read { "can be imported" } else { "imported" },
             count(self.taken as usize, "key")
         );
         if self.libraries > 0 {
             let noun = if self.libraries == 1 { "library" } else { "libraries" };
-            text += &format!(", {} {noun} of functions", self.libraries);
+            text += &format!(", {} function {noun}", self.libraries);
         }
         if self.expired > 0 {
-            text += &format!("; left out because they had expired: {}", self.expired);
+            text += &format!("; skipped as expired: {}", self.expired);
         }
         text.push('\n');
         if self.lasting > 0 {
             text += &format!(
-                "taken over without the expiry of single members (KeyDB's EXPIREMEMBER): {}\n",
+                "imported without member TTLs (KeyDB's EXPIREMEMBER): {}\n",
                 count(self.lasting as usize, "key")
             );
         }
         if !self.left.is_empty() {
-            text += "NOT taken over:\n";
+            text += "NOT imported:\n";
         }
         for (why, left) in &self.left {
             text += &format!("  {why}: {}\n", left.count);
@@ -163,9 +163,9 @@ mod tests {
         assert!(report.has_left());
         let text = report.text(false);
         for line in [
-            "taken over: 5 keys, 1 library of functions; left out because they had expired: 2\n",
+            "imported: 5 keys, 1 function library; skipped as expired: 2\n",
             "  an array: 25\n    a0\\n\n",
-            "    and 5 more (--list FILE has all)\n",
+            "    and 5 more (--list FILE lists all)\n",
             "  too long: 1\n    x (db 3)\n",
         ] {
             assert!(text.contains(line), "{text}");
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn the_progress_tells_what_is_left() {
+    fn progress_estimates_the_remaining_time() {
         let took = Duration::from_secs(30);
         assert_eq!(
             progress_text("writing", 250, Some(1000), 60_000, took),

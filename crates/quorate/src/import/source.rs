@@ -11,9 +11,8 @@ use std::path::{Path, PathBuf};
 const PIECE_BYTES: usize = 1 << 20;
 
 /// The error for an append-only file with an RDB preamble.
-const TAIL: &str = "after the keys, the file goes on with commands: it is an append-only file \
-    of Redis 4 to 6, and its last writes would be missing. Let that server write an RDB file with \
-    BGSAVE, and import that";
+const TAIL: &str = "commands follow the keys: this is an append-only file of Redis 4 to 6, and \
+     its last writes would be missing. Run BGSAVE on the source server and import the RDB file";
 
 pub(super) const AOF_BASE: &str = "this is the base file of an append-only directory, and lacks all \
     writes since the last rewrite. Import a file from BGSAVE, or accept that with --allow-aof-base";
@@ -100,8 +99,8 @@ impl Source {
             format!(", in the key '{}'", String::from_utf8_lossy(key).escape_debug())
         });
         format!(
-            "{} is cut off: it ends after {} bytes{key}. Copy it again, or let the server write a new \
-             one with BGSAVE",
+            "{} is truncated: it ends after {} bytes{key}. Copy it again, or create a new one \
+             with BGSAVE",
             self.name(),
             reader.position()
         )
@@ -111,11 +110,10 @@ impl Source {
     pub(super) fn explain(&self, error: &RdbError) -> String {
         let what = match error {
             RdbError::Unknown { .. } => {
-                ", from a server that is newer than this release, or has other types of values. \
-                 --match and --db cannot pass over it: delete that key there, or copy the others one \
-                 by one"
+                ", from a newer server or one with other value types. --match and --db cannot \
+                 skip it: delete that key on the source, or copy the other keys individually"
             }
-            _ => ". Copy it again, or let the server write a new one with BGSAVE",
+            _ => ". Copy it again, or create a new one with BGSAVE",
         };
         format!("{}: {error}{what}", self.name())
     }
@@ -138,16 +136,16 @@ impl Source {
             [b'B', b'Z', b'h', ..] => compressed("bzip2", "bzip2 -dc"),
             [b'P', b'K', 3, 4, ..] => format!("{name} is a zip archive: unpack it first"),
             [b'*', b'0'..=b'9', ..] | [b'#', b'T', b'S', b':', ..] => format!(
-                "{name} is an append-only file (AOF): commands, not an RDB file. Let that server write \
-                 an RDB file with BGSAVE, and import that"
+                "{name} is an append-only file (AOF). Run BGSAVE on the source server and \
+                 import the RDB file"
             ),
             [b'f', b'i', b'l', b'e', b' ', ..] => format!(
-                "{name} lists the parts of an append-only file. Let that server write an RDB file with \
-                 BGSAVE, and import that"
+                "{name} lists the parts of an append-only file. Run BGSAVE on the source server \
+                 and import the RDB file"
             ),
             _ => format!(
-                "{name} is no RDB file: those begin with REDIS or VALKEY. Redis writes one with BGSAVE; \
-                 CONFIG GET dir and CONFIG GET dbfilename say where"
+                "{name} is not an RDB file: it does not begin with REDIS or VALKEY. Create one \
+                 with BGSAVE; CONFIG GET dir and CONFIG GET dbfilename show its path"
             ),
         }
     }
@@ -161,8 +159,8 @@ fn inside(path: &Path) -> String {
     found.sort();
     match found.first() {
         Some(base) if base.to_string_lossy().ends_with(".base.rdb") => format!(
-            ", that of an append-only file: {} in it is an RDB file, but writes since then are in the \
-             others. Let that server write an RDB file with BGSAVE, and import that",
+            " of append-only files: {} is an RDB file, but lacks later writes. Run BGSAVE on \
+             the source server and import that file",
             base.file_name().unwrap_or_default().display()
         ),
         Some(file) => format!("; did you mean {}?", file.display()),

@@ -193,7 +193,7 @@ impl<'a> Writer<'a> {
             if PASSING.iter().any(|passing| error.starts_with(passing)) {
                 let since = *self.repeating.get_or_insert_with(Instant::now);
                 if since.elapsed() > REPEAT_PATIENCE {
-                    return Err(format!("the node does not take it: {error}"));
+                    return Err(format!("a write still fails after retries: {error}"));
                 }
                 repeats = true;
                 let is_repeated = request.is_repeated || error.starts_with("UNKNOWN");
@@ -202,7 +202,7 @@ impl<'a> Writer<'a> {
                 let key = request.key.clone();
                 self.next.requests.push(Request { end, key, is_repeated });
             } else if FATAL.iter().any(|fatal| error.starts_with(fatal)) {
-                return Err(format!("the node refuses to write: {error}"));
+                return Err(format!("the node rejected a write: {error}"));
             } else if is_there(&error) && request.is_repeated {
                 self.took(request);
             } else if !(is_there(&error) && self.keep) {
@@ -271,9 +271,9 @@ pub(super) fn reason(error: &str) -> &str {
     if is_there(error) {
         return "exists here, and was kept (--replace overwrites)";
     } else if error.starts_with("EVENTUAL This RESTORE needs copies that agree") {
-        return "is of an eventual space, where it may exist at another copy (--replace writes it)";
+        return "in an eventual space, where another replica may have it (--replace writes it)";
     } else if error.starts_with("EVENTUAL This RESTORE needs one order") {
-        return "a stream, which an eventual space cannot have";
+        return "a stream, which eventual spaces do not support";
     }
     let what = error.strip_prefix("ERR Bad data format: ").unwrap_or(error);
     what.split_once(" (RDB type").map_or(what, |(what, _)| what)

@@ -34,7 +34,7 @@ struct Wanted {
 }
 
 /// Copies the selected keys from a temporary node to the first node in `address` that answers.
-pub(super) fn take_over(
+pub(super) fn copy_keys(
     moment: &Moment,
     address: &str,
     args: &RestoreArgs,
@@ -73,9 +73,9 @@ pub(super) fn take_over(
         })
     });
     // The connection may have been idle for long while the backup was restored.
-    copied.and_then(|()| writer.finish()).map_err(|why| {
-        format!("{why}. What was written stays; run it again to go on: what is there is kept")
-    })?;
+    copied
+        .and_then(|()| writer.finish())
+        .map_err(|why| format!("{why}. Keys already written remain; run it again to continue"))?;
     let code = if report.has_left() { ExitCode::from(LEFT_OUT) } else { ExitCode::SUCCESS };
     Ok((report.text(false).trim_end().to_owned(), code))
 }
@@ -103,7 +103,7 @@ impl Wanted {
         let found = spaces.iter().find(|(other, _)| other == name);
         let (_, prefix) = found.ok_or_else(|| {
             let names: Vec<&str> = spaces.iter().map(|(name, _)| name.as_str()).collect();
-            format!("the backup has no space '{name}', but {}", names.join(", "))
+            format!("the backup has no space '{name}'; its spaces are {}", names.join(", "))
         })?;
         if let Some(number) = database::of_prefix(prefix) {
             return Ok(Self { database: Some(number), ..Self::default() });

@@ -65,7 +65,7 @@ fn export(
         }
         walk(&mut client, b"*", &|_| true, &mut |name, expiry, payload| {
             if !writer.dumped(name, Some(expiry).filter(|at| *at > 0), payload) {
-                return Err("the restored node answers DUMP in another way".into());
+                return Err("unexpected DUMP reply from the restored node".into());
             }
             keys += 1;
             if writer.len() < PIECE_BYTES {

@@ -27,7 +27,7 @@ const MEMORY: &str = "512mb";
 /// At the bound: the restore fails.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-const AGAIN: Duration = Duration::from_millis(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// Attempts to start the temporary node on free ports.
 /// At the bound: the restore fails.
@@ -58,10 +58,10 @@ pub(crate) struct Scratch(PathBuf);
 impl Scratch {
     /// Creates a directory under `TMPDIR`.
     fn temporary() -> Result<Self, String> {
-        let number = random().map_err(|error| format!("no random number: {error}"))?;
+        let number = random().map_err(|error| format!("cannot get a random number: {error}"))?;
         let path = std::env::temp_dir().join(format!("quorate-restore-{number:016x}"));
-        go_when_stopped(path.clone())
-            .map_err(|error| format!("this program cannot listen for signals: {error}"))?;
+        remove_on_signal(path.clone())
+            .map_err(|error| format!("cannot install signal handlers: {error}"))?;
         Self::create(path)
     }
 
@@ -106,7 +106,7 @@ impl Scratch {
 static STOPPING: Mutex<()> = Mutex::new(());
 
 /// Removes a directory and exits when a stop signal arrives.
-fn go_when_stopped(path: PathBuf) -> std::io::Result<()> {
+fn remove_on_signal(path: PathBuf) -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut stopped = Box::pin(signal(true));
     // The first poll installs the signal handlers.
@@ -124,7 +124,7 @@ fn go_when_stopped(path: PathBuf) -> std::io::Result<()> {
             if std::fs::remove_dir_all(&path).is_ok() || !path.exists() {
                 break;
             }
-            std::thread::sleep(AGAIN);
+            std::thread::sleep(RETRY_PAUSE);
         }
         std::process::exit(130);
     });
@@ -162,11 +162,11 @@ impl Trial {
         watch: &mut Watch<'_>,
     ) -> Result<(Self, Client), String> {
         let program = std::env::current_exe()
-            .map_err(|error| format!("this program does not find itself: {error}"))?;
+            .map_err(|error| format!("cannot locate the quorate executable: {error}"))?;
         let restoring =
             Restoring::begin(&scratch.0.join("data")).map_err(|error| error.to_string())?;
         let (restored, _) = restore_to(moment, restoring.without_size_limits(), watch)?;
-        let failed = |error: std::io::Error| format!("no node can be started: {error}");
+        let failed = |error: std::io::Error| format!("cannot start a temporary node: {error}");
         std::fs::write(scratch.0.join("spaces.toml"), spaces_file(&moment.cut().about))
             .map_err(failed)?;
         for _ in 0..ATTEMPTS_MAX {
@@ -177,10 +177,10 @@ impl Trial {
             let log = scratch.log();
             if !log.contains("another server uses that port") {
                 let why = if log.is_empty() { why } else { log };
-                return Err(format!("no node can serve what was restored: {why}"));
+                return Err(format!("the restored node failed to start: {why}"));
             }
         }
-        Err("other programs take every port that was free".into())
+        Err("cannot find free ports for a temporary node".into())
     }
 
     /// Returns the databases that may have keys. In a cluster, accessing an unused one would create
@@ -249,11 +249,11 @@ impl Client {
             match self.ask(&["DBSIZE"])? {
                 Value::Int(keys) => return Ok(keys.max(0) as u64),
                 // The node is still resolving in-doubt transactions.
-                Value::Error(_) if begun.elapsed() < PATIENCE => std::thread::sleep(AGAIN),
+                Value::Error(_) if begun.elapsed() < PATIENCE => std::thread::sleep(RETRY_PAUSE),
                 Value::Error(why) => {
                     return Err(format!("the restored keys cannot be counted: {why}"));
                 }
-                _ => return Err("the restored node answers DBSIZE in another way".into()),
+                _ => return Err("unexpected DBSIZE reply from the restored node".into()),
             }
         }
     }

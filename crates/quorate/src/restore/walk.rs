@@ -23,10 +23,10 @@ pub(super) fn walk(
             Value::Array(mut parts) if parts.len() == 2 => {
                 (parts.swap_remove(0), parts.swap_remove(0))
             }
-            other => return Err(strange(&other)),
+            other => return Err(unexpected(&other)),
         };
         let (Value::Bulk(next), Value::Array(keys)) = (next, keys) else {
-            return Err("the restored node answers SCAN in another way".into());
+            return Err("unexpected SCAN reply from the restored node".into());
         };
         let keys = keys.into_iter().filter_map(|key| match key {
             Value::Bulk(key) if is_wanted(&key) => Some(key),
@@ -42,13 +42,13 @@ pub(super) fn walk(
         for key in &keys {
             let expiry = match client.receive()? {
                 Value::Int(at) => at.max(0) as u64,
-                other => return Err(strange(&other)),
+                other => return Err(unexpected(&other)),
             };
             match client.receive()? {
                 Value::Bulk(payload) => visit(key, expiry, &payload)?,
                 // The key expired after the scan.
                 Value::Null => {}
-                other => return Err(strange(&other)),
+                other => return Err(unexpected(&other)),
             }
         }
         cursor = next;
@@ -58,9 +58,9 @@ pub(super) fn walk(
     }
 }
 
-fn strange(answer: &Value) -> String {
+fn unexpected(answer: &Value) -> String {
     match answer {
         Value::Error(text) => format!("the restored data cannot be read: {text}"),
-        _ => "the restored node answers in another way than it should".into(),
+        _ => "unexpected reply from the restored node".into(),
     }
 }

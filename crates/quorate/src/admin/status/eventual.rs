@@ -37,7 +37,7 @@ pub(super) fn spaces(survey: &Survey, width: usize) -> Vec<Line> {
     };
     let titles = [
         "SPACE",
-        ">COPIES",
+        ">REPLICAS",
         ">RETIRED",
         ">MOVING",
         ">UNSETTLED KEYS",
@@ -111,7 +111,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_page_tells_of_each_pair_and_counts_a_conflict_once() {
+    fn status_shows_each_pair_and_counts_a_conflict_once() {
         let mut nodes = with_eventual();
         nodes.iter_mut().for_each(|node| node["shards"][2]["copy"]["conflicts"] = json!(7));
         nodes[0]["shards"][2]["copy"]["others"][1] =

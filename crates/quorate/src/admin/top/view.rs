@@ -345,7 +345,7 @@ mod tests {
         view.take(survey(&later(cluster())));
         let got = screen(&view, 80, 24);
         let expected = "\
-● healthy: 3 nodes, 2 shards, all copies keep up
+● healthy: 3 nodes, 2 shards, all replicas up to date
 
 36.0k req/s   in 0/s   out 0/s   15 clients   3.0k keys
 
@@ -405,15 +405,15 @@ SHARD  SPACE    REQ/S  LEADER  LAG  KEYS  DATA  SLOTS
     }
 
     #[test]
-    fn a_node_that_started_anew_has_no_rate_over_its_lives() {
+    fn rates_do_not_span_a_restart() {
         let mut view = View::new();
         view.take(survey(&later(cluster())));
-        let mut anew = cluster();
-        anew[0]["run_id"] = json!("b");
-        anew[0]["uptime_ms"] = json!(70_000);
-        anew[0]["load"]["commands_per_second"] = json!(7.0);
-        anew[1]["uptime_ms"] = json!(62_000);
-        view.take(survey(&anew));
+        let mut fresh = cluster();
+        fresh[0]["run_id"] = json!("b");
+        fresh[0]["uptime_ms"] = json!(70_000);
+        fresh[0]["load"]["commands_per_second"] = json!(7.0);
+        fresh[1]["uptime_ms"] = json!(62_000);
+        view.take(survey(&fresh));
         assert_eq!(view.rates[&1].commands, 7.0);
         // Reset counters give a rate of zero, not a negative one.
         assert_eq!(view.rates[&2].commands, 0.0);
