@@ -214,10 +214,10 @@ fn framed(body: &[u8]) -> Vec<u8> {
 
 fn checked_len(bytes: [u8; 4]) -> std::io::Result<usize> {
     let len = u32::from_le_bytes(bytes) as usize;
-    if len > BODY_BYTES_MAX { Err(nonsense()) } else { Ok(len) }
+    if len > BODY_BYTES_MAX { Err(malformed()) } else { Ok(len) }
 }
 
-fn nonsense() -> std::io::Error {
+fn malformed() -> std::io::Error {
     std::io::Error::new(std::io::ErrorKind::InvalidData, "invalid answer")
 }
 
@@ -247,7 +247,7 @@ async fn read_call(wire: &mut Wire) -> std::io::Result<Call> {
     wire.read_all(&mut len).await?;
     let mut body = vec![0; checked_len(len)?];
     wire.read_all(&mut body).await?;
-    Call::decode(&body).ok_or_else(nonsense)
+    Call::decode(&body).ok_or_else(malformed)
 }
 
 // --- at the caller ---------------------------------------------------------------------------
@@ -277,5 +277,5 @@ pub(crate) fn ask(
     stream.read_exact(&mut len)?;
     let mut body = vec![0; checked_len(len)?];
     stream.read_exact(&mut body)?;
-    Answer::decode(&body).ok_or_else(nonsense)
+    Answer::decode(&body).ok_or_else(malformed)
 }

@@ -35,12 +35,12 @@ const RECORD_BYTES: usize = 16 << 10;
 const RECORDS_SPARE: u64 = 1 << 16;
 
 /// The node's TLS configuration for clients.
-pub(crate) struct Shown {
+pub(crate) struct ClientAcceptor {
     is_only: bool,
     config: Arc<Renewed<ServerConfig>>,
 }
 
-impl Shown {
+impl ClientAcceptor {
     pub(crate) fn new(settings: ClientTls) -> Result<Self, TlsError> {
         let ClientTls { cert, key, ca, only: is_only } = settings.clone();
         let files = [cert, key].into_iter().chain(ca).collect();
@@ -64,11 +64,11 @@ impl Shown {
     }
 
     /// Starts a TLS session with a client.
-    fn accept(&self) -> Result<Sealed, rustls::Error> {
+    fn accept(&self) -> Result<Encrypted, rustls::Error> {
         let mut connection = ServerConnection::new(self.config())?;
         // The buffer is always drained immediately.
         connection.set_buffer_limit(None);
-        Ok(Sealed { connection, records: 0 })
+        Ok(Encrypted { connection, records: 0 })
     }
 }
 
@@ -105,22 +105,22 @@ fn records_max(suite: SupportedCipherSuite) -> u64 {
 }
 
 /// A client's transport: plain text or TLS.
-pub(crate) enum Speech {
+pub(crate) enum Transport {
     /// The client has sent nothing yet.
-    Unheard,
+    Undetected,
     Plain,
-    Sealed(Box<Sealed>),
+    Encrypted(Box<Encrypted>),
 }
 
 /// The server side of a TLS connection.
-pub(crate) struct Sealed {
+pub(crate) struct Encrypted {
     connection: ServerConnection,
     /// Records sent.
     records: u64,
 }
 
 /// The result of decoding bytes from a client's socket.
-pub(crate) struct Heard<'a> {
+pub(crate) struct Decoded<'a> {
     /// Plaintext RESP input.
     pub(crate) commands: Cow<'a, [u8]>,
     /// Raw bytes to write to the socket immediately.
@@ -138,7 +138,7 @@ pub(crate) enum Next {
     Refused,
 }
 
-impl<'a> Heard<'a> {
+impl<'a> Decoded<'a> {
     fn plain(bytes: &'a [u8]) -> Self {
         Self { commands: Cow::Borrowed(bytes), answer: Cow::Borrowed(&[]), next: Next::More }
     }
@@ -148,33 +148,37 @@ impl<'a> Heard<'a> {
     }
 }
 
-impl Speech {
+impl Transport {
     /// Whether the transport is known and any handshake is complete.
     pub(crate) fn is_open(&self) -> bool {
         match self {
-            Self::Unheard => false,
+            Self::Undetected => false,
             Self::Plain => true,
-            Self::Sealed(sealed) => !sealed.connection.is_handshaking(),
+            Self::Encrypted(sealed) => !sealed.connection.is_handshaking(),
         }
     }
 
     /// Decodes bytes from the socket. `bytes` must not be empty.
-    pub(crate) fn hear<'a>(&mut self, shown: Option<&Shown>, bytes: &'a [u8]) -> Heard<'a> {
+    pub(crate) fn hear<'a>(
+        &mut self,
+        shown: Option<&ClientAcceptor>,
+        bytes: &'a [u8],
+    ) -> Decoded<'a> {
         match self {
-            Self::Plain => return Heard::plain(bytes),
-            Self::Sealed(sealed) => return sealed.open(bytes),
-            Self::Unheard => {}
+            Self::Plain => return Decoded::plain(bytes),
+            Self::Encrypted(sealed) => return sealed.open(bytes),
+            Self::Undetected => {}
         }
         match shown {
             Some(shown) if bytes[0] == HANDSHAKE => match shown.accept() {
                 Ok(mut sealed) => {
                     let heard = sealed.open(bytes);
-                    *self = Self::Sealed(Box::new(sealed));
+                    *self = Self::Encrypted(Box::new(sealed));
                     heard
                 }
                 Err(error) => {
                     tracing::warn!(%error, "rejected a client: cannot start a TLS session");
-                    Heard::refused(Cow::Borrowed(&NO_TLS))
+                    Decoded::refused(Cow::Borrowed(&NO_TLS))
                 }
             },
             None if bytes[0] == HANDSHAKE => {
@@ -185,12 +189,12 @@ impl Speech {
                          --tls-cert and --tls-key"
                     );
                 });
-                Heard::refused(Cow::Borrowed(&NO_TLS))
+                Decoded::refused(Cow::Borrowed(&NO_TLS))
             }
-            Some(shown) if shown.is_only => Heard::refused(Cow::Borrowed(TLS_ONLY)),
+            Some(shown) if shown.is_only => Decoded::refused(Cow::Borrowed(TLS_ONLY)),
             _ => {
                 *self = Self::Plain;
-                Heard::plain(bytes)
+                Decoded::plain(bytes)
             }
         }
     }
@@ -198,25 +202,25 @@ impl Speech {
     /// Encodes replies for the socket. Fails if the TLS session can send no more.
     pub(crate) fn seal(&mut self, bytes: Vec<u8>) -> std::io::Result<Vec<u8>> {
         match self {
-            Self::Sealed(sealed) => sealed.seal(&bytes),
-            Self::Unheard | Self::Plain => Ok(bytes),
+            Self::Encrypted(sealed) => sealed.seal(&bytes),
+            Self::Undetected | Self::Plain => Ok(bytes),
         }
     }
 
     /// Returns the bytes that close the transport: `close_notify` for TLS.
     pub(crate) fn end(&mut self) -> Vec<u8> {
-        let Self::Sealed(sealed) = self else { return Vec::new() };
+        let Self::Encrypted(sealed) = self else { return Vec::new() };
         sealed.connection.send_close_notify();
         sealed.take_out()
     }
 }
 
-impl Sealed {
-    fn open(&mut self, mut bytes: &[u8]) -> Heard<'static> {
+impl Encrypted {
+    fn open(&mut self, mut bytes: &[u8]) -> Decoded<'static> {
         if self.is_used_up() {
             // Ignore further commands, but still deliver outstanding replies.
             let (commands, answer) = (Vec::new().into(), Vec::new().into());
-            return Heard { commands, answer, next: Next::Ended };
+            return Decoded { commands, answer, next: Next::Ended };
         }
         let mut commands = Vec::new();
         let mut next = Next::More;
@@ -233,7 +237,7 @@ impl Sealed {
                 Next::Refused
             });
         }
-        Heard { commands: commands.into(), answer: self.take_out().into(), next }
+        Decoded { commands: commands.into(), answer: self.take_out().into(), next }
     }
 
     fn open_some(&mut self, bytes: &mut &[u8], opened: &mut Vec<u8>) -> std::io::Result<Next> {
@@ -279,7 +283,7 @@ mod tests {
     use rustls::{ClientConfig, ClientConnection, RootCertStore};
 
     /// Connects a client that supports only `suite`, and returns both ends.
-    fn connected(suite: SupportedCipherSuite) -> (ClientConnection, Sealed) {
+    fn connected(suite: SupportedCipherSuite) -> (ClientConnection, Encrypted) {
         let key = rcgen::KeyPair::generate().unwrap();
         let certificate = rcgen::CertificateParams::new(["node".to_owned()]).unwrap();
         let certificate = certificate.self_signed(&key).unwrap().der().clone();
@@ -301,14 +305,14 @@ mod tests {
         let mut client =
             ClientConnection::new(Arc::new(client), "node".try_into().unwrap()).unwrap();
         let connection = ServerConnection::new(Arc::new(server.unwrap())).unwrap();
-        let mut sealed = Sealed { connection, records: 0 };
+        let mut sealed = Encrypted { connection, records: 0 };
         while client.is_handshaking() {
             say(&mut client, &mut sealed, b"");
         }
         (client, sealed)
     }
 
-    fn say(client: &mut ClientConnection, sealed: &mut Sealed, text: &[u8]) -> Heard<'static> {
+    fn say(client: &mut ClientConnection, sealed: &mut Encrypted, text: &[u8]) -> Decoded<'static> {
         client.writer().write_all(text).unwrap();
         let mut bytes = Vec::new();
         while client.wants_write() {

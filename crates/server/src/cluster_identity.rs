@@ -11,7 +11,7 @@
 
 use crate::datadir::write_file;
 use crate::error::ServeError;
-use crate::tls::Pass;
+use crate::tls::NodeCredentials;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::hash::hash64;
 use quorate_base::ids::NodeId;
@@ -24,16 +24,16 @@ const MAGIC: u64 = u64::from_le_bytes(*b"QCLUSTER");
 
 /// The contents of `cluster.map`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Belongs {
+pub(crate) struct ClusterMembership {
     /// This node.
     pub(crate) node: NodeId,
     /// This node's certificate and key.
-    pub(crate) pass: Pass,
+    pub(crate) pass: NodeCredentials,
     /// The newest known cluster map.
     pub(crate) map: ClusterMap,
 }
 
-impl Belongs {
+impl ClusterMembership {
     /// Reads the file; `None` if it does not exist.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, ServeError> {
         let path = dir.join(FILE);
@@ -70,7 +70,7 @@ impl Belongs {
         let is_sound = reader.u64()? == MAGIC && reader.u64()? == hash64(MAGIC, reader.rest());
         let node = reader.varint().filter(|_| is_sound)?;
         let (certificate, key) = (reader.bytes()?.to_vec(), reader.bytes()?.to_vec());
-        let pass = Pass { certificate, key };
+        let pass = NodeCredentials { certificate, key };
         Some(Self { node, pass, map: ClusterMap::decode(reader.rest())? })
     }
 }
@@ -83,17 +83,17 @@ mod tests {
     #[test]
     fn it_outlives_the_process_and_damage_is_seen() {
         let dir = tempfile::TempDir::new().unwrap();
-        assert!(Belongs::read(dir.path()).unwrap().is_none());
+        assert!(ClusterMembership::read(dir.path()).unwrap().is_none());
         let space = Space { shards: 1, replicas: 3, ..Space::default() };
         let map = ClusterMap { version: 3, spaces: vec![space], ..ClusterMap::default() };
-        let pass = Pass { certificate: vec![1], key: vec![2, 3] };
-        let belongs = Belongs { node: 2, pass, map };
+        let pass = NodeCredentials { certificate: vec![1], key: vec![2, 3] };
+        let belongs = ClusterMembership { node: 2, pass, map };
         belongs.write(dir.path()).unwrap();
-        assert_eq!(Belongs::read(dir.path()).unwrap(), Some(belongs));
+        assert_eq!(ClusterMembership::read(dir.path()).unwrap(), Some(belongs));
         let path = dir.path().join(FILE);
         let mut bytes = std::fs::read(&path).unwrap();
         *bytes.last_mut().unwrap() ^= 1;
         std::fs::write(&path, bytes).unwrap();
-        assert!(Belongs::read(dir.path()).is_err());
+        assert!(ClusterMembership::read(dir.path()).is_err());
     }
 }

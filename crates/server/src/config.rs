@@ -172,10 +172,7 @@ fn size_limit(values: &Values) -> Result<SizeLimit, String> {
         values.get("eviction", &eviction_names(), |text| Eviction::named(text.as_bytes()));
     let eviction = eviction?.unwrap_or_default();
     if eviction != Eviction::Never && bytes == 0 {
-        return Err(format!(
-            "eviction = {} needs a max_size: {MAX_SIZE}",
-            eviction.name()
-        ));
+        return Err(format!("eviction = {} needs a max_size: {MAX_SIZE}", eviction.name()));
     }
     Ok(SizeLimit { bytes, eviction })
 }
@@ -368,9 +365,11 @@ impl Config {
             log: values.text("log").unwrap_or(default.log),
             spaces: spaces.iter().map(Space::read).collect::<Result<_, _>>()?,
             name: values
-                .get("name", "a name that is not a number, because commands read a number as a node id", |text| {
-                    Some(text.to_owned()).filter(|name| name.parse::<u64>().is_err())
-                })?
+                .get(
+                    "name",
+                    "a name that is not a number, because commands read a number as a node id",
+                    |text| Some(text.to_owned()).filter(|name| name.parse::<u64>().is_err()),
+                )?
                 .unwrap_or_default(),
             region: values.text("region").unwrap_or_default(),
             zone: values.text("zone").unwrap_or_default(),
@@ -381,11 +380,9 @@ impl Config {
             cluster_settings: ClusterSettings {
                 name: values.text("cluster.name").unwrap_or_default(),
                 node: values
-                    .get(
-                        "cluster.node",
-                        "this node's id in the peer list, such as 1",
-                        |text| text.parse().ok(),
-                    )?
+                    .get("cluster.node", "this node's id in the peer list, such as 1", |text| {
+                        text.parse().ok()
+                    })?
                     .unwrap_or_default(),
                 peers: values.text("cluster.peers").unwrap_or_default(),
                 peer_listen: values
@@ -445,8 +442,10 @@ impl Config {
                 .into());
         }
         if is_fixed && self.join.is_some() {
-            return Err("--join cannot be used with a static cluster (--peers); give only one of them"
-                .into());
+            return Err(
+                "--join cannot be used with a static cluster (--peers); give only one of them"
+                    .into(),
+            );
         }
         if is_fixed && self.password.is_some() {
             return Err(

@@ -13,7 +13,7 @@
 //!   store/<shard>/  one LSM tree per shard
 //! ```
 
-use crate::cluster_identity::Belongs;
+use crate::cluster_identity::ClusterMembership;
 use crate::config::{Cluster, Config, DEFAULT_SPACE_SHARDS};
 use crate::error::ServeError;
 use crate::{damage, permissions, redis_files};
@@ -46,7 +46,7 @@ pub(crate) struct DataDir {
     pub(crate) path: PathBuf,
     pub(crate) identity: Identity,
     /// The node's membership; `None` if it is standalone or in a static cluster.
-    pub(crate) belongs: Option<Belongs>,
+    pub(crate) belongs: Option<ClusterMembership>,
     /// The directory was empty until now.
     pub(crate) is_new: bool,
     _lock: File,
@@ -131,7 +131,7 @@ impl DataDir {
             return Err(ServeError::Restoring(path));
         }
         let is_new = !path.join("node.json").exists();
-        let belongs = Belongs::read(&path)?;
+        let belongs = ClusterMembership::read(&path)?;
         let identity = Identity::load_or_create(&path, config, belongs.as_ref())?;
         Ok(Self { path, identity, belongs, is_new, _lock: lock })
     }
@@ -188,7 +188,7 @@ impl Identity {
     fn load_or_create(
         dir: &Path,
         config: &Config,
-        belongs: Option<&Belongs>,
+        belongs: Option<&ClusterMembership>,
     ) -> Result<Self, ServeError> {
         let path = dir.join("node.json");
         let file = |doing, source| ServeError::DataDir { doing, path: path.clone(), source };
@@ -273,7 +273,7 @@ impl Identity {
     /// Fails if the node was removed, or if the settings describe a static cluster.
     fn check_membership(
         self,
-        belongs: &Belongs,
+        belongs: &ClusterMembership,
         is_fixed: bool,
         dir: &Path,
     ) -> Result<Self, ServeError> {

@@ -12,7 +12,7 @@
 //! ```
 
 use crate::args::DrillArgs;
-use crate::cluster_identity::Belongs;
+use crate::cluster_identity::ClusterMembership;
 use crate::datadir::{Drill, Identity, lock};
 use crate::error::ServeError;
 use quorate_base::hash::hash64;
@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 struct Copy {
     path: PathBuf,
     identity: Identity,
-    belongs: Option<Belongs>,
+    belongs: Option<ClusterMembership>,
     _lock: File,
 }
 
@@ -54,9 +54,10 @@ impl Copy {
         let path = path.canonicalize().map_err(failed)?;
         let lock = lock(&path)?;
         let identity = Identity::read(&path.join("node.json"))?;
-        let belongs = Belongs::read(&path)?;
+        let belongs = ClusterMembership::read(&path)?;
         if belongs.is_none() && identity.cluster.is_none() {
-            let reason = "it belongs to a standalone node, whose copies can be started without a drill";
+            let reason =
+                "it belongs to a standalone node, whose copies can be started without a drill";
             return Err(ServeError::Cluster { path, reason: reason.into() });
         }
         Ok(Self { path, identity, belongs, _lock: lock })

@@ -7,10 +7,10 @@
 
 use crate::allocator::{self, REGION_BYTES};
 use crate::backup_history::HistoryFile;
-use crate::client_tls::{HANDSHAKE_PATIENCE, Next, Shown, Speech};
+use crate::client_tls::{ClientAcceptor, HANDSHAKE_PATIENCE, Next, Transport};
 use crate::clock::Clock;
 use crate::inbox::{Inboxes, Input};
-use crate::input_batch::Gathered;
+use crate::input_batch::InputBatch;
 use crate::observed::Observed;
 use crate::peers::Outboxes;
 use crate::redis_sync::{self, Receiver};
@@ -76,7 +76,7 @@ pub(crate) struct Outlets {
     /// Asks the node to stop, as a signal does.
     pub(crate) stop: Arc<Notify>,
     /// The client TLS configuration, if enabled.
-    pub(crate) shown: Option<Arc<Shown>>,
+    pub(crate) shown: Option<Arc<ClientAcceptor>>,
     /// Which workers have stopped. All keep running until the last one stops, since it may depend
     /// on the others.
     pub(crate) stopped: Arc<[AtomicBool]>,
@@ -99,7 +99,7 @@ struct Shared {
     effects: RefCell<Vec<Effect>>,
     inbox: RefCell<UnboundedReceiver<Input>>,
     buffer: RefCell<Box<[u8]>>,
-    gathered: RefCell<Gathered>,
+    gathered: RefCell<InputBatch>,
     /// Wakes the tail.
     turn: Notify,
     /// Wakes client tasks paused by backpressure.
@@ -113,7 +113,7 @@ struct Shared {
 /// A client's socket and unsent output.
 struct Client {
     writer: OwnedWriteHalf,
-    speech: RefCell<Speech>,
+    speech: RefCell<Transport>,
     unsent: RefCell<Unsent>,
     /// The output grew large, so its memory should be released afterwards.
     is_long: Cell<bool>,
@@ -317,7 +317,7 @@ impl Shared {
                     let events = Arc::clone(&self.outlets.shard_events);
                     tokio::task::spawn_local(async move {
                         tokio::time::sleep(shard_events::GATHER).await;
-                        events.tell();
+                        events.log_pending();
                     });
                 }
             }
@@ -326,17 +326,17 @@ impl Shared {
             Effect::DropTable { shard } => self.ask_store(store::Request::Drop(shard)),
             // The read-ahead thread runs until the process exits.
             Effect::ReadAhead(ahead) => drop(self.outlets.reader.send((self.id, ahead))),
-            Effect::UsesDatabases => self.tell_membership(membership::Request::UsesDatabases),
+            Effect::UsesDatabases => self.ask_membership(membership::Request::UsesDatabases),
             Effect::Quiet { databases } => {
-                self.tell_membership(membership::Request::Quiet { databases });
+                self.ask_membership(membership::Request::Quiet { databases });
             }
-            Effect::Map(map) => self.tell_membership(membership::Request::Map(map)),
+            Effect::Map(map) => self.ask_membership(membership::Request::Map(map)),
             Effect::Changed { ticket, reply } => {
-                self.tell_membership(membership::Request::Changed { ticket, reply });
+                self.ask_membership(membership::Request::Changed { ticket, reply });
             }
             Effect::Control { conn, slot, control } => {
                 let client = membership::Client { worker: self.id, conn, slot };
-                self.tell_membership(membership::Request::Control { client, control });
+                self.ask_membership(membership::Request::Control { client, control });
             }
             Effect::RedisSync { conn, slot, task } => {
                 let client = membership::Client { worker: self.id, conn, slot };
@@ -380,7 +380,7 @@ impl Shared {
             Ok(socket) => std::net::TcpStream::from(socket),
             Err(error) => return tracing::warn!(%error, "cannot send the RDB file to a client"),
         };
-        let speech = client.speech.replace(Speech::Plain);
+        let speech = client.speech.replace(Transport::Plain);
         let (over, ends) = oneshot::channel();
         client.lent.set(Some(ends));
         client.wake.notify_one();
@@ -388,7 +388,7 @@ impl Shared {
         self.ask_redis_sync(redis_sync::Request::Replicate(receiver));
     }
 
-    fn tell_membership(&self, request: membership::Request) {
+    fn ask_membership(&self, request: membership::Request) {
         if self.outlets.membership.send(request).is_err() {
             self.outlets.fatal.stop("the membership thread has exited");
         }
@@ -558,7 +558,7 @@ impl Shared {
         let (reader, writer) = stream.into_split();
         let client = Rc::new(Client {
             writer,
-            speech: RefCell::new(if is_trusted { Speech::Plain } else { Speech::Unheard }),
+            speech: RefCell::new(if is_trusted { Transport::Plain } else { Transport::Undetected }),
             unsent: RefCell::default(),
             is_long: Cell::new(false),
             closing: Cell::new(false),

@@ -4,7 +4,7 @@
 mod dashboard;
 mod metrics;
 
-use crate::client_tls::Shown;
+use crate::client_tls::ClientAcceptor;
 use crate::watch::Watch;
 use axum::Router;
 use axum::extract::State;
@@ -21,7 +21,11 @@ use std::sync::Arc;
 const PATHS: [&str; 5] = ["/metrics", "/status", "/health", "/health/eventual", "/health/live"];
 
 /// Serves HTTP forever, and HTTPS too if client TLS is enabled.
-pub(crate) async fn serve(listener: TcpListener, watch: Arc<Watch>, shown: Option<Arc<Shown>>) {
+pub(crate) async fn serve(
+    listener: TcpListener,
+    watch: Arc<Watch>,
+    shown: Option<Arc<ClientAcceptor>>,
+) {
     let address = listener.local_addr().expect("a bound socket has an address");
     let is_tls_only = shown.as_ref().is_some_and(|shown| shown.is_only());
     let open = PATHS.iter().fold(Router::new(), |router, path| router.route(path, any(answer)));
@@ -115,8 +119,9 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
     warnings.extend(without_copy(status));
     let copies = || status.shards.iter().filter_map(|shard| shard.copy.as_ref());
     if copies().any(EventualStatus::refuses_writes) {
-        warnings
-            .push("the replication backlog of an eventual shard is full: writes are refused".into());
+        warnings.push(
+            "the replication backlog of an eventual shard is full: writes are refused".into(),
+        );
     }
     let ahead = copies().flat_map(|copy| &copy.others).filter(|other| other.clock_ahead_ms > 0);
     for node in ahead.map(|other| other.node).collect::<BTreeSet<_>>() {
@@ -133,7 +138,10 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
         warnings.push("the tables are far behind the journal: writes wait".into());
     }
     for certificate in status.certificates.iter().filter(|certificate| certificate.runs_out) {
-        warnings.push(format!("the certificate for {} expires soon or has expired", certificate.shown_to));
+        warnings.push(format!(
+            "the certificate for {} expires soon or has expired",
+            certificate.shown_to
+        ));
     }
     for peer in status.peers.iter().filter(|peer| !peer.up) {
         warnings.push(format!("no link with node {}", peer.node));

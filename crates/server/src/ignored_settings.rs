@@ -44,7 +44,7 @@ mod tests {
     use quorate_node::config::SizeLimit;
 
     #[test]
-    fn what_the_cluster_decides_is_told() {
+    fn overridden_settings_cause_warnings() {
         let space = |name: &str, prefix: &str| Space {
             name: name.into(),
             prefix: prefix.into(),

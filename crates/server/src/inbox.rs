@@ -99,7 +99,7 @@ pub(crate) struct Inboxes {
     /// Queued peer bytes per worker.
     peer_bytes: Arc<[AtomicUsize]>,
     /// Notified when a worker's peer bytes fall back within the bound.
-    peer_room: Arc<Notify>,
+    peer_capacity: Arc<Notify>,
 }
 
 impl Inboxes {
@@ -107,7 +107,7 @@ impl Inboxes {
     pub(crate) fn new(workers: u16) -> (Self, Vec<UnboundedReceiver<Input>>) {
         let (senders, receivers) = (0..workers).map(|_| unbounded_channel()).unzip();
         let peer_bytes = (0..workers).map(|_| AtomicUsize::new(0)).collect();
-        (Self { senders, peer_bytes, peer_room: Arc::default() }, receivers)
+        (Self { senders, peer_bytes, peer_capacity: Arc::default() }, receivers)
     }
 
     /// Sends `input` to a worker, or drops it if the worker has exited.
@@ -129,7 +129,7 @@ impl Inboxes {
     pub(crate) fn took_peer_bytes(&self, worker: WorkerId, bytes: usize) {
         let before = self.peer_bytes[usize::from(worker)].fetch_sub(bytes, Ordering::Relaxed);
         if before > PEER_BYTES_MAX && before - bytes <= PEER_BYTES_MAX {
-            self.peer_room.notify_waiters();
+            self.peer_capacity.notify_waiters();
         }
     }
 
@@ -140,8 +140,8 @@ impl Inboxes {
 
     /// Waits until [`Inboxes::peers_must_wait`] may have changed. A wake-up can be missed, so
     /// callers must also poll.
-    pub(crate) async fn peer_room(&self) {
-        self.peer_room.notified().await;
+    pub(crate) async fn peer_capacity(&self) {
+        self.peer_capacity.notified().await;
     }
 
     /// Returns the number of workers.

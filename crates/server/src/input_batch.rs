@@ -16,13 +16,13 @@ const GATHERED_MAX: usize = 64;
 
 /// Inputs in the order in which they were read.
 #[derive(Default)]
-pub(crate) struct Gathered {
+pub(crate) struct InputBatch {
     bytes: Vec<u8>,
     /// Each input's connection and end offset.
     ends: Vec<(ConnId, usize)>,
 }
 
-impl Gathered {
+impl InputBatch {
     /// Appends `input`. Returns false if the caller must execute it immediately instead.
     pub(crate) fn push(&mut self, conn: ConnId, input: &[u8]) -> bool {
         let fits = input.len() <= INPUT_BYTES_MAX && self.ends.len() < GATHERED_MAX;
@@ -56,7 +56,7 @@ mod tests {
 
     #[test]
     fn short_inputs_come_back_in_order_and_the_others_are_left_to_the_caller() {
-        let mut gathered = Gathered::default();
+        let mut gathered = InputBatch::default();
         assert!(gathered.push(2, b"GET a\r\n") && gathered.push(1, b"GE"));
         assert!(!gathered.push(1, &[0; INPUT_BYTES_MAX + 1]));
         assert!(gathered.push(2, b"x"));

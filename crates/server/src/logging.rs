@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn levels_are_by_module_and_nonsense_is_named() {
+    fn levels_are_by_module_and_errors_name_the_filter() {
         let some = levels("warn, quorate::serve=debug").unwrap();
         assert!(some.would_enable("quorate_server::journal", &Level::DEBUG));
         assert!(!some.would_enable("quorate_backup", &Level::INFO));

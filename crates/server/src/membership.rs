@@ -25,15 +25,15 @@ pub(crate) use join::join;
 use quorate_client::os::random;
 
 use crate::call::{Answer, Call};
-use crate::cluster_identity::Belongs;
+use crate::cluster_identity::ClusterMembership;
 use crate::config::Config;
 use crate::datadir::{Drill, Identity};
 use crate::error::ServeError;
 use crate::inbox::Input;
 use crate::known::Known;
-use crate::peers::{Around, Links, Own, Places};
+use crate::peers::{Links, Own, Places, RuntimeHandles};
 use crate::serve::{Fatal, spawn};
-use crate::tls::{self, Authority, Pass, Tls};
+use crate::tls::{self, Authority, NodeCredentials, Tls};
 use quorate_drivers::Micros;
 use quorate_drivers::membership::{self, Copy, FOUNDER, MembershipDriver, Notice, first_map};
 use quorate_node::cluster::{ClusterMap, Member};
@@ -74,7 +74,7 @@ pub(crate) enum Request {
     /// Another node says that this one was removed.
     Removed,
     /// Requests the current cluster map.
-    Tell(Sender<ClusterMap>),
+    GetMap(Sender<ClusterMap>),
 }
 
 /// The destination of a reply.
@@ -93,7 +93,7 @@ pub(crate) struct MembershipThread {
     identity: Identity,
     /// Peer TLS with the operator's certificates, if any.
     brought: Option<Tls>,
-    around: Around,
+    around: RuntimeHandles,
     requests: Receiver<Request>,
     sender: Sender<Request>,
     fatal: Fatal,
@@ -139,7 +139,7 @@ struct Founding {
 struct Membership {
     driver: MembershipDriver<Waiting>,
     /// This node's certificate and key.
-    pass: Pass,
+    pass: NodeCredentials,
     tls: Tls,
     /// This node's peer address.
     address: String,
@@ -148,7 +148,7 @@ struct Membership {
 
 /// A member's state at startup.
 pub(crate) struct Start {
-    pub(crate) belongs: Belongs,
+    pub(crate) belongs: ClusterMembership,
     pub(crate) listener: TcpListener,
     pub(crate) own: Member,
 }
@@ -160,7 +160,7 @@ impl MembershipThread {
         started_as: Arc<quorate_node::Config>,
         (dir, identity): (PathBuf, Identity),
         brought: Option<Tls>,
-        around: Around,
+        around: RuntimeHandles,
         (sender, requests): (Sender<Request>, Receiver<Request>),
         start: Option<Start>,
     ) -> Result<(Self, Option<Links>), ServeError> {
@@ -220,7 +220,7 @@ impl MembershipThread {
             }
             Request::Call { call, answer } => self.on_call(call, answer),
             Request::Removed => self.leave(),
-            Request::Tell(sender) => {
+            Request::GetMap(sender) => {
                 if let State::Member(member) = &self.state {
                     // The caller is blocked on the receiver.
                     let _ = sender.send(member.driver.map().clone());
@@ -327,11 +327,11 @@ impl MembershipThread {
         let Founding { name, listener, own, databases, waiting, .. } = founding;
         let authority = Authority::new()?;
         let (key, public_key) = tls::new_key()?;
-        let pass = Pass { certificate: authority.issue(FOUNDER, &public_key)?, key };
+        let pass = NodeCredentials { certificate: authority.issue(FOUNDER, &public_key)?, key };
         let id = random().map_err(ServeError::Thread)?;
         let mut map = first_map(&self.started_as, id, name, own.clone(), &databases);
         map.secrets = authority.to_secrets();
-        let belongs = Belongs { node: FOUNDER, pass, map: map.clone() };
+        let belongs = ClusterMembership { node: FOUNDER, pass, map: map.clone() };
         write_map(&belongs, &self.dir).map_err(|source| ServeError::DataDir {
             doing: "write the cluster map to",
             path: self.dir.clone(),
@@ -357,7 +357,7 @@ impl MembershipThread {
 
     /// Enters the member state and returns the links to run.
     fn belong(&mut self, start: Start) -> Result<Links, ServeError> {
-        let Start { belongs: Belongs { node, pass, map }, listener, own } = start;
+        let Start { belongs: ClusterMembership { node, pass, map }, listener, own } = start;
         let tls = match &self.brought {
             Some(brought) => brought.clone(),
             None => Tls::issued(&map, &pass)?,
@@ -550,13 +550,13 @@ impl Membership {
     }
 
     /// Returns the state to persist for `map`.
-    fn belongs(&self, map: &ClusterMap) -> Belongs {
-        Belongs { node: self.driver.node(), pass: self.pass.clone(), map: map.clone() }
+    fn belongs(&self, map: &ClusterMap) -> ClusterMembership {
+        ClusterMembership { node: self.driver.node(), pass: self.pass.clone(), map: map.clone() }
     }
 }
 
 /// Persists the cluster map, retrying while the disk is full.
-fn write_map(belongs: &Belongs, dir: &Path) -> std::io::Result<()> {
+fn write_map(belongs: &ClusterMembership, dir: &Path) -> std::io::Result<()> {
     let mut is_full = false;
     loop {
         match belongs.write(dir) {
@@ -565,8 +565,10 @@ fn write_map(belongs: &Belongs, dir: &Path) -> std::io::Result<()> {
             done => return done,
         }
         if !std::mem::replace(&mut is_full, true) {
-            tracing::error!("no disk space for the cluster map: nodes cannot join through this \
-                 one until space is freed");
+            tracing::error!(
+                "no disk space for the cluster map: nodes cannot join through this \
+                 one until space is freed"
+            );
         }
         std::thread::sleep(MAP_RETRY);
     }

@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_of_late_is_forgotten() {
+    fn old_syncs_leave_the_recent_window() {
         let mut seen = SeenJournal::default();
         let start = Instant::now();
         let recent = |seen: &SeenJournal| seen.syncs.since(&seen.older).count();

@@ -150,7 +150,7 @@ pub(crate) struct Own {
 
 /// The links' handles to the rest of the runtime.
 #[derive(Clone)]
-pub(crate) struct Around {
+pub(crate) struct RuntimeHandles {
     pub(crate) clock: Clock,
     pub(crate) inboxes: Inboxes,
     pub(crate) outboxes: Arc<Outboxes>,
@@ -163,7 +163,7 @@ pub(crate) struct Links {
     own: Own,
     listener: TcpListener,
     roster: Roster,
-    around: Around,
+    around: RuntimeHandles,
     seed: u64,
 }
 
@@ -172,7 +172,7 @@ impl Links {
         own: Own,
         listener: TcpListener,
         roster: Roster,
-        around: Around,
+        around: RuntimeHandles,
     ) -> std::io::Result<Self> {
         let seed = random()?;
         Ok(Self { own, listener, roster, around, seed })
@@ -419,7 +419,7 @@ impl Shared {
         for worker in 0..self.inboxes.len() {
             self.inboxes.send(worker, Input::PeerUp { node, session });
         }
-        self.tell_company();
+        self.broadcast_links();
         session
     }
 
@@ -434,13 +434,13 @@ impl Shared {
             self.inboxes.send(worker, Input::PeerDown(node));
         }
         self.own.known.on_down(node);
-        self.tell_company();
+        self.broadcast_links();
         // Wake a replaced session so that it exits.
         outbox.wake.notify_one();
     }
 
     /// Sends the peers this node's current list of links.
-    fn tell_company(&self) {
+    fn broadcast_links(&self) {
         for (node, message_batch) in self.own.known.starts().company() {
             if let Some(&session) = self.up.borrow().get(&node) {
                 self.outboxes.send(node, session, message_batch);
@@ -488,7 +488,7 @@ mod tests {
             let (inboxes, mut receivers) = Inboxes::new(1);
             let outboxes = Arc::new(Outboxes::default());
             let observed = Arc::new(Observed::default());
-            let around = Around {
+            let around = RuntimeHandles {
                 clock: Clock::start(),
                 inboxes,
                 outboxes: Arc::clone(&outboxes),
@@ -532,7 +532,7 @@ mod tests {
     }
 
     #[test]
-    fn message_batches_arrive_in_order_and_nonsense_breaks_the_link() {
+    fn batches_arrive_in_order_and_a_malformed_one_breaks_the_link() {
         let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let peers = listeners.each_ref().map(|l| l.local_addr().unwrap().to_string());
         let [first, second] = listeners;
@@ -567,13 +567,13 @@ mod tests {
     #[test]
     #[ignore = "long"]
     fn a_link_closes_if_its_peer_stays_with_a_retired_authority() {
-        use crate::tls::{Authority, Pass};
+        use crate::tls::{Authority, NodeCredentials};
         use quorate_node::cluster::ClusterMap;
         let [old, new] = [(); 2].map(|()| ClusterMap {
             secrets: Authority::new().unwrap().to_secrets(),
             ..ClusterMap::default()
         });
-        let pass = |map, node| Pass::default().renewed(map, node).unwrap();
+        let pass = |map, node| NodeCredentials::default().renewed(map, node).unwrap();
         let [one, two] = [1, 2].map(|node| Tls::issued(&old, &pass(&old, node)).unwrap());
         let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let peers = listeners.each_ref().map(|l| l.local_addr().unwrap().to_string());

@@ -120,7 +120,7 @@ impl RedisSyncThread {
                 Purpose::Keep(_) => None,
             });
             for receivers in served.into_iter().chain([&mut self.state.waiting]) {
-                receivers.retain_mut(Receiver::is_patient);
+                receivers.retain_mut(Receiver::send_heartbeat);
             }
             self.begin();
         }
@@ -184,7 +184,7 @@ impl RedisSyncThread {
         let waiting = if waits { vec![client] } else { Vec::new() };
         self.state.next = Some(waiting);
         self.state.save.begun_s = Some(now_s());
-        self.tell_save();
+        self.report_save();
         if !waits {
             self.reply(client, Ok("Background saving started"));
         }
@@ -256,7 +256,7 @@ impl RedisSyncThread {
                     let (keys, bytes) = (written.keys, written.bytes);
                     tracing::info!(keys, bytes, took_ms = took.as_millis(), "dump.rdb is complete");
                 }
-                self.tell_save();
+                self.report_save();
                 let done = written.map(|_| "OK");
                 clients.into_iter().for_each(|client| self.reply(client, done.clone()));
             }
@@ -281,7 +281,7 @@ impl RedisSyncThread {
         self.state.sending += usize::from(spawned.is_ok());
     }
 
-    fn tell_save(&self) {
+    fn report_save(&self) {
         let facts = self.state.save;
         self.inboxes.send_all(|| Input::Saving(facts));
     }
@@ -299,12 +299,13 @@ impl RedisSyncThread {
         let missing = self.state.follower.take().and_then(|follower| follower.missing());
         let facts =
             SourceFacts { host: source.host.clone(), port: source.port, ..Default::default() };
-        let tell = || self.inboxes.send_all(|| Input::Following(Some(Box::new(facts.clone()))));
+        let report_source =
+            || self.inboxes.send_all(|| Input::Following(Some(Box::new(facts.clone()))));
         // The workers must know that this process follows before the cluster map names this node.
-        tell();
+        report_source();
         let follower =
             node.ask(&["REPLICAOF", &source.host, &source.port.to_string()]).and_then(|_| {
-                tell();
+                report_source();
                 // Clients could write until now.
                 if was_writable && let Err(why) = check_empty(&mut node, &source) {
                     node.ask(&["REPLICAOF", "NO", "ONE"])?;

@@ -14,10 +14,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 /// Polling interval.
-const LOOK_AGAIN: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Interval between expiry warnings.
-const SAY_AGAIN: Duration = Duration::from_secs(24 * 60 * 60);
+const WARN_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Warn when less than this remains, or a fifth of the lifetime if that is shorter: a 90-day
 /// certificate is usually renewed after 60.
@@ -105,7 +105,7 @@ impl<T: Send + Sync> Renewable for Renewed<T> {
         let validity = current.validity?;
         let left_ms = validity.until.saturating_sub(now);
         let runs_out = left_ms < LEFT_MS_MIN.min((validity.until - validity.from) / 5);
-        if runs_out && current.said.is_none_or(|said| said.elapsed() >= SAY_AGAIN) {
+        if runs_out && current.said.is_none_or(|said| said.elapsed() >= WARN_INTERVAL) {
             current.said = Some(Instant::now());
             let (file, hours) = (self.files[0].display(), left_ms / 3_600_000);
             let left = match hours {
@@ -131,7 +131,7 @@ pub(crate) fn watch(all: &[Arc<dyn Renewable>], observed: &Observed) {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let now = now.map_or(0, |now| now.as_millis() as u64);
         observed.certificates(all.iter().filter_map(|one| one.facts(now)).collect());
-        std::thread::sleep(LOOK_AGAIN);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

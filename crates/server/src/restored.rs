@@ -9,13 +9,13 @@
 //! cluster.map   for a cluster's backup: a new cluster with only this node
 //! ```
 
-use crate::cluster_identity::Belongs;
+use crate::cluster_identity::ClusterMembership;
 use crate::config::Config;
 use crate::datadir::{self, Identity, RESTORING, SpaceIdentity, lock, write_file};
 use crate::error::{Error, ServeError};
 use crate::permissions;
 use crate::startup::open_journal;
-use crate::tls::{self, Authority, Pass};
+use crate::tls::{self, Authority, NodeCredentials};
 use quorate_archive::About;
 use quorate_base::ShardId;
 use quorate_client::os::random;
@@ -31,7 +31,8 @@ use std::path::{Path, PathBuf};
 const PARTS: [&str; 6] =
     ["store", "journal", "node.json", "node.tmp", "cluster.map", "cluster.tmp"];
 
-const TEXT: &str = "A restore into this directory is running or was interrupted: repeat `quorate restore`.\n";
+const TEXT: &str =
+    "A restore into this directory is running or was interrupted: repeat `quorate restore`.\n";
 
 /// A locked directory that is being restored into.
 pub struct Restoring {
@@ -156,7 +157,7 @@ impl Restoring {
         (meta, seed): (ShardId, u64),
         directory: u64,
         has: impl Fn(ShardId) -> bool,
-    ) -> Result<(Belongs, Checkpoint), ServeError> {
+    ) -> Result<(ClusterMembership, Checkpoint), ServeError> {
         let unusable = |reason| ServeError::Backup(reason);
         let mut shard = MetaShard::new(meta, seed, store.table(meta)).map_err(unusable)?;
         let mut map = shard.map().map_err(unusable)?;
@@ -173,9 +174,9 @@ impl Restoring {
         let authority = Authority::new()?;
         map.secrets = authority.to_secrets();
         let (key, public_key) = tls::new_key()?;
-        let pass = Pass { certificate: authority.issue(node, &public_key)?, key };
+        let pass = NodeCredentials { certificate: authority.issue(node, &public_key)?, key };
         store.write(shard.replace(&map, datadir::milliseconds_since_1970()).map_err(unusable)?)?;
         let mark = store.persist(meta)?;
-        Ok((Belongs { node, pass, map }, mark))
+        Ok((ClusterMembership { node, pass, map }, mark))
     }
 }

@@ -16,9 +16,9 @@
 //! ```
 
 use crate::args::{Reads, ServeArgs};
-use crate::client_tls::Shown;
+use crate::client_tls::ClientAcceptor;
 use crate::clock::Clock;
-use crate::cluster_identity::Belongs;
+use crate::cluster_identity::ClusterMembership;
 use crate::config::{Cluster, Config, Memory};
 use crate::datadir::DataDir;
 use crate::error::{Error, ServeError};
@@ -69,7 +69,7 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 const PARENT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Interval between warnings about rejected clients.
-const TELL_AGAIN: Duration = Duration::from_secs(10);
+const WARN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Idle time before TCP keepalive probes, as with Redis' `tcp-keepalive`. Without them a dead
 /// client would hold its connection forever.
@@ -136,7 +136,8 @@ fn run(args: &ServeArgs, export_cluster: ExportCluster) -> Result<(), ServeError
     let listener = TcpListener::bind(config.listen)
         .map_err(|source| ServeError::Listen { address: config.listen, source })?;
     let http = config.http.map(listen_http).transpose()?;
-    let shown = config.client_tls().map_err(ServeError::Config)?.map(Shown::new).transpose()?;
+    let shown =
+        config.client_tls().map_err(ServeError::Config)?.map(ClientAcceptor::new).transpose()?;
     let fixed = config.cluster().map_err(ServeError::Config)?.map(Fixed::listen).transpose()?;
     let files = config.certificates().map_err(ServeError::Config)?;
     let brought = files.map(Tls::brought).transpose()?;
@@ -212,7 +213,7 @@ impl Fixed {
         self,
         dir: &DataDir,
         tls: Option<Tls>,
-        around: &peers::Around,
+        around: &peers::RuntimeHandles,
     ) -> Result<peers::Links, ServeError> {
         let own = peers::Own {
             node: self.cluster.node,
@@ -271,7 +272,7 @@ impl Node {
         dir: &DataDir,
         membership: Membership,
         http: Option<TcpListener>,
-        (shown, brought): (Option<Shown>, Option<Tls>),
+        (shown, brought): (Option<ClientAcceptor>, Option<Tls>),
         export_cluster: ExportCluster,
     ) -> Result<Self, ServeError> {
         let memory = config.memory();
@@ -363,7 +364,7 @@ impl Node {
         };
         node.storing.push(spawn("journal".into(), move || thread.run())?);
         let (untidy_sender, untidy) = channel();
-        let thread = store::TidyThread {
+        let thread = store::CompactionThread {
             store: Arc::clone(&found.store),
             untidy,
             tidied: node.store.clone(),
@@ -400,7 +401,7 @@ impl Node {
         // Never joined: an incomplete file has a temporary name.
         spawn("exchange".into(), move || thread.run())?;
         let (status_queries, message_batches) = watch::message_batches();
-        let around = peers::Around { clock, inboxes, outboxes, observed, status_queries };
+        let around = peers::RuntimeHandles { clock, inboxes, outboxes, observed, status_queries };
         let watch = Arc::new(Watch::new(around.clone()));
         let (fixed, joined) = match membership {
             Membership::None => (None, None),
@@ -548,7 +549,7 @@ impl Node {
                     }
                     refused += 1;
                     self.observed.refused_client();
-                    if told.is_none_or(|told: Instant| told.elapsed() >= TELL_AGAIN) {
+                    if told.is_none_or(|told: Instant| told.elapsed() >= WARN_INTERVAL) {
                         tracing::warn!(refused, "clients are refused: {CLIENTS_MAX} are connected");
                         (refused, told) = (0, Some(Instant::now()));
                     }
@@ -617,7 +618,7 @@ fn node_config(
             let spaces = spaces.chain(databases).collect();
             (map, spaces, fixed)
         }
-        Some(Belongs { node, map, .. }) => {
+        Some(ClusterMembership { node, map, .. }) => {
             let cluster = quorate_node::config::Cluster::with_map(*node, map.clone());
             (map.places(), map.space_settings(), Some(cluster))
         }
@@ -743,7 +744,8 @@ fn announce(config: &Config, dir: &DataDir, node: &Node, started: Instant) {
 /// Formats the banner's dashboard lines.
 fn introduce_http(config: &Config) -> String {
     let Some(address) = config.http else {
-        return "  page        off; --http 9121 serves the dashboard at http://127.0.0.1:9121/\n".into();
+        return "  page        off; --http 9121 serves the dashboard at http://127.0.0.1:9121/\n"
+            .into();
     };
     let has_tls = config.client_tls().is_ok_and(|tls| tls.is_some());
     let scheme = if has_tls { "https" } else { "http" };
@@ -780,7 +782,7 @@ fn introduce(cluster: &Cluster) -> String {
 
 /// Formats the banner's lines for a member of a cluster with a map.
 fn introduce_member(start: &membership::Start) -> String {
-    let Belongs { node, map, .. } = &start.belongs;
+    let ClusterMembership { node, map, .. } = &start.belongs;
     let own = &start.own;
     let nodes = map.nodes.len();
     format!(

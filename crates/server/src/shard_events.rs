@@ -23,7 +23,7 @@ pub(crate) struct ShardEvents(Mutex<Gathered>);
 
 impl ShardEvents {
     /// Records an event. Returns true for the first of a batch; the caller must then call
-    /// [`tell`](Self::tell) after [`GATHER`].
+    /// [`log_pending`](Self::tell) after [`GATHER`].
     pub(crate) fn note(&self, event: ShardEvent) -> bool {
         let mut gathered = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_first = gathered.is_empty();
@@ -44,7 +44,7 @@ impl ShardEvents {
     }
 
     /// Logs the pending events.
-    pub(crate) fn tell(&self) {
+    pub(crate) fn log_pending(&self) {
         let gathered = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
         for ((kind, peer), shards) in gathered.into_iter().filter(|(_, shards)| !shards.is_empty())
         {
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_is_reached_at_once_is_no_news() {
+    fn a_briefly_unreachable_replica_is_not_logged() {
         let events = ShardEvents::default();
         for kind in [ShardEventKind::CopiesLost, ShardEventKind::ReplicaReached] {
             events.note(ShardEvent { shard: 3, kind, peer: None });
@@ -103,13 +103,13 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_event_asks_to_be_told() {
+    fn only_the_first_event_schedules_logging() {
         let events = ShardEvents::default();
         let event = |shard, kind| ShardEvent { shard, kind, peer: None };
         assert!(events.note(event(3, ShardEventKind::LeadershipGained)));
         assert!(!events.note(event(4, ShardEventKind::LeadershipGained)));
         assert!(!events.note(event(4, ShardEventKind::Rebuilt)));
-        events.tell();
+        events.log_pending();
         assert!(events.note(event(4, ShardEventKind::LeadershipLost)));
     }
 }

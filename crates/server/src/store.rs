@@ -70,7 +70,7 @@ pub(crate) fn read_ahead(
 }
 
 /// Lowers the calling thread's priority, where the system supports that.
-fn step_back() {
+fn lower_priority() {
     #[cfg(target_os = "linux")]
     {
         let thread = rustix::thread::gettid();
@@ -81,7 +81,7 @@ fn step_back() {
 }
 
 /// Compacts shards, one after the other.
-pub(crate) struct TidyThread {
+pub(crate) struct CompactionThread {
     pub(crate) store: Arc<Store>,
     pub(crate) untidy: Receiver<ShardId>,
     pub(crate) tidied: Sender<Request>,
@@ -93,10 +93,10 @@ pub(crate) struct TidyThread {
     pub(crate) unreadable: BTreeSet<ShardId>,
 }
 
-impl TidyThread {
+impl CompactionThread {
     /// Serves requests until the channel closes.
     pub(crate) fn run(mut self) {
-        step_back();
+        lower_priority();
         loop {
             let wait = if self.postponed.is_empty() { Duration::MAX } else { COMPACT_RETRY };
             match self.untidy.recv_timeout(wait) {
@@ -118,7 +118,7 @@ impl TidyThread {
 
     /// Compacts a shard as far as disk space allows.
     fn tidy(&mut self, shard: ShardId) {
-        let has_room = loop {
+        let has_space = loop {
             match self.tidy_some(shard) {
                 Ok(true) => {}
                 Ok(false) => {
@@ -127,7 +127,11 @@ impl TidyThread {
                 }
                 Err(StoreError::Full { needed_bytes, .. }) => {
                     if self.postponed.insert(shard) {
-                        tracing::warn!(shard, needed_bytes, "not enough disk space to compact a shard");
+                        tracing::warn!(
+                            shard,
+                            needed_bytes,
+                            "not enough disk space to compact a shard"
+                        );
                     }
                     break false;
                 }
@@ -145,7 +149,7 @@ impl TidyThread {
                 Err(error) => self.fatal.stop(&format!("the store failed: {error}")),
             }
         };
-        if has_room && self.postponed.remove(&shard) {
+        if has_space && self.postponed.remove(&shard) {
             tracing::info!(shard, "completed a compaction that was waiting for disk space");
         }
         // An error means that the node is stopping.

@@ -57,7 +57,7 @@ pub(crate) struct Authority {
 
 /// A node's certificate and private key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Pass {
+pub(crate) struct NodeCredentials {
     pub(crate) certificate: Vec<u8>,
     pub(crate) key: Vec<u8>,
 }
@@ -126,7 +126,7 @@ impl Authority {
     }
 }
 
-impl Pass {
+impl NodeCredentials {
     /// This pass if the authority of `map` has signed it, or else a new one. The key is replaced
     /// too, because it may have leaked together with the old authority's.
     pub(crate) fn renewed(&self, map: &ClusterMap, node: NodeId) -> Result<Self, TlsError> {
@@ -185,11 +185,11 @@ pub(crate) enum Tls {
     /// Cluster-issued certificates, which name their node.
     Issued(Arc<Issued>),
     /// Operator-supplied certificates, which are reloaded on change.
-    Brought(Arc<Renewed<Ends>>),
+    Brought(Arc<Renewed<PeerConfigs>>),
 }
 
 /// The rustls configuration for each kind of connection.
-pub(crate) struct Ends {
+pub(crate) struct PeerConfigs {
     server: Arc<ServerConfig>,
     link: Arc<ClientConfig>,
     call: Arc<ClientConfig>,
@@ -197,7 +197,7 @@ pub(crate) struct Ends {
 
 impl Tls {
     /// Uses cluster-issued certificates.
-    pub(crate) fn issued(map: &ClusterMap, pass: &Pass) -> Result<Self, TlsError> {
+    pub(crate) fn issued(map: &ClusterMap, pass: &NodeCredentials) -> Result<Self, TlsError> {
         Issued::new(map, pass).map(Arc::new).map(Self::Issued)
     }
 
@@ -206,7 +206,7 @@ impl Tls {
         let files = files.map(Path::to_owned);
         let make = {
             let files = files.clone();
-            move || Ends::read(&files)
+            move || PeerConfigs::read(&files)
         };
         let renewed = Renewed::new("other nodes", files.to_vec(), make)?;
         Ok(Self::Brought(Arc::new(renewed)))
@@ -226,7 +226,7 @@ impl Tls {
         call().filter(|_| Arc::ptr_eq(&before, &self.ends()))
     }
 
-    fn ends(&self) -> Arc<Ends> {
+    fn ends(&self) -> Arc<PeerConfigs> {
         match self {
             Self::Issued(issued) => issued.ends(),
             Self::Brought(renewed) => renewed.get(),
@@ -260,7 +260,7 @@ impl Tls {
     }
 }
 
-impl Ends {
+impl PeerConfigs {
     /// Loads the certificate, key and CA from PEM files.
     fn read([certificate, key, ca]: &[PathBuf; 3]) -> Result<Self, TlsError> {
         let (chain, roots) =
@@ -432,7 +432,7 @@ mod tests {
         let (key, public) = new_key().unwrap();
         let certificate = authority.issue(node, &public).unwrap();
         let map = ClusterMap { secrets: authority.to_secrets(), ..ClusterMap::default() };
-        Tls::issued(&map, &Pass { certificate, key }).unwrap()
+        Tls::issued(&map, &NodeCredentials { certificate, key }).unwrap()
     }
 
     #[test]

@@ -13,7 +13,7 @@
 //! ```
 
 use crate::inbox::Input;
-use crate::peers::Around;
+use crate::peers::RuntimeHandles;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_dashboard::{Cursor, Observer, Recorder, Report, View};
@@ -58,7 +58,7 @@ pub(crate) fn message_batches() -> (MessageBatches, mpsc::Receiver<(NodeId, Stat
 }
 
 pub(crate) struct Watch {
-    around: Around,
+    around: RuntimeHandles,
     /// The last snapshot, and when it was taken.
     snapshot: tokio::sync::Mutex<Option<(Instant, Arc<NodeStatus>)>>,
     recorder: Mutex<Recorder>,
@@ -76,7 +76,7 @@ struct Views {
 }
 
 impl Watch {
-    pub(crate) fn new(around: Around) -> Self {
+    pub(crate) fn new(around: RuntimeHandles) -> Self {
         Self {
             around,
             snapshot: tokio::sync::Mutex::default(),
@@ -141,7 +141,7 @@ impl Watch {
     }
 
     async fn take_snapshot(&self, deadline: Instant) -> Result<NodeStatus, String> {
-        let Around { inboxes, observed, .. } = &self.around;
+        let RuntimeHandles { inboxes, observed, .. } = &self.around;
         let ask = |worker| {
             let (sender, receiver) = oneshot::channel();
             inboxes.send(worker, Input::Status(sender));

@@ -17,11 +17,11 @@ const SEALED_BYTES_MAX: usize = 1 << 20;
 /// A connection to a peer.
 pub(crate) struct Wire {
     stream: TcpStream,
-    tls: Option<Box<Sealed>>,
+    tls: Option<Box<Encrypted>>,
 }
 
 /// A connection's TLS state.
-struct Sealed {
+struct Encrypted {
     tls: Tls,
     connection: Connection,
     /// Received ciphertext; `from..until` is not decrypted yet.
@@ -89,7 +89,7 @@ impl Wire {
         let _ = stream.set_nodelay(true);
         let sealed = |(tls, mut connection): (&Tls, Connection)| {
             connection.set_buffer_limit(Some(SEALED_BYTES_MAX));
-            Box::new(Sealed {
+            Box::new(Encrypted {
                 tls: tls.clone(),
                 connection,
                 incoming: vec![0; READ_BYTES].into_boxed_slice(),
@@ -225,7 +225,7 @@ impl Wire {
     }
 }
 
-impl Sealed {
+impl Encrypted {
     /// Writes buffered ciphertext. Returns false if the socket would block.
     fn flush(&mut self, stream: &TcpStream) -> std::io::Result<bool> {
         while self.connection.wants_write() {

@@ -31,8 +31,7 @@ impl ClusterSettings {
         match files.iter().filter(|file| file.as_os_str().is_empty()).count() {
             0 => Ok(Some(files)),
             3 => Ok(None),
-            _ => Err("give all three of --peer-cert, --peer-key and --peer-ca, or none"
-                .into()),
+            _ => Err("give all three of --peer-cert, --peer-key and --peer-ca, or none".into()),
         }
     }
 }
@@ -66,9 +65,7 @@ impl Cluster {
             return Ok(None);
         }
         if node == 0 {
-            return Err(
-                "--peers needs --node: give this node's id in the list, 1 or higher".into()
-            );
+            return Err("--peers needs --node: give this node's id in the list, 1 or higher".into());
         }
         let peers = parse_peers(&peers)?;
         let Some(own) = peers.get(&node) else {
@@ -174,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_with_the_reason() {
+    fn invalid_peer_lists_are_rejected_with_the_reason() {
         for (node, peers, listen, reason) in [
             (4, "1=a:1,2=b:1,3=c:1", "", "node 4 is not among the peers (1, 2, 3)"),
             (0, "1=a:1,2=b:1,3=c:1", "", "--peers needs --node"),
@@ -193,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn others_are_waited_for_at_an_address_or_a_port() {
+    fn peer_listen_takes_an_address_or_a_port() {
         assert_eq!(peer_listen("7001").as_deref(), Some("0.0.0.0:7001"));
         assert_eq!(peer_listen("a:7001").as_deref(), Some("a:7001"));
         assert_eq!(peer_listen("a"), None);

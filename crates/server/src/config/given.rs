@@ -264,9 +264,7 @@ impl Settings {
                     }
                 }
                 DeValue::Table(_) if name == "space" => {
-                    return Err(format!(
-                        "{at}: expected [[space]], with double brackets"
-                    ));
+                    return Err(format!("{at}: expected [[space]], with double brackets"));
                 }
                 DeValue::Table(table) if name == "cluster" || name == "tls" => {
                     for (key, value) in table {

@@ -24,10 +24,7 @@ impl Config {
                 .ok_or_else(|| format!("invalid peer_listen '{text}': cannot resolve the host"));
         }
         let port = self.listen.port().checked_add(PEER_PORT_OFFSET).ok_or_else(|| {
-            format!(
-                "cannot derive a peer port from {}: set --peer-listen ADDR:PORT",
-                self.listen
-            )
+            format!("cannot derive a peer port from {}: set --peer-listen ADDR:PORT", self.listen)
         })?;
         let any = if self.listen.is_ipv6() { "::".parse() } else { "0.0.0.0".parse() };
         Ok(SocketAddr::new(any.expect("an address"), port))
@@ -167,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_said_again_stays() {
+    fn omitted_settings_keep_their_stored_values() {
         let known = Member { name: "a".into(), zone: "z".into(), ..Member::default() };
         let config = Config { region: "eu".into(), ..Config::default() };
         let member = config.member(1, Some(&known), None).unwrap();

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn version_1_tells_of_groups_that_cannot_be_seen() {
+    fn cgroup_v1_reports_limits_of_invisible_ancestors() {
         let groups = "11:cpu,cpuacct:/docker/9f\n4:memory:/docker/9f\n0::/docker/9f\n";
         let mounts = "40 30 0:30 /docker/9f /sys/fs/cgroup/cpu ro - cgroup cgroup rw,cpu\n\
                       41 30 0:33 /docker/9f /sys/fs/my\\040groups ro master:1 - cgroup cgroup rw,memory\n\

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_redis_conf_is_told_in_our_words() {
+    fn a_redis_conf_is_translated() {
         let text = "# Redis\nbind * -::*\nport 6380\nmaxmemory 4gb\nappendfsync everysec\nrequirepass \"secret\"\n";
         let told = translate(text).unwrap();
         for part in

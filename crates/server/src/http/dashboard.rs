@@ -37,7 +37,7 @@ struct Login {
 }
 
 #[derive(Serialize)]
-struct Shown<'a> {
+struct ViewResponse<'a> {
     /// The logged-in user, if any.
     user: Option<&'a str>,
     #[serde(flatten)]
@@ -71,7 +71,8 @@ async fn insist_on_tls(
         Some(host) if request.uri().path() == "/" => {
             Redirect::temporary(&format!("https://{host}/")).into_response()
         }
-        _ => (StatusCode::FORBIDDEN, "This node serves its dashboard only over TLS.\n").into_response(),
+        _ => (StatusCode::FORBIDDEN, "This node serves its dashboard only over TLS.\n")
+            .into_response(),
     }
 }
 
@@ -91,7 +92,8 @@ async fn cluster(
         quorate_dashboard::is_local(&headers).map_err(|(code, text)| (code, text.into()))?;
     }
     let view = page.watch.view().await.map_err(unavailable)?;
-    Ok(Json(Shown { user: who.as_ref().map(Credentials::user), view: &view }).into_response())
+    Ok(Json(ViewResponse { user: who.as_ref().map(Credentials::user), view: &view })
+        .into_response())
 }
 
 async fn log_in(

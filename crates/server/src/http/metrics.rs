@@ -224,7 +224,11 @@ fn certificates(certificates: &[CertificateStatus], out: &mut Metrics) {
 }
 
 fn disk(disk: &DiskStatus, journal: &JournalStatus, out: &mut Metrics) {
-    out.gauge("disk_full", "1 while writes are refused because the disk is full.", u8::from(disk.full));
+    out.gauge(
+        "disk_full",
+        "1 while writes are refused because the disk is full.",
+        u8::from(disk.full),
+    );
     let throttled = u8::from(disk.throttled);
     out.gauge("writes_throttled", "1 while writes wait for flushes to catch up.", throttled);
     let pending = disk.flush_pending_bytes;

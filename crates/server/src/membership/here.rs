@@ -113,7 +113,7 @@ impl Here {
     /// Fetches the cluster map from the membership thread.
     fn map(&self) -> Option<ClusterMap> {
         let (sender, map) = channel();
-        self.membership.send(Request::Tell(sender)).ok()?;
+        self.membership.send(Request::GetMap(sender)).ok()?;
         map.recv().ok()
     }
 }

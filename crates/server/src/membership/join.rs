@@ -2,11 +2,11 @@
 
 use super::{SECRET_BYTES, Start, unhex};
 use crate::call::{self, Answer, Call};
-use crate::cluster_identity::Belongs;
+use crate::cluster_identity::ClusterMembership;
 use crate::config::{Config, PEER_PORT_OFFSET};
 use crate::datadir::DataDir;
 use crate::error::ServeError;
-use crate::tls::{self, FINGERPRINT_BYTES, Pass, Tls};
+use crate::tls::{self, FINGERPRINT_BYTES, NodeCredentials, Tls};
 use quorate_client::certificates::TlsError;
 use rustls::AlertDescription;
 use std::io::{ErrorKind, Read as _, Write as _};
@@ -37,22 +37,19 @@ pub(crate) fn join(
             return match (config.stateless, &config.token) {
                 (false, None) => Ok(None),
                 (true, _) => Err(ServeError::Config(
-                    "a gateway must join a cluster: --stateless needs --join HOST:PORT"
-                        .into(),
+                    "a gateway must join a cluster: --stateless needs --join HOST:PORT".into(),
                 )),
-                (_, Some(_)) => Err(ServeError::Config(
-                    "a join token needs --join HOST:PORT"
-                        .into(),
-                )),
+                (_, Some(_)) => {
+                    Err(ServeError::Config("a join token needs --join HOST:PORT".into()))
+                }
             };
         };
         if dir.was_used() {
             return Err(ServeError::Cluster {
                 path: dir.path.clone(),
-                reason:
-                    "it holds the data of a standalone node, and only a node without data can \
+                reason: "it holds the data of a standalone node, and only a node without data can \
                      join. Choose another directory with --data, or omit --join"
-                        .into(),
+                    .into(),
             });
         }
         let listener = listen(config)?;
@@ -96,7 +93,7 @@ fn ask(
     dir: &DataDir,
     brought: Option<&Tls>,
     address: &str,
-) -> Result<Belongs, ServeError> {
+) -> Result<ClusterMembership, ServeError> {
     let failed = |reason: String| ServeError::Join { address: address.to_owned(), reason };
     let token = config.token.as_deref().ok_or_else(|| {
         failed("a token is missing; run `quorate cluster token` on a node of the cluster".into())
@@ -128,7 +125,11 @@ fn ask(
         };
         match answer {
             Ok(Answer::Welcome { node, map, certificate }) if map.nodes.contains_key(&node) => {
-                return Ok(Belongs { node, pass: Pass { certificate, key }, map: *map });
+                return Ok(ClusterMembership {
+                    node,
+                    pass: NodeCredentials { certificate, key },
+                    map: *map,
+                });
             }
             Ok(Answer::Refused(why)) => return Err(failed(why)),
             Ok(_) => return Err(failed("invalid answer".into())),

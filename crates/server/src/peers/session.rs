@@ -64,7 +64,7 @@ pub(super) enum Broken {
     #[error("the send queue overflowed: the peer or the network is too slow")]
     Overflow,
     #[error("invalid message batch: do all nodes run the same release?")]
-    Nonsense,
+    Malformed,
     #[error("the peer was removed from the cluster")]
     Removed,
     #[error("the peer presented no certificate from the cluster's current CA")]
@@ -182,7 +182,7 @@ impl<'a> Session<'a> {
             return Err(Broken::NoAnswer);
         }
         self.gather(now)?;
-        self.ask_for_a_sign(now)?;
+        self.ping_and_verify(now)?;
         self.write()?;
         let unsent = self.written < self.out.len() || self.wire.has_unsent();
         self.rests_until = self.link.next_deadline().max(now);
@@ -204,7 +204,7 @@ impl<'a> Session<'a> {
             }
             ready = self.wire.writable(), if unsent => ready?,
             () = woken(outbox) => {}
-            () = shared.inboxes.peer_room(), if deaf => {}
+            () = shared.inboxes.peer_capacity(), if deaf => {}
             () = timer => {}
         }
         Ok(())
@@ -212,7 +212,7 @@ impl<'a> Session<'a> {
 
     /// Periodically measures the round trip between workers, and checks that the peer is still a
     /// trusted member.
-    fn ask_for_a_sign(&mut self, now: Millis) -> Result<(), Broken> {
+    fn ping_and_verify(&mut self, now: Millis) -> Result<(), Broken> {
         let Some(up) = self.up.as_mut().filter(|_| now >= self.ping_at) else { return Ok(()) };
         self.ping_at = now + PING_MS;
         let message_batch = ping(self.shared.clock.now().mono_us);
@@ -401,7 +401,7 @@ impl<'a> Session<'a> {
             return Ok(());
         }
         let inboxes = &self.shared.inboxes;
-        let parts = split(message_batch, inboxes.len()).ok_or(Broken::Nonsense)?;
+        let parts = split(message_batch, inboxes.len()).ok_or(Broken::Malformed)?;
         if says_busy(message_batch) {
             self.link.wait_until(self.now() + BUSY_MS);
         }

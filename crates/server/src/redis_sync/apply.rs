@@ -43,7 +43,7 @@ const REPEAT_PAUSE: Duration = Duration::from_millis(100);
 const NAMED_MAX: u64 = 50;
 
 /// Errors of commands that were not executed and can be retried.
-const FOR_NOW: [&[u8]; 4] =
+const RETRYABLE: [&[u8]; 4] =
     [b"NOQUORUM", b"TRYAGAIN", b"LOADING", b"EVENTUAL The write was not executed"];
 
 /// Errors of `MSET`, `DEL` and flushes that may have reached only some shards. They have no id to ask
@@ -395,7 +395,9 @@ impl Rounds {
             self.select(database)?;
         }
         self.ask(words, |reply| match error_in(reply) {
-            Some(error) if is_any(&error, &FOR_NOW) || error.starts_with(b"UNKNOWN") => Err(error),
+            Some(error) if is_any(&error, &RETRYABLE) || error.starts_with(b"UNKNOWN") => {
+                Err(error)
+            }
             Some(_) => Ok(None),
             None => Ok(Value::parse(reply).ok()),
         })
@@ -495,10 +497,10 @@ impl Rounds {
         let text = String::from_utf8_lossy(&error).into_owned();
         let is = |kinds: &[&[u8]]| is_any(&error, kinds);
         let is_unknown = is(&[b"UNKNOWN "]);
-        if is(&FATAL) || !self.target.in_cluster && (is_unknown || is(&FOR_NOW)) {
+        if is(&FATAL) || !self.target.in_cluster && (is_unknown || is(&RETRYABLE)) {
             return Err(text);
         }
-        if is(&FOR_NOW) || is(&PARTIAL) {
+        if is(&RETRYABLE) || is(&PARTIAL) {
             return Ok(Fate::NotExecuted(text));
         }
         if !is_unknown {

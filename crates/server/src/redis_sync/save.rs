@@ -62,7 +62,9 @@ impl Host for Saver {
 
     fn check_room(&self) -> Result<(), String> {
         if self.observed.free_bytes().is_some_and(|free| free < ROOM_BYTES_MIN) {
-            return Err("the disk is nearly full, and the remaining space is reserved for writes".into());
+            return Err(
+                "the disk is nearly full, and the remaining space is reserved for writes".into()
+            );
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Serves `SYNC` and `PSYNC`: an RDB file, then only heartbeats, since Quorate streams no changes
 //! to Redis replicas.
 
-use crate::client_tls::Speech;
+use crate::client_tls::Transport;
 use std::fs::File;
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
@@ -23,7 +23,7 @@ const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 /// A client connection borrowed from its worker.
 pub(crate) struct Receiver {
     pub(crate) socket: TcpStream,
-    pub(crate) speech: Speech,
+    pub(crate) speech: Transport,
     /// The client expects a replication id (`PSYNC`).
     pub(crate) names: bool,
     /// Dropping this makes the worker close the connection.
@@ -41,7 +41,7 @@ impl Receiver {
     }
 
     /// Sends a heartbeat. Returns false if the client has disconnected.
-    pub(super) fn is_patient(&mut self) -> bool {
+    pub(super) fn send_heartbeat(&mut self) -> bool {
         self.say(b"\n")
     }
 

@@ -9,7 +9,7 @@
 //! Invariant: every link holds a reference to the authority that vouches for its peer. Once
 //! [`Issued::has_retired_links`] is false, it stays false until the next rotation.
 
-use super::{Authority, Ends, Pass, has_name, is_signed_by};
+use super::{Authority, NodeCredentials, PeerConfigs, has_name, is_signed_by};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_client::certificates::TlsError;
@@ -39,12 +39,12 @@ type Anchor = Arc<CertificateDer<'static>>;
 pub(crate) struct Issued(Mutex<State>);
 
 struct State {
-    ends: Arc<Ends>,
+    ends: Arc<PeerConfigs>,
     trusted: Vec<Anchor>,
     /// Authorities that are no longer trusted. Only links keep them alive.
     retired: Vec<Weak<CertificateDer<'static>>>,
     /// Set while established links may know this node only by an older certificate.
-    to_prove: Option<Pass>,
+    to_prove: Option<NodeCredentials>,
 }
 
 /// Tracks which authority vouches for the peer of one link.
@@ -62,12 +62,12 @@ pub(crate) struct LinkTrust {
 
 impl Issued {
     /// The credentials of a node with this map and `pass`, which the map's authority has signed.
-    pub(super) fn new(map: &ClusterMap, pass: &Pass) -> Result<Self, TlsError> {
+    pub(super) fn new(map: &ClusterMap, pass: &NodeCredentials) -> Result<Self, TlsError> {
         State::new(map, pass).map(Mutex::new).map(Self)
     }
 
     /// Switches to the authorities of a newer map. Established links continue.
-    pub(crate) fn update(&self, map: &ClusterMap, pass: &Pass) -> Result<(), TlsError> {
+    pub(crate) fn update(&self, map: &ClusterMap, pass: &NodeCredentials) -> Result<(), TlsError> {
         let mut new = State::new(map, pass)?;
         let mut state = self.state();
         new.retired.extend(state.retired.drain(..).filter(|anchor| anchor.strong_count() > 0));
@@ -87,7 +87,7 @@ impl Issued {
         self.state().retired.iter().any(|anchor| anchor.strong_count() > 0)
     }
 
-    pub(super) fn ends(&self) -> Arc<Ends> {
+    pub(super) fn ends(&self) -> Arc<PeerConfigs> {
         Arc::clone(&self.state().ends)
     }
 
@@ -105,7 +105,7 @@ impl Issued {
 }
 
 impl State {
-    fn new(map: &ClusterMap, pass: &Pass) -> Result<Self, TlsError> {
+    fn new(map: &ClusterMap, pass: &NodeCredentials) -> Result<Self, TlsError> {
         let signer = Authority::from_secrets(&map.secrets)?.certificate;
         let mut trusted = vec![Arc::new(signer.clone())];
         let rotation = map.ca.rotation.as_ref();
@@ -121,7 +121,7 @@ impl State {
         let key = PrivatePkcs8KeyDer::from(pass.key.clone()).into();
         let is_reissued = rotation.is_some_and(|rotation| rotation.phase != Phase::Trust);
         Ok(Self {
-            ends: Arc::new(Ends::new(&chain, &key, roots, true)?),
+            ends: Arc::new(PeerConfigs::new(&chain, &key, roots, true)?),
             trusted,
             retired: Vec::new(),
             to_prove: is_reissued.then(|| pass.clone()),
@@ -148,7 +148,8 @@ impl LinkTrust {
     /// The proof to send, once for each new certificate of this node.
     pub(crate) fn next_proof(&mut self) -> Option<CertificateProof> {
         let pass = self.issued.state().to_prove.clone();
-        let Pass { certificate, key } = pass.filter(|pass| pass.certificate != self.proven)?;
+        let NodeCredentials { certificate, key } =
+            pass.filter(|pass| pass.certificate != self.proven)?;
         let key =
             Ed25519KeyPair::from_pkcs8_maybe_unchecked(&key).expect("a node's key is Ed25519");
         self.proven.clone_from(&certificate);
@@ -211,13 +212,13 @@ mod tests {
 
     struct Node {
         id: NodeId,
-        pass: Pass,
+        pass: NodeCredentials,
         issued: Arc<Issued>,
     }
 
     impl Node {
         fn start(id: NodeId, map: &ClusterMap) -> Self {
-            let pass = Pass::default().renewed(map, id).expect("a certificate");
+            let pass = NodeCredentials::default().renewed(map, id).expect("a certificate");
             Self { id, issued: Arc::new(Issued::new(map, &pass).expect("credentials")), pass }
         }
 

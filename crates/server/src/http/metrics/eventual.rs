@@ -44,8 +44,7 @@ fn of_spaces(spaces: &Spaces<'_>, out: &mut Metrics) {
     family("eventual_unsettled_keys", help, f64::add, |copy| copy.unsettled_keys as f64);
     let help = "Bytes of changes retained for other replicas.";
     family("eventual_backlog_bytes", help, f64::add, |copy| copy.backlog_bytes as f64);
-    let help =
-        "Largest ratio of a backlog to its limit. Above 1, lagging replicas are retired; above \
+    let help = "Largest ratio of a backlog to its limit. Above 1, lagging replicas are retired; above \
          2, writes are refused.";
     family("eventual_backlog_ratio", help, f64::max, |copy| {
         copy.backlog_bytes as f64 / copy.backlog_bytes_max.max(1) as f64
@@ -74,7 +73,9 @@ fn of_peers(spaces: &Spaces<'_>, out: &mut Metrics) {
     };
     let help = "Changes that the peer has not acknowledged.";
     family("eventual_lag_changes", help, f64::add, |other| other.lag_changes as f64);
-    family("eventual_lag_bytes", "Bytes of unacknowledged changes.", f64::add, |it| it.lag_bytes as f64);
+    family("eventual_lag_bytes", "Bytes of unacknowledged changes.", f64::add, |it| {
+        it.lag_bytes as f64
+    });
     let help = "Age of the oldest unacknowledged change.";
     family("eventual_lag_seconds", help, f64::max, |other| other.lag_ms as f64 / 1e3);
     let help = "Lead of the peer's timestamps over the local clock; 0 unless it is large.";

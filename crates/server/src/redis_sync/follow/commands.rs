@@ -52,7 +52,8 @@ impl Interpreter {
             b"ping" => {}
             b"replconf" => self.steps.push(Step::Acknowledge),
             b"select" => {
-                self.position.database = database_number(first).ok_or("the source sent an invalid SELECT")?;
+                self.position.database =
+                    database_number(first).ok_or("the source sent an invalid SELECT")?;
             }
             b"multi" => self.in_transaction = true,
             b"exec" => self.in_transaction = false,

@@ -106,7 +106,11 @@ impl Stream {
             // After a diskless sync the source streams only once it has an acknowledgement.
             (link.heard_s, link.wants_ack) = (now_s(), true);
         });
-        tracing::info!(offset = position.offset, "in sync with {}; streaming changes", self.address);
+        tracing::info!(
+            offset = position.offset,
+            "in sync with {}; streaming changes",
+            self.address
+        );
         match self.stream(&mut server, position, &rest)? {}
     }
 
@@ -114,9 +118,7 @@ impl Stream {
     fn end_attempt(&mut self) {
         if let Err(why) = self.node.drain() {
             self.invalidate();
-            tracing::warn!(
-                "cannot apply commands from the source: {why}; a full sync is needed"
-            );
+            tracing::warn!("cannot apply commands from the source: {why}; a full sync is needed");
             if let Ok(node) = applier(&self.shared, self.index) {
                 self.node = node;
             }
