@@ -35,7 +35,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const EVICT_KEYS_MAX: usize = 400;
 
 /// A worker reports its sizes again once they have changed by the limit divided by this.
-const TOLD_PART: u64 = 128;
+const REPORTED_PART: u64 = 128;
 
 /// Eviction frees the limit divided by this. More would waste capacity; with less, a small shard
 /// would lose a key whenever another shard grows.
@@ -162,7 +162,9 @@ impl SpaceSizes {
         }
         let changes =
             led.iter().zip(&last.bytes).map(|(it, (_, old))| (it.space, it.bytes.abs_diff(*old)));
-        sum_by_space(changes).into_iter().all(|(space, change)| change <= limit(space) / TOLD_PART)
+        sum_by_space(changes)
+            .into_iter()
+            .all(|(space, change)| change <= limit(space) / REPORTED_PART)
     }
 }
 

@@ -48,8 +48,8 @@ impl Worker {
             Question::ClientList(filter) => Answer::Lines(self.client_lines(filter, asker)),
             Question::Replicas => Answer::Lines(self.replica_lines()),
             Question::Recovery => Answer::Lines(self.recovery_lines()),
-            Question::Recover(shard, anew) => {
-                let done = self.recover_shard(*shard, *anew);
+            Question::Recover(shard, as_empty) => {
+                let done = self.recover_shard(*shard, *as_empty);
                 let done = done.map(|done| done.err().unwrap_or_default());
                 Answer::Lines(done.into_iter().map(|why| (u64::from(*shard), why)).collect())
             }

@@ -15,7 +15,7 @@ use quorate_base::Millis;
 const CATCH_UP_MS: Millis = 1_000;
 
 /// How often deferred questions are retried.
-const LOOK_MS: Millis = 10;
+const RECHECK_MS: Millis = 10;
 
 /// Questions deferred during startup, at most one per client.
 #[derive(Debug, Default)]
@@ -93,7 +93,7 @@ impl Worker {
     pub(crate) fn answer_early_questions(&mut self) {
         let now = self.turn.now.mono;
         if self.cluster.early_questions.deadline().is_some_and(|at| at <= now) {
-            self.cluster.early_questions.check_at = now + LOOK_MS;
+            self.cluster.early_questions.check_at = now + RECHECK_MS;
             for (from, job, question) in std::mem::take(&mut self.cluster.early_questions.asked) {
                 self.on_ask(from, job, &question);
             }

@@ -153,12 +153,12 @@ pub(super) fn recover(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         [options @ .., force] if is_word(force, "force") => (true, options),
         options => (false, options),
     };
-    let (shard, anew) = match (options, shard) {
+    let (shard, as_empty) = match (options, shard) {
         ([], None) if is_word(args[2], "list") && !is_forced => {
             return worker.ask(conn, &Question::Recovery);
         }
         ([], Some(shard)) => (shard, false),
-        ([anew], Some(shard)) if is_word(anew, "anew") => (shard, true),
+        ([word], Some(shard)) if is_word(word, "anew") => (shard, true),
         _ => return conn.error("ERR QUORATE RECOVER expects LIST or shard [ANEW] [FORCE]"),
     };
     let node = worker.links.node;
@@ -169,7 +169,7 @@ pub(super) fn recover(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
              elsewhere; FORCE starts it here anyway",
             map.regions_of(shard).join(", ")
         )),
-        None => worker.ask(conn, &Question::Recover(shard, anew)),
+        None => worker.ask(conn, &Question::Recover(shard, as_empty)),
     }
 }
 
