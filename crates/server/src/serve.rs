@@ -99,9 +99,9 @@ pub(crate) struct Fatal;
 impl Fatal {
     /// Logs `reason` and exits immediately, so that nothing more is acknowledged.
     pub(crate) fn stop(&self, reason: &str) {
-        tracing::error!("{reason}; the node is exiting: restart it to recover from disk");
+        tracing::error!("{reason}; the node stops: restart it to recover from disk");
         let reason = printable(reason);
-        eprintln!("quorate: {reason}; the node is exiting: restart it to recover from disk");
+        eprintln!("quorate: {reason}; the node stops: restart it to recover from disk");
         std::process::exit(1);
     }
 }
