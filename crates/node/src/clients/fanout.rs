@@ -154,7 +154,7 @@ impl Worker {
             Split::Walk => return self.scan(conn, args),
             Split::Never | Split::PerKey | Split::AllOrNone => {
                 let text = format!(
-                    "ERR {} with options that look at other keys is not available in a cluster",
+                    "ERR {} with options that read other keys is not available in a cluster",
                     spec.name.to_uppercase()
                 );
                 return conn.error(&text);
@@ -173,7 +173,7 @@ impl Worker {
     pub(crate) fn ask_slot(&mut self, conn: &mut Conn, slot: u16, args: &[&[u8]], count: usize) {
         if conn.in_exec {
             return conn
-                .error("ERR The keys of a slot cannot be asked for in a transaction or script");
+                .error("ERR The keys of a slot cannot be queried in a transaction or script");
         }
         let how = if args.len() == 2 { How::Sum } else { How::Some(count) };
         self.begin_gather(conn, how, Scope::Slot(slot), Args::new(args), None);
@@ -243,7 +243,7 @@ impl Worker {
             }
         };
         if shards.is_empty() {
-            let text = "ERR this space is no more; `quorate space list` shows all";
+            let text = "ERR the space no longer exists; see `quorate space list`";
             return self.on_reply(whole.conn, whole.slot, replies::error(text));
         }
         if whole.phase == Phase::Probe {
@@ -320,8 +320,8 @@ impl Worker {
             Phase::Execute => {
                 let keys = number_of(&reply).unwrap_or(0);
                 let text = format!(
-                    "ERR the space has {keys} keys; DROP name KEEP gives them to the space around \
-                     it, and DROP name DELETE deletes them"
+                    "ERR the space has {keys} keys; use DROP name KEEP to move them to the \
+                     enclosing space, or DROP name DELETE to delete them"
                 );
                 self.on_reply(conn, slot, replies::error(&text));
             }
@@ -334,7 +334,7 @@ impl Worker {
             if self.turn.now.mono < whole.until {
                 self.gather(whole);
             } else {
-                let text = "TRYAGAIN keys are going from one shard to another";
+                let text = "TRYAGAIN keys are migrating between shards";
                 self.on_reply(whole.conn, whole.slot, whole.failure(replies::error(text)));
             }
         }

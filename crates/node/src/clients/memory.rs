@@ -23,8 +23,8 @@ const NAME_OVERHEAD_BYTES: usize = 96;
 /// Usage is broadcast when it changes by this fraction of a worker's share.
 const REPORTED_PART: usize = 64;
 
-const CLIENT_FULL: &str = "OOM This connection has too many subscriptions, watched keys, tracking \
-                           prefixes or queued commands for the memory of this node";
+const CLIENT_FULL: &str = "OOM This connection has too many subscriptions, watched keys, \
+     tracking prefixes or queued commands for the memory of this node";
 const NODE_FULL: &str = "OOM The clients of this node together have too many subscriptions, watched \
                          keys, tracking prefixes or queued commands for its memory";
 

@@ -48,10 +48,9 @@ const END_MS: Millis = 10_000;
 
 const ABORTED: &str = "TRYAGAIN SWAPDB was not executed: too many nodes are unreachable or did not \
                        pause these databases in time";
-const UNDECIDED: &str =
-    "UNKNOWN SWAPDB may or may not take effect: the nodes that keep the cluster map did not answer";
-const STUCK: &str = "TRYAGAIN SWAPDB of this database has not ended, as the nodes that keep the \
-                     cluster map do not answer; the command was not executed";
+const UNDECIDED: &str = "UNKNOWN SWAPDB may or may not take effect: the meta group did not answer";
+const STUCK: &str = "TRYAGAIN SWAPDB of this database is still pending because the meta group \
+     does not answer; the command was not executed";
 const FENCED: &str =
     "TRYAGAIN SWAPDB has given this database another number; the command was not executed";
 

@@ -38,7 +38,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
 ];
 
 const DISCARD: ServerSpec =
-    command("discard", 1, QUICK | flag::UNQUEUED, discard).doc("", "Gives up a transaction.");
+    command("discard", 1, QUICK | flag::UNQUEUED, discard).doc("", "Discards a transaction.");
 
 fn discard(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     if conn.end_multi().is_none() {
@@ -50,7 +50,7 @@ fn discard(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 }
 
 const UNWATCH: ServerSpec =
-    command("unwatch", 1, QUICK, unwatch).doc("", "Forgets the keys that are watched.");
+    command("unwatch", 1, QUICK, unwatch).doc("", "Stops watching all keys.");
 
 fn unwatch(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     worker.unwatch(conn);
@@ -60,7 +60,7 @@ fn unwatch(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 const WATCH: ServerSpec = command("watch", -2, QUICK | flag::UNQUEUED, watch)
     .keys(Keys::EVERY)
     .uses(KeyUse::LOOK)
-    .doc("key...", "Lets the next transaction fail if one of the keys changes.");
+    .doc("key...", "Aborts the next transaction if one of the keys changes.");
 
 fn watch(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     if conn.multi.is_some() {

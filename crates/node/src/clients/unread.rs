@@ -164,9 +164,9 @@ impl Worker {
         silent.sort_unstable();
         while let Some((bytes, id)) = silent.pop() {
             if bytes > self.clients.unread.client_max {
-                self.cut_off(id, "that is more than a client may (client-output-buffer-limit)");
+                self.cut_off(id, "that exceeds the limit per client (client-output-buffer-limit)");
             } else if self.clients.unread.total() > self.clients.unread.total_max {
-                self.cut_off(id, "all clients together may not have more (maxmemory-clients)");
+                self.cut_off(id, "that exceeds the limit for all clients (maxmemory-clients)");
             } else {
                 break;
             }
@@ -189,8 +189,10 @@ impl Worker {
         let Some(client) = self.clients.connected.get(&id) else { return };
         let (peer, mib) =
             (&client.conn.peer, (client.conn.unsent + client.conn.output.len()) >> 20);
-        let text =
-            format!("the client {peer} was closed: it left {mib} MiB of replies unread, and {why}");
+        let text = format!(
+            "the client {peer} was closed: it left {mib} MiB of replies unread, \
+                 and {why}"
+        );
         self.turn.effects.push(Effect::Notice(text));
         self.turn.effects.push(Effect::CutOff { conn: id });
         self.on_disconnected(id);

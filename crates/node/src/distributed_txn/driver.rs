@@ -173,14 +173,14 @@ pub(crate) enum Next {
 impl Division {
     pub(crate) fn coordinator(&self) -> ShardId {
         let chosen = self.whole.as_ref().and_then(|whole| whole.coordinator);
-        let highest = || *self.parts.last_key_value().expect("some shard was divided among").0;
+        let highest = || *self.parts.last_key_value().expect("a division has at least one part").0;
         chosen.unwrap_or_else(highest)
     }
 
     /// Converts a single-shard division to a plain request.
     pub(crate) fn into_request(mut self) -> (ShardId, Body) {
         let (shard, Part { watched, mut commands }) =
-            self.parts.pop_last().expect("some shard has it");
+            self.parts.pop_last().expect("a division has at least one part");
         if let Some(whole) = self.whole {
             return (shard, whole.into_request());
         }
@@ -549,8 +549,8 @@ impl Worker {
                     return transactions.moved.extend(follow);
                 }
                 Next::Look | Next::Name if self.turn.now.mono >= transaction.what.until => {
-                    let text = "TRYAGAIN other commands were in the way, or nodes out of reach, for \
-                                too long; the command was not executed";
+                    let text = "TRYAGAIN timed out on conflicting commands or unreachable \
+                         nodes; the command was not executed";
                     Next::Answer(transaction.what.in_vain(text))
                 }
                 Next::Name | Next::Await if self.driver().runs_one_by_one(&transaction) => {
@@ -611,8 +611,8 @@ impl Worker {
         for mut what in take_in_order(&mut self.cluster.transactions.moved) {
             let origin = what.origin;
             if self.turn.now.mono >= what.until {
-                let text = "TRYAGAIN keys of this command are going from one shard to another; it \
-                            was not executed";
+                let text = "TRYAGAIN keys of this command are migrating to another shard; it \
+                     was not executed";
                 self.turn.replies.push((origin, what.in_vain(text)));
                 continue;
             }
@@ -847,7 +847,6 @@ impl Driver<'_> {
             AbortReason::Answer(reply) => Next::Answer(reply),
         }
     }
-
 
     fn ask_participant(&mut self, number: u64, shard: ShardId, proto: Proto, body: Body) {
         let client = None;

@@ -28,8 +28,7 @@ use std::collections::{BTreeMap, VecDeque};
 /// How long a request waits for a value to load. Shorter than the gateway's timeout.
 const LOADING_MS: Millis = 3_000;
 
-const LOADING: &str =
-    "LOADING This value is big and is being read from disk: try again in a moment";
+const LOADING: &str = "LOADING A large value is being read from disk: try again shortly";
 
 /// Waiting requests in arrival order.
 #[derive(Debug, Default)]

@@ -73,7 +73,8 @@ impl Worker {
             Ok(types) => types,
             Err(refusal) => return Some(Next::Answer(refusal)),
         };
-        let whole = transaction.what.division.whole.as_ref().expect("what picks has its command");
+        let whole =
+            transaction.what.division.whole.as_ref().expect("a multi-key pop keeps its command");
         let args = whole.commands[0].slices();
         let Some(command @ Command::Data(spec)) = self.commands.get(args[0]) else { return None };
         let mut keys = KeyPositions::new();

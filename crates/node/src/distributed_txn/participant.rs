@@ -21,8 +21,8 @@ use quorate_data::table::TableError;
 use quorate_resp::{Proto, Reply};
 
 /// The reply when the shard's prepared transactions exceed their size limit.
-const FULL: &str = "TRYAGAIN too much waits in this shard for transactions over several shards; the \
-                    command was not executed";
+const FULL: &str = "TRYAGAIN this shard has too much data in pending multi-shard transactions; \
+     the command was not executed";
 
 impl Worker {
     /// Executes reads and returns their replies with the keys' versions.
@@ -132,7 +132,7 @@ impl Worker {
     ) -> Result<Done, Vec<u8>> {
         let shard = asked.shard;
         self.shards.touch(&mut self.turn, shard);
-        let (id, _) = asked.name.expect("a decision has the name of its transaction");
+        let (id, _) = asked.name.expect("a decision has its transaction's request id");
         let is_void = self.shards.db.shard(shard).fate(id) != RequestState::New;
         if is_void && NodeGuard::RefuseVoidDecision.is_on() {
             // Recovery voided the transaction while this request waited for a lock.

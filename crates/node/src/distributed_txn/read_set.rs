@@ -63,9 +63,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) const ADOPT: &[u8] = quorate_data::read_set::ADOPT.name.as_bytes();
 
 /// The reply when a script exceeds [`WIDENED_MAX`].
-const TOO_MANY_STEPS: &str = "ERR Too many keys of this script show only one after the other which is \
-                              the next, and they lie in several shards; nothing was changed. Keys \
-                              with a common {tag} lie in one shard, where that does not matter";
+const TOO_MANY_STEPS: &str = "ERR The script follows too long a chain of undeclared keys across \
+     shards; nothing was changed. Use a common {tag} to keep its keys in one shard";
 
 pub(crate) const INVALID: &str = "ERR invalid answer from another node";
 
@@ -221,7 +220,7 @@ impl Worker {
         let end =
             |reply: Vec<u8>| or_abort(Next::Answer(reply.clone()), AbortReason::Answer(reply));
         let division = &transaction.what.division;
-        let whole = division.whole.as_ref().expect("only what needs its keys together has copies");
+        let whole = division.whole.as_ref().expect("only indivisible commands have a read set");
         if whole.commands.iter().any(|args| self.lacks_functions(args)) {
             return or_abort(Next::Look, AbortReason::Busy);
         }
@@ -250,7 +249,7 @@ impl Worker {
         };
         let division = &mut transaction.what.division;
         if division.whole.as_ref().is_some_and(|all| executed.replies.len() < all.commands.len()) {
-            return end(replies::error("TRYAGAIN these scripts take too long together"));
+            return end(replies::error("TRYAGAIN the batch of concurrent scripts took too long"));
         }
         if let Some(Lacks { wanted, apart, bulky }) = executed.lacks {
             let mut whole = division.whole.take().expect("it was just seen");
@@ -280,7 +279,7 @@ impl Worker {
             return Next::Answer(reply.clone());
         }
         if executed.again.is_some() && !self.topology.has_level(WAITING_LEVEL) {
-            let text = format!("{CROSS_SLOT}: nobody waits for them before all nodes are upgraded");
+            let text = format!("{CROSS_SLOT}: cannot block on them before all nodes are upgraded");
             return end(replies::error(&text));
         }
         if executed.again.is_some() && transaction.what.in_vain.is_some() {
@@ -359,7 +358,7 @@ impl Worker {
                 continue;
             }
             let reply = self.execute_copied(args, (&shards, now), mode, proto);
-            let beside = self.cluster.transactions.beside.as_mut().expect("copies are at hand");
+            let beside = self.cluster.transactions.beside.as_mut().expect("a read set is active");
             if std::mem::take(&mut beside.has_ended_script)
                 && let Ok(reply) = &reply
             {
@@ -395,7 +394,7 @@ impl Worker {
     ) -> Result<Vec<u8>, usize> {
         let Some(Command::Data(spec)) = self.commands.get(args.first()) else {
             let later =
-                &mut self.cluster.transactions.beside.as_mut().expect("copies are at hand").later;
+                &mut self.cluster.transactions.beside.as_mut().expect("a read set is active").later;
             later.push(args.clone());
             return Err(later.len() - 1);
         };
@@ -408,7 +407,7 @@ impl Worker {
         match done {
             Ok(block) => {
                 let again = block.map(|block| (owned(&args, &block), block));
-                self.cluster.transactions.beside.as_mut().expect("copies are at hand").again =
+                self.cluster.transactions.beside.as_mut().expect("a read set is active").again =
                     again;
             }
             Err(error) => executor::refuse(&mut reply, 0, proto, &error),
@@ -600,7 +599,7 @@ impl Driver<'_> {
     /// Adds the keys that SORT patterns referred to to the wanted set.
     fn note_referred(&mut self) {
         let referred = self.shards.db.take_referred();
-        let beside = self.transactions.beside.as_mut().expect("copies are at hand");
+        let beside = self.transactions.beside.as_mut().expect("a read set is active");
         beside.wanted.extend(referred.into_iter().filter(|key| !beside.keys.contains(key)));
     }
 
@@ -608,7 +607,7 @@ impl Driver<'_> {
     /// Returns false once the script exceeds [`GUESSES_MAX`].
     pub(crate) fn extend_read_set(&mut self, spec: &Spec, args: &[&[u8]]) -> bool {
         self.note_referred();
-        let beside = self.transactions.beside.as_mut().expect("copies are at hand");
+        let beside = self.transactions.beside.as_mut().expect("a read set is active");
         for key in keys_of(spec, args) {
             if !beside.keys.contains(&key) {
                 let shard = self.shards.db.map().place(&key).shard;

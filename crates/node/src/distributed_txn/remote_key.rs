@@ -91,7 +91,7 @@ impl Worker {
         call: &Call<'_>,
         out: &mut Vec<u8>,
     ) -> Result<Option<Block>, Error> {
-        let beside = self.cluster.transactions.beside.as_mut().expect("copies are at hand");
+        let beside = self.cluster.transactions.beside.as_mut().expect("a read set is active");
         if beside.apart.is_empty() {
             return self.run_data_call(call, out);
         }
@@ -120,7 +120,7 @@ impl Worker {
     /// Executes one piece of a decomposed command and returns its reply.
     fn run_piece(&mut self, call: &Call<'_>, args: &[&[u8]]) -> Vec<u8> {
         let Some(Command::Data(spec)) = self.commands.get(args[0]) else {
-            unreachable!("commands consist of others that there are")
+            unreachable!("commands decompose into known data commands")
         };
         let mut reply = Vec::new();
         if let Err(error) = self.run_copied(&Call { spec, args, ..*call }, &mut reply) {

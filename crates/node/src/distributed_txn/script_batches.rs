@@ -145,7 +145,7 @@ impl Worker {
         let until = all.iter().map(|what| what.until).max().expect("there are several");
         let mut shared = Whole { coordinator: Some(line), ..Whole::default() };
         for TransactionRequest { origin, proto, division, until, .. } in all {
-            let whole = division.whole.expect("a script has copies");
+            let whole = division.whole.expect("a script has a read set");
             shared.commands.extend(whole.commands);
             shared.more.extend(whole.more);
             shared.riders.push(Rider { origin, proto, until });
@@ -242,7 +242,7 @@ impl Driver<'_> {
 
     /// Splits a batch into one transaction per script.
     pub(crate) fn part_riders(&mut self, what: TransactionRequest) -> Vec<TransactionRequest> {
-        let whole = what.division.whole.expect("scripts have copies");
+        let whole = what.division.whole.expect("a script has a read set");
         let mut alone = Vec::new();
         for (args, Rider { origin, proto, until }) in whole.commands.into_iter().zip(whole.riders) {
             let (more, coordinator) = (whole.more.clone(), whole.coordinator);

@@ -90,7 +90,7 @@ impl Worker {
             return Next::Answer(replies::error(STOPPING));
         }
         let division = &transaction.what.division;
-        let whole = division.whole.as_ref().expect("only what executes on copies can wait");
+        let whole = division.whole.as_ref().expect("only commands on a read set can block");
         let command = whole.commands[0].slices();
         let Some(Command::Data(spec)) = self.commands.get(command[0]) else { return Next::Look };
         let (kind, only_first) = awaited(spec);

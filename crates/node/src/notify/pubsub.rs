@@ -131,25 +131,25 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
     })
     .channels(Channels::Subscribed)
     .with(flag::NO_MULTI_IN_CLUSTER)
-    .doc("channel...", "Listens to channels."),
+    .doc("channel...", "Subscribes to channels."),
     command("unsubscribe", -1, COMMON | flag::FOR_SUBSCRIBERS, |worker, conn, args| {
         worker.notifier().unsubscribe(conn, Kind::Channel, &args[1..]);
     })
     .channels(Channels::Unsubscribed)
     .with(flag::NO_MULTI_IN_CLUSTER)
-    .doc("[channel]...", "Stops to listen to channels."),
+    .doc("[channel]...", "Unsubscribes from channels."),
     command("psubscribe", -2, COMMON | flag::FOR_SUBSCRIBERS, |worker, conn, args| {
         worker.notifier().subscribe(conn, Kind::Pattern, &args[1..]);
     })
     .channels(Channels::SubscribedPatterns)
     .with(flag::NO_MULTI_IN_CLUSTER)
-    .doc("pattern...", "Listens to the channels that match."),
+    .doc("pattern...", "Subscribes to channel patterns."),
     command("punsubscribe", -1, COMMON | flag::FOR_SUBSCRIBERS, |worker, conn, args| {
         worker.notifier().unsubscribe(conn, Kind::Pattern, &args[1..]);
     })
     .channels(Channels::Unsubscribed)
     .with(flag::NO_MULTI_IN_CLUSTER)
-    .doc("[pattern]...", "Stops to listen to the channels that match."),
+    .doc("[pattern]...", "Unsubscribes from channel patterns."),
     command("ssubscribe", -2, COMMON | flag::FOR_SUBSCRIBERS, |worker, conn, args| {
         worker.notifier().subscribe(conn, Kind::Sharded, &args[1..]);
     })
@@ -157,7 +157,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
     .uses(KeyUse::NOT_KEY)
     .channels(Channels::Subscribed)
     .with(flag::NO_MULTI_IN_CLUSTER)
-    .doc("shardchannel...", "Listens to sharded channels."),
+    .doc("shardchannel...", "Subscribes to sharded channels."),
     command("sunsubscribe", -1, COMMON | flag::FOR_SUBSCRIBERS, |worker, conn, args| {
         worker.notifier().unsubscribe(conn, Kind::Sharded, &args[1..]);
     })
@@ -165,7 +165,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
     .uses(KeyUse::NOT_KEY)
     .channels(Channels::Unsubscribed)
     .with(flag::NO_MULTI_IN_CLUSTER)
-    .doc("[shardchannel]...", "Stops to listen to sharded channels."),
+    .doc("[shardchannel]...", "Unsubscribes from sharded channels."),
     command(
         "publish",
         3,
@@ -174,7 +174,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
     )
     .channels(Channels::Published)
     .with(flag::COUNTS_AS_WRITE)
-    .doc("channel message", "Sends a message to all who listen to a channel."),
+    .doc("channel message", "Publishes a message to a channel."),
     command(
         "spublish",
         3,
@@ -185,26 +185,26 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
     .uses(KeyUse::NOT_KEY)
     .channels(Channels::Published)
     .with(flag::COUNTS_AS_WRITE)
-    .doc("shardchannel message", "Sends a message to all who listen to a sharded channel."),
+    .doc("shardchannel message", "Publishes a message to a sharded channel."),
     PUBSUB,
 ];
 
 const PUBSUB: ServerSpec =
     container("pubsub", SUBS, |worker, conn, args| run_sub(worker, conn, &PUBSUB, args))
-        .doc("", "Tells who listens to what.");
+        .doc("", "Inspects channels and subscriptions.");
 
 const ASKING: u32 = flag::PUBSUB | flag::LOADING | flag::STALE;
 
 /// The subcommands of PUBSUB.
 const SUBS: &[ServerSpec] = &[
     command("channels", -2, ASKING, pubsub)
-        .doc("[pattern]", "Names the channels that have subscribers."),
+        .doc("[pattern]", "Lists the channels that have subscribers."),
     Spec::help(pubsub),
     command("numpat", 2, ASKING, pubsub).doc("", "Counts the patterns that have subscribers."),
     command("numsub", -2, ASKING, pubsub)
         .doc("[channel...]", "Counts the subscribers of channels."),
     command("shardchannels", -2, ASKING, pubsub)
-        .doc("[pattern]", "Names the sharded channels that have subscribers."),
+        .doc("[pattern]", "Lists the sharded channels that have subscribers."),
     command("shardnumsub", -2, ASKING, pubsub)
         .doc("[channel...]", "Counts the subscribers of sharded channels."),
 ];
@@ -280,7 +280,7 @@ impl Worker {
             };
             let conn = &mut client.conn;
             if conn.is_subscriber_full() {
-                self.cut_off(id, "that is more than a subscriber may");
+                self.cut_off(id, "that exceeds the limit for a subscriber");
             } else {
                 push_message(conn, &message);
                 self.clients.activate(id);

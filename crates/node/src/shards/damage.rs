@@ -37,10 +37,11 @@ impl Damage {
 /// Builds the log message for a shard that fails to replay at startup.
 pub(crate) fn at_start(shard: ShardId, error: &ReplayError, has_peers: bool) -> Effect {
     let then = if has_peers {
-        "This node lost its part in that shard and gets it back from the other nodes"
+        "This node lost its replica and will rebuild it from the other nodes"
     } else {
-        "No other node has it: its keys are refused, all others are served, and nothing of it is \
-         changed. Keep a copy of the data directory, and restore a backup"
+        "There is no other replica: the shard is left untouched and commands on its keys are \
+         rejected, while other keys are served. Keep a copy of the data directory, and restore a \
+         backup"
     };
-    Effect::Damage(format!("shard {shard} is damaged: {error}. {then}. Look after the disk"))
+    Effect::Damage(format!("shard {shard} is damaged: {error}. {then}. Check the disk"))
 }

@@ -178,7 +178,8 @@ impl Worker {
                 self.refuse(conn, crate::script::NOSCRIPT.to_string().as_bytes());
                 return ControlFlow::Continue(());
             };
-            let command = self.commands.get(args.first()).expect("it is one of ours");
+            let command =
+                self.commands.get(args.first()).expect("internal script commands are registered");
             return self.execute_or_queue(conn, command, &args.slices());
         }
         self.execute_or_queue(conn, command, args)
@@ -338,8 +339,8 @@ impl Worker {
     pub(crate) fn check_writable(&self, command: Command, bytes: usize) -> Result<(), String> {
         let frees = command.is(flag::MAKES_ROOM) && bytes <= RESERVE_COMMAND_BYTES_MAX;
         if self.disk.is_full && (!frees || self.disk.reserve_used || self.journal.is_behind()) {
-            return Err("MISCONF The disk is full: writes are refused until there is room in the \
-                        data directory, reads go on"
+            return Err("MISCONF The disk is full: writes are refused until space is freed in \
+                 the data directory; reads continue"
                 .into());
         }
         if !command.is(flag::MAKES_ROOM) {
@@ -369,8 +370,8 @@ impl Worker {
         let needed = room_for(bytes).div_ceil(1 << 20);
         let free = self.disk.free_bytes.unwrap_or(0) >> 20;
         Err(format!(
-            "MISCONF The disk has no room for this write: {needed} MiB must be free, and {free} are; \
-             smaller ones go on"
+            "MISCONF Not enough disk space for this write: it needs {needed} MiB, and {free} \
+             MiB are free; smaller writes still work"
         ))
     }
 

@@ -51,7 +51,7 @@ impl Worker {
         if self.shards.get(shard).is_none() {
             let reply = match body {
                 Body::Outcome(_) => forgotten(),
-                _ => no_quorum("this shard was split or merged away long ago"),
+                _ => no_quorum("this shard no longer exists after a split or merge"),
             };
             return self.turn.replies.push((origin, reply));
         }
@@ -185,7 +185,7 @@ impl Worker {
         if has_replica && !may_come {
             let lacks = match self.shards.kind(shard) {
                 SpaceKind::Strong => "majority",
-                SpaceKind::Eventual => "copy of this shard",
+                SpaceKind::Eventual => "replica of this shard",
             };
             self.shards.gateway(shard).refuse_unsent(&mut self.turn, lacks);
         }

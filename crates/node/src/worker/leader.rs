@@ -279,7 +279,8 @@ impl Worker {
             RequestState::Forgotten => {
                 self.turn.mark(RarePath::RequestVoid);
                 let id = self.turn.request_ids.format(asked.shard, id);
-                let text = format!("UNKNOWN {id} the command was given up before");
+                let text =
+                    format!("UNKNOWN {id} the outcome of this command is no longer recorded");
                 (0, replies::error(&text))
             }
         };

@@ -25,8 +25,8 @@ impl Worker {
         let Some(slot) = self.shards.get_mut(shard) else { return false };
         if !std::mem::replace(&mut slot.damage.told, true) {
             let text = format!(
-                "a part of shard {shard} cannot be read, and no other node has it: {error}. What can \
-                 be read is served. Look after the disk, and restore a backup"
+                "a part of shard {shard} cannot be read, and it has no other replica: {error}. \
+                 Readable keys are still served. Check the disk, and restore a backup"
             );
             self.turn.effects.push(Effect::Damage(text));
         }
@@ -55,8 +55,8 @@ impl Worker {
         };
         let (shard, why) = shards.iter().find_map(unserved)?;
         Some(replies::error(&format!(
-            "ERR the store failed: shard {shard} is damaged and not served: {why}. Other keys are. \
-             Restore a backup of the data directory"
+            "ERR the store failed: shard {shard} is damaged and not served: {why}. Other shards \
+             are unaffected. Restore a backup of the data directory"
         )))
     }
 }

@@ -377,7 +377,9 @@ impl Worker {
     /// `QUORATE OUTCOME id`.
     pub(crate) fn ask_outcome(&mut self, conn: &mut Conn, id: &[u8]) {
         if !self.topology.in_cluster() {
-            return conn.error("ERR This node stands alone: it never leaves an outcome open");
+            return conn.error(
+                "ERR QUORATE OUTCOME needs a cluster: a standalone node never replies UNKNOWN",
+            );
         }
         // A user who may read and write everything learns nothing new from another user's reply.
         let needs_signature = !matches!(conn.access, Access::Free);
@@ -388,7 +390,7 @@ impl Worker {
             Some(ParsedId { shard, id, .. }) if shard < self.shards.db.map().shards() => {
                 self.ask_shard(conn, shard, Body::Outcome(id), false);
             }
-            _ => conn.error("ERR Invalid request id: it is the word after UNKNOWN in the error"),
+            _ => conn.error("ERR Invalid request id: expected the word after UNKNOWN in the error"),
         }
     }
 

@@ -32,15 +32,12 @@ const OUT_OF_RANGE: &str = "ERR DB index is out of range";
 const PATIENCE_MS: Millis = 10_000;
 
 /// The error when a database has no shards in time.
-const NO_SHARDS: &str =
-    "TRYAGAIN This database is used for the first time, and its shards are not ready yet";
+const NO_SHARDS: &str = "TRYAGAIN The shards of this database are still being created";
 
 /// The error for scripts, which cannot wait.
-const UNUSED: &str =
-    "ERR This database is used for the first time: SELECT it once outside of scripts";
+const UNUSED: &str = "ERR This database has not been created yet: SELECT it once outside a script";
 
-const FIXED: &str = "ERR There are no databases but 0 in a cluster of fixed nodes (--peers), but in one \
-                     that nodes can join";
+const FIXED: &str = "ERR A static cluster (--peers) supports only database 0";
 
 impl Worker {
     /// Validates the argument of `SELECT`.

@@ -40,7 +40,7 @@ impl Transaction {
             let replies = match &self.stage {
                 Stage::Looking { seen, .. } => replies_of(&seen[&shard], true),
                 Stage::Preparing(preparing) => preparing.replies[&shard].clone(),
-                _ => unreachable!("copies come with looks and locks"),
+                _ => unreachable!("a read set arrives only while reading or preparing"),
             };
             // A shard may have nothing but watched keys.
             for (args, reply) in part.commands.iter().zip(replies) {

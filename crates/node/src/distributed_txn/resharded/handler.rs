@@ -10,8 +10,8 @@ use crate::protocol::request::Origin;
 use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
 
-const OVERTAKEN: &str = "TRYAGAIN keys of this command went to another shard, and later commands of its \
-                         pipeline did not wait for it; it was not executed";
+const OVERTAKEN: &str = "TRYAGAIN keys of this command migrated to another shard, and later \
+     commands of its pipeline overtook it; it was not executed";
 
 impl Driver<'_> {
     /// Whether a known migration is about to separate a request's keys.

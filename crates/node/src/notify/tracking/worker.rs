@@ -216,7 +216,7 @@ impl Worker {
         if conn.proto == Proto::Resp3 {
             // Pushes come whether or not it reads, so pausing its commands does not bound them.
             if conn.unsent + conn.output.len() > self.clients.memory.client_bytes_max() {
-                return self.cut_off(id, "that is more than a client that tracks keys may");
+                return self.cut_off(id, "that exceeds the limit for a tracking client");
             }
             write_behind(conn, |reply| {
                 reply.push(2);
@@ -246,7 +246,7 @@ impl Worker {
         };
         let conn = &mut client.conn;
         if conn.is_subscriber_full() {
-            return self.cut_off(to, "that is more than a subscriber may");
+            return self.cut_off(to, "that exceeds the limit for a subscriber");
         }
         let is_subscriber = conn.subscription_count() > 0;
         match conn.proto {
