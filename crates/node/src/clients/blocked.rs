@@ -180,7 +180,7 @@ impl Worker {
             Origin::PendingRequest(asked) => {
                 let mut bytes = Vec::new();
                 reply(Reply::new(&mut bytes, job.proto));
-                self.answer_in_vain(asked, bytes);
+                self.answer_ended_wait(asked, bytes);
             }
             Origin::Slot { .. }
             | Origin::Gather { .. }

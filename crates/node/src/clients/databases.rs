@@ -45,7 +45,7 @@ pub(crate) struct Selected {
 pub(crate) struct Databases {
     pub(crate) numbers: Numbers,
     /// `Effect::UsesDatabases` has been emitted.
-    is_told: bool,
+    use_reported: bool,
     /// Clients that wait for a database's shards to be created.
     waiting: Vec<Waiting>,
 }

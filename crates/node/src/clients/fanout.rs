@@ -35,7 +35,7 @@ struct Gather {
     parts: BTreeMap<ShardId, Vec<u8>>,
     missing: usize,
     /// Keys migrated meanwhile, so the round must be repeated.
-    anew: bool,
+    must_restart: bool,
 }
 
 /// A fanned-out command and its client.
@@ -262,8 +262,8 @@ impl Worker {
         let gathers = &mut self.cluster.gathers;
         gathers.last += 1;
         let (gather, proto) = (gathers.last, whole.proto);
-        let (parts, missing, anew) = (BTreeMap::new(), shards.len(), false);
-        gathers.running.insert(gather, Gather { whole, parts, missing, anew });
+        let (parts, missing, must_restart) = (BTreeMap::new(), shards.len(), false);
+        gathers.running.insert(gather, Gather { whole, parts, missing, must_restart });
         for shard in shards {
             let origin = Origin::Gather { worker: self.id, gather, shard };
             self.request(shard, origin, proto, body.clone());
@@ -273,7 +273,7 @@ impl Worker {
     /// Handles one shard's reply.
     pub(crate) fn on_part(&mut self, number: u64, shard: ShardId, reply: Vec<u8>) {
         if self.cluster.waits.has(number) {
-            return self.on_copies(number, shard, &reply);
+            return self.on_replica_count(number, shard, &reply);
         } else if self.cluster.tokens.has(number) {
             return self.on_seen(number, shard, &reply);
         } else if let Some(gather) = self.cluster.gathers.running.get(&number) {
@@ -282,7 +282,7 @@ impl Worker {
         }
         let gathers = &mut self.cluster.gathers;
         let Some(gather) = gathers.running.get_mut(&number) else { return };
-        gather.anew |= reply.first() == Some(&ANEW);
+        gather.must_restart |= reply.first() == Some(&ANEW);
         // Only FLUSHDB and FLUSHALL are answered like this.
         gather.whole.has_deleted |= gather.whole.phase == Phase::Execute
             && (reply.starts_with(b"+OK") || reply.starts_with(b"-UNKNOWN"));
@@ -292,7 +292,7 @@ impl Worker {
             return;
         }
         let gather = gathers.running.remove(&number).expect("it was just seen");
-        if gather.anew {
+        if gather.must_restart {
             self.turn.mark(RarePath::FanoutRestarted);
             return self.cluster.gathers.later.push(gather.whole);
         }

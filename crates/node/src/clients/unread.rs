@@ -41,7 +41,7 @@ const PATIENCE_MS: Millis = 2_000;
 const INTERVAL_MS: Millis = 20;
 
 /// The worker's total is broadcast when it changes by this fraction of the node's limit.
-const TOLD_PART: usize = 32;
+const REPORTED_FRACTION: usize = 32;
 
 /// A worker's accounting of unread replies.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ pub(crate) struct Unread {
     elsewhere: Vec<usize>,
     elsewhere_sum: usize,
     /// This worker's last reported total.
-    told: usize,
+    reported: usize,
     /// Clients over their limit.
     full: BTreeSet<ConnId>,
     looked: Millis,
@@ -69,7 +69,7 @@ impl Unread {
             here: 0,
             elsewhere: vec![0; usize::from(config.workers)],
             elsewhere_sum: 0,
-            told: 0,
+            reported: 0,
             full: BTreeSet::new(),
             looked: 0,
             stopped: false,
@@ -131,12 +131,12 @@ impl Unread {
 
 impl Worker {
     /// Broadcasts this worker's unread bytes if they have changed significantly.
-    pub(crate) fn tell_unread(&mut self) {
+    pub(crate) fn report_unread(&mut self) {
         let unread = &mut self.clients.unread;
-        if unread.here.abs_diff(unread.told) <= unread.total_max / TOLD_PART {
+        if unread.here.abs_diff(unread.reported) <= unread.total_max / REPORTED_FRACTION {
             return;
         }
-        unread.told = unread.here;
+        unread.reported = unread.here;
         let here = unread.here;
         for worker in 0..self.config.workers {
             if worker != self.id {

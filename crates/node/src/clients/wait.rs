@@ -58,13 +58,13 @@ pub(crate) enum Answer {
 
 /// Clients that wait for other nodes.
 #[derive(Debug, Default)]
-pub(crate) struct CopyWaits {
-    running: BTreeMap<u64, CopyWait>,
+pub(crate) struct ReplicaWaits {
+    running: BTreeMap<u64, ReplicaWait>,
     count: u64,
 }
 
 #[derive(Debug)]
-struct CopyWait {
+struct ReplicaWait {
     conn: ConnId,
     slot: u64,
     proto: Proto,
@@ -80,7 +80,7 @@ struct CopyWait {
     pause_ms: Millis,
 }
 
-impl CopyWait {
+impl ReplicaWait {
     fn nodes(&self) -> u64 {
         self.shards.values().map(|(_, nodes)| *nodes).min().unwrap_or(0)
     }
@@ -91,9 +91,9 @@ impl CopyWait {
     }
 }
 
-impl CopyWaits {
+impl ReplicaWaits {
     pub(crate) fn deadline(&self) -> Option<Millis> {
-        self.running.values().filter_map(CopyWait::deadline).min()
+        self.running.values().filter_map(ReplicaWait::deadline).min()
     }
 
     pub(crate) fn has(&self, number: u64) -> bool {

@@ -7,9 +7,9 @@ use crate::cluster::{DISTRIBUTED_TXN_LEVEL, SpaceKind};
 use crate::config::Config;
 use crate::distributed_txn::one_by_one::OneByOne;
 use crate::distributed_txn::order::{Departed, take_in_order};
-use crate::distributed_txn::read_set::{Beside, Outcome};
+use crate::distributed_txn::read_set::{ActiveReadSet, Outcome};
 use crate::distributed_txn::resharded::Parted;
-use crate::distributed_txn::script_batches::Lines;
+use crate::distributed_txn::script_batches::ScriptQueues;
 use crate::gateway::{REQUEST_MS, is_same_client};
 use crate::links::Links;
 use crate::protocol::ids::{ConnId, WorkerId, home};
@@ -48,7 +48,7 @@ pub(crate) struct Transactions {
     pub(crate) running: BTreeMap<u64, Transaction>,
     last: u64,
     /// Scripts on the same keys.
-    pub(crate) lines: Lines,
+    pub(crate) lines: ScriptQueues,
     /// Transactions to replan after a migration.
     pub(crate) moved: Vec<TransactionRequest>,
     /// Transactions queued behind another of the same client. A client normally has only one, but a
@@ -63,7 +63,7 @@ pub(crate) struct Transactions {
     /// The number of the latest round of change notifications.
     pub(crate) rounds: u64,
     /// Set while commands execute on a read set.
-    pub(crate) beside: Option<Beside>,
+    pub(crate) read_set: Option<ActiveReadSet>,
 }
 
 impl Transactions {
@@ -166,7 +166,7 @@ pub(crate) enum Next {
     Ask(ShardId),
     Decide,
     Abort(AbortReason),
-    Anew,
+    Replan,
     Answer(Vec<u8>),
 }
 
@@ -201,7 +201,7 @@ impl Transaction {
     fn on_answer(&mut self, shard: ShardId, reply: Vec<u8>) -> Next {
         let division = &self.what.division;
         match &mut self.stage {
-            Stage::Looking { .. } | Stage::Checking { .. } if reply == [MOVED] => Next::Anew,
+            Stage::Looking { .. } | Stage::Checking { .. } if reply == [MOVED] => Next::Replan,
             // This request only opens the session, so retrying is safe.
             Stage::Naming if reply.starts_with(b"-UNKNOWN") => Next::Name,
             Stage::Looking { .. } | Stage::Checking { .. } | Stage::Naming
@@ -234,7 +234,7 @@ impl Transaction {
                     return Next::Wait;
                 }
                 if !*same {
-                    return self.look_again();
+                    return self.retry_after_conflict();
                 }
                 self.resume_seen()
             }
@@ -299,7 +299,7 @@ impl Transaction {
     }
 
     /// Retries after a conflict.
-    fn look_again(&mut self) -> Next {
+    fn retry_after_conflict(&mut self) -> Next {
         self.looks += 1;
         self.orderly |= self.patient;
         self.outcome = None;
@@ -536,7 +536,7 @@ impl Worker {
                     // requests.
                     return self.cluster.transactions.note_end(origin);
                 }
-                Next::Anew => {
+                Next::Replan => {
                     self.turn.mark(RarePath::TransactionMoved);
                     if let Some(line) = transaction.line {
                         return self.driver().move_line(line, transaction.what);
@@ -575,7 +575,7 @@ impl Worker {
         let awaits = matches!(transaction.stage, Stage::Awaiting { .. });
         self.cluster.transactions.running.insert(number, transaction);
         if awaits {
-            self.tell_that_it_waits(origin);
+            self.report_blocked(origin);
         }
     }
 
@@ -627,18 +627,18 @@ impl Worker {
                 }
                 whole => {
                     what.division.whole = whole;
-                    self.divide_anew(&what.division)
+                    self.replan_division(&what.division)
                 }
             };
             match division {
-                Ok(division) => self.send_anew(TransactionRequest { division, ..what }),
+                Ok(division) => self.send_replanned(TransactionRequest { division, ..what }),
                 Err(text) => self.turn.replies.push((origin, replies::error(&text))),
             }
         }
     }
 
     /// Dispatches a replanned transaction. Only a client's oldest may leave this worker.
-    fn send_anew(&mut self, what: TransactionRequest) {
+    fn send_replanned(&mut self, what: TransactionRequest) {
         let mut commands = what.division.whole.iter().flat_map(|whole| &whole.commands);
         let is_transaction = what.division.parts.len() > 1
             || what.in_vain.is_some()
@@ -837,12 +837,12 @@ impl Driver<'_> {
             AbortReason::Busy => {
                 self.turn.mark(RarePath::TransactionBusy);
                 if transaction.what.division.whole.is_some() {
-                    return transaction.look_again();
+                    return transaction.retry_after_conflict();
                 }
                 transaction.patient = true;
                 Next::Name
             }
-            AbortReason::Moved => Next::Anew,
+            AbortReason::Moved => Next::Replan,
             AbortReason::Nothing => Next::Look,
             AbortReason::Answer(reply) => Next::Answer(reply),
         }

@@ -32,8 +32,8 @@ use crate::cluster::{PROBE_LEVEL, SCRIPT_KEYS_LEVEL, TOGETHER_LEVEL, WAITING_LEV
 use crate::distributed_txn::driver::{
     AbortReason, Driver, LOOKS_MAX, Next, Stage, Transaction, Versions, tokens_of,
 };
-use crate::distributed_txn::read_set::answered::Copied;
-use crate::distributed_txn::remote_key::Apart;
+use crate::distributed_txn::read_set::answered::FetchedKeys;
+use crate::distributed_txn::remote_key::RemoteKey;
 use crate::distributed_txn::script_batches::Stopwatch;
 use crate::distributed_txn::waiting::Again;
 use crate::executor;
@@ -80,7 +80,7 @@ const WIDENED_MAX: u32 = if cfg!(test) { 600 } else { 2_000 };
 const GUESSES_MAX: usize = 20_000;
 
 /// A worker's state while commands execute on a read set.
-pub(crate) struct Beside {
+pub(crate) struct ActiveReadSet {
     /// The worker's own data, swapped out.
     db: Db,
     /// The keys in the read set.
@@ -90,7 +90,7 @@ pub(crate) struct Beside {
     /// Commands executed speculatively.
     guesses: usize,
     /// The remote keys, and those among them that must be fetched despite their size.
-    pub(crate) apart: BTreeMap<Vec<u8>, Apart>,
+    pub(crate) apart: BTreeMap<Vec<u8>, RemoteKey>,
     pub(crate) bulky: BTreeSet<Vec<u8>>,
     /// The time as commands see it.
     now: Millis,
@@ -104,9 +104,9 @@ pub(crate) struct Beside {
     again: Option<Again>,
 }
 
-impl std::fmt::Debug for Beside {
+impl std::fmt::Debug for ActiveReadSet {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Beside").field("keys", &self.keys).finish_non_exhaustive()
+        f.debug_struct("ActiveReadSet").field("keys", &self.keys).finish_non_exhaustive()
     }
 }
 
@@ -126,12 +126,12 @@ struct Executed {
     effects: BTreeMap<ShardId, Vec<u8>>,
     later: Vec<Args>,
     /// If set, the execution was speculative and must be repeated.
-    lacks: Option<Lacks>,
+    lacks: Option<MissingInputs>,
     again: Option<Again>,
 }
 
 /// The inputs that a speculative execution lacked.
-struct Lacks {
+struct MissingInputs {
     /// Further keys.
     wanted: BTreeSet<Vec<u8>>,
     /// For each remote key, the commands that its shard must try.
@@ -140,7 +140,7 @@ struct Lacks {
     bulky: BTreeSet<Vec<u8>>,
 }
 
-impl Beside {
+impl ActiveReadSet {
     /// Whether execution has become speculative.
     fn is_guess(&self) -> bool {
         !self.wanted.is_empty()
@@ -156,7 +156,7 @@ impl Beside {
 
     /// Rolls back a script's deferred commands and remote-key commands. A speculative run keeps
     /// them: they show what the retry needs, and the retry may complete.
-    fn take_script_back(&mut self) {
+    fn roll_back_deferred(&mut self) {
         if self.is_guess() {
             return;
         }
@@ -166,14 +166,14 @@ impl Beside {
     }
 
     /// Takes the missing inputs, or returns `None` if the execution is valid.
-    fn lacks(&mut self) -> Option<Lacks> {
-        if !self.is_guess() && self.apart.values().all(Apart::is_settled) {
+    fn lacks(&mut self) -> Option<MissingInputs> {
+        if !self.is_guess() && self.apart.values().all(RemoteKey::is_settled) {
             return None;
         }
         let apart = self.apart.iter_mut();
         let apart = apart.map(|(key, apart)| (key.clone(), std::mem::take(&mut apart.done)));
         let (wanted, bulky) = (std::mem::take(&mut self.wanted), std::mem::take(&mut self.bulky));
-        Some(Lacks { wanted, apart: apart.collect(), bulky })
+        Some(MissingInputs { wanted, apart: apart.collect(), bulky })
     }
 }
 
@@ -230,7 +230,7 @@ impl Worker {
             .all(|(at, part)| self.commands.keys_of_part(part).iter().all(|key| is_at(*at, key)))
         {
             // The cluster map has changed.
-            return or_abort(Next::Anew, AbortReason::Moved);
+            return or_abort(Next::Replan, AbortReason::Moved);
         }
         let command = whole.commands.first().and_then(|args| self.commands.get(args.first()));
         let is_read = command.is_some_and(|command| command.is(flag::READONLY));
@@ -238,8 +238,11 @@ impl Worker {
         if picks && let Some(next) = self.pick(number, transaction) {
             return next;
         }
-        let copied =
-            if picks { Ok(transaction.what.division.no_copies()) } else { transaction.copied() };
+        let copied = if picks {
+            Ok(transaction.what.division.empty_read_set())
+        } else {
+            transaction.copied()
+        };
         let copied = match copied {
             Ok(copied) => copied,
             Err(refusal) => return end(refusal),
@@ -251,7 +254,7 @@ impl Worker {
         if division.whole.as_ref().is_some_and(|all| executed.replies.len() < all.commands.len()) {
             return end(replies::error("TRYAGAIN the batch of concurrent scripts took too long"));
         }
-        if let Some(Lacks { wanted, apart, bulky }) = executed.lacks {
+        if let Some(MissingInputs { wanted, apart, bulky }) = executed.lacks {
             let mut whole = division.whole.take().expect("it was just seen");
             whole.more.extend(wanted);
             whole.bulky.extend(bulky);
@@ -309,7 +312,7 @@ impl Worker {
     fn execute_on_read_set(
         &mut self,
         what: &mut TransactionRequest,
-        copied: Copied,
+        copied: FetchedKeys,
     ) -> Option<Executed> {
         let turn = &mut self.turn;
         let chance = || Chance {
@@ -324,7 +327,7 @@ impl Worker {
         copies.keep_expired(self.redis_sync.source().is_some());
         let keys = self.driver().keys_of_whole(whole);
         let db = std::mem::replace(&mut self.shards.db, copies);
-        self.cluster.transactions.beside = Some(Beside {
+        self.cluster.transactions.read_set = Some(ActiveReadSet {
             db,
             keys,
             wanted: BTreeSet::new(),
@@ -337,7 +340,7 @@ impl Worker {
             has_ended_script: false,
             again: None,
         });
-        let real = self.turn.pretend(chance);
+        let real = self.turn.override_chance(chance);
         // A full disk here does not limit effects that the shards' leaders record; they check theirs.
         let local_bytes_max =
             std::mem::replace(&mut self.settings.command_bytes_max, COMMAND_BYTES_MAX);
@@ -357,9 +360,10 @@ impl Worker {
                 replies.push(Ok(reply.clone()));
                 continue;
             }
-            let reply = self.execute_copied(args, (&shards, now), mode, proto);
-            let beside = self.cluster.transactions.beside.as_mut().expect("a read set is active");
-            if std::mem::take(&mut beside.has_ended_script)
+            let reply = self.execute_or_defer(args, (&shards, now), mode, proto);
+            let read_set =
+                self.cluster.transactions.read_set.as_mut().expect("a read set is active");
+            if std::mem::take(&mut read_set.has_ended_script)
                 && let Ok(reply) = &reply
             {
                 ended.insert(at, reply.clone());
@@ -371,21 +375,23 @@ impl Worker {
         }
         self.settings.command_bytes_max = local_bytes_max;
         what.division.whole.as_mut()?.ended.extend(ended);
-        self.turn.end_pretence(real);
-        let mut beside = self.cluster.transactions.beside.take().expect("it was just put there");
-        let lacks = beside.lacks();
-        let copies = std::mem::replace(&mut self.shards.db, beside.db);
+        self.turn.restore_chance(real);
+        let mut read_set =
+            self.cluster.transactions.read_set.take().expect("it was just put there");
+        let lacks = read_set.lacks();
+        let copies = std::mem::replace(&mut self.shards.db, read_set.db);
         let mut effects = copies.into_effects();
-        for (key, apart) in beside.apart.into_iter().filter(|(_, apart)| !apart.effects.is_empty())
+        for (key, apart) in
+            read_set.apart.into_iter().filter(|(_, apart)| !apart.effects.is_empty())
         {
             let shard = self.shards.db.map().place(&key).shard;
             effects.entry(shard).or_default().extend(apart.effects);
         }
-        Some(Executed { replies, effects, later: beside.later, lacks, again: beside.again })
+        Some(Executed { replies, effects, later: read_set.later, lacks, again: read_set.again })
     }
 
     /// Executes a data command on the read set. Defers a server command and returns its index.
-    fn execute_copied(
+    fn execute_or_defer(
         &mut self,
         args: &Args,
         (shards, now): (&[ShardId], Millis),
@@ -393,8 +399,13 @@ impl Worker {
         proto: Proto,
     ) -> Result<Vec<u8>, usize> {
         let Some(Command::Data(spec)) = self.commands.get(args.first()) else {
-            let later =
-                &mut self.cluster.transactions.beside.as_mut().expect("a read set is active").later;
+            let later = &mut self
+                .cluster
+                .transactions
+                .read_set
+                .as_mut()
+                .expect("a read set is active")
+                .later;
             later.push(args.clone());
             return Err(later.len() - 1);
         };
@@ -407,7 +418,7 @@ impl Worker {
         match done {
             Ok(block) => {
                 let again = block.map(|block| (owned(&args, &block), block));
-                self.cluster.transactions.beside.as_mut().expect("a read set is active").again =
+                self.cluster.transactions.read_set.as_mut().expect("a read set is active").again =
                     again;
             }
             Err(error) => executor::refuse(&mut reply, 0, proto, &error),
@@ -423,16 +434,18 @@ impl Worker {
 
     /// Whether commands are executing on a read set.
     pub(crate) fn has_read_set(&self) -> bool {
-        self.cluster.transactions.beside.is_some()
+        self.cluster.transactions.read_set.is_some()
     }
 
     /// Runs `act` on the worker's own data, swapping out any read set.
     pub(crate) fn with_own_data(&mut self, act: impl FnOnce(&mut Self)) {
-        let Some(mut beside) = self.cluster.transactions.beside.take() else { return act(self) };
-        std::mem::swap(&mut self.shards.db, &mut beside.db);
+        let Some(mut read_set) = self.cluster.transactions.read_set.take() else {
+            return act(self);
+        };
+        std::mem::swap(&mut self.shards.db, &mut read_set.db);
         act(self);
-        std::mem::swap(&mut self.shards.db, &mut beside.db);
-        self.cluster.transactions.beside = Some(beside);
+        std::mem::swap(&mut self.shards.db, &mut read_set.db);
+        self.cluster.transactions.read_set = Some(read_set);
     }
 }
 
@@ -599,44 +612,44 @@ impl Driver<'_> {
     /// Adds the keys that SORT patterns referred to to the wanted set.
     fn note_referred(&mut self) {
         let referred = self.shards.db.take_referred();
-        let beside = self.transactions.beside.as_mut().expect("a read set is active");
-        beside.wanted.extend(referred.into_iter().filter(|key| !beside.keys.contains(key)));
+        let read_set = self.transactions.read_set.as_mut().expect("a read set is active");
+        read_set.wanted.extend(referred.into_iter().filter(|key| !read_set.keys.contains(key)));
     }
 
     /// Records a script command's keys that the read set lacks; they appear absent until the retry.
     /// Returns false once the script exceeds [`GUESSES_MAX`].
     pub(crate) fn extend_read_set(&mut self, spec: &Spec, args: &[&[u8]]) -> bool {
         self.note_referred();
-        let beside = self.transactions.beside.as_mut().expect("a read set is active");
+        let read_set = self.transactions.read_set.as_mut().expect("a read set is active");
         for key in keys_of(spec, args) {
-            if !beside.keys.contains(&key) {
+            if !read_set.keys.contains(&key) {
                 let shard = self.shards.db.map().place(&key).shard;
-                self.shards.db.add_read_set_shard(shard, beside.now);
-                beside.wanted.insert(key);
+                self.shards.db.add_read_set_shard(shard, read_set.now);
+                read_set.wanted.insert(key);
             }
         }
-        beside.guesses += usize::from(beside.is_guess());
-        beside.guesses <= GUESSES_MAX
+        read_set.guesses += usize::from(read_set.is_guess());
+        read_set.guesses <= GUESSES_MAX
     }
 
     /// Sets a script's rollback point if a read set is active.
     pub(crate) fn begin_script_on_read_set(&mut self) {
-        if let Some(beside) = &mut self.transactions.beside {
-            beside.begin_script();
+        if let Some(read_set) = &mut self.transactions.read_set {
+            read_set.begin_script();
         }
     }
 
     /// Rolls back an aborted script if a read set is active.
     pub(crate) fn roll_back_script_on_read_set(&mut self) {
-        if let Some(beside) = &mut self.transactions.beside {
-            beside.take_script_back();
+        if let Some(read_set) = &mut self.transactions.read_set {
+            read_set.roll_back_deferred();
         }
     }
 
     /// Defers a script's PUBLISH and returns true if a read set is active.
     pub(crate) fn publish_later(&mut self, args: &[&[u8]]) -> bool {
-        let Some(beside) = self.transactions.beside.as_mut() else { return false };
-        beside.later.push(Args::new(args));
+        let Some(read_set) = self.transactions.read_set.as_mut() else { return false };
+        read_set.later.push(Args::new(args));
         true
     }
 }

@@ -40,7 +40,7 @@ const SMALL_BYTES_MAX: usize = if cfg!(test) { 2 << 10 } else { 32 << 10 };
 
 /// A key that is too big to fetch.
 #[derive(Debug, Default)]
-pub(crate) struct Apart {
+pub(crate) struct RemoteKey {
     /// The commands that the shard has tried, with their replies and effects.
     pub(crate) asked: Vec<Vec<u8>>,
     pub(crate) replies: Vec<Vec<u8>>,
@@ -53,7 +53,7 @@ pub(crate) struct Apart {
     pub(crate) is_guess: bool,
 }
 
-impl Apart {
+impl RemoteKey {
     /// Records the next command, and returns its reply if the shard has tried it.
     fn reply_to(&mut self, command: Vec<u8>) -> Option<&[u8]> {
         let at = self.done.len();
@@ -91,16 +91,16 @@ impl Worker {
         call: &Call<'_>,
         out: &mut Vec<u8>,
     ) -> Result<Option<Block>, Error> {
-        let beside = self.cluster.transactions.beside.as_mut().expect("a read set is active");
-        if beside.apart.is_empty() {
+        let read_set = self.cluster.transactions.read_set.as_mut().expect("a read set is active");
+        if read_set.apart.is_empty() {
             return self.run_data_call(call, out);
         }
         let (spec, args) = (call.spec, call.args);
         let mut big = keys_of(spec, args);
-        big.retain(|key| beside.apart.contains_key(key));
+        big.retain(|key| read_set.apart.contains_key(key));
         let Some(key) = big.first() else { return self.run_data_call(call, out) };
         if is_on_one_key(spec, args) {
-            let apart = beside.apart.get_mut(key).expect("it was just seen");
+            let apart = read_set.apart.get_mut(key).expect("it was just seen");
             match apart.reply_to(encode(args, call.proto)) {
                 Some(reply) => out.extend_from_slice(reply),
                 None => return self.run_data_call(call, out),
@@ -111,7 +111,7 @@ impl Worker {
         } else if let Some(step) = step_of(call) {
             self.run_pieces(call, step, out);
         } else {
-            beside.bulky.extend(big);
+            read_set.bulky.extend(big);
             return self.run_data_call(call, out);
         }
         Ok(None)

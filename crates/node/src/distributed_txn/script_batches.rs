@@ -43,7 +43,7 @@ const TOGETHER_MS_MAX: u64 = 200;
 
 /// The script queues, by shard of the first key. A queue exists while one of its transactions runs.
 #[derive(Debug)]
-pub(crate) struct Lines {
+pub(crate) struct ScriptQueues {
     /// The current batch size.
     count: usize,
     waiting: BTreeMap<ShardId, VecDeque<TransactionRequest>>,
@@ -51,7 +51,7 @@ pub(crate) struct Lines {
     pub(crate) free: Vec<ShardId>,
 }
 
-impl Default for Lines {
+impl Default for ScriptQueues {
     fn default() -> Self {
         Self { count: TOGETHER_FIRST, waiting: BTreeMap::new(), free: Vec::new() }
     }
@@ -78,7 +78,7 @@ impl Stopwatch {
     }
 }
 
-impl Lines {
+impl ScriptQueues {
     /// Adapts the batch size to the last batch's duration.
     pub(crate) fn learn(&mut self, taken: &Stopwatch) {
         match taken.ms() {
@@ -119,7 +119,7 @@ impl Worker {
 
     /// Begins the next batch of a script queue.
     pub(crate) fn begin_next_in(&mut self, line: ShardId) {
-        let Lines { count: most, waiting: lines, .. } = &mut self.cluster.transactions.lines;
+        let ScriptQueues { count: most, waiting: lines, .. } = &mut self.cluster.transactions.lines;
         let (most, Some(waiting)) = (*most, lines.get_mut(&line)) else { return };
         let is_alone = |what: &TransactionRequest| {
             what.division.whole.as_ref().is_none_or(|whole| whole.is_alone)

@@ -134,8 +134,10 @@ impl Worker {
         let is_awaited = |transaction: &mut Transaction| matches!(transaction.stage, Stage::Awaiting { round: of, .. } if of == round);
         if !running.get_mut(&number).is_some_and(is_awaited) {
             // Another shard was faster, so release this shard's offer.
-            return self
-                .never_mind(shard, InternalRequest::Awaited { transaction: number, round, shard });
+            return self.cancel_internal_request(
+                shard,
+                InternalRequest::Awaited { transaction: number, round, shard },
+            );
         }
         let transaction = running.remove(&number).expect("it was just seen");
         self.end_awaiting(number, &transaction, Some(shard));
@@ -149,7 +151,7 @@ impl Worker {
         self.metrics.stats.blocked -= 1;
         self.cluster.transactions.due.remove(&(transaction.what.until, number));
         for &shard in shards.iter().filter(|shard| Some(**shard) != answered) {
-            self.never_mind(
+            self.cancel_internal_request(
                 shard,
                 InternalRequest::Awaited { transaction: number, round: *round, shard },
             );
@@ -157,7 +159,7 @@ impl Worker {
     }
 
     /// Cancels an internal request, or its offer if it was answered.
-    fn never_mind(&mut self, shard: ShardId, internal: InternalRequest) {
+    fn cancel_internal_request(&mut self, shard: ShardId, internal: InternalRequest) {
         let (worker, unneeded) = (home(shard, self.config.workers), Unneeded { shard, internal });
         if worker == self.id {
             self.forget_internal_request(worker, &unneeded);
@@ -225,7 +227,7 @@ impl Worker {
     }
 
     /// Notifies the client's worker that the command has blocked.
-    pub(crate) fn tell_that_it_waits(&mut self, origin: Origin) {
+    pub(crate) fn report_blocked(&mut self, origin: Origin) {
         match origin {
             Origin::Slot { conn, slot } => self.on_waits(self.id, conn, slot),
             Origin::Remote { worker, conn, slot } => {

@@ -27,18 +27,18 @@ pub(crate) struct Events {
 struct Batch {
     /// The entries that have the changes.
     entries: Vec<(ShardId, Index)>,
-    told: Told,
+    notifications: KeyNotifications,
 }
 
 /// Keyspace events and invalidations.
 #[derive(Debug, Default)]
-pub(crate) struct Told {
+pub(crate) struct KeyNotifications {
     pub(crate) events: Vec<Event>,
     /// Invalidations for tracking clients.
     pub(crate) changes: Changes,
 }
 
-impl Told {
+impl KeyNotifications {
     fn is_empty(&self) -> bool {
         self.events.is_empty() && self.changes.is_empty()
     }
@@ -51,11 +51,13 @@ impl Told {
 
 impl Events {
     /// Holds notifications until the given entries commit.
-    fn hold(&mut self, shards: impl Iterator<Item = (ShardId, Index, Told)>) {
-        let (mut entries, mut all) = (Vec::new(), Told::default());
-        for (shard, index, told) in shards.filter(|(.., told)| !told.is_empty()) {
+    fn hold(&mut self, shards: impl Iterator<Item = (ShardId, Index, KeyNotifications)>) {
+        let (mut entries, mut all) = (Vec::new(), KeyNotifications::default());
+        for (shard, index, notifications) in
+            shards.filter(|(.., notifications)| !notifications.is_empty())
+        {
             entries.push((shard, index));
-            all.add(told);
+            all.add(notifications);
         }
         if all.is_empty() {
             return;
@@ -68,7 +70,7 @@ impl Events {
         }
         all.events = in_order(all.events);
         self.count += all.events.len();
-        self.held.push(Batch { entries, told: all });
+        self.held.push(Batch { entries, notifications: all });
     }
 
     fn is_empty(&self) -> bool {
@@ -76,10 +78,10 @@ impl Events {
     }
 
     /// Takes those whose changes are all committed.
-    fn release(&mut self, is_committed: impl Fn(ShardId, Index) -> bool) -> Told {
+    fn release(&mut self, is_committed: impl Fn(ShardId, Index) -> bool) -> KeyNotifications {
         let is_due = |batch: &mut Batch| batch.entries.iter().all(|&(s, i)| is_committed(s, i));
-        let mut due = Told::default();
-        self.held.extract_if(.., is_due).for_each(|batch| due.add(batch.told));
+        let mut due = KeyNotifications::default();
+        self.held.extract_if(.., is_due).for_each(|batch| due.add(batch.notifications));
         self.count -= due.events.len();
         due
     }
@@ -87,7 +89,7 @@ impl Events {
     /// Drops those of a shard whose changes may never be committed.
     fn forget(&mut self, shard: ShardId, commit: Index) {
         self.held.retain(|batch| batch.entries.iter().all(|&(s, i)| s != shard || i <= commit));
-        self.count = self.held.iter().map(|batch| batch.told.events.len()).sum();
+        self.count = self.held.iter().map(|batch| batch.notifications.events.len()).sum();
     }
 }
 

@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_knows_the_cluster_and_is_everywhere_gets_a_part() {
+    fn only_cluster_aware_subscribers_at_every_node_are_deduplicated() {
         let mut all = Listeners {
             by_address: true,
             own: listening(&[("client", 1), ("plain", 1), ("one", 1), ("more", 2)], &[]),

@@ -360,7 +360,7 @@ impl Notifier<'_> {
 
     /// Delivers the messages that were held while the client executed a command.
     #[inline]
-    pub(crate) fn hand_held(&mut self, conn: &mut Conn) {
+    pub(crate) fn deliver_held_messages(&mut self, conn: &mut Conn) {
         if !self.notifications.pubsub.held.is_empty() {
             let id = conn.id;
             for (_, message) in self.notifications.pubsub.held.extract_if(.., |(to, _)| *to == id) {
@@ -433,7 +433,7 @@ fn pubsub(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         s if is_word(s, "help") => return help(conn),
         s => return conn.error(&crate::server_commands::wrong_subcommand("PUBSUB", s)),
     };
-    worker.notifier().tell_subscribers(conn, asked, shape);
+    worker.notifier().reply_subscribers(conn, asked, shape);
 }
 
 fn help(conn: &mut Conn) {

@@ -37,7 +37,7 @@ pub(crate) const RESERVE_COMMAND_BYTES_MAX: usize = 1 << 20;
 pub const DISK_RESERVE_BYTES: u64 = 64 << 20;
 
 /// Returns the free space that a write needs: it is stored in the journal and then in a table.
-fn room_for(bytes: usize) -> u64 {
+fn free_bytes_needed(bytes: usize) -> u64 {
     2 * bytes as u64 + DISK_RESERVE_BYTES
 }
 
@@ -249,7 +249,7 @@ impl Worker {
             Command::Server(spec) => self.run_server_command(conn, spec, args),
         }
         if conn.parked.is_none() {
-            self.notifier().hand_held(conn);
+            self.notifier().deliver_held_messages(conn);
         }
         // Run the jobs that this command unblocked before the next request. Their clients resume
         // only after this pipeline: clients that wake each other would otherwise recurse without
@@ -286,7 +286,7 @@ impl Worker {
         !self.disk.is_full
             && !self.disk.throttled
             && !self.stopping
-            && !self.lacks_room(self.config.query_buffer_bytes_max)
+            && !self.lacks_free_space(self.config.query_buffer_bytes_max)
             && self.clients.pause.is_none()
             && !self.swapping.holds_commands()
             && self.redis_sync.source().is_none()
@@ -309,7 +309,7 @@ impl Worker {
                  / RESET are allowed in this context"
             ));
         }
-        if conn.multi.is_some() && self.is_answered_apart(command, args) {
+        if conn.multi.is_some() && self.is_forbidden_in_multi(command, args) {
             return Err("ERR Command not allowed inside a transaction".into());
         }
         if conn.one_slot && !is_in_slot(&mut None, command, args) {
@@ -328,7 +328,7 @@ impl Worker {
     }
 
     /// Whether the command's reply cannot be embedded in the reply to EXEC.
-    fn is_answered_apart(&self, command: Command, args: &[&[u8]]) -> bool {
+    fn is_forbidden_in_multi(&self, command: Command, args: &[&[u8]]) -> bool {
         let flags = command.flags() | command.with_args(args).flags();
         command.with_args(args).is(flag::NO_MULTI)
             || self.topology.in_cluster() && flags & flag::NO_MULTI_IN_CLUSTER != 0
@@ -344,7 +344,7 @@ impl Worker {
                 .into());
         }
         if !command.is(flag::MAKES_ROOM) {
-            self.check_room(bytes)?;
+            self.check_free_space(bytes)?;
         }
         if self.stopping { Err(STOPPING.into()) } else { Ok(()) }
     }
@@ -359,15 +359,15 @@ impl Worker {
             self.check_writable(command, bytes)?;
             all += if command.is(flag::MAKES_ROOM) { 0 } else { bytes };
         }
-        self.check_room(all)
+        self.check_free_space(all)
     }
 
     /// Refuses a big write that would leave the disk full.
-    fn check_room(&self, bytes: usize) -> Result<(), String> {
-        if bytes <= RESERVE_COMMAND_BYTES_MAX || !self.lacks_room(bytes) {
+    fn check_free_space(&self, bytes: usize) -> Result<(), String> {
+        if bytes <= RESERVE_COMMAND_BYTES_MAX || !self.lacks_free_space(bytes) {
             return Ok(());
         }
-        let needed = room_for(bytes).div_ceil(1 << 20);
+        let needed = free_bytes_needed(bytes).div_ceil(1 << 20);
         let free = self.disk.free_bytes.unwrap_or(0) >> 20;
         Err(format!(
             "MISCONF Not enough disk space for this write: it needs {needed} MiB, and {free} \
@@ -376,8 +376,8 @@ impl Worker {
     }
 
     /// Whether a write of `bytes` would fill the disk, by the last known free space.
-    fn lacks_room(&self, bytes: usize) -> bool {
-        self.disk.free_bytes.is_some_and(|free| free < room_for(bytes))
+    fn lacks_free_space(&self, bytes: usize) -> bool {
+        self.disk.free_bytes.is_some_and(|free| free < free_bytes_needed(bytes))
     }
 
     /// True if this command waits until the tables have caught up with the journal.

@@ -191,14 +191,14 @@ impl Worker {
         }
         let before = if reads { self.shards.look_ups(call.shards) } else { LookUps::default() };
         // Fetching a read set does not count as a key miss.
-        let tells_misses = reads
+        let reports_misses = reads
             && self.shards.db.wanted_events().has(Classes::MISS)
             && !call.spec.is(flag::INTERNAL);
-        if tells_misses {
+        if reports_misses {
             self.shards.db.begin_reading(call.spec, call.args);
         }
         let done = call.run(&mut self.shards.db, &mut self.turn.prng, &self.settings, out);
-        if tells_misses {
+        if reports_misses {
             self.shards.db.end_reading(call.args);
         }
         if reads {

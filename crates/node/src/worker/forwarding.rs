@@ -130,7 +130,7 @@ impl Worker {
         if leader.is_some() && is_switching {
             // In-flight requests finish at the old replica, and the rest wait for the new one.
             // Clear the backoff: nothing is sent when it expires, so its timer would keep firing.
-            return self.shards.gateway(shard).forgive();
+            return self.shards.gateway(shard).clear_backoff();
         }
         let Some(target) = self.shards.gateway(shard).aim(&mut self.turn, leader) else {
             return self.refuse_without_quorum(shard);
@@ -246,7 +246,7 @@ impl Worker {
             self.send_request(shard, target, request);
         }
         let late = self.shards.gateway(shard).give_up_late(&mut self.turn, shard);
-        late.into_iter().for_each(|one| self.tell_unwanted(shard, one, Cancel::Gone));
+        late.into_iter().for_each(|one| self.send_cancel(shard, one, Cancel::Gone));
     }
 
     /// Fails a half-closed client's unsent requests to shards without a reachable leader.
@@ -284,16 +284,16 @@ impl Worker {
         let slot = self.shards.get_mut(shard);
         let Some(replica) = slot.and_then(|slot| slot.replica.as_mut()) else { return };
         let unwanted = replica.gateway.forget(gone);
-        unwanted.into_iter().for_each(|one| self.tell_unwanted(shard, one, Cancel::Gone));
+        unwanted.into_iter().for_each(|one| self.send_cancel(shard, one, Cancel::Gone));
     }
 
     /// Ends a request that waits at the leader.
     pub(crate) fn cancel_request(&mut self, shard: ShardId, ticket: u64, how: Cancel) {
         let one = self.shards.gateway(shard).cancel(self.turn.now.mono, ticket);
-        self.tell_unwanted(shard, one, how);
+        self.send_cancel(shard, one, how);
     }
 
-    fn tell_unwanted(&mut self, shard: ShardId, (ticket, at): Unwanted, how: Cancel) {
+    fn send_cancel(&mut self, shard: ShardId, (ticket, at): Unwanted, how: Cancel) {
         match at {
             Some(Target::Here) => self.cancel_asked(shard, self.links.node, ticket, how),
             Some(Target::Peer { node, .. }) => {

@@ -204,7 +204,7 @@ impl Worker {
                 self.finish(asked, Done { reply, changed: true, observed: 0 });
             }
             Body::Outcome(id) => {
-                let done = self.tell_outcome(shard, id);
+                let done = self.report_outcome(shard, id);
                 self.finish(asked, done);
             }
             Body::Explain(of) => {
@@ -235,7 +235,7 @@ impl Worker {
             }
             Body::Settle { id, committed } => self.settle(asked, id, committed),
             Body::RequestState(id) => {
-                let done = self.participant().tell_fate(shard, id);
+                let done = self.participant().report_decision(shard, id);
                 self.finish(asked, done);
             }
         }
@@ -293,7 +293,7 @@ impl Worker {
     fn serve_command(&mut self, asked: PendingRequest, proto: Proto, kept: &Args) {
         let args = kept.slices();
         if args[0] == COPIES {
-            return self.tell_copies(asked, &args);
+            return self.reply_replica_count(asked, &args);
         } else if args[0] == SEEN {
             return self.tell_applied(asked);
         } else if args[0] == CONFLICTS {
@@ -509,7 +509,7 @@ impl Worker {
 
     /// Reports a request's outcome. An unexecuted request is voided so that it cannot execute
     /// later.
-    fn tell_outcome(&mut self, shard: ShardId, id: RequestId) -> Done {
+    fn report_outcome(&mut self, shard: ShardId, id: RequestId) -> Done {
         self.forget_waiting(shard, id);
         self.shards.touch(&mut self.turn, shard);
         let keyspace = self.shards.db.shard(shard);
@@ -621,7 +621,7 @@ impl Worker {
 
     /// Answers a waiting request that timed out or was cancelled. The reply is committed, so that a
     /// retry at another leader cannot pop an element for it.
-    pub(crate) fn answer_in_vain(&mut self, asked: PendingRequest, reply: Vec<u8>) {
+    pub(crate) fn answer_ended_wait(&mut self, asked: PendingRequest, reply: Vec<u8>) {
         self.shards.touch(&mut self.turn, asked.shard);
         self.finish(asked, Done { reply, changed: false, observed: 0 });
     }

@@ -1,7 +1,7 @@
 //! Processes the outputs of the replicated logs at the end of a turn: persist, send, apply, change
 //! roles.
 
-use crate::clients::wait::CopyWaits;
+use crate::clients::wait::ReplicaWaits;
 use crate::cluster::SpaceKind;
 use crate::cluster::rollout::{Rollouts, worker as rollout};
 use crate::distributed_txn::driver::Transactions;
@@ -33,7 +33,7 @@ pub(crate) struct ClusterParts {
     pub(crate) gathers: crate::clients::fanout::Gathers,
     pub(crate) surveys: Surveys,
     pub(crate) rollouts: Rollouts,
-    pub(crate) waits: CopyWaits,
+    pub(crate) waits: ReplicaWaits,
     pub(crate) tokens: crate::eventual::tokens::TokenWaits,
     pub(crate) early_questions: EarlyQuestions,
     pub(crate) transactions: Transactions,
@@ -178,7 +178,7 @@ impl Worker {
             }
             self.run_jobs();
             if self.turn.touched.is_empty() && self.shards.ready.is_empty() {
-                self.tell_events();
+                self.publish_events();
                 return self.submit_replicas();
             }
         }
@@ -251,7 +251,7 @@ impl Worker {
             }
         }
         self.cluster.outputs = out;
-        self.tell_long_entry(shard);
+        self.report_long_entry(shard);
         self.release_answers(shard);
         self.tick_transactions(shard);
         self.maintainer().release_flush(shard);
@@ -299,7 +299,7 @@ impl Worker {
             self.turn.mark(RarePath::LeadershipGained);
             self.turn.tell(shard, ShardEventKind::LeadershipGained, None);
             self.shards.replica(shard).opening = Some(leadership.start);
-            self.proposer().tell_all_changed(shard, leadership.start);
+            self.proposer().invalidate_on_new_leader(shard, leadership.start);
         }
         for entry in out.committed.drain(..) {
             self.replay(shard, entry.index, &entry.payload);
@@ -386,7 +386,7 @@ impl Worker {
         let replica = self.shards.replica(shard);
         if replica.seen != now {
             replica.seen = now;
-            replica.gateway.forgive();
+            replica.gateway.clear_backoff();
             self.pump_requests(shard);
         }
     }

@@ -29,7 +29,7 @@ impl Worker {
         self.introduce(node);
         self.membership().tell_map(node);
         self.track_link(node, true);
-        self.notifier().tell_listeners_to(node);
+        self.notifier().announce_listeners_to(node);
         self.tell_source(node);
         self.maintenance.sizes.on_peer_up();
         self.scheduler().balance_after(crate::scheduler::leader_balance::CALM_MS);
@@ -287,7 +287,7 @@ impl Worker {
     }
 
     /// Reports the progress of a long entry to the shard's gateways.
-    pub(crate) fn tell_long_entry(&mut self, shard: ShardId) {
+    pub(crate) fn report_long_entry(&mut self, shard: ShardId) {
         let log = &self.shards[shard].log;
         let Some(index) = log.long_entry() else { return };
         let (now, leads) = (self.turn.now.mono, log.is_leader());

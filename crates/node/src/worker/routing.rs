@@ -328,7 +328,7 @@ impl Worker {
     }
 
     /// Replans a division with the current cluster map.
-    pub(crate) fn divide_anew(&mut self, old: &Division) -> Result<Division, String> {
+    pub(crate) fn replan_division(&mut self, old: &Division) -> Result<Division, String> {
         let watched: Vec<_> = old.watched();
         let of = |worker: &Self, key: &[u8]| worker.shards.db.map().place(key).shard;
         if !old.watching.is_empty() {

@@ -108,7 +108,7 @@ fn waiting_and_errors_show_keys_as_clients_know_them() {
 }
 
 #[test]
-fn what_keys_are_called_inside_is_nobodys_business() {
+fn internal_key_names_are_invisible_to_clients() {
     let mut node = Node::with_databases(2);
     let client = node.client();
     node.check(client, "SELECT 1", "+OK|");

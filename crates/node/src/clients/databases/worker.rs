@@ -184,8 +184,9 @@ impl Worker {
         names: &'a mut Vec<u8>,
     ) -> Result<in_database::Call<'a>, &'static str> {
         let is_other = || in_database::named(spec, args).is_some_and(|number| number > 0);
-        if !self.databases.is_told && !self.topology.in_cluster() && (inside > 0 || is_other()) {
-            self.databases.is_told = true;
+        if !self.databases.use_reported && !self.topology.in_cluster() && (inside > 0 || is_other())
+        {
+            self.databases.use_reported = true;
             self.turn.effects.push(Effect::UsesDatabases);
         }
         let inside_of = |number| self.databases.database(number).inside;

@@ -1,6 +1,6 @@
 //! Both sides of the polling behind WAIT.
 
-use super::{AGAIN_MS, AGAIN_MS_MAX, Answer, COPIES, CopyWait, FIRST, write};
+use super::{AGAIN_MS, AGAIN_MS_MAX, Answer, COPIES, FIRST, ReplicaWait, write};
 use crate::clients::conn::{Conn, Parked};
 use crate::protocol::parts::{bulks, members_of};
 use crate::protocol::peer::message::Body;
@@ -32,7 +32,7 @@ impl Worker {
         let number = FIRST + waits.count;
         waits.count += 1;
         let now = self.turn.now.mono;
-        let wait = CopyWait {
+        let wait = ReplicaWait {
             conn: conn.id,
             slot,
             proto: conn.proto,
@@ -45,10 +45,10 @@ impl Worker {
             pause_ms: AGAIN_MS,
         };
         waits.running.insert(number, wait);
-        self.ask_for_copies(number);
+        self.poll_replica_counts(number);
     }
 
-    fn ask_for_copies(&mut self, number: u64) {
+    fn poll_replica_counts(&mut self, number: u64) {
         let Some(wait) = self.cluster.waits.running.get_mut(&number) else { return };
         let wanted = wait.wanted;
         let is_short =
@@ -65,7 +65,7 @@ impl Worker {
     }
 
     /// Handles a leader's reply to a poll.
-    pub(crate) fn on_copies(&mut self, number: u64, shard: ShardId, reply: &[u8]) {
+    pub(crate) fn on_replica_count(&mut self, number: u64, shard: ShardId, reply: &[u8]) {
         let now = self.turn.now.mono;
         let Some(wait) = self.cluster.waits.running.get_mut(&number) else { return };
         let told = members_of(reply).map_or(Vec::new(), |(_, members)| bulks(members));
@@ -101,7 +101,7 @@ impl Worker {
         let now = self.turn.now.mono;
         let (waits, clients) = (&mut self.cluster.waits.running, &self.clients.connected);
         waits.retain(|_, wait| clients.contains_key(&wait.conn));
-        let is_due = |wait: &CopyWait| wait.deadline().is_some_and(|at| at <= now);
+        let is_due = |wait: &ReplicaWait| wait.deadline().is_some_and(|at| at <= now);
         let due: Vec<(u64, bool)> = waits
             .iter()
             .filter(|(_, wait)| is_due(wait))
@@ -111,13 +111,13 @@ impl Worker {
             if is_over {
                 self.settle_wait(number);
             } else {
-                self.ask_for_copies(number);
+                self.poll_replica_counts(number);
             }
         }
     }
 
     /// Replies with the number of other replicas that have reached the requested index.
-    pub(crate) fn tell_copies(&mut self, asked: PendingRequest, args: &[&[u8]]) {
+    pub(crate) fn reply_replica_count(&mut self, asked: PendingRequest, args: &[&[u8]]) {
         let index = args.get(1).and_then(|index| integer(index)).unwrap_or(0) as Index;
         let (index, nodes) =
             self.replicator().count_copies(asked.shard, index).unwrap_or_else(|| {

@@ -92,7 +92,7 @@ impl Worker {
             return;
         }
         for waiter in late {
-            self.answer_in_vain(waiter.asked, replies::error(LOADING));
+            self.answer_ended_wait(waiter.asked, replies::error(LOADING));
         }
         self.admit_waiters(shard);
     }
@@ -185,7 +185,7 @@ impl Worker {
                 Cancel::TimeOut => Reply::new(&mut reply, proto).null_array(),
                 Cancel::Error => reply = replies::error(crate::server_commands::UNBLOCKED),
             }
-            self.answer_in_vain(asked, reply);
+            self.answer_ended_wait(asked, reply);
         }
     }
 

@@ -61,10 +61,10 @@ impl Driver<'_> {
     /// Whether the client has an earlier transaction that no script queue orders before this one.
     pub(crate) fn is_second(&self, what: &TransactionRequest) -> bool {
         let line = self.line_of(what);
-        let is_apart = |other| line.is_none() || self.line_of(other) != line;
+        let is_unordered = |other| line.is_none() || self.line_of(other) != line;
         self.transactions.departed.precedes(what.origin)
             || self.not_begun().any(|other| other.precedes(what.origin))
-            || self.begun().any(|other| other.precedes(what.origin) && is_apart(other))
+            || self.begun().any(|other| other.precedes(what.origin) && is_unordered(other))
     }
 
     /// Whether the client has an earlier transaction at this worker.
@@ -132,7 +132,7 @@ impl Driver<'_> {
 
     /// Notifies the workers that wait for a reply of `client`; `None` means all its replies.
     #[inline]
-    pub(crate) fn tell_replied(&mut self, client: ConnId, place: Option<u64>) {
+    pub(crate) fn report_replied(&mut self, client: ConnId, place: Option<u64>) {
         let awaited = &mut self.transactions.departed.awaited;
         if awaited.is_empty() {
             return;

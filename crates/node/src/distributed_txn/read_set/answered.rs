@@ -2,7 +2,7 @@
 
 use crate::distributed_txn::driver::{Stage, Transaction, replies_of};
 use crate::distributed_txn::read_set::{COPY, INVALID};
-use crate::distributed_txn::remote_key::Apart;
+use crate::distributed_txn::remote_key::RemoteKey;
 use crate::protocol::plan::{Division, Whole};
 use crate::protocol::replies;
 use quorate_base::codec::Reader;
@@ -13,14 +13,14 @@ use std::collections::BTreeMap;
 
 /// A fetched read set.
 #[derive(Debug, Default)]
-pub(crate) struct Copied {
+pub(crate) struct FetchedKeys {
     /// For each shard, its time followed by the encoded items.
     pub(crate) items: BTreeMap<ShardId, Vec<u8>>,
     /// Keys too big to fetch.
-    pub(crate) apart: BTreeMap<Vec<u8>, Apart>,
+    pub(crate) apart: BTreeMap<Vec<u8>, RemoteKey>,
 }
 
-impl Copied {
+impl FetchedKeys {
     /// Adds items that a shard read at `time`.
     fn add(&mut self, shard: ShardId, time: [u8; 8], items: &[u8]) {
         let all = self.items.entry(shard).or_insert_with(|| time.to_vec());
@@ -33,9 +33,9 @@ impl Copied {
 
 impl Transaction {
     /// Returns the read set, or an error reply.
-    pub(crate) fn copied(&self) -> Result<Copied, Vec<u8>> {
+    pub(crate) fn copied(&self) -> Result<FetchedKeys, Vec<u8>> {
         let division = &self.what.division;
-        let (mut copied, mut bytes) = (Copied::default(), 0);
+        let (mut copied, mut bytes) = (FetchedKeys::default(), 0);
         for (&shard, part) in &division.parts {
             let replies = match &self.stage {
                 Stage::Looking { seen, .. } => replies_of(&seen[&shard], true),
@@ -67,7 +67,7 @@ impl Transaction {
     }
 }
 
-impl Copied {
+impl FetchedKeys {
     /// Decodes a reply to [`Whole::ask_for`]. Returns `None` if it is malformed.
     fn take(&mut self, shard: ShardId, args: &[&[u8]], answer: &[u8]) -> Option<()> {
         let (time, mut reader) = (answer.first_chunk::<8>()?, Reader::new(answer.get(8..)?));
@@ -78,7 +78,7 @@ impl Copied {
                 let effects = reader.bytes()?.to_vec();
                 let asked = args.get(5..).unwrap_or_default().iter().map(|c| c.to_vec()).collect();
                 let replies = std::iter::from_fn(|| reader.bytes().map(<[u8]>::to_vec)).collect();
-                let apart = Apart { asked, replies, effects, ..Apart::default() };
+                let apart = RemoteKey { asked, replies, effects, ..RemoteKey::default() };
                 self.apart.insert(args.get(1)?.to_vec(), apart);
             }
             _ => return None,
@@ -94,8 +94,8 @@ impl Copied {
 
 impl Division {
     /// Returns a read set in which no key exists.
-    pub(crate) fn no_copies(&self) -> Copied {
+    pub(crate) fn empty_read_set(&self) -> FetchedKeys {
         let none = |shard: &ShardId| (*shard, Millis::MIN.to_le_bytes().to_vec());
-        Copied { items: self.parts.keys().map(none).collect(), ..Copied::default() }
+        FetchedKeys { items: self.parts.keys().map(none).collect(), ..FetchedKeys::default() }
     }
 }

@@ -43,8 +43,8 @@ impl Worker {
         while let Some((_, id)) = duties.ask.pop_front_if(|(at, _)| *at <= now) {
             asked.push(id);
         }
-        agreed.into_iter().for_each(|id| self.tell_decision(shard, id));
-        again.into_iter().for_each(|(id, to)| self.tell_one(shard, id, to));
+        agreed.into_iter().for_each(|id| self.send_decision(shard, id));
+        again.into_iter().for_each(|(id, to)| self.send_decision_to(shard, id, to));
         for id in asked {
             if !self.shards.db.get(shard).is_some_and(|keyspace| keyspace.is_prepared(id)) {
                 continue;
@@ -70,7 +70,7 @@ impl Worker {
     }
 
     /// Sends a commit decision to all participants.
-    pub(crate) fn tell_decision(&mut self, shard: ShardId, id: RequestId) {
+    pub(crate) fn send_decision(&mut self, shard: ShardId, id: RequestId) {
         let Some(decided) = self.shards.db.get(shard).and_then(|keyspace| keyspace.decision(id))
         else {
             return;
@@ -80,10 +80,10 @@ impl Worker {
             return self.participant().note_settled(shard, id);
         }
         self.shards.replica(shard).duties.missing.insert(id, missing.clone());
-        missing.into_iter().for_each(|to| self.tell_one(shard, id, to));
+        missing.into_iter().for_each(|to| self.send_decision_to(shard, id, to));
     }
 
-    fn tell_one(&mut self, shard: ShardId, request: RequestId, to: ShardId) {
+    fn send_decision_to(&mut self, shard: ShardId, request: RequestId, to: ShardId) {
         let internal = InternalRequest::Settled { coordinator: shard, request, shard: to };
         let id = TransactionId { coordinator: shard, request };
         self.driver().ask_shard_for(internal, to, Body::Settle { id, committed: true });
@@ -175,7 +175,7 @@ impl Participant<'_> {
 
     /// Reports whether a transaction committed, and voids it if not. A fully settled transaction is
     /// never queried.
-    pub(crate) fn tell_fate(&mut self, shard: ShardId, id: RequestId) -> Done {
+    pub(crate) fn report_decision(&mut self, shard: ShardId, id: RequestId) -> Done {
         self.shards.touch(self.turn, shard);
         let keyspace = self.shards.db.shard(shard);
         if let Some(decided) = keyspace.decision(id) {

@@ -1,6 +1,6 @@
 //! Collects events from changed shards and publishes them after the commit.
 
-use super::{Told, channel};
+use super::{KeyNotifications, channel};
 use crate::notify::Notifier;
 use crate::protocol::peer::Address;
 use crate::protocol::peer::message::PeerMessage;
@@ -14,22 +14,23 @@ use quorate_data::watchers::Changes;
 impl Worker {
     /// Publishes the events and invalidations whose changes have committed.
     #[inline]
-    pub(crate) fn tell_events(&mut self) {
+    pub(crate) fn publish_events(&mut self) {
         if !self.notifications.events.is_empty() {
-            self.tell_committed_events();
+            self.publish_committed_events();
         }
     }
 
     #[cold]
-    fn tell_committed_events(&mut self) {
+    fn publish_committed_events(&mut self) {
         let shards = &self.shards;
-        let Told { events, changes } = self.notifications.events.release(|shard, index| {
-            // The commit index of an unserved shard no longer advances.
-            let is_lost = shards.get(shard).is_some_and(|slot| slot.damage.is_unserved());
-            index <= shards.commits[shard as usize] || is_lost
-        });
+        let KeyNotifications { events, changes } =
+            self.notifications.events.release(|shard, index| {
+                // The commit index of an unserved shard no longer advances.
+                let is_lost = shards.get(shard).is_some_and(|slot| slot.damage.is_unserved());
+                index <= shards.commits[shard as usize] || is_lost
+            });
         if !changes.is_empty() {
-            self.tell_changes(changes);
+            self.send_changes(changes);
         }
         if events.is_empty() {
             return;
@@ -90,7 +91,11 @@ impl Proposer<'_> {
             let keyspace = all.db.shard(shard);
             let (events, changes) = (keyspace.take_events(), keyspace.interest().take_changes());
             // The cluster's own keys are not for clients.
-            (all.db.map().meta() != Some(shard)).then_some((shard, index, Told { events, changes }))
+            (all.db.map().meta() != Some(shard)).then_some((
+                shard,
+                index,
+                KeyNotifications { events, changes },
+            ))
         }));
     }
 
@@ -104,9 +109,9 @@ impl Proposer<'_> {
 
     /// Invalidates all client caches once a new leader's first entry commits: its predecessor may
     /// have committed changes without reporting them.
-    pub(crate) fn tell_all_changed(&mut self, shard: ShardId, start: Index) {
+    pub(crate) fn invalidate_on_new_leader(&mut self, shard: ShardId, start: Index) {
         if self.shards.db.follows_changes() {
-            let told = Told { events: Vec::new(), changes: Changes::everything() };
+            let told = KeyNotifications { events: Vec::new(), changes: Changes::everything() };
             self.events.hold(std::iter::once((shard, start, told)));
         }
     }

@@ -28,18 +28,18 @@ impl Notifier<'_> {
         if names.is_empty() {
             all.remove(address);
         }
-        self.tell_listeners();
+        self.announce_listeners();
     }
 
     /// Records that a client has fetched the slot map.
     pub(crate) fn note_map_reader(&mut self, peer: &str) {
         let readers = &mut self.notifications.listeners.own.readers;
         if readers.len() < ADDRESSES_MAX && readers.insert(address_of(peer).to_vec()) {
-            self.tell_listeners();
+            self.announce_listeners();
         }
     }
 
-    fn tell_listeners(&mut self) {
+    fn announce_listeners(&mut self) {
         let (from, worker) = (self.links.node, self.id);
         let listening = self.notifications.listeners.own.clone();
         self.turn.broadcast(self.topology, &|| Message::Listening {
@@ -48,12 +48,12 @@ impl Notifier<'_> {
             listening: listening.clone(),
         });
         for node in self.links.in_reach().collect::<Vec<_>>() {
-            self.tell_listeners_to(node);
+            self.announce_listeners_to(node);
         }
     }
 
     /// Sends this worker's complete subscription state to `node`.
-    pub(crate) fn tell_listeners_to(&mut self, node: NodeId) {
+    pub(crate) fn announce_listeners_to(&mut self, node: NodeId) {
         if self.topology.has_level(EVENTS_LEVEL) {
             let (worker, listening) = (self.id, self.notifications.listeners.own.clone());
             let message = PeerMessage::Listening { worker, listening };

@@ -52,7 +52,7 @@ impl Worker {
 impl Notifier<'_> {
     /// Replies with the subscribers of all nodes, or only the local ones if the command cannot
     /// wait.
-    pub(crate) fn tell_subscribers(
+    pub(crate) fn reply_subscribers(
         &mut self,
         conn: &mut Conn,
         asked: AskedSubscribers,

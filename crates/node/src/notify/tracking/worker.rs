@@ -54,7 +54,7 @@ impl Worker {
         }
         let keys = keys_read(command, args);
         if !keys.is_empty() {
-            self.make_room(conn.id, keys.len());
+            self.evict_tracked_keys(conn.id, keys.len());
             keys.into_iter().for_each(|key| self.notifications.tracking.add_reader(key, conn.id));
         }
     }
@@ -97,7 +97,7 @@ impl Worker {
     }
 
     /// Evicts random keys so that `more` fit into the tracking table.
-    fn make_room(&mut self, executing: ConnId, more: usize) {
+    fn evict_tracked_keys(&mut self, executing: ConnId, more: usize) {
         // Each worker has its part of the table.
         let max = self.settings.tracking_table_max_keys.div_ceil(self.config.workers.into());
         if max == 0 {
@@ -115,7 +115,7 @@ impl Worker {
     // --- what changes ------------------------------------------------------------------------
 
     /// Reports committed changes to all listeners.
-    pub(crate) fn tell_changes(&mut self, changes: Changes) {
+    pub(crate) fn send_changes(&mut self, changes: Changes) {
         let links = &self.links;
         self.notifications
             .tracking
@@ -124,7 +124,7 @@ impl Worker {
         for (node, worker) in
             self.notifications.tracking.elsewhere.keys().copied().collect::<Vec<_>>()
         {
-            self.notifier().tell_changes_to(node, worker, &changes);
+            self.notifier().send_changes_to(node, worker, &changes);
         }
         let this = self.id;
         for worker in
@@ -156,7 +156,7 @@ impl Worker {
             .filter_map(|id| self.clients.connected.get(id));
         let broadcasts: Vec<_> = clients.filter_map(|it| broadcast(&it.conn, &keys)).collect();
         for (id, keys) in broadcasts {
-            self.have_forget(id, Forget::Keys(keys));
+            self.send_invalidation(id, Forget::Keys(keys));
         }
         keys.into_iter().for_each(|(key, author)| self.forget_key(key, author, None));
     }
@@ -171,7 +171,7 @@ impl Worker {
             match executing {
                 // Not every client is in the map now.
                 Some(_) => self.notifications.tracking.late.push((*id, what)),
-                None => self.have_forget(*id, what),
+                None => self.send_invalidation(*id, what),
             }
         }
         readers.retain(|id| {
@@ -196,11 +196,11 @@ impl Worker {
             self.notifications.tracking.waiting.iter().map(|(id, ..)| *id).collect();
         for id in self.notifications.tracking.trackers.difference(&new).copied().collect::<Vec<_>>()
         {
-            self.have_forget(id, Forget::All);
+            self.send_invalidation(id, Forget::All);
         }
     }
 
-    fn have_forget(&mut self, id: ConnId, what: Forget) {
+    fn send_invalidation(&mut self, id: ConnId, what: Forget) {
         let Some(client) = self.clients.connected.get_mut(&id) else {
             if self.notifications.tracking.trackers.contains(&id) {
                 self.notifications.tracking.late.push((id, what));
@@ -229,14 +229,19 @@ impl Worker {
 
     fn pass_on(&mut self, worker: WorkerId, to: ConnId, of: (WorkerId, ConnId), what: Forget) {
         if worker == self.id {
-            self.have_other_forget(to, of, &what);
+            self.send_redirected_invalidation(to, of, &what);
         } else {
             self.turn.send(worker, Message::Invalidated { to, of, what });
         }
     }
 
     /// Sends an invalidation for client `of` to its `REDIRECT` target `to`.
-    pub(crate) fn have_other_forget(&mut self, to: ConnId, of: (WorkerId, ConnId), what: &Forget) {
+    pub(crate) fn send_redirected_invalidation(
+        &mut self,
+        to: ConnId,
+        of: (WorkerId, ConnId),
+        what: &Forget,
+    ) {
         let Some(client) = self.clients.connected.get_mut(&to) else {
             return if of.0 == self.id {
                 self.notifier().on_redirect_gone(of.1);
@@ -267,12 +272,12 @@ impl Worker {
     }
 
     /// Trims the table and sends the deferred invalidations.
-    pub(crate) fn tell_late(&mut self) {
+    pub(crate) fn send_deferred_invalidations(&mut self) {
         if std::mem::take(&mut self.notifications.tracking.has_grown) {
             self.trim_tracking();
         }
         for (id, what) in std::mem::take(&mut self.notifications.tracking.late) {
-            self.have_forget(id, what);
+            self.send_invalidation(id, what);
         }
     }
 
@@ -309,7 +314,7 @@ impl Worker {
             return;
         }
         if is_up {
-            self.notifier().ask_to_tell(node);
+            self.notifier().request_changes(node);
         } else {
             self.notifications.tracking.asked.remove(&node);
             self.forget_all();
@@ -322,7 +327,7 @@ impl Worker {
         let asked =
             self.notifications.tracking.asked.iter().filter(|(_, asked)| asked.again <= now);
         for node in asked.map(|(node, _)| *node).collect::<Vec<_>>() {
-            self.notifier().ask_to_tell(node);
+            self.notifier().request_changes(node);
         }
         self.answer_confirmed();
     }
@@ -349,7 +354,7 @@ impl Worker {
 impl Notifier<'_> {
     // --- what changes ------------------------------------------------------------------------
 
-    fn tell_changes_to(&mut self, node: NodeId, worker: WorkerId, changes: &Changes) {
+    fn send_changes_to(&mut self, node: NodeId, worker: WorkerId, changes: &Changes) {
         let (mut keys, mut own) = (changes.keys.clone(), Vec::new());
         for ((by, client), key) in &changes.own {
             if *by == node {
@@ -408,7 +413,11 @@ impl Notifier<'_> {
         self.notifications.tracking.trackers.insert(conn.id);
         let asked = self.notifications.tracking.asked.len();
         if self.notifications.tracking.trackers.len() == 1 {
-            self.links.in_reach().collect::<Vec<_>>().into_iter().for_each(|n| self.ask_to_tell(n));
+            self.links
+                .in_reach()
+                .collect::<Vec<_>>()
+                .into_iter()
+                .for_each(|n| self.request_changes(n));
         }
         if self.notifications.tracking.asked.is_empty() && asked == 0 || conn.in_exec {
             return conn.reply().ok();
@@ -480,7 +489,7 @@ impl Notifier<'_> {
     }
 
     /// Asks another node to report its changes.
-    fn ask_to_tell(&mut self, node: NodeId) {
+    fn request_changes(&mut self, node: NodeId) {
         self.notifications.tracking.last_ticket += 1;
         let ticket = self.notifications.tracking.last_ticket;
         let again = self.turn.now.mono + ASK_AGAIN_MS;
